@@ -60,7 +60,7 @@ class BadRequestFlood(Fault):
         Raises DrillError if no request got a response: nothing was tested.
         """
         if not self.answered:
-            raise DrillError(f"none of {self.sent} bad requests was answered")
+            raise DrillError(f"none of the {self.sent} invalid requests got a response, so nothing was tested")
         return await super().recovered(run)
 
     def abandon(self) -> None:
@@ -70,7 +70,8 @@ class BadRequestFlood(Fault):
 
     async def _send(self, session: aiohttp.ClientSession, number: int) -> None:
         for step in itertools.count(number):
-            url, body = self._urls[step % len(self._urls)], self._rng.choice(self._bodies)()
+            url = self._urls[step % len(self._urls)]
+            body = self._rng.choice(self._bodies)()
             self.sent += 1
             with contextlib.suppress(aiohttp.ClientError, OSError, TimeoutError):
                 async with session.post(url, data=body, headers={"Content-Type": "application/json"}) as response:

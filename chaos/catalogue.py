@@ -73,7 +73,7 @@ def _leader_drills() -> list[Drill]:
     drills = [
         Drill(
             name="transfer",
-            title="hand the lead over as an operator does (conductor_transferLeader)",
+            title="transfer leadership as an operator would (conductor_transferLeader)",
             row="bounds: planned transfer",
             fault=lambda context: LeadershipTransfer(context.target, context.leader),
             bound=BOUND_TRANSFER,
@@ -84,7 +84,7 @@ def _leader_drills() -> list[Drill]:
         drills.append(
             Drill(
                 name=f"kill-{actor}",
-                title=f"SIGKILL the leader's {subject}; Ray starts it again and it must catch up",
+                title=f"SIGKILL the leader's {subject}; Ray restarts it and it must catch up",
                 row=f"bounds: SIGKILL {subject}",
                 fault=_signal_leader(KILL, actor),
                 bound=bounds.get(actor, BOUND_MEMBER),
@@ -95,7 +95,7 @@ def _leader_drills() -> list[Drill]:
         drills.append(
             Drill(
                 name=f"hang-{actor}",
-                title=f"SIGSTOP the leader's {subject}, SIGCONT {HANG_S:.0f} s later; the woken one publishes nothing",
+                title=f"SIGSTOP the leader's {subject} for {HANG_S:.0f} s; it must publish nothing after resuming",
                 row=f"bounds: SIGSTOP {subject}",
                 fault=_signal_leader(HANG, actor),
                 bound=BOUND_SLOW,
@@ -129,15 +129,15 @@ def _quorum_drills() -> list[Drill]:
     return [
         Drill(
             name="two-groups-dead",
-            title=f"two of five groups, the leader's among them, kept dead for {DEAD_S:.0f} s",
-            row="two of five groups dead",
+            title=f"keep two of five groups, including the leader, down for {DEAD_S:.0f} s",
+            row="two of five groups down",
             fault=_keep_down(True, 1, ACTORS, DEAD_S),
             groups_min=5,
         ),
         Drill(
             name="two-sick-leaders",
-            title="SIGSTOP the op-nodes of the leader and of another group: leadership must find a healthy one",
-            row="op-conductor: two nodes bad",
+            title="SIGSTOP the op-nodes of the leader and one follower; leadership must move to a healthy group",
+            row="op-conductor: two unhealthy nodes",
             fault=lambda context: SignalFault(
                 context.target, HANG, select_victims([context.leader, *context.random_followers(1)], ["op-node"])
             ),
@@ -145,23 +145,23 @@ def _quorum_drills() -> list[Drill]:
         ),
         Drill(
             name="three-groups-dead",
-            title=f"three of five groups, the leader's among them, kept dead for {HALT_S:.0f} s, and back",
-            row="three dead and back",
+            title=f"keep three of five groups, including the leader, down for {HALT_S:.0f} s, then restart them",
+            row="three of five groups down, then restarted",
             fault=_keep_down(True, 2, ACTORS, HALT_S),
             expect=StreamExpectation.HALTS,
             groups_min=5,
         ),
         Drill(
             name="three-conductors-dead",
-            title=f"the conductors of three of five groups kept dead for {HALT_S:.0f} s, and back",
-            row="op-conductor: the conductors of a majority dead",
+            title=f"keep three of five conductors down for {HALT_S:.0f} s, then restart them",
+            row="op-conductor: a majority of conductors down",
             fault=_keep_down(True, 2, ["conductor"], HALT_S),
             expect=StreamExpectation.HALTS,
             groups_min=5,
         ),
         Drill(
             name="override-without-majority",
-            title=f"three of five conductors dead, and one of the others told to go on alone for {HALT_S:.0f} s",
+            title=f"kill three of five conductors and make a survivor lead without a quorum for {HALT_S:.0f} s",
             row="op-conductor: disaster recovery with conductor_overrideLeader",
             fault=standalone,
             bound=BOUND_SLOW,
@@ -169,8 +169,8 @@ def _quorum_drills() -> list[Drill]:
         ),
         Drill(
             name="restart-everybody",
-            title="SIGKILL all actors of all groups at the same moment",
-            row="simultaneous restart of all five",
+            title="SIGKILL every actor of every group at once",
+            row="simultaneous restart of all five groups",
             fault=lambda context: SignalFault(context.target, KILL, select_victims(context.all_groups(), ACTORS)),
         ),
     ]
@@ -200,8 +200,8 @@ def _network_drills() -> list[Drill]:
     return [
         Drill(
             name="partition-leader",
-            title=f"the leader and one follower hear none of the other three {duration}; then it heals",
-            row="bounds: partition 2-3 with the leader on the small side",
+            title=f"partition the leader and one follower from the other three groups {duration}",
+            row="bounds: 2-3 partition with the leader in the minority",
             fault=minority,
             bound=BOUND_SLOW,
             groups_min=5,
@@ -209,7 +209,7 @@ def _network_drills() -> list[Drill]:
         ),
         Drill(
             name="leader-alone",
-            title=f"the leader hears nobody and is heard by nobody {duration}",
+            title=f"isolate the leader from all other groups {duration}",
             row="bounds: partition",
             fault=isolate_leader(network.BOTH),
             bound=BOUND_SLOW,
@@ -217,24 +217,24 @@ def _network_drills() -> list[Drill]:
         ),
         Drill(
             name="leader-deaf",
-            title=f"what the others send does not reach the leader {duration}",
-            row="bounds: leader deaf",
+            title=f"drop all traffic from the other groups to the leader {duration}",
+            row="bounds: leader's inbound traffic dropped",
             fault=isolate_leader(network.INTO),
             bound=BOUND_SLOW,
             preconditions=needs,
         ),
         Drill(
             name="leader-mute",
-            title=f"what the leader sends does not reach the others {duration}",
-            row="bounds: leader mute",
+            title=f"drop all traffic from the leader to the other groups {duration}",
+            row="bounds: leader's outbound traffic dropped",
             fault=isolate_leader(network.OUT_OF),
             bound=BOUND_SLOW,
             preconditions=needs,
         ),
         Drill(
             name="partition-followers",
-            title=f"two followers hear none of the other three {duration}",
-            row="partition with the leader on the large side",
+            title=f"partition two followers from the other three groups {duration}",
+            row="partition with the leader in the majority",
             fault=followers_cut,
             expect=StreamExpectation.UNAFFECTED,
             groups_min=5,
@@ -242,7 +242,7 @@ def _network_drills() -> list[Drill]:
         ),
         Drill(
             name="everybody-alone",
-            title=f"no group hears another one for {HALT_S:.0f} s; then it heals",
+            title=f"isolate every group from all others for {HALT_S:.0f} s",
             row="op-conductor: total partition",
             fault=lambda context: network.FullIsolation(context.target, context.all_groups(), HALT_S),
             expect=StreamExpectation.HALTS,
@@ -254,11 +254,11 @@ def _network_drills() -> list[Drill]:
 def _commit_stage_drills() -> list[Drill]:
     """Return the drills that crash a process of the leader group at each stage of a commit."""
     when = {
-        fault_points.BEFORE_APPEND: "before a flashblock is appended to the ledger",
+        fault_points.BEFORE_APPEND: "before a flashblock is appended to the Raft log",
         fault_points.BEFORE_PUBLISH: "after a flashblock is committed, before it is published",
         fault_points.AFTER_PUBLISH: "after a flashblock is published",
         fault_points.BEFORE_SEAL: "after the block is built, before it is committed",
-        fault_points.DURING_SEAL: "after the block is committed, before its op-node is told",
+        fault_points.DURING_SEAL: "after the block is committed, before its op-node is notified",
         fault_points.BEFORE_INSERT: "after the block is committed, before it is inserted",
     }
 
@@ -272,7 +272,7 @@ def _commit_stage_drills() -> list[Drill]:
         Drill(
             name=f"kill-at-{which}-flashblock",
             title=f"SIGKILL the leader's conductor right after the {which} flashblock of a block",
-            row="op-conductor: the outcome depends on the moment",
+            row="op-conductor: the outcome depends on when in the block the leader dies",
             fault=at(share),
             bound=BOUND_CONDUCTOR,
             preconditions=(single_flashblock_skip_reason,),
@@ -282,7 +282,7 @@ def _commit_stage_drills() -> list[Drill]:
     return timed_kills + [
         Drill(
             name=f"dies-{fault_point}",
-            title=f"the leader's {fault_points.FAULT_POINTS[fault_point]} dies {text}",
+            title=f"crash the leader's {fault_points.FAULT_POINTS[fault_point]} {text}",
             row="kill at every stage of a commit",
             fault=fault(fault_point),
             bound=BOUND_MEMBER,
@@ -314,7 +314,8 @@ def _host_drills() -> list[Drill]:
     clocks = [
         Drill(
             name=f"clock-{direction}-{scope}",
-            title=f"the clock of {'everybody' if scope == 'all' else 'the leader'} jumps {offset:+.0f} s, and back later",
+            title=f"shift the wall clock of {'all groups' if scope == 'all' else 'the leader'} by {offset:+.0f} s, "
+            "then restore it",
             row="clock jump ±2 s",
             fault=clock(offset, scope == "all"),
             bound=BOUND_MEMBER,
@@ -327,7 +328,7 @@ def _host_drills() -> list[Drill]:
         *clocks,
         Drill(
             name="slow-disk-leader",
-            title=f"every write of the leader's journal and stores takes {SLOW_WRITE_S * 1000:.0f} ms more for 5 s",
+            title=f"delay each write to the leader's journal and chain stores by {SLOW_WRITE_S * 1000:.0f} ms for 5 s",
             row="slow disk on one node",
             fault=lambda context: slow_disk(context.target, [context.leader], SLOW_WRITE_S),
             bound=BOUND_SLOW_DISK,
@@ -335,7 +336,7 @@ def _host_drills() -> list[Drill]:
         ),
         Drill(
             name="slow-disk-follower",
-            title=f"every write of a follower's journal and stores takes {SLOW_WRITE_S * 1000:.0f} ms more for 5 s",
+            title=f"delay each write to a follower's journal and chain stores by {SLOW_WRITE_S * 1000:.0f} ms for 5 s",
             row="slow disk on one node",
             fault=lambda context: slow_disk(context.target, context.random_followers(1), SLOW_WRITE_S),
             expect=StreamExpectation.UNAFFECTED,
@@ -343,7 +344,7 @@ def _host_drills() -> list[Drill]:
         ),
         Drill(
             name="full-disk-leader",
-            title="no byte is left on the leader's disk for 10 s",
+            title="fill the leader's disk completely for 10 s",
             row="full disk on one node",
             fault=lambda context: FullDisk(context.target, context.leader),
             bound=BOUND_MEMBER,
@@ -351,7 +352,7 @@ def _host_drills() -> list[Drill]:
         ),
         Drill(
             name="full-disk-follower",
-            title="no byte is left on a follower's disk for 10 s",
+            title="fill a follower's disk completely for 10 s",
             row="full disk on one node",
             fault=lambda context: FullDisk(context.target, context.random_followers(1)[0]),
             expect=StreamExpectation.UNAFFECTED,
@@ -359,35 +360,35 @@ def _host_drills() -> list[Drill]:
         ),
         Drill(
             name="torn-journal",
-            title="the leader's conductor dies in the middle of writing a journal record",
+            title="kill the leader's conductor and leave its last journal record half-written",
             row="torn journal",
             fault=damage("torn journal", tear_last_record, ["conductor"]),
             preconditions=(remote_hosts_skip_reason,),
         ),
         Drill(
             name="altered-journal",
-            title="the leader's conductor dies, and a byte in the middle of its journal is another one",
-            row="torn journal: a damaged one is refused, the node rejoins from its peers",
+            title="kill the leader's conductor and corrupt a byte in the middle of its journal",
+            row="corrupt journal: it is rejected, and the node rejoins from its peers",
             fault=damage("altered journal", corrupt_middle_byte, ["conductor"]),
             preconditions=(remote_hosts_skip_reason,),
         ),
         Drill(
             name="torn-chain",
-            title="the leader's builder and fallback EL die in the middle of writing a block",
+            title="kill the leader's builder and fallback EL and leave their last stored block half-written",
             row="torn chain store",
             fault=damage("torn chain store", tear_last_record, ["builder", "fallback-el"]),
             preconditions=(remote_hosts_skip_reason,),
         ),
         Drill(
             name="altered-chain",
-            title="the leader's builder and fallback EL die, and a byte in the middle of their stores is another one",
-            row="torn chain store: a damaged one is put aside, the chain is fetched from the others",
+            title="kill the leader's builder and fallback EL and corrupt a byte in the middle of their chain stores",
+            row="corrupt chain store: it is set aside, and the chain is fetched from peers",
             fault=damage("altered chain store", corrupt_middle_byte, ["builder", "fallback-el"]),
             preconditions=(remote_hosts_skip_reason,),
         ),
         Drill(
             name="reset-follower",
-            title="a follower comes back with nothing on its disk while blocks keep coming",
+            title="restart a follower with an empty disk while the chain keeps growing",
             row="outage: a reset node races to catch up",
             fault=lambda context: FileDamage(
                 context.target, "wiped", select_victims(context.random_followers(1), ACTORS), wipe_directory
@@ -397,7 +398,7 @@ def _host_drills() -> list[Drill]:
         ),
         Drill(
             name="follower-behind",
-            title=f"a follower is gone for {BEHIND_BLOCKS} blocks and catches up",
+            title=f"keep a follower down for {BEHIND_BLOCKS} blocks; it must then catch up",
             row="a follower down for 200 blocks",
             fault=behind,
             expect=StreamExpectation.UNAFFECTED,

@@ -121,7 +121,7 @@ def check(history: Iterable[HistoryEvent]) -> CheckReport:
     )
     violations += _check_pending_reads(events, chain, rewinds)
     if not seen:
-        violations.append(Violation(NOTHING_SEEN, "no subscriber saw a single flashblock: nothing was tested"))
+        violations.append(Violation(NOTHING_SEEN, "no subscriber received any flashblock, so nothing was tested"))
     positions = {(event.number, event.index) for event in seen}
     transactions = {transaction for event in seen for transaction in event.transactions}
     return CheckReport(tuple(violations), len(positions), len(chain), len(transactions))
@@ -139,7 +139,7 @@ def check_single_chain(sealed: Sequence[SealedBlock]) -> tuple[dict[int, SealedB
     for number, block in chain.items():
         parent = chain.get(number - 1)
         if parent is not None and parent.block_hash != block.parent_hash:
-            violations.append(Violation(FORK, f"block {number} does not stand on block {number - 1}"))
+            violations.append(Violation(FORK, f"the parent hash of block {number} does not match block {number - 1}"))
     return chain, violations
 
 
@@ -152,7 +152,7 @@ def check_no_equivocation(seen: Sequence[FlashblockSeen]) -> list[Violation]:
         hashes = (event.block_hash, known.block_hash)
         same = hashes[0] == hashes[1] or "" in hashes  # some streams carry no block hashes
         if not same or (event.payload_id, event.transactions) != (known.payload_id, known.transactions):
-            text = f"{event.number}/{event.index}: {known.source} and {event.source} were told different contents"
+            text = f"{event.number}/{event.index}: {known.source} and {event.source} received different contents"
             violations.append(Violation(EQUIVOCATION, text))
     return violations
 
@@ -194,10 +194,12 @@ class OrderChecker:
         if self.has_seen(event):
             return [Violation(DUPLICATE, f"{self._source} saw {event.number}/{event.index} twice")]
         self._seen[event.number, event.index] = event
-        last, last_transaction = self._last, self._last_transaction
+        last = self._last
+        last_transaction = self._last_transaction
         if last is None or (event.number, event.index) > (last.number, last.index):
             last_streamed = event.transactions[-1] if event.transactions else last_transaction
-            self._last, self._last_transaction = event, event.post_exec or last_streamed
+            self._last = event
+            self._last_transaction = event.post_exec or last_streamed
         texts = [] if last is None else _describe_gaps(last, last_transaction, event, announced, chain)
         return [Violation(GAP, f"{self._source}: {text}") for text in texts]
 
@@ -235,11 +237,11 @@ def _describe_gaps(
     parent = unstreamed[-1] if unstreamed else None
     replaced = parent is not None and event.parent_hash not in (None, parent.block_hash)
     if len(deposit_only) < len(unstreamed) and not replaced and (last.number + 1, 0) not in announced:
-        missing.append(f"nothing of blocks {last.number + 1} to {event.number - 1} was streamed")
+        missing.append(f"no flashblock of blocks {last.number + 1} to {event.number - 1} was streamed")
     adjacent = len(deposit_only) == len(unstreamed) and not replaced and (last.number, last.index + 1) not in announced
     parent_hash = deposit_only[0].parent_hash if deposit_only else event.parent_hash
     if adjacent and _has_unseen_tail(last, last_transaction, parent_hash, chain.get(last.number)):
-        missing.append(f"block {last.number} went on after {last.number}/{last.index}, unseen")
+        missing.append(f"block {last.number} had flashblocks after {last.number}/{last.index} that were not received")
     return missing
 
 
@@ -291,7 +293,7 @@ def _check_epochs_monotonic(source: str, stream: Sequence[FlashblockSeen | Rewin
         if isinstance(event, RewindAnnounced):
             continue
         if event.epoch and event.epoch < newest:
-            text = f"{source} got {event.number}/{event.index} of epoch {event.epoch} after epoch {newest}"
+            text = f"{source} received {event.number}/{event.index} of epoch {event.epoch} after epoch {newest}"
             violations.append(Violation(STALE_EPOCH, text))
         newest = max(newest, event.epoch)
     return violations
@@ -309,7 +311,7 @@ def check_nothing_lost(seen: Sequence[FlashblockSeen], chain: Mapping[int, Seale
             continue  # the block was still open when the drill read the chain
         block = chain.get(number)
         if block is None:
-            text = f"block {number} is not in the chain, {len(flashblocks)} of its flashblocks were seen"
+            text = f"block {number} is not in the chain, but {len(flashblocks)} of its flashblocks were streamed"
             violations.append(Violation(LOST_FLASHBLOCK, text))
             continue
         violations += _check_block_contents(block, flashblocks)
@@ -327,10 +329,14 @@ def _check_block_contents(block: SealedBlock, flashblocks: dict[int, FlashblockS
             for transaction in lost
         ]
         if lost:
-            violations.append(Violation(LOST_FLASHBLOCK, f"{block.number}/{index} was seen and is not in the block"))
+            violations.append(
+                Violation(LOST_FLASHBLOCK, f"{block.number}/{index} was streamed but is not in the sealed block")
+            )
         for position, transaction in [(positions[each], each) for each in event.transactions if each in positions]:
             if position <= last_position:
-                violations.append(Violation(REORDERED, f"{block.number}/{index}: {transaction} changed its place"))
+                violations.append(
+                    Violation(REORDERED, f"{block.number}/{index}: {transaction} was sealed out of order")
+                )
             last_position = max(last_position, position)
     return violations
 
@@ -344,14 +350,14 @@ def _check_receipts(preconfirmed: Sequence[TransactionPreconfirmed], chain: dict
             continue
         if block is None and chain and event.number < min(chain):
             continue  # the block is older than the range that the drill read
-        text = f"{event.transaction} had a receipt in block {event.number} and is not there"
+        text = f"{event.transaction} had a receipt in block {event.number} but is not in the sealed block"
         violations.append(Violation(LOST_TRANSACTION, text))
     return violations
 
 
 def _check_no_invalidations(invalidated: Sequence[PreconfirmationInvalidated]) -> list[Violation]:
     return [
-        Violation(WITHDRAWN, f"{event.source} took {transaction} of block {event.number} back")
+        Violation(WITHDRAWN, f"{event.source} invalidated {transaction} of block {event.number}")
         for event in invalidated
         for transaction in event.transactions
     ]
@@ -375,14 +381,14 @@ def _check_pending_reads(
 
 def _check_pending_read(read: PendingRead, before: Position, chain: dict[int, SealedBlock]) -> list[Violation]:
     if read.number is None:
-        return [Violation(NULL_PENDING, f"{read.source} answered null after latest was {read.latest}")]
+        return [Violation(NULL_PENDING, f"{read.source} returned null for pending when latest was {read.latest}")]
     if read.number < read.latest:
         return [Violation(STALE_PENDING, f"{read.source}: pending {read.number} is behind latest {read.latest}")]
     if (read.number, len(read.transactions)) < before:
-        text = f"{read.source}: pending went back from {before[1]} transactions of block {before[0]} to"
+        text = f"{read.source}: pending regressed from {before[1]} transactions of block {before[0]} to"
         return [Violation(STALE_PENDING, f"{text} {len(read.transactions)} of block {read.number}")]
     block = chain.get(read.number)
     if block is not None and block.transactions[: len(read.transactions)] != read.transactions:
-        text = f"{read.source}: what pending showed of block {read.number} is not how that block begins"
+        text = f"{read.source}: the pending transactions of block {read.number} are not a prefix of the sealed block"
         return [Violation(PENDING_DIVERGES, text)]
     return []

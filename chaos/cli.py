@@ -37,11 +37,13 @@ from flashblocks.chaos.summary import catalogue_json, catalogue_table, format_re
 from flashblocks.chaos.target import ClusterClient, DrillError
 from flashblocks.execution.block.genesis_files import UPGRADES
 
-EXIT_FAILED, EXIT_CANNOT_RUN, EXIT_INTERRUPTED = 1, 2, 130
+EXIT_FAILED = 1
+EXIT_CANNOT_RUN = 2
+EXIT_INTERRUPTED = 130
 LEADER_DRILLS = {
-    KILL: "SIGKILL an actor of the leading group; Ray starts it again and it must catch up",
-    HANG: "SIGSTOP an actor of the leading group, SIGCONT 5 s later; the woken one must publish nothing",
-    TRANSFER: "hand the lead over as an operator does (conductor_transferLeader)",
+    KILL: "SIGKILL an actor of the leader group; Ray restarts it and it must catch up",
+    HANG: "SIGSTOP an actor of the leader group for 5 s; it must publish nothing after resuming",
+    TRANSFER: "transfer leadership as an operator would (conductor_transferLeader)",
 }
 ProgressPrinter = Callable[[str], None]
 
@@ -59,29 +61,53 @@ def app(arguments: Sequence[str]) -> int:
         print(f"flashblocks drill: {error}", file=sys.stderr)
         return EXIT_CANNOT_RUN
     except KeyboardInterrupt:
-        print("flashblocks drill: interrupted; what it had done is undone", file=sys.stderr)
+        print("flashblocks drill: interrupted; injected faults were undone", file=sys.stderr)
         return EXIT_INTERRUPTED
 
 
 def parser() -> argparse.ArgumentParser:
     """Build the argument parser for `flashblocks drill`."""
-    root = argparse.ArgumentParser(prog="flashblocks drill", description="break something on purpose, and judge")
+    root = argparse.ArgumentParser(
+        prog="flashblocks drill", description="inject faults into a cluster and check its guarantees"
+    )
     subcommands = root.add_subparsers(dest="word", required=True, metavar="list|run|report|simulate|soak|…-leader")
-    text = "all drills: what each one injects, and what it proves"
+    text = "list all drills with their fault, expected stream behaviour and recovery bound"
     listing = subcommands.add_parser("list", help=text, description=text)
-    listing.add_argument("--json", action="store_true", help="print them as JSON")
+    listing.add_argument("--json", action="store_true", help="print the drill catalogue as JSON")
     listing.set_defaults(run=_list_command)
-    text = "run drills, one after the other on one cluster, and judge each"
+    text = "run drills in sequence on one cluster and check the guarantees after each"
     running = subcommands.add_parser("run", help=text, description=text, formatter_class=HelpFormatter)
-    running.add_argument("drills", nargs="+", metavar="NAME", help=f"see `list`; patterns, or {ALL}: all but the slow")
-    running.add_argument("--fork", choices=UPGRADES, default="", help="upgrade-day: the rules that begin (the next)")
+    running.add_argument(
+        "drills",
+        nargs="+",
+        metavar="NAME",
+        help=f"drill names from `drill list`, glob patterns, or `{ALL}` for every drill that is not slow",
+    )
+    running.add_argument(
+        "--fork",
+        choices=UPGRADES,
+        default="",
+        help="network upgrade that the upgrade-day drill activates (default: the chain's next upgrade)",
+    )
     _add_run_options(running, count=1)
-    _add_block_time(running, _parse_block_times, str(ClusterOptions().block_time_s), "; 2,0.2 for one after the other")
+    _add_block_time(
+        running,
+        _parse_block_times,
+        str(ClusterOptions().block_time_s),
+        "; a list such as 2,0.2 runs the drills once per block time",
+    )
     running.set_defaults(run=_run_command)
-    text = "judge kept histories again, without any cluster, and write the report"
+    text = "evaluate saved histories again, without a cluster, and write the HTML report"
     report = subcommands.add_parser("report", help=text, description=text, formatter_class=HelpFormatter)
-    report.add_argument("path", type=Path, metavar="DIR|HISTORY", help="what --report or a failed drill has kept")
-    report.add_argument("--output", type=Path, default=None, help="the page to write; default: report.html beside it")
+    report.add_argument(
+        "path",
+        type=Path,
+        metavar="DIR|HISTORY",
+        help="a history file, or a directory saved by --report or by a failed drill",
+    )
+    report.add_argument(
+        "--output", type=Path, default=None, help="path of the HTML report (default: report.html next to the histories)"
+    )
     report.add_argument("--json", action="store_true", help="print the results as JSON")
     report.set_defaults(run=_report_command)
     for name, module in (("simulate", simulation), ("soak", soak)):
@@ -95,33 +121,54 @@ def parser() -> argparse.ArgumentParser:
         drill.set_defaults(run=_leader_drill_command, kind=kind, actor="conductor")
         if kind != TRANSFER:
             actors = (*ACTORS, WHOLE_GROUP)
-            drill.add_argument("--actor", choices=actors, default="conductor", help="which; group: all five at once")
+            drill.add_argument(
+                "--actor",
+                choices=actors,
+                default="conductor",
+                help="actor of the leader group to signal; `group` signals all five at once",
+            )
         _add_run_options(drill, count=DrillOptions().count)
         _add_block_time(drill, parse_block_time, ClusterOptions().block_time_s)
-        drill.add_argument("--history", type=Path, default=None, help="keep the history here, whatever the verdict")
+        drill.add_argument(
+            "--history",
+            type=Path,
+            default=None,
+            help="save the drill's history to this file, whether it passes or fails",
+        )
     return root
 
 
 def _add_run_options(parser: argparse.ArgumentParser, count: int) -> None:
     defaults = DrillOptions()
-    parser.add_argument("--count", type=int, default=count, help="how many times each")
+    parser.add_argument("--count", type=int, default=count, help="number of faults to inject per drill")
     parser.add_argument(
-        "--seed", type=int, default=defaults.seed, help="for the moments of the faults, and the victims"
+        "--seed", type=int, default=defaults.seed, help="random seed for the timing and victims of the faults"
     )
-    parser.add_argument("--tps", type=float, default=defaults.tps, help="transactions per second meanwhile")
-    parser.add_argument("--name", default=None, help="a running cluster; without one the drill starts its own")
-    parser.add_argument("--json", action="store_true", help="print the result as JSON, progress on stderr")
+    parser.add_argument(
+        "--tps",
+        type=float,
+        default=defaults.tps,
+        help="background load during the drill, in transactions per second; 0 sends none",
+    )
+    parser.add_argument(
+        "--name",
+        default=None,
+        help="name of the running cluster to use (default: the only running cluster, or else a temporary one)",
+    )
+    parser.add_argument(
+        "--json", action="store_true", help="print the results as JSON on stdout and progress on stderr"
+    )
     parser.add_argument(
         "--report",
         type=Path,
         default=None,
         metavar="DIR",
-        help="keep histories, results and a page; failed ones anyway",
+        help="save histories, results and an HTML report in DIR (default: save only failed drills, in ./drill-PID)",
     )
 
 
 def _add_block_time(parser: argparse.ArgumentParser, read: Callable[[str], Any], default: Any, more: str = "") -> None:
-    text = f"of a cluster of its own: seconds per block, 0.2 for whole blocks without flashblocks{more}"
+    text = f"block time in seconds if the drill starts a temporary cluster; 0.2 gives single-flashblock blocks{more}"
     parser.add_argument("--block-time", type=read, default=default, metavar="S", help=text)
 
 
@@ -150,11 +197,13 @@ def _run_command(options: argparse.Namespace, print_progress: ProgressPrinter) -
     if options.fork:
         changed = upgrade_day_drill(options.fork)
         if not any(drill.name == changed.name for drill in drills):
-            raise DrillError(f"--fork {options.fork}: only {changed.name} changes the rules")
+            raise DrillError(f"--fork {options.fork} applies only to the {changed.name} drill, which is not selected")
         drills = [changed if drill.name == changed.name else drill for drill in drills]
     block_times = options.block_time
     if len(block_times) > 1 and running_clusters():
-        raise DrillError("a cluster is running, and has blocks of one kind: end it first, or leave --block-time out")
+        raise DrillError(
+            "several block times need temporary clusters, but a cluster is running; stop it or omit --block-time"
+        )
     results = list[DrillResult]()
     for block_time in block_times:
         run_options = argparse.Namespace(**{**vars(options), "block_time": block_time})
@@ -193,7 +242,7 @@ def _run_drills(
     Ctrl-C or a broken cluster skips the remaining drills.
     """
     if options.count < 1 or options.tps < 0:
-        raise DrillError("--count must be at least 1 and --tps not negative")
+        raise DrillError("--count must be at least 1, and --tps must not be negative")
     found: list[tuple[str, list[HistoryEvent], DrillResult]] = []
     skipped: list[str] = []
     store = ResultStore((options.report or Path(f"drill-{os.getpid()}").absolute()) / subdirectory)
@@ -206,7 +255,7 @@ def _run_drills(
             for drill in drills:
                 missing = drill.skip_reason(ClusterClient(directory.endpoints))
                 if missing is not None and len(drills) == 1:
-                    raise DrillError(f"{drill.name} cannot be run here: {missing}")
+                    raise DrillError(f"cannot run {drill.name} on this cluster: {missing}")
                 if missing is not None:
                     skipped.append(f"{drill.name}: {missing}")
                     continue
@@ -219,7 +268,7 @@ def _run_drills(
                 store.save_logs(logs)
                 (store.directory / REPORT_FILE).write_text(render_report(found))
                 (store.directory / SUMMARY_FILE).write_bytes(pretty_json([result for _, _, result in found]))
-                print_progress(f"kept in {store.directory}, the page is {store.directory / REPORT_FILE}")
+                print_progress(f"results saved in {store.directory}; report: {store.directory / REPORT_FILE}")
             for text in skipped:
                 print_progress(f"skipped {text}")
     return [result for _, _, result in found]
@@ -252,7 +301,7 @@ def _run_and_evaluate(
         asyncio.run(_run_with_load(runner, target, drill_options))
         finished = True
     except DrillError as error:
-        print_progress(with_host_problems(f"given up: {error}"))
+        print_progress(with_host_problems(f"drill aborted: {error}"))
     finally:
         result = evaluate(runner.history)
         if history_path is not None:

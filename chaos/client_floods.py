@@ -54,8 +54,10 @@ class FloodClient:
     """One untrusted client of a flood."""
 
     def __init__(self, targets: FloodTargets, endpoints: Mapping[str, Any], rng: random.Random) -> None:
-        self.targets, self.rng = targets, rng
-        self._chain_id, self._account = endpoints["chain_id"], endpoints["accounts"][-1]
+        self.targets = targets
+        self.rng = rng
+        self._chain_id = endpoints["chain_id"]
+        self._account = endpoints["accounts"][-1]
         self._nonces = itertools.count(FUTURE_NONCE + rng.randrange(2**40))
 
     async def connect(self, address: str) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
@@ -192,7 +194,8 @@ class ClientFlood(Fault):
     hold_s = FLOOD_S
 
     def __init__(self, target: ClusterClient, follower: dict[str, Any], kind: str, rng: random.Random) -> None:
-        self.kind, self.victims = f"flood of {kind}", list[Victim]()
+        self.kind = f"flood of {kind}"
+        self.victims = list[Victim]()
         endpoints = target.endpoints()
         clients = [_host_port(follower["actors"][name]["rpc"]) for name in ("builder", "fallback-el")]
         nodes = [_host_port(node["http"]) for node in endpoints["rpc_nodes"]]
@@ -218,7 +221,7 @@ class ClientFlood(Fault):
     async def recovered(self, run: int) -> list[HistoryEvent]:
         """Return at once, as no process was harmed. Raises DrillError if no server responded: nothing was tested."""
         if not self.answered:
-            raise DrillError(f"{self.kind}: nobody answered")
+            raise DrillError(f"{self.kind}: no server responded, so nothing was tested")
         return await super().recovered(run)
 
     def abandon(self) -> None:

@@ -24,7 +24,7 @@ class FaultContext(msgspec.Struct, frozen=True):
     def random_followers(self, count: int) -> list[dict[str, Any]]:
         """Return `count` randomly chosen follower groups. Raises DrillError if the cluster has fewer."""
         if count > len(self.followers):
-            raise DrillError(f"{count} followers are needed, the cluster has {len(self.followers)}")
+            raise DrillError(f"the drill needs {count} followers, but the cluster has {len(self.followers)}")
         return self.random.sample(self.followers, count)
 
     def all_groups(self) -> list[dict[str, Any]]:
@@ -55,5 +55,5 @@ class Drill(msgspec.Struct, frozen=True, kw_only=True):
         """Return why this drill cannot run on the cluster, or None if it can."""
         found = len(target.groups())
         if found < self.groups_min:
-            return f"it needs {self.groups_min} groups, the cluster has {found}"
+            return f"the drill needs {self.groups_min} groups, but the cluster has {found}"
         return next((text for precondition in self.preconditions if (text := precondition(target)) is not None), None)

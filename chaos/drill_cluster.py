@@ -40,7 +40,7 @@ def drill_cluster(
     """
     running = running_clusters()
     if name is None and len(running) > 1:
-        raise DrillError(f"several clusters are running; say which with --name: {', '.join(running)}")
+        raise DrillError(f"several clusters are running; select one with --name: {', '.join(running)}")
     if name is not None and name not in running:
         raise DrillError(f"no cluster named {name!r} is running; start one: flashblocks up --name {name}")
     with (
@@ -60,7 +60,8 @@ def _temporary_cluster(print_progress: Callable[[str], None], block_time_s: floa
     options = ClusterOptions(name=TEMPORARY_CLUSTER_NAME, page=False, block_time_s=block_time_s, upgrades=upgrades)
     with contextlib.ExitStack() as stack:
         root = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="flashblocks-drill-")))
-        points, data = root / "points", root / "data"
+        points = root / "points"
+        data = root / "data"
         points.mkdir()
         stack.enter_context(mount_group_disks(data, options.groups))
         stack.enter_context(_set_environment_variable(FAULT_POINTS_VARIABLE, str(points)))
@@ -71,12 +72,12 @@ def _temporary_cluster(print_progress: Callable[[str], None], block_time_s: floa
                 errors = [event["error"] for event in started.progress.read_new() if event["event"] == "failed"]
                 if errors or started.has_exited() or time.monotonic() > deadline:
                     raise DrillError(
-                        f"the cluster did not start: {' '.join(errors) or with_host_problems('no answer', data)}"
+                        f"the cluster did not start: {' '.join(errors) or with_host_problems('no response', data)}"
                     )
                 time.sleep(0.1)
             yield started.directory
         finally:
-            print_progress("ending the drill's cluster …")
+            print_progress("stopping the drill's cluster …")
             started.stop()
 
 

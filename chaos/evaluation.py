@@ -153,7 +153,8 @@ def fault_runs(
         )
         restored = [event.at for event in history if isinstance(event, ActorRestored) and event.run == number]
         leaders = {event.after: event for event in history if isinstance(event, LeaderObserved) and event.run == number}
-        before, after = leaders.get(False), leaders.get(True)
+        before = leaders.get(False)
+        after = leaders.get(True)
         injected_at = faults[0].at
         since = max(injected_at, lifted) if expect is StreamExpectation.HALTS else injected_at
         yield FaultRun(
@@ -188,7 +189,8 @@ def first_sightings(history: Sequence[HistoryEvent]) -> list[FirstSighting]:
 
 def longest_silence_ms(sightings: Sequence[FirstSighting], since: float, until: float) -> float:
     """Return the longest interval without a new flashblock that overlaps `since`..`until`, in milliseconds."""
-    longest, last = 0.0, since
+    longest = 0.0
+    last = since
     for event in sightings:
         if event.at > since and last < until:
             longest = max(longest, event.at - last)
@@ -238,14 +240,15 @@ def check_expectation(
         )
         late = [event for event in sightings if injected_at + HALT_GRACE_S < event.at < lifted]
         if late:
-            text = f"did not halt: fault {run.run}: {len(late)} flashblocks without a majority"
+            text = f"did not halt: fault {run.run}: {len(late)} flashblocks were published without a quorum"
             texts.append(f"{text}, the first is {late[0].number}/{late[0].index}")
     return texts
 
 
 def _check_users_served(history: Sequence[HistoryEvent]) -> list[str]:
     """Return violation messages if the stream's cadence or users' preconfirmations suffered during the drill."""
-    texts, sightings = [], first_sightings(history)
+    texts = []
+    sightings = first_sightings(history)
     gaps_ms = sorted((after.at - before.at) * 1000 for before, after in pairwise(sightings))
     if percentile(gaps_ms, 99) > SERVING_INTERVAL_P99_MS_MAX:
         texts.append(f"not served: p99 between two flashblocks {percentile(gaps_ms, 99):.0f} ms")
@@ -280,11 +283,11 @@ def _check_drill_completed(
 ) -> list[str]:
     texts = []
     if len(runs) < started.count:
-        texts.append(f"unfinished: {len(runs)} of {started.count} faults were carried out")
+        texts.append(f"unfinished: only {len(runs)} of {started.count} faults were completed")
     elif not any(isinstance(event, SealedBlock) for event in history):
-        texts.append("unfinished: the sealed chain was not read, so nobody knows what was lost")
+        texts.append("unfinished: the sealed chain was not read, so losses could not be checked")
     if started.tps and not any(isinstance(event, TransactionAcknowledged) for event in history):
-        texts.append("no transaction was sent: nothing was tested")
+        texts.append("no transaction was accepted, so nothing was tested")
     return texts
 
 

@@ -20,7 +20,8 @@ class CrashAtFaultPoint(Fault):
     """Crash a process when it next reaches a fault point. The fault is timed from the crash."""
 
     def __init__(self, target: ClusterClient, victim: Victim, fault_point: str) -> None:
-        self.kind, self.victims = fault_point, [victim]
+        self.kind = fault_point
+        self.victims = [victim]
         self._target = target
         self._armed: Path | None = None
 
@@ -35,7 +36,7 @@ class CrashAtFaultPoint(Fault):
             async with asyncio.timeout(TRIGGER_S_MAX):
                 await wait_for_exit(victim.pid)
         except TimeoutError:
-            raise DrillError(f"{victim.group}/{victim.actor} did not come to {self.kind}") from None
+            raise DrillError(f"{victim.group}/{victim.actor} did not reach the fault point {self.kind}") from None
 
     async def recovered(self, run: int) -> list[HistoryEvent]:
         """Wait until the process has restarted and its group is in sync."""
@@ -53,7 +54,8 @@ class BuilderDivergence(Fault):
     kind = "diverges"
 
     def __init__(self, target: ClusterClient, group: dict[str, Any]) -> None:
-        self.victims, self.hold_s = select_victims([group], ["builder"]), HANG_S
+        self.victims = select_victims([group], ["builder"])
+        self.hold_s = HANG_S
         self._target = target
         self._armed: Path | None = None
 
@@ -93,9 +95,12 @@ def fault_point_directory(pid: int) -> Path | None:
 def fault_points_skip_reason(target: ClusterClient, actor: str = "conductor") -> str | None:
     """Return why fault points cannot be armed in this actor of the cluster, or None if they can."""
     if uses_external_binary(target, actor):
-        return f"a program of somebody else is the {actor} of a group: it has no fault points"
+        return f"a group runs an external binary as its {actor}, which has no fault points"
     if fault_point_directory(int(target.groups()[0]["actors"][actor]["pid"] or 0)) is None:
-        return f"its processes have no fault points; the drill's own cluster has, or start one with {FAULT_POINTS_VARIABLE}=DIRECTORY"
+        return (
+            "the cluster has no fault points; let the drill start its own cluster, or start one with "
+            f"{FAULT_POINTS_VARIABLE}=DIRECTORY"
+        )
     return None
 
 

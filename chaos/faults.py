@@ -15,8 +15,7 @@ from typing import Any
 import msgspec
 
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
-from flashblocks.chaos.history import ActorRestored, HistoryEvent
-from flashblocks.chaos.history import FaultInjected as FaultEvent
+from flashblocks.chaos.history import ActorRestored, FaultInjected, HistoryEvent
 from flashblocks.chaos.signalling import signal_process
 from flashblocks.chaos.target import ClusterClient, DrillError
 
@@ -29,7 +28,10 @@ HOLD_POLL_S = 0.02
 INDEX_WAIT_S_MAX = 20.0
 INDEX_POLL_S = 0.005
 
-KILL, HANG, DOWN, TRANSFER = "kill", "hang", "down", "transfer"
+KILL = "kill"
+HANG = "hang"
+DOWN = "down"
+TRANSFER = "transfer"
 
 
 class Victim(msgspec.Struct, frozen=True):
@@ -69,8 +71,8 @@ class Fault:
 def fault_events(fault: Fault, run: int, at: float) -> list[HistoryEvent]:
     """Return the history events for a fault: one per victim, or a single event if the fault has no victims."""
     if not fault.victims:
-        return [FaultEvent(at, run, fault.kind, "", "", 0)]
-    return [FaultEvent(at, run, fault.kind, one.actor, one.group, one.pid) for one in fault.victims]
+        return [FaultInjected(at, run, fault.kind, "", "", 0)]
+    return [FaultInjected(at, run, fault.kind, one.actor, one.group, one.pid) for one in fault.victims]
 
 
 def select_victims(groups: Iterable[dict[str, Any]], actors: Sequence[str]) -> list[Victim]:
@@ -82,7 +84,8 @@ class SignalFault(Fault):
     """Send SIGKILL, or send SIGSTOP followed by SIGCONT after `hold_s`."""
 
     def __init__(self, target: ClusterClient, kind: str, affected: list[Victim], hold_s: float = HANG_S) -> None:
-        self.kind, self.victims = kind, affected
+        self.kind = kind
+        self.victims = affected
         self.hold_s = hold_s if kind == HANG else 0.0
         self._target = target
         self._signal = signal.SIGKILL if kind == KILL else signal.SIGSTOP
@@ -116,7 +119,8 @@ class KillAtFlashblock(SignalFault):
 
     def __init__(self, target: ClusterClient, leader: dict[str, Any], block_fraction: float) -> None:
         super().__init__(target, KILL, select_victims([leader], ["conductor"]))
-        self._url, self._block_fraction = leader["actors"]["conductor"]["rpc"], block_fraction
+        self._url = leader["actors"]["conductor"]["rpc"]
+        self._block_fraction = block_fraction
 
     async def prepare(self) -> None:
         """Wait until the leader reaches the chosen flashblock index. Raises DrillError on timeout."""
@@ -132,7 +136,7 @@ class KillAtFlashblock(SignalFault):
                     return
                 before = index
             await asyncio.sleep(INDEX_POLL_S)
-        raise DrillError(f"{self.victims[0].group} came to no flashblock {round(last * self._block_fraction)}")
+        raise DrillError(f"{self.victims[0].group} did not reach flashblock index {round(last * self._block_fraction)}")
 
 
 class KeepDown(Fault):
@@ -141,7 +145,8 @@ class KeepDown(Fault):
     kind = DOWN
 
     def __init__(self, target: ClusterClient, affected: list[Victim], hold_s: float) -> None:
-        self.victims, self.hold_s = affected, hold_s
+        self.victims = affected
+        self.hold_s = hold_s
         self._target = target
         self._held_pids = {victim: victim.pid for victim in affected}
         self._hold_task: asyncio.Task[None] | None = None
@@ -204,7 +209,7 @@ class LeadershipTransfer(Fault):
         try:
             await self._target.client(self._url).call("conductor_transferLeader", timeout_s=TRANSFER_S_MAX)
         except (RpcRejected, RpcNoResponse) as error:
-            raise DrillError(f"{self.victims[0].group} does not hand over: {error}") from None
+            raise DrillError(f"{self.victims[0].group} failed to transfer leadership: {error}") from None
 
 
 class CombinedFault(Fault):
@@ -253,4 +258,4 @@ def send_signal(pid: int, number: signal.Signals) -> None:
     try:
         signal_process(pid, number)
     except ProcessLookupError:
-        raise DrillError(f"process {pid} is not there: endpoints.json is stale; try again in a second") from None
+        raise DrillError(f"process {pid} does not exist, so endpoints.json is stale; try again in a second") from None

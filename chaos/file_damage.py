@@ -28,8 +28,10 @@ class FileDamage(Fault):
     def __init__(
         self, target: ClusterClient, kind: str, affected: Sequence[Victim], damage_files: DamageFunction
     ) -> None:
-        self.kind, self.victims = kind, list(affected)
-        self._target, self._damage_files = target, damage_files
+        self.kind = kind
+        self.victims = list(affected)
+        self._target = target
+        self._damage_files = damage_files
         self._stopped: list[int] = []
 
     async def inject(self) -> None:
@@ -96,5 +98,5 @@ def newest_segment(directory: Path) -> Path:
     segments = [path for path in directory.rglob("*") if path.is_file() and path.suffix in (".log", ".segment")]
     written = [path for path in segments if path.read_bytes().strip(b"\0")]
     if not written:
-        raise DrillError(f"nothing to be hurt in {directory}")
+        raise DrillError(f"no log segment to damage in {directory}")
     return max(written, key=lambda path: path.name)

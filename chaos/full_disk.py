@@ -26,7 +26,8 @@ class FullDisk(Fault):
     kind = "full disk"
 
     def __init__(self, target: ClusterClient, group: dict[str, Any]) -> None:
-        self.victims, self.hold_s = select_victims([group], ACTORS), 2 * HANG_S
+        self.victims = select_victims([group], ACTORS)
+        self.hold_s = 2 * HANG_S
         self._target = target
         self._ballast = Path(target.endpoints()["data_dir"]) / group["name"] / BALLAST_FILE
 
@@ -36,7 +37,7 @@ class FullDisk(Fault):
 
     def _fill(self) -> None:
         if not os.path.ismount(self._ballast.parent):
-            raise DrillError(f"{self._ballast.parent} is not a file system of its own")
+            raise DrillError(f"cannot fill {self._ballast.parent}: it is not a separate file system")
         fill_file_system(self._ballast)
 
     async def lift(self) -> None:
@@ -95,4 +96,4 @@ def full_disk_skip_reason(target: ClusterClient) -> str | None:
     endpoints = target.endpoints()
     if os.path.ismount(Path(endpoints["data_dir"]) / endpoints["groups"][0]["name"]):
         return None
-    return "its groups have no disks of their own; the drill's own cluster has, when it is started by root"
+    return "the groups have no separate file systems; run the drill as root and let it start its own cluster"

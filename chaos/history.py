@@ -209,7 +209,9 @@ def parse_sealed_block(source: str, response: Any) -> SealedBlock:
     """
     try:
         hashes = tuple(str(transaction) for transaction in response["transactions"])
-        number, block_hash, parent_hash = to_int(response["number"]), str(response["hash"]), str(response["parentHash"])
+        number = to_int(response["number"])
+        block_hash = str(response["hash"])
+        parent_hash = str(response["parentHash"])
     except (TypeError, KeyError) as error:
         raise WireError(f"not a block: {error!r}") from None
     jovian = str(response.get("extraData")).startswith("0x01")

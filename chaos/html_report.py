@@ -19,19 +19,19 @@ GUARANTEE_LABELS = {
     1: "no equivocation",
     2: "no preconfirmation lost",
     3: "one block per height",
-    4: "no stale leader speaks",
-    5: "0, 1, 2 … once each",
+    4: "no stale leader publishes",
+    5: "every index once, in order",
     6: "pending never null or stale",
 }
 LEGEND = (
-    ("var(--g0)", "leads (epoch)"),
-    ("var(--hurt)", "hurt until back and level"),
+    ("var(--g0)", "leader (epoch)"),
+    ("var(--faulty)", "faulty until back in sync"),
     ("var(--first)", "index 0"),
     ("var(--tick)", "flashblock"),
     ("var(--silence)", "no flashblock"),
     ("var(--fault)", "fault"),
     ("var(--lifted)", "undone"),
-    ("var(--upgraded)", "new rules"),
+    ("var(--upgraded)", "network upgrade"),
 )
 
 DrillOutcome = tuple[str, Sequence[HistoryEvent], DrillResult]
@@ -41,7 +41,7 @@ def render_report(outcomes: Sequence[DrillOutcome]) -> str:
     """Return the HTML report for the given drill outcomes."""
     style = files("flashblocks.chaos").joinpath("report.css").read_text()
     failed = sum(result.verdict == "fail" for _, _, result in outcomes)
-    title = "Drills: all promises kept" if not failed else f"Drills: {failed} of {len(outcomes)} failed"
+    title = "Drills: all guarantees held" if not failed else f"Drills: {failed} of {len(outcomes)} failed"
     started_at = min(
         (event.at for _, history, _ in outcomes for event in history[:1] if isinstance(event, DrillStarted)), default=0
     )
@@ -51,8 +51,8 @@ def render_report(outcomes: Sequence[DrillOutcome]) -> str:
         '<meta name="viewport" content="width=device-width, initial-scale=1">',
         f"<title>{escape(title)}</title><style>{style}</style></head><body>",
         f"<h1>{escape(title)}</h1>",
-        f'<p class="sub">{len(outcomes)} drills, begun {when}. Judged from the histories alone: '
-        "what subscribers of every proxy and conductor, and clients of the rpc-nodes saw.</p>",
+        f'<p class="sub">{len(outcomes)} drills, started {when}. Evaluated from the recorded histories alone: '
+        "the observations of subscribers to every proxy and conductor, and of rpc-node clients.</p>",
         _overview_table(outcomes),
         *(_drill_section(*outcome) for outcome in outcomes),
         "</body></html>",
@@ -87,10 +87,10 @@ def _drill_section(name: str, history: Sequence[HistoryEvent], result: DrillResu
     limits = (drill.bound.p50_ms, drill.bound.p99_ms) if drill is not None and drill.bound is not None else None
     parts = [f'<section id="{escape(name)}"><div class="head"><h2>{escape(name)}</h2>{_badge(result.verdict)}</div>']
     if drill is not None:
-        parts.append(f'<p class="sub">{escape(drill.title)}. The stream should be: {drill.expect}.</p>')
+        parts.append(f'<p class="sub">Fault: {escape(drill.title)}. Expected stream behaviour: {drill.expect}.</p>')
     parts += [_stats_row(result), _guarantee_badges(result), _violation_list(result)]
     if result.runs or chart.sightings:
-        parts += ["<h3>The whole drill</h3>", f'<div class="picture">{chart.overview()}</div>', _legend()]
+        parts += ["<h3>Timeline</h3>", f'<div class="picture">{chart.overview()}</div>', _legend()]
     if len(result.runs) > 1:
         parts.append("<h3>Time to the next flashblock, milliseconds</h3>")
         parts.append(f'<div class="picture">{gap_bars(result.runs, limits)}</div>')
@@ -109,7 +109,7 @@ def _stats_row(result: DrillResult) -> str:
         (f"{result.blocks}", "blocks"),
         (f"{result.acknowledged}", "transactions accepted"),
         (f"{result.preconfirmed}", "preconfirmed"),
-        (f"{result.included}", "found sealed"),
+        (f"{result.included}", "sealed"),
         (f"{result.seed}", "seed"),
     )
     return stats_row(entries)
@@ -120,7 +120,7 @@ def _guarantee_badges(result: DrillResult) -> str:
         f'<span class="badge {"pass" if held else "fail"}">{"✓" if held else "✗"} {number} {GUARANTEE_LABELS[number]}</span>'
         for number, held in guarantees_held(result).items()
     ]
-    return f'<div class="promises">{"".join(chips)}</div>'
+    return f'<div class="guarantees">{"".join(chips)}</div>'
 
 
 def _violation_list(result: DrillResult) -> str:
@@ -133,7 +133,7 @@ def _violation_list(result: DrillResult) -> str:
 
 def _legend() -> str:
     items = "".join(f'<i style="background:{colour}"></i>{text}' for colour, text in LEGEND)
-    return f'<p class="legend">{items} – the small ticks in a group\'s lane are what its own conductor said</p>'
+    return f'<p class="legend">{items} – small ticks in a group\'s lane are flashblocks from its conductor</p>'
 
 
 def _close_ups(chart: TimelineChart, runs: Sequence[FaultRun]) -> str:
@@ -143,7 +143,7 @@ def _close_ups(chart: TimelineChart, runs: Sequence[FaultRun]) -> str:
         opened = " open" if position == 0 else ""
         drawn = chart.close_up(run)
         parts.append(f'<details{opened}><summary>{escape(title)}</summary><div class="picture">{drawn}</div></details>')
-    return f"<h3>Close up, the slowest first</h3>{''.join(parts)}"
+    return f"<h3>Fault details, slowest recovery first</h3>{''.join(parts)}"
 
 
 def _runs_table(runs: Sequence[FaultRun]) -> str:
@@ -157,7 +157,7 @@ def _runs_table(runs: Sequence[FaultRun]) -> str:
     header = (
         '<tr><th class="number">fault</th><th>kind</th><th>group</th><th>actor</th><th>leader</th>'
         '<th class="number">epoch</th><th class="number">next flashblock, ms</th>'
-        '<th class="number">longest silence, ms</th><th class="number">back and level, s</th></tr>'
+        '<th class="number">longest silence, ms</th><th class="number">back in sync, s</th></tr>'
     )
     return f"<details><summary>All faults</summary><table>{header}{rows}</table></details>"
 

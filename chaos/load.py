@@ -33,14 +33,16 @@ from flashblocks.wire.external_stream import ExternalFlashblock
 from flashblocks.wire.frames import FlashblockFrame
 from flashblocks.wire.keccak import keccak256
 
-TRANSFER, ERC20 = "transfer", "erc20"
+TRANSFER = "transfer"
+ERC20 = "erc20"
 MIXES = (TRANSFER, ERC20)
 CONCURRENT_SENDS_MAX = 4_096
 CONNECTIONS_MAX = 900
 """Concurrent connections, as if each transaction came from its own wallet. A node allows 1,024 per address."""
 SEND_S_MAX = 5.0
 RPC_ATTEMPTS_MAX = 40
-RETRY_S, RETRY_S_MAX = 0.25, 2.0
+RETRY_S = 0.25
+RETRY_S_MAX = 2.0
 SEALED_POLL_S = 0.2
 SETTLE_S_MAX = 15.0
 DEPLOY_S_MAX = 30.0
@@ -48,6 +50,12 @@ POLL_RECEIPT_S = 0.05
 CONCURRENT_RECEIPT_POLLS_MAX = 32
 """Limit on transactions whose receipt is polled at once, so that polling does not overload a lagging node."""
 ALREADY_KNOWN_ERRORS = ("already known", "already imported", "nonce too low")
+REPORTED_ERROR_NAMES = {
+    "RpcRejected": "RpcRefused",
+    "RpcNoResponse": "RpcUnknown",
+    "RpcResponseTooLarge": "RpcAnswerTooLarge",
+}
+"""The released name of each exception class in the keys of a report's `errors`, which `--json` prints."""
 
 
 class LoadError(RuntimeError):
@@ -102,7 +110,7 @@ class LoadGenerator:
         if unknown or not options.mix:
             raise LoadError(f"--mix: choose from {', '.join(MIXES)}")
         if options.tps <= 0:
-            raise LoadError("--tps must be more than 0")
+            raise LoadError("--tps must be greater than 0")
         self._options = options
         self._record = record
         self._streams: Sequence[str] = endpoints["stream"]
@@ -153,7 +161,7 @@ class LoadGenerator:
             with contextlib.suppress(RpcNoResponse, RpcRejected):
                 return await call()
             await asyncio.sleep(RETRY_S)
-        raise LoadError(f"the RPC at {self._rpc.url} does not answer")
+        raise LoadError(f"the RPC endpoint at {self._rpc.url} is not responding")
 
     async def _deploy_token(self) -> bytes:
         first = self._senders.all[0]
@@ -293,17 +301,20 @@ class LoadGenerator:
             timing = self._timings.get(bytes.fromhex(text[2:]))
             if timing is not None:
                 self._counts["sealed"] += 1
-                timing.sealed, timing.number = at, self._sealed_up_to
+                timing.sealed = at
+                timing.number = self._sealed_up_to
                 self._record_event(TransactionIncluded(at, text, self._sealed_up_to))
 
     async def _wait_until_sealed(self) -> None:
         """Wait until all sent transactions are sealed, or until none has been sealed for SETTLE_S_MAX."""
-        sealed, deadline = self._counts["sealed"], time.monotonic() + SETTLE_S_MAX
+        sealed = self._counts["sealed"]
+        deadline = time.monotonic() + SETTLE_S_MAX
         while time.monotonic() < deadline:
             if not self._tasks and all(timing.sealed for timing in self._timings.values() if timing.sent):
                 return
             if self._counts["sealed"] > sealed:
-                sealed, deadline = self._counts["sealed"], time.monotonic() + SETTLE_S_MAX
+                sealed = self._counts["sealed"]
+                deadline = time.monotonic() + SETTLE_S_MAX
             await asyncio.sleep(SEALED_POLL_S)
 
     def _report(self, duration_s: float) -> LoadReport:
@@ -342,7 +353,8 @@ def _hex(value: bytes) -> str:
 
 
 def _error_summary(error: Exception) -> str:
-    return f"{type(error).__name__}: {error}"[:120]
+    name = type(error).__name__
+    return f"{REPORTED_ERROR_NAMES.get(name, name)}: {error}"[:120]
 
 
 async def drill_load(endpoints: Mapping[str, Any], tps: float, record: Callable[[HistoryEvent], None]) -> None:

@@ -28,7 +28,9 @@ TABLE = "flashblocks_drill"
 NFT_S_MAX = 10.0
 RESCAN_S = 0.1
 ESTABLISHED = 0x01
-BOTH, INTO, OUT_OF = "partition", "deaf", "mute"
+BOTH = "partition"
+INTO = "deaf"
+OUT_OF = "mute"
 
 
 class Socket(msgspec.Struct, frozen=True):
@@ -60,7 +62,8 @@ def connections_between(left: Iterable[Socket], right: Iterable[Socket]) -> set[
 def flows_to_drop(pairs: Iterable[tuple[int, int]], direction: str) -> set[tuple[int, int]]:
     """Return the (source port, destination port) pairs to drop: the left side's inbound traffic, outbound, or both."""
     pairs = set(pairs)
-    outgoing, incoming = pairs, {(right, left) for left, right in pairs}
+    outgoing = pairs
+    incoming = {(right, left) for left, right in pairs}
     return {BOTH: outgoing | incoming, INTO: incoming, OUT_OF: outgoing}[direction]
 
 
@@ -97,7 +100,8 @@ class NetworkPartition(Fault):
         direction: str = BOTH,
         hold_s: float = HANG_S,
     ) -> None:
-        self.kind, self.hold_s = direction, hold_s
+        self.kind = direction
+        self.hold_s = hold_s
         self.victims: list[Victim] = select_victims(left, ["conductor"])
         self._target = target
         self._sides = [[one.pid for one in select_victims(side, ACTORS)] for side in (left, right)]
@@ -212,5 +216,5 @@ def remove_stale_tables() -> None:
 def partition_skip_reason(target: ClusterClient) -> str | None:
     """Return why network partitions cannot be injected on this machine, or None if they can."""
     if os.geteuid() != 0 or shutil.which("nft") is None:
-        return "it cuts connections with nftables: it needs root and the program nft (apt-get install nftables)"
+        return "network partitions require root and the nft command (apt-get install nftables)"
     return None

@@ -29,7 +29,7 @@ async def operator_call(
     try:
         return await target.client(url).call(method, *params, timeout_s=TRANSFER_S_MAX)
     except (RpcRejected, RpcNoResponse) as error:
-        raise DrillError(f"{group['name']}/{actor} refuses {method}: {error}") from None
+        raise DrillError(f"{group['name']}/{actor} failed {method}: {error}") from None
 
 
 async def transfer_leadership(target: ClusterClient, leader: dict[str, Any], successor: dict[str, Any]) -> None:
@@ -46,8 +46,11 @@ class ReversibleCalls(Fault):
     """Base class of faults made of RPC calls that other calls undo, even if the drill is aborted."""
 
     def __init__(self, target: ClusterClient, groups: Sequence[dict[str, Any]], actor: str, hold_s: float) -> None:
-        self.victims, self.hold_s = select_victims(groups, [actor]), hold_s
-        self._target, self._groups, self._actor = target, groups, actor
+        self.victims = select_victims(groups, [actor])
+        self.hold_s = hold_s
+        self._target = target
+        self._groups = groups
+        self._actor = actor
         self._undo: list[tuple[str, bytes]] = []
 
     def register_undo(self, url: str, method: str, *params: Any) -> None:
@@ -90,7 +93,7 @@ class StandaloneOverride(KeepDown):
                 _, self._standalone_url = max(statuses, key=lambda one: _position(one[0] or {}))
                 return
             await asyncio.sleep(HALTED_POLL_S)
-        raise DrillError("a majority of conductors is dead and somebody leads")
+        raise DrillError("a majority of conductors is down, but a survivor still reports a leader or does not respond")
 
     async def inject(self) -> None:
         """Call conductor_overrideLeader on the selected survivor."""
@@ -102,7 +105,9 @@ class StandaloneOverride(KeepDown):
         found = await super().recovered(run)
         status = await self._target.status(self._standalone_url)
         if status is None or status["role"] == "overridden":
-            raise DrillError(f"{self._survivors[self._standalone_url]['name']} still goes on alone")
+            raise DrillError(
+                f"{self._survivors[self._standalone_url]['name']} still leads standalone after the quorum returned"
+            )
         return found
 
     def abandon(self) -> None:
@@ -135,14 +140,17 @@ class OperatorRewind(Fault):
     kind = "rewind"
 
     def __init__(self, target: ClusterClient, leader: dict[str, Any], blocks: int) -> None:
-        self._target, self._leader, self._blocks, self.victims = target, leader, blocks, []
+        self._target = target
+        self._leader = leader
+        self._blocks = blocks
+        self.victims = []
 
     async def inject(self) -> None:
         """Call conductor_rewind on the leader."""
         url = self._leader["actors"]["conductor"]["rpc"]
         status = await self._target.status(url)
         if status is None:
-            raise DrillError(f"{self._leader['name']}/conductor does not answer")
+            raise DrillError(f"{self._leader['name']}/conductor is not responding")
         block = max(0, status["sealed"] - self._blocks)
         await operator_call(
             self._target, self._leader, "conductor", url, "conductor_rewind", hex(block), None, "a drill"
@@ -172,7 +180,8 @@ class TransferToPaused(PauseConductors):
 
     def __init__(self, target: ClusterClient, leader: dict[str, Any], successor: dict[str, Any]) -> None:
         super().__init__(target, [successor])
-        self._leader, self._successor = leader, successor
+        self._leader = leader
+        self._successor = successor
 
     async def inject(self) -> None:
         """Transfer leadership to the paused conductor."""

@@ -35,7 +35,8 @@ class TransferToUnready(SignalFault):
     def __init__(self, target: ClusterClient, leader: dict[str, Any], successor: dict[str, Any]) -> None:
         super().__init__(target, HANG, select_victims([successor], ["op-node"]))
         self.kind = "handed to who is not ready"
-        self._from, self._to = leader, successor
+        self._from = leader
+        self._to = successor
 
     async def prepare(self) -> None:
         """Stop the successor's op-node."""
@@ -89,7 +90,7 @@ class FailingTransactions(Fault):
         for transaction in self._hashes:
             receipt = await self._receipt(transaction)
             if int(receipt["status"], 16) != 0:
-                raise DrillError(f"{transaction} was to fail and did not")
+                raise DrillError(f"{transaction} succeeded but was expected to fail")
         return [ActorRestored(time.time(), run, 0)]
 
     async def _receipt(self, transaction: str) -> dict[str, Any]:
@@ -151,9 +152,11 @@ class RayProcessKilled(Fault):
     """Kill one of Ray's own processes, none of which is on the data path."""
 
     def __init__(self, target: ClusterClient, process: str) -> None:
-        self.kind, self.hold_s = f"kill {process}", RAY_OUTAGE_S
+        self.kind = f"kill {process}"
+        self.hold_s = RAY_OUTAGE_S
         self.victims: list[Victim] = []
-        self._target, self._process = target, process
+        self._target = target
+        self._process = process
 
     async def inject(self) -> None:
         """Send SIGKILL to the Ray process. Raises DrillError if it is not found."""
@@ -161,7 +164,7 @@ class RayProcessKilled(Fault):
         marker = "" if state is None else f"{MARKER_VARIABLE}={state.marker}"
         found = [pid for pid in marked_processes(marker) if _process_name(pid) == self._process] if marker else []
         if not found:
-            raise DrillError(f"{self._process} is not found among the cluster's processes")
+            raise DrillError(f"the cluster has no process named {self._process}")
         for pid in found:
             os.kill(pid, signal.SIGKILL)
 

@@ -28,16 +28,19 @@ class ParameterFault(Fault):
     def __init__(
         self, target: ClusterClient, groups: Sequence[dict[str, Any]], kind: str, parameter: str, value: float
     ) -> None:
-        self.kind, self.hold_s = kind, HANG_S
+        self.kind = kind
+        self.hold_s = HANG_S
         self.victims = select_victims(groups, ACTORS)
-        self._target, self._parameter, self._value = target, parameter, value
+        self._target = target
+        self._parameter = parameter
+        self._value = value
 
     async def inject(self) -> None:
         """Set the parameter. Raises DrillError if a process was started without fault points."""
         for victim in self.victims:
             directory = fault_point_directory(victim.pid)
             if directory is None:
-                raise DrillError(f"{victim.group}/{victim.actor} has no {self._parameter} that could be turned")
+                raise DrillError(f"cannot set {self._parameter}: {victim.group}/{victim.actor} has no fault points")
             (directory / f"{victim.pid}.{self._parameter}").write_text(str(self._value))
 
     def abandon(self) -> None:

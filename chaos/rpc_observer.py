@@ -85,5 +85,6 @@ class RpcObserver:
         if message.get("method") != "eth_subscription":
             return
         invalidation = message["params"]["result"]
-        number, transactions = int(invalidation["blockNumber"], 16), tuple(invalidation["transactions"])
+        number = int(invalidation["blockNumber"], 16)
+        transactions = tuple(invalidation["transactions"])
         self._record(PreconfirmationInvalidated(time.time(), self.name, number, transactions))

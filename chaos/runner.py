@@ -44,7 +44,8 @@ This exceeds the block time, because a component that flashblocks do not need ma
 sealed.
 """
 OBSERVE_S = 2.0
-PAUSE_S_MIN, PAUSE_S_MAX = 0.5, 2.5
+PAUSE_S_MIN = 0.5
+PAUSE_S_MAX = 2.5
 SETTLE_S_MAX = 60.0
 POLL_S = 0.01
 
@@ -75,7 +76,8 @@ class StreamProgress:
 
     def update(self) -> None:
         """Process the events appended to the history since the last update."""
-        events, self._position = self._history[self._position :], len(self._history)
+        events = self._history[self._position :]
+        self._position = len(self._history)
         for event in events:
             if not isinstance(event, FlashblockSeen) or not event.edge:
                 continue
@@ -84,7 +86,8 @@ class StreamProgress:
                 self._newest = (event.number, event.index)
                 self.newest_seen_at = event.at
             if event.epoch > self.epoch:
-                self.epoch, self.epoch_at = event.epoch, event.at
+                self.epoch = event.epoch
+                self.epoch_at = event.at
 
 
 class DrillRunner:
@@ -94,7 +97,10 @@ class DrillRunner:
         self, target: ClusterClient, drill: Drill, options: DrillOptions, print_progress: Callable[[str], None]
     ) -> None:
         self.history: list[HistoryEvent] = []
-        self._target, self._drill, self._options, self._print_progress = target, drill, options, print_progress
+        self._target = target
+        self._drill = drill
+        self._options = options
+        self._print_progress = print_progress
         self._random = random.Random(options.seed)
         self._stream = StreamProgress(self.history)
         self._background: list[asyncio.Task[Any]] = []
@@ -113,7 +119,8 @@ class DrillRunner:
             raise
 
     async def _run(self, load: LoadFactory) -> None:
-        options, drill = self._options, self._drill
+        options = self._options
+        drill = self._drill
         self.history.append(
             DrillStarted(
                 at=time.time(),
@@ -145,7 +152,8 @@ class DrillRunner:
 
     def _create_observers(self) -> list[Coroutine[Any, Any, None]]:
         """Create observers for every proxy (JSON and binary frames), every conductor's stream and every rpc-node."""
-        endpoints, record = self._target.endpoints(), self.history.append
+        endpoints = self._target.endpoints()
+        record = self.history.append
         observers: list[Coroutine[Any, Any, None]] = []
         for number, url in enumerate(endpoints["stream"]):
             for kind in ("text", "frames"):
@@ -217,7 +225,8 @@ class DrillRunner:
 
     async def _wait_for_next_flashblock(self, since: float, epoch_before: int) -> None:
         """Wait until the stream resumes after `since`, either in a new epoch or lastingly in the old one."""
-        stream, deadline = self._stream, time.monotonic() + NEXT_FLASHBLOCK_S_MAX
+        stream = self._stream
+        deadline = time.monotonic() + NEXT_FLASHBLOCK_S_MAX
         first = 0.0
         while time.monotonic() < deadline:
             stream.update()
@@ -232,7 +241,8 @@ class DrillRunner:
 
     async def _wait_for_steady_state(self) -> None:
         """Wait until every proxy subscriber has received new flashblocks, then pause for a seeded random time."""
-        stream, deadline = self._stream, time.monotonic() + STEADY_S_MAX
+        stream = self._stream
+        deadline = time.monotonic() + STEADY_S_MAX
         stream.update()
         stream.counts = dict.fromkeys(self._sources, 0)
         while True:
@@ -244,7 +254,9 @@ class DrillRunner:
             if min(stream.counts.values()) >= STEADY_FLASHBLOCKS:
                 break
             if time.monotonic() > deadline:
-                raise DrillError(f"the stream is not steady: seen in {STEADY_S_MAX:.0f} s: {stream.counts}")
+                raise DrillError(
+                    f"the stream is not steady; flashblocks per subscriber in {STEADY_S_MAX:.0f} s: {stream.counts}"
+                )
             await asyncio.sleep(5 * POLL_S)
         await asyncio.sleep(self._random.uniform(PAUSE_S_MIN, PAUSE_S_MAX))
 
@@ -252,7 +264,8 @@ class DrillRunner:
         """Wait until every node has sealed the last streamed block, and return the range of blocks to read."""
         numbers = [event.number for event in self.history if isinstance(event, FlashblockSeen) and event.edge]
         rebuilt = [event.number + 1 for event in self.history if isinstance(event, RewindAnnounced)]
-        first, last = min(numbers + rebuilt), max(numbers)
+        first = min(numbers + rebuilt)
+        last = max(numbers)
         deadline = time.monotonic() + SETTLE_S_MAX
         heads: dict[str, int | None] = {}
         while time.monotonic() < deadline:
@@ -260,7 +273,7 @@ class DrillRunner:
             if all(head is not None and head >= last for head in heads.values()):
                 return first, last
             await asyncio.sleep(10 * POLL_S)
-        raise DrillError(f"block {last} is not everywhere after {SETTLE_S_MAX:.0f} s: {heads}")
+        raise DrillError(f"not every node has block {last} after {SETTLE_S_MAX:.0f} s; heads: {heads}")
 
     async def _read_chain(self, first: int, last: int) -> None:
         for source, url in self._nodes():
@@ -279,7 +292,7 @@ class DrillRunner:
         self._print_progress(
             f"{run.run:3}/{self._options.count}  {run.fault} {'/'.join(filter(None, (run.group, run.actor)))}  "
             f"leader {run.leader} → {run.new_leader} (epoch {run.epoch})  "
-            f"next flashblock {run.gap_ms:.0f} ms  back and level {run.restored_ms:.0f} ms"
+            f"next flashblock {run.gap_ms:.0f} ms  back in sync {run.restored_ms:.0f} ms"
         )
 
 

@@ -22,7 +22,9 @@ def signal_process(pid: int, number: signal.Signals) -> None:
     elif _remote_hosts:
         _remote_hosts[-1].signal(pid, number)
     else:
-        raise ProcessLookupError(f"{pid} stands for a process of another host, and no host can be reached")
+        raise ProcessLookupError(
+            f"process {pid} runs on another host, and there is no connection to the cluster's hosts"
+        )
 
 
 @contextlib.contextmanager
@@ -50,5 +52,5 @@ def remote_hosts_skip_reason(target: ClusterClient) -> str | None:
     """Return a skip reason if the cluster has processes on other hosts, whose files and sockets are out of reach."""
     pids = [int(actor["pid"] or 0) for group in target.groups() for actor in group["actors"].values()]
     if any(is_remote_pid(pid) for pid in pids):
-        return "it needs files or connections of processes that live on other hosts; signals and RPC reach those"
+        return "the drill needs local access to files or sockets, but the cluster's processes run on other hosts"
     return None

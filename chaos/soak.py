@@ -40,14 +40,15 @@ from flashblocks.chaos.target import ClusterClient
 
 COUNT_DEFAULT: Final = 100
 TPS_DEFAULT: Final = 10.0
-HANG_S_MIN, HANG_S_MAX = 0.5, 4.0
+HANG_S_MIN = 0.5
+HANG_S_MAX = 4.0
 LEADER_SHARE: Final = 0.6
 """Probability that a fault targets the leader group rather than a follower."""
 KIND_WEIGHTS: Final = {KILL: 5, HANG: 3, TRANSFER: 2}
 GROUP_WEIGHT: Final = 1
 """Weight of targeting a whole group, where each single actor has weight 1."""
 EXIT_FAILED = 1
-TITLE: Final = "random kills, hangs and transfers for minutes on end, and what every process grew by"
+TITLE: Final = "inject random kills, hangs and leadership transfers for many minutes and report resource growth"
 
 
 class SoakResult(msgspec.Struct, frozen=True):
@@ -74,7 +75,7 @@ def random_fault(context: FaultContext) -> Fault:
 
 SOAK: Final = Drill(
     name="soak",
-    title="random kills, hangs and transfers, one after the other",
+    title="a sequence of random kills, hangs and leadership transfers",
     row="chaos tests: ≥ 100 random faults in 20 minutes",
     fault=random_fault,
     slow=True,
@@ -85,11 +86,9 @@ async def soak(
     target: ClusterClient, options: DrillOptions, print_progress: Callable[[str], None]
 ) -> tuple[SoakResult, DrillRunner]:
     """Run a soak test on a running cluster. Raises DrillError if a fault could not be completed."""
-    runner, resources, started_at = (
-        DrillRunner(target, SOAK, options, print_progress),
-        ResourceMonitor(target),
-        time.monotonic(),
-    )
+    runner = DrillRunner(target, SOAK, options, print_progress)
+    resources = ResourceMonitor(target)
+    started_at = time.monotonic()
 
     def load(record: Callable[[Any], None]) -> Any:
         return drill_load(target.endpoints(), options.tps, record)
@@ -121,7 +120,7 @@ def format_soak_result(soak_result: SoakResult) -> str:
         f"lost {result.lost}   duplicates {result.duplicates}   gaps {result.gaps}",
         "faults: " + ", ".join(f"{name} {count}" for name, count in soak_result.faults.items()),
         f"next flashblock after the fault: p50 {result.gap_ms_p50:.0f} ms, p99 {result.gap_ms_p99:.0f} ms",
-        *(f"  broken: {text}" for text in result.violations[:20]),
+        *(f"  violation: {text}" for text in result.violations[:20]),
         growth_table(soak_result.growth),
     ]
     return "\n".join(lines)
@@ -129,11 +128,22 @@ def format_soak_result(soak_result: SoakResult) -> str:
 
 def configure(parser: argparse.ArgumentParser) -> None:
     """Add the options of `flashblocks drill soak` to `parser`."""
-    parser.add_argument("--count", type=int, default=COUNT_DEFAULT, help="faults")
-    parser.add_argument("--seed", type=int, default=1, help="for the faults and their moments")
-    parser.add_argument("--tps", type=float, default=TPS_DEFAULT, help="transactions per second meanwhile")
-    parser.add_argument("--name", default=None, help="a running cluster; without one the soak starts its own")
-    parser.add_argument("--json", action="store_true", help="print the outcome as JSON, progress on stderr")
+    parser.add_argument("--count", type=int, default=COUNT_DEFAULT, help="number of faults to inject")
+    parser.add_argument(
+        "--seed", type=int, default=1, help="random seed for the kind, timing and victims of the faults"
+    )
+    parser.add_argument(
+        "--tps",
+        type=float,
+        default=TPS_DEFAULT,
+        help="background load during the soak test, in transactions per second; 0 sends none",
+    )
+    parser.add_argument(
+        "--name",
+        default=None,
+        help="name of the running cluster to use (default: the only running cluster, or else a temporary one)",
+    )
+    parser.add_argument("--json", action="store_true", help="print the result as JSON on stdout and progress on stderr")
 
 
 def run(options: argparse.Namespace, print_progress: Callable[[str], None]) -> int:

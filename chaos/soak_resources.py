@@ -53,7 +53,8 @@ class ResourceMonitor:
     """Samples every process listed in endpoints.json, including processes that start later."""
 
     def __init__(self, target: ClusterClient, proc: Path = PROC) -> None:
-        self._target, self._proc = target, proc
+        self._target = target
+        self._proc = proc
         self._samples: dict[tuple[str, int], list[ResourceSample]] = {}
 
     async def watch(self) -> None:
@@ -121,7 +122,7 @@ def _mib(amount_bytes: int) -> float:
 
 def growth_table(growth: Sequence[ResourceGrowth]) -> str:
     """Format resource growth as a table with one row per process."""
-    lines = ["process                        lived      memory MiB (warm → last, most)      files"]
+    lines = ["process                        uptime     memory MiB (warm → last, peak)      open files"]
     for one in growth:
         memory = f"{one.resident_mib_warm:6.1f} → {one.resident_mib_last:6.1f} ({one.resident_mib_most:6.1f})"
         files = f"{one.descriptors_warm} → {one.descriptors_last} ({one.descriptors_most})"

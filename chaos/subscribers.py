@@ -100,8 +100,11 @@ class Subscriber:
     """A stream subscriber that reconnects until cancelled and records every message as a history event."""
 
     def __init__(self, name: str, url: str, record: EventRecorder, *, frames: bool, edge: bool = True) -> None:
-        self.name, self.url = name, url
-        self._record, self._frames, self._edge = record, frames, edge
+        self.name = name
+        self.url = url
+        self._record = record
+        self._frames = frames
+        self._edge = edge
 
     async def run(self) -> None:
         """Read the stream until cancelled. A lost connection is recorded and reopened."""

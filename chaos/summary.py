@@ -33,7 +33,7 @@ def catalogue_json(drills: Sequence[Drill]) -> list[dict[str, Any]]:
 def catalogue_table(drills: Sequence[Drill]) -> str:
     """Format the catalogue as a table of each drill's name, expected stream behaviour, bound and fault."""
     width = max(len(drill.name) for drill in drills)
-    lines = [f"{'drill':<{width}}  {'the stream':<10}  {'bound p50/p99':<15}  what it injects"]
+    lines = [f"{'drill':<{width}}  {'stream':<10}  {'bound p50/p99':<15}  fault"]
     for drill in drills:
         slow = " (slow)" if drill.slow else ""
         lines.append(f"{drill.name:<{width}}  {drill.expect:<10}  {format_bound(drill.bound):<15}  {drill.title}{slow}")
@@ -58,7 +58,7 @@ def results_table(results: Sequence[DrillResult]) -> str:
             f"{result.duplicates:>3}  {result.gaps:>4}  {result.flashblocks:>11}  {result.included:>9}"
         )
     for result in results:
-        lines += [f"{result.drill} broken: {text}" for text in result.violations[:VIOLATIONS_SHOWN]]
+        lines += [f"{result.drill} violation: {text}" for text in result.violations[:VIOLATIONS_SHOWN]]
     return "\n".join(lines)
 
 
@@ -71,7 +71,7 @@ def format_result(result: DrillResult) -> str:
         f"next flashblock after the fault: p50 {result.gap_ms_p50:.0f} ms, p99 {result.gap_ms_p99:.0f} ms"
         + _bound_suffix(result),
     ]
-    lines += [f"  broken: {text}" for text in result.violations[:VIOLATIONS_SHOWN]]
+    lines += [f"  violation: {text}" for text in result.violations[:VIOLATIONS_SHOWN]]
     if len(result.violations) > VIOLATIONS_SHOWN:
         lines.append(f"  … and {len(result.violations) - VIOLATIONS_SHOWN} more; see the history")
     return "\n".join(lines)
@@ -81,4 +81,4 @@ def _bound_suffix(result: DrillResult) -> str:
     drill = CATALOGUE.get(result.drill)
     if drill is None or drill.bound is None or result.within_bound is None:
         return ""
-    return f" (bound {format_bound(drill.bound)}: {'kept' if result.within_bound else 'not kept'})"
+    return f" (bound {format_bound(drill.bound)}: {'met' if result.within_bound else 'missed'})"

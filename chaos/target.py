@@ -99,7 +99,7 @@ class ClusterClient:
         deadline = time.monotonic() + timeout_s
         while (found := await self.active_leader()) is None:
             if time.monotonic() > deadline:
-                raise DrillError(f"no group leads and sequences for {timeout_s:.0f} s; look at `flashblocks status`")
+                raise DrillError(f"no leader is sequencing after {timeout_s:.0f} s; see `flashblocks status`")
             await asyncio.sleep(POLL_S)
         return found
 
@@ -112,14 +112,14 @@ class ClusterClient:
             if pid not in (0, old_pid) and await self._is_in_sync(found):
                 return pid
             await asyncio.sleep(2 * POLL_S)
-        raise DrillError(f"{group}/{actor} (pid {old_pid}) is not back and level after {timeout_s:.0f} s")
+        raise DrillError(f"{group}/{actor} (pid {old_pid}) is not running and in sync after {timeout_s:.0f} s")
 
     async def wait_for_groups(self, timeout_s: float) -> None:
         """Wait until every group is running and in sync. Raises DrillError after `timeout_s`."""
         deadline = time.monotonic() + timeout_s
         while behind := [group["name"] for group in self.groups() if not await self._is_in_sync(group)]:
             if time.monotonic() > deadline:
-                raise DrillError(f"{', '.join(behind)}: not level after {timeout_s:.0f} s; see `flashblocks status`")
+                raise DrillError(f"{', '.join(behind)}: not in sync after {timeout_s:.0f} s; see `flashblocks status`")
             await asyncio.sleep(POLL_S)
 
     async def _is_in_sync(self, group: Group) -> bool:
@@ -153,7 +153,7 @@ class ClusterClient:
                     *(self.client(url).call("eth_getBlockByNumber", hex(n), False, timeout_s=10.0) for n in numbers)
                 )
             except (RpcRejected, RpcNoResponse) as error:
-                raise DrillError(f"{source} does not answer blocks {start}…: {error}") from None
+                raise DrillError(f"failed to read blocks from {source}, starting at {start}: {error}") from None
             for number, response in zip(numbers, responses, strict=True):
                 if response is None:
                     raise DrillError(f"{source} at {url} does not have block {number}")

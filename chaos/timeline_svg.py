@@ -25,9 +25,14 @@ from flashblocks.chaos.history import (
     UpgradeActivated,
 )
 
-WIDTH_PX, LABEL_PX, RIGHT_PX = 1180, 150, 14
-LANE_PX, LANE_GAP_PX, AXIS_PX = 18, 5, 24
-CLOSE_UP_BEFORE_S, CLOSE_UP_AFTER_S = 1.2, 2.4
+WIDTH_PX = 1180
+LABEL_PX = 150
+RIGHT_PX = 14
+LANE_PX = 18
+LANE_GAP_PX = 5
+AXIS_PX = 24
+CLOSE_UP_BEFORE_S = 1.2
+CLOSE_UP_AFTER_S = 2.4
 GROUP_COLOURS = 5
 AXIS_TICKS_MAX = 12
 AXIS_STEPS_S = (0.2, 0.5, 1, 2, 5, 10, 20, 30, 60, 120, 300, 600)
@@ -83,7 +88,9 @@ class TimelineChart:
             *self._subscriber_lanes(self.full_window),
             self._load_lane(self.full_window),
         ]
-        return self._svg(self.full_window, lanes, "the whole drill: leaders, faults, flashblocks at every subscriber")
+        return self._svg(
+            self.full_window, lanes, "drill timeline: leaders, faults, and flashblocks at every subscriber"
+        )
 
     def subscribers(self, label: str) -> str:
         """Return a chart of the flashblocks that each subscriber received, labelled with their indices."""
@@ -119,18 +126,18 @@ class TimelineChart:
         for number, group in enumerate(self.groups):
             colour = f"g{number % GROUP_COLOURS}"
             content = [
-                _band(window, begin, end, f"reign {colour}", f"{group} leads, epoch {epoch}", f"{epoch}")
+                _band(window, begin, end, f"leader {colour}", f"{group} leads, epoch {epoch}", f"{epoch}")
                 for name, epoch, begin, end in self.leader_spans
                 if name == group
             ]
             content += [
-                _band(window, begin, end, "hurt", f"{text}, {(end - begin) * 1000:.0f} ms")
+                _band(window, begin, end, "faulty", f"{text}, {(end - begin) * 1000:.0f} ms")
                 for begin, end, text in self._fault_spans(group)
             ]
             published = [
                 event.at for event in self._by_source.get(f"{group}/conductor", ()) if window.contains(event.at)
             ]
-            content.append(_ticks(window, published, "door", LANE_PX - 4, LANE_PX))
+            content.append(_ticks(window, published, "published", LANE_PX - 4, LANE_PX))
             lanes.append((group, "".join(content)))
         return lanes
 
@@ -213,7 +220,7 @@ class TimelineChart:
             elif isinstance(event, FaultLifted) and window.contains(event.at):
                 drawn.setdefault(("lifted", event.at), "undone")
             elif isinstance(event, UpgradeActivated) and window.contains(event.at):
-                drawn.setdefault(("upgraded", event.at), f"{event.rules} begins with block {event.number}")
+                drawn.setdefault(("upgraded", event.at), f"{event.rules} activates at block {event.number}")
         return [
             f'<line class="{kind}" x1="{window.x(at)}" x2="{window.x(at)}" y1="{AXIS_PX - 8}" y2="{height}">'
             f"<title>{escape(text)}</title></line>"
@@ -225,13 +232,15 @@ def gap_bars(runs: Sequence[FaultRun], bound: tuple[float, float] | None) -> str
     """Return a bar chart of each fault's time to the next flashblock, with lines for the (p50, p99) bound."""
     if not runs:
         return ""
-    height, base = 150, 126
+    height = 150
+    base = 126
     maximum = max([run.gap_ms for run in runs] + ([bound[1]] if bound else [])) * 1.08 or 1.0
     width = (WIDTH_PX - LABEL_PX - RIGHT_PX) / len(runs)
     parts = [f'<svg viewBox="0 0 {WIDTH_PX} {height}" role="img" aria-label="time to the next flashblock">']
     for position, run in enumerate(runs):
         bar_height = run.gap_ms / maximum * (base - 14)
-        x, bar_width = LABEL_PX + (position + 0.15) * width, min(width * 0.7, 46)
+        x = LABEL_PX + (position + 0.15) * width
+        bar_width = min(width * 0.7, 46)
         over = " over" if bound and run.gap_ms > bound[1] else ""
         parts.append(
             f'<rect class="bar{over}" x="{x:.1f}" y="{base - bar_height:.1f}" width="{bar_width:.1f}" '
@@ -254,7 +263,7 @@ def gap_bars(runs: Sequence[FaultRun], bound: tuple[float, float] | None) -> str
 def stats_row(stats: Iterable[tuple[str, str]]) -> str:
     """Return an HTML row of (value, label) statistics."""
     return (
-        f'<div class="facts">{"".join(f"<div><b>{value}</b><span>{name}</span></div>" for value, name in stats)}</div>'
+        f'<div class="stats">{"".join(f"<div><b>{value}</b><span>{name}</span></div>" for value, name in stats)}</div>'
     )
 
 
@@ -289,7 +298,8 @@ def _axis(window: TimeWindow, height: int, zero: float) -> list[str]:
 def _band(window: TimeWindow, begin: float, end: float, kind: str, text: str, label: str = "") -> str:
     if end < window.begin or begin > window.end:
         return ""
-    x, width = window.x(begin), max(1.5, window.x(end) - window.x(begin))
+    x = window.x(begin)
+    width = max(1.5, window.x(end) - window.x(begin))
     shown = f'<text class="label" x="{x + 4}" y="12">{escape(label)}</text>' if label and width > 16 else ""
     rect = f'<rect class="{kind}" x="{x}" y="1" width="{width:.1f}" height="{LANE_PX - 2}" rx="2">'
     return f"{rect}<title>{escape(text)}</title></rect>{shown}"

@@ -25,8 +25,7 @@ from flashblocks.chaos.faults import (
     send_signal,
     wait_until_restored,
 )
-from flashblocks.chaos.history import ActorRestored, HistoryEvent, UpgradeActivated
-from flashblocks.chaos.history import FaultInjected as FaultEvent
+from flashblocks.chaos.history import ActorRestored, FaultInjected, HistoryEvent, UpgradeActivated
 from flashblocks.chaos.senders import Sender
 from flashblocks.chaos.target import ClusterClient, DrillError
 from flashblocks.conductor.health import UnhealthyReason
@@ -58,18 +57,18 @@ def next_upgrade(target: ClusterClient, wanted: str = "") -> str:
     active = {fork for fork in UPGRADES if (at := activation_time(genesis, fork)) is not None and at <= time.time()}
     remaining = UPGRADES[max((UPGRADES.index(fork) + 1 for fork in active), default=0) :]
     if active | {wanted} >= EXCLUSIVE_UPGRADES:
-        raise DrillError("a chain has Lagoon or Denim, not both: start another one")
+        raise DrillError("a chain can activate Lagoon or Denim, not both; start a new chain")
     if wanted in active or not remaining or (not wanted and active & EXCLUSIVE_UPGRADES):
-        raise DrillError(f"the chain has {wanted or 'the newest rules'} already: start another one")
+        raise DrillError(f"the chain has already activated {wanted or 'its last upgrade'}; start a new chain")
     if remaining[0] == "jovian":  # Jovian changes nothing that shows in a block's gas usage
-        raise DrillError("the chain is of before Jovian: start it with --upgrade jovian@+60s first")
+        raise DrillError("the chain has not activated Jovian; start it with --upgrade jovian@+60s first")
     return wanted or remaining[0]
 
 
 def upgrade_skip_reason(target: ClusterClient, wanted: str = "") -> str | None:
     """Return why the upgrade drill cannot run on this cluster, or None if it can."""
     if uses_external_binary(target, "op-node") or uses_external_binary(target, "fallback-el"):
-        return "op-node and op-geth take new rules by flags of their own; start the chain with --upgrade instead"
+        return "external op-node and op-geth binaries take upgrades as flags; start the chain with --upgrade instead"
     try:
         next_upgrade(target, wanted)
     except DrillError as error:
@@ -83,7 +82,7 @@ def single_flashblock_skip_reason(target: ClusterClient) -> str | None:
     activation = activation_time(orjson.loads(path.read_bytes()), DENIM) if path.is_file() else None
     if activation is None or activation > time.time():
         return None
-    return "its blocks come whole, one every 200 ms: kill-conductor is the same there"
+    return "the chain has single-flashblock blocks, one every 200 ms; run kill-conductor instead"
 
 
 class UpgradeDay(Fault):
@@ -99,18 +98,24 @@ class UpgradeDay(Fault):
         self, target: ClusterClient, updated: Sequence[dict[str, Any]], outdated: dict[str, Any], rules: str = ""
     ) -> None:
         self.victims: list[Victim] = []
-        self._target, self._updated, self._outdated = target, updated, outdated
-        self._upgrade, self._activation_block, self._diverging_block = rules, 0, 0
+        self._target = target
+        self._updated = updated
+        self._outdated = outdated
+        self._upgrade = rules
+        self._activation_block = 0
+        self._diverging_block = 0
         self._killed_at: list[float] = []
 
     async def prepare(self) -> None:
         """Write the schedule and restart the updated groups. Return during the last block before the upgrade."""
         endpoints = self._target.endpoints()
-        self._upgrade, block_time_s = next_upgrade(self._target, self._upgrade), endpoints["block_time_s"]
+        self._upgrade = next_upgrade(self._target, self._upgrade)
+        block_time_s = endpoints["block_time_s"]
         head = await self._call_rpc("eth_getBlockByNumber", "latest", False)
         head_time = int(head["timestamp"], 16)
         blocks = int(time.time() + ACTIVATION_DELAY_S - head_time) // block_time_s
-        self._activation_block, begins = int(head["number"], 16) + blocks, head_time + blocks * block_time_s
+        self._activation_block = int(head["number"], 16) + blocks
+        begins = head_time + blocks * block_time_s
         schedule_upgrades(Path(endpoints["data_dir"]), {self._upgrade: begins}, block_time_s, int(time.time()))
         # The leader comes last: by then a majority has the schedule and it has transferred leadership.
         for group in self._updated:
@@ -119,7 +124,9 @@ class UpgradeDay(Fault):
             send_signal(node["pid"], signal.SIGKILL)
         await self._call_rpc("eth_chainId")
         if await self._sealed_height() > self._activation_block - 2:
-            raise DrillError(f"{ACTIVATION_DELAY_S} s are too short here to start everybody again")
+            raise DrillError(
+                f"restarting the groups took too long: the upgrade was scheduled {ACTIVATION_DELAY_S} s ahead"
+            )
         await self._target_leader_in_block(self._activation_block - 1)
 
     async def inject(self) -> None:
@@ -150,7 +157,7 @@ class UpgradeDay(Fault):
             first = await self._call_rpc("eth_getBlockByNumber", hex(self._activation_block), True)
             if any(transaction["type"] != "0x7e" for transaction in first["transactions"]):
                 raise DrillError(
-                    f"block {self._activation_block}, the first of {self._upgrade}, holds more than deposits"
+                    f"{self._upgrade} activation block {self._activation_block} contains non-deposit transactions"
                 )
         found = await wait_until_restored(self._target, {victim: victim.pid for victim in self.victims}, run)
         conductor = await self._target.status(self._outdated["actors"]["conductor"]["rpc"])
@@ -162,14 +169,16 @@ class UpgradeDay(Fault):
             or head >= self._diverging_block
         ):
             name = self._outdated["name"]
-            raise DrillError(f"{name} has other rules, and says {conductor and conductor['health']} at block {head}")
+            raise DrillError(
+                f"outdated {name} should have stopped, but is {conductor and conductor['health']} at block {head}"
+            )
         await self._restart_group(self._outdated)
         kills = zip(self._killed_at[1:], self.victims[1:], strict=True)
         began = self._killed_at[1]
         return [
             UpgradeActivated(began, self._upgrade, self._activation_block),
-            *(FaultEvent(at, run, self.kind, victim.actor, victim.group, victim.pid) for at, victim in kills),
-            FaultEvent(began, run, "not told", WHOLE_GROUP, self._outdated["name"], 0),
+            *(FaultInjected(at, run, self.kind, victim.actor, victim.group, victim.pid) for at, victim in kills),
+            FaultInjected(began, run, "not told", WHOLE_GROUP, self._outdated["name"], 0),
             *found,
             ActorRestored(time.time(), run, 0),
         ]
@@ -186,10 +195,11 @@ class UpgradeDay(Fault):
         for position, block in enumerate(blocks):
             if int(block.get("timestampMs", "0x0"), 16) != due_ms + position * BLOCK_TIME_MS:
                 raise DrillError(
-                    f"block {self._activation_block + position} is of {block.get('timestampMs')}, not 200 ms later"
+                    f"block {self._activation_block + position} has timestampMs {block.get('timestampMs')}, "
+                    "which is not 200 ms after its parent"
                 )
         if int(blocks[0]["gasLimit"], 16) != int(before["gasLimit"], 16) // GAS_LIMIT_DIVISOR:
-            raise DrillError(f"block {self._activation_block} has a gas limit of {blocks[0]['gasLimit']}")
+            raise DrillError(f"block {self._activation_block} has the wrong gas limit {blocks[0]['gasLimit']}")
 
     def _kill(self) -> None:
         send_signal(self.victims[-1].pid, signal.SIGKILL)
@@ -200,7 +210,7 @@ class UpgradeDay(Fault):
         deadline = time.monotonic() + ACTIVATION_DELAY_S + RESTORED_S_MAX
         while await self._sealed_height() < number - 1:
             if time.monotonic() > deadline:
-                raise DrillError(f"block {number} does not begin")
+                raise DrillError(f"timed out waiting for block {number} to start")
             await asyncio.sleep(POLL_S)
         whole = self._upgrade == DENIM and number > self._activation_block
         await asyncio.sleep(BLOCK_TIME_MS / 2000 if whole else self._target.endpoints()["block_time_s"] / 2)
@@ -232,4 +242,4 @@ class UpgradeDay(Fault):
             except RpcNoResponse:
                 pass
             await asyncio.sleep(POLL_S)
-        raise DrillError(f"{method}: no answer within {RESPONSE_S_MAX:.0f} s")
+        raise DrillError(f"{method}: no result within {RESPONSE_S_MAX:.0f} s")

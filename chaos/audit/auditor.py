@@ -28,7 +28,7 @@ from flashblocks.chaos.history import ConnectionChanged, FlashblockSeen, History
 
 UNREADABLE = "unreadable"
 CAME_LATER = "came later"
-NOT_CHECKED = "not judged"
+NOT_CHECKED = "not checked"
 
 LATE_FLASHBLOCK_GRACE_S = 3.0
 """How long to wait for late flashblocks of a sealed block if the next block does not start streaming."""
@@ -76,7 +76,8 @@ class Audit:
     """State of one audit. Sans-I/O: times are passed in as Unix seconds."""
 
     def __init__(self, source: str, now: float) -> None:
-        self.source, self.started_at = source, now
+        self.source = source
+        self.started_at = now
         self.timeline = Timeline(now)
         self.findings: deque[Finding] = deque(maxlen=FINDINGS_KEPT)
         self.context_by_rule: dict[str, list[HistoryEvent]] = {}
@@ -91,7 +92,8 @@ class Audit:
         self._unreported: list[Finding | CheckedBlock] = []
         self._findings_by_rule: Counter[str] = Counter()
         self._counts: Counter[str] = Counter()
-        self._interval, self._until_sealed = LatencyHistogram(), LatencyHistogram()
+        self._interval = LatencyHistogram()
+        self._until_sealed = LatencyHistogram()
         self._live_from = now
         self._first_on_connection = True
         self._skip_replay_up_to: Position | None = None
@@ -175,7 +177,8 @@ class Audit:
         With `final`, also check sealed blocks whose successor has not started streaming.
         """
         self._check_pending(now, final=final)
-        results, self._unreported = self._unreported, []
+        results = self._unreported
+        self._unreported = []
         return results
 
     def stats(self, now: float) -> AuditStats:

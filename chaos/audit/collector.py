@@ -45,7 +45,8 @@ async def _read_stream(url: str, audit: Audit) -> None:
 
 async def _poll_sealed_blocks(url: str, audit: Audit) -> None:
     client = RpcClient(url)
-    newest, pause_s = ("", -1), POLL_S
+    newest = ("", -1)
+    pause_s = POLL_S
     try:
         while True:
             try:

@@ -12,24 +12,25 @@ from flashblocks.chaos.checker import DUPLICATE, EQUIVOCATION, FORK, GAP, LOST_F
 from flashblocks.chaos.timeline_svg import LABEL_PX, RIGHT_PX, WIDTH_PX, TimelineChart, stats_row
 
 RULE_DESCRIPTIONS = {
-    GAP: "an index that did not come, or came out of its turn",
-    DUPLICATE: "an index that came again",
-    EQUIVOCATION: "two contents for one place",
-    LOST_TRANSACTION: "preconfirmed, and not in its block",
-    LOST_FLASHBLOCK: "a flashblock of which something is not in its block",
-    CAME_LATER: "preconfirmed in one block, sealed in a later one",
-    REORDERED: "sealed in another order than shown",
-    FORK: "a sealed block that another one replaced",
-    UNREADABLE: "a message that is no flashblock",
+    GAP: "a flashblock index was missing or out of order",
+    DUPLICATE: "a flashblock index was received twice",
+    EQUIVOCATION: "two different flashblocks had the same block number and index",
+    LOST_TRANSACTION: "a preconfirmed transaction is missing from its sealed block",
+    LOST_FLASHBLOCK: "a flashblock has transactions that are missing from its sealed block",
+    CAME_LATER: "a transaction was preconfirmed in one block and sealed in a later one",
+    REORDERED: "transactions were sealed in a different order than they were streamed",
+    FORK: "a sealed block was replaced by a different one",
+    UNREADABLE: "a stream message could not be decoded as a flashblock",
 }
-BARS_HEIGHT_PX, BARS_BASE_PX = 130, 106
+BARS_HEIGHT_PX = 130
+BARS_BASE_PX = 106
 
 
 def render_audit_report(audit: Audit, rpc: str, now: float) -> str:
     """Return the audit's HTML report. `rpc` is the URL from which the sealed blocks were read."""
     stats = audit.stats(now)
     found = sum(stats.found.values())
-    title = f"{audit.source}: {'nothing wrong was found' if not found else f'{found} findings'}"
+    title = f"{audit.source}: {'no findings' if not found else f'{found} findings'}"
     style = files("flashblocks.chaos").joinpath("report.css").read_text()
     parts = [
         '<!doctype html><html lang="en"><head><meta charset="utf-8">',
@@ -37,10 +38,10 @@ def render_audit_report(audit: Audit, rpc: str, now: float) -> str:
         f"<title>{escape(title)}</title><style>{style}</style></head><body>",
         f"<h1>{escape(title)}</h1>",
         f'<p class="sub">{_format_time(audit.started_at)} to {_format_time(now)}, sealed blocks from {escape(rpc)}. '
-        f"The stream tells {'its' if stats.tells_hashes else 'no'} block hashes.</p>",
+        f"The stream {'carries' if stats.tells_hashes else 'omits'} block hashes.</p>",
         f"<section>{_stats_section(stats)}</section>",
         _rules_table(stats),
-        f"<section><h3>Longest wait for a flashblock, milliseconds; red where something was found</h3>"
+        f"<section><h3>Longest wait for a flashblock, milliseconds; red bars have findings</h3>"
         f'<div class="picture">{_interval_chart(audit.timeline)}</div></section>',
         _findings_section(audit),
         "</body></html>",
@@ -49,13 +50,14 @@ def render_audit_report(audit: Audit, rpc: str, now: float) -> str:
 
 
 def _stats_section(stats: AuditStats) -> str:
-    interval, sealed = stats.interval, stats.until_sealed
+    interval = stats.interval
+    sealed = stats.until_sealed
     entries = (
         (f"{stats.transactions}", "preconfirmed transactions"),
         (f"{stats.not_in_block}", "not in their block"),
-        (f"{stats.came_later}", "of these in a later one"),
-        (f"{stats.moved}", "in another order"),
-        (f"{stats.broken_percent:.4f} %", "did not hold"),
+        (f"{stats.came_later}", "of these, in a later block"),
+        (f"{stats.moved}", "reordered"),
+        (f"{stats.broken_percent:.4f} %", "preconfirmations violated"),
         (f"{stats.flashblocks}", "flashblocks"),
         (f"{stats.blocks}", "blocks"),
         (f"{interval.p50:.0f} ± {interval.deviation:.0f} ms", "between flashblocks"),
@@ -73,7 +75,7 @@ def _rules_table(stats: AuditStats) -> str:
         for rule, text in RULE_DESCRIPTIONS.items()
     )
     return (
-        f'<div class="table"><table><tr><th>finding</th><th class="number">times</th><th></th></tr>{rows}</table></div>'
+        f'<div class="table"><table><tr><th>finding</th><th class="number">count</th><th></th></tr>{rows}</table></div>'
     )
 
 
@@ -84,7 +86,8 @@ def _interval_chart(timeline: Timeline) -> str:
     parts = [f'<svg viewBox="0 0 {WIDTH_PX} {BARS_HEIGHT_PX}" role="img" aria-label="longest wait over time">']
     for position, each in enumerate(timeline.bins):
         bar_height = max(1.0, each.longest_ms / longest_ms * (BARS_BASE_PX - 14))
-        x, over = LABEL_PX + position * width, " over" if each.findings else ""
+        x = LABEL_PX + position * width
+        over = " over" if each.findings else ""
         text = f"{_format_time(timeline.started_at + position * timeline.width_s)}: {each.flashblocks} flashblocks, "
         text += f"longest wait {each.longest_ms:.0f} ms, {each.findings} findings"
         parts.append(
@@ -101,7 +104,7 @@ def _findings_section(audit: Audit) -> str:
     if not audit.findings:
         return ""
     pictures = [
-        f"<details open><summary>{escape(rule)}: the stream around the last one</summary>"
+        f"<details open><summary>{escape(rule)}: stream around the latest finding</summary>"
         f'<div class="picture">{TimelineChart(events).subscribers(rule)}</div></details>'
         for rule, events in audit.context_by_rule.items()
         if events
@@ -110,7 +113,7 @@ def _findings_section(audit: Audit) -> str:
         f"<li>{_format_time(each.at)} <b>{escape(each.rule)}</b>: {escape(each.text)}</li>"
         for each in reversed(audit.findings)
     )
-    return f'<section>{"".join(pictures)}<h3>The last findings</h3><ul class="broken">{items}</ul></section>'
+    return f'<section>{"".join(pictures)}<h3>Recent findings</h3><ul class="broken">{items}</ul></section>'
 
 
 def _format_time(at: float) -> str:

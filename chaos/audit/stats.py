@@ -27,7 +27,10 @@ class LatencyHistogram:
 
     def __init__(self) -> None:
         self._buckets: dict[int, int] = {}
-        self._count, self._mean, self._squares, self._max = 0, 0.0, 0.0, 0.0
+        self._count = 0
+        self._mean = 0.0
+        self._squares = 0.0
+        self._max = 0.0
 
     def add(self, ms: float) -> None:
         """Record one latency. A negative value, caused by clock or network skew, counts as zero."""
@@ -55,7 +58,7 @@ class LatencyHistogram:
             remaining -= count
             if remaining <= 0:
                 return round(min(BUCKET_MS_MIN * math.pow(BUCKET_RATIO, bucket - 0.5), self._max), 1)
-        raise AssertionError("the buckets hold all that was counted")
+        raise AssertionError("the bucket counts do not add up to the total count")
 
 
 class TimelineBin(msgspec.Struct):
@@ -76,7 +79,8 @@ class Timeline:
     """The audit's duration in at most `BINS_MAX` bins. When the bins run out, adjacent pairs are merged."""
 
     def __init__(self, started_at: float) -> None:
-        self.started_at, self.width_s = started_at, INITIAL_BIN_S
+        self.started_at = started_at
+        self.width_s = INITIAL_BIN_S
         self.bins: list[TimelineBin] = [TimelineBin()]
 
     def add(self, at: float, *, flashblocks: int = 0, longest_ms: float = 0.0, findings: int = 0) -> None:

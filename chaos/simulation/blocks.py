@@ -23,8 +23,7 @@ from flashblocks.wire.flashblock import (
     decode_body,
     encode_body,
 )
-from flashblocks.wire.frames import FlashblockFrame
-from flashblocks.wire.frames import build_frame as frame_around
+from flashblocks.wire.frames import FlashblockFrame, build_frame
 from flashblocks.wire.keccak import keccak256
 
 DEPOSIT_TYPE = 0x7E
@@ -181,7 +180,7 @@ def build_flashblock(
 
 def encode_flashblock(flashblock: Flashblock, parent_hash: bytes) -> FlashblockFrame:
     """Encode a flashblock with the real codec and wrap it in a frame."""
-    return frame_around(flashblock, encode_body(flashblock), parent_hash)
+    return build_frame(flashblock, encode_body(flashblock), parent_hash)
 
 
 def assemble_envelope(flashblocks: Sequence[Flashblock]) -> Envelope:

@@ -46,7 +46,8 @@ from flashblocks.wire.flashblock import Flashblock
 from flashblocks.wire.frames import FlashblockFrame
 from flashblocks.wire.jsonrpc import RpcError
 
-BUILD_S_MIN, BUILD_S_SPREAD = 0.002, 0.010
+BUILD_S_MIN = 0.002
+BUILD_S_SPREAD = 0.010
 
 
 class SimulatedBuilder(SimulatedExecutionClient):
@@ -54,7 +55,7 @@ class SimulatedBuilder(SimulatedExecutionClient):
 
     resumes = True
     """Whether a job continues after the flashblocks already followed. A mutant sets False to restart at index 0."""
-    lies = False
+    publishes_wrong_roots = False
     """Whether the builder publishes state roots that differ from its execution result."""
 
     def __init__(
@@ -88,7 +89,9 @@ class SimulatedBuilder(SimulatedExecutionClient):
         followed = self.followed.get(identifier)
         last = None if followed is None or not followed.steps else len(followed.steps) - 1
         if self.job.payload_id != identifier:
-            self._parent, self._attributes, self._published = parent, attributes, []
+            self._parent = parent
+            self._attributes = attributes
+            self._published = []
             steps = [] if followed is None else followed.steps
             self._hashes_by_index = {step.flashblock.index: step.flashblock.diff.block_hash for step in steps}
         if not self.resumes:
@@ -166,7 +169,8 @@ class SimulatedBuilder(SimulatedExecutionClient):
 
     def _build_opening(self, opening: BuildBaseFlashblockAction) -> None:
         assert self._parent is not None and self._attributes is not None
-        attributes, parent = self._attributes, self._parent
+        attributes = self._attributes
+        parent = self._parent
         state = self.execute(parent.state, attributes.transactions)
         header = header_from_attributes(parent.number + 1, parent.hash, attributes)
         flashblock = build_flashblock(
@@ -212,11 +216,12 @@ class SimulatedBuilder(SimulatedExecutionClient):
         self._dispatch(CandidateBuiltEvent(build.payload_id, build.index))
 
     def _publish(self) -> None:
-        ready, self._ready = self._ready, None
-        assert ready is not None, "only what was built is published"
+        ready = self._ready
+        self._ready = None
+        assert ready is not None, "publish was requested before a flashblock was built"
         if not self._adopt(ready):
             return
-        frame = self._with_wrong_root(ready[2]) if self.lies else ready[2]
+        frame = self._with_wrong_root(ready[2]) if self.publishes_wrong_roots else ready[2]
         self._published.append(frame)
         for peer in self._subscribers:
             peer.to_client(frame)
@@ -233,7 +238,7 @@ class SimulatedBuilder(SimulatedExecutionClient):
         if known is not None and len(known.steps) > step.flashblock.index:
             return False
         target = followed if known is None else known
-        assert len(target.steps) == step.flashblock.index, "adopted flashblocks follow one another"
+        assert len(target.steps) == step.flashblock.index, "adopted flashblocks must have consecutive indices"
         self.store_flashblock(target, step)
         self._hashes_by_index[step.flashblock.index] = step.flashblock.diff.block_hash
         return True

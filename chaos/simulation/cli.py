@@ -20,7 +20,7 @@ from flashblocks.chaos.simulation.cluster import SimulatedCluster, SimulationOpt
 from flashblocks.chaos.simulation.mutants import MUTANTS
 from flashblocks.chaos.simulation.schedule import KINDS
 
-TITLE: Final = "the whole system on a virtual clock, through thousands of random schedules of faults"
+TITLE: Final = "simulate the whole system on a virtual clock under thousands of random fault schedules"
 SEEDS_DEFAULT: Final = 1000
 PROGRESS_S: Final = 2.0
 SEEDS_PER_CHUNK: Final = 8
@@ -72,30 +72,47 @@ def run(options: argparse.Namespace, _: object = None) -> int:
 
 def configure(parser: argparse.ArgumentParser) -> None:
     """Add the options of `flashblocks drill simulate` to `parser`."""
-    parser.epilog = "One failing seed, replayed exactly: --seed N without --seeds."
-    parser.add_argument("--seeds", type=int, default=None, help=f"how many (default {SEEDS_DEFAULT})")
+    parser.epilog = "To replay one failing seed exactly, pass --seed N without --seeds."
     parser.add_argument(
-        "--seed", type=int, default=None, help="the first one; without --seeds the only one, shown in full"
+        "--seeds", type=int, default=None, help=f"number of seeds to simulate (default {SEEDS_DEFAULT})"
     )
-    text = f"only these, with commas; there are {', '.join(KINDS)} (default: all)"
+    parser.add_argument(
+        "--seed",
+        type=int,
+        default=None,
+        help="first seed (default 0); without --seeds, simulate only this seed and print its schedule and violations",
+    )
+    text = f"comma-separated fault kinds to inject, from: {', '.join(KINDS)} (default: all)"
     parser.add_argument("--faults", type=_parse_fault_kinds, default=tuple(KINDS), metavar="KIND,…", help=text)
-    parser.add_argument("--mutant", choices=sorted(MUTANTS), default="", help="a system that lacks one of its defences")
-    parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1, help="processes (default: one per processor)")
-    parser.add_argument("--history", type=Path, default=None, help="with one seed: write what was seen to this file")
-    parser.add_argument("--json", action="store_true", help="print the result as JSON, progress on stderr")
+    parser.add_argument(
+        "--mutant",
+        choices=sorted(MUTANTS),
+        default="",
+        help="simulate a system with this safety defect, which the checker must catch",
+    )
+    parser.add_argument(
+        "--jobs", type=int, default=os.cpu_count() or 1, help="number of worker processes (default: one per CPU)"
+    )
+    parser.add_argument(
+        "--history", type=Path, default=None, help="when replaying a single seed, write its history to this file"
+    )
+    parser.add_argument(
+        "--json", action="store_true", help="print the summary as JSON on stdout and progress on stderr"
+    )
 
 
 def _parse_fault_kinds(text: str) -> tuple[str, ...]:
     kinds = tuple(text.split(","))
     unknown = [kind for kind in kinds if kind not in KINDS]
     if unknown:
-        raise argparse.ArgumentTypeError(f"no such fault: {', '.join(unknown)}; there are {', '.join(KINDS)}")
+        raise argparse.ArgumentTypeError(f"unknown fault kind: {', '.join(unknown)}; choose from {', '.join(KINDS)}")
     return kinds
 
 
 def run_seeds(seeds: Sequence[int], kinds: tuple[str, ...], mutant: str = "", jobs: int = 1) -> Summary:
     """Simulate every seed, printing failures and, every PROGRESS_S, a progress line to stderr."""
-    started_at, reported_at = time.monotonic(), time.monotonic()
+    started_at = time.monotonic()
+    reported_at = time.monotonic()
     rules: Counter[str] = Counter()
     outcomes: list[SeedOutcome] = []
     for outcome in _outcomes(seeds, kinds, mutant, jobs):
@@ -106,7 +123,7 @@ def run_seeds(seeds: Sequence[int], kinds: tuple[str, ...], mutant: str = "", jo
         if time.monotonic() - reported_at > PROGRESS_S:
             reported_at = time.monotonic()
             _print_progress(
-                f"{len(outcomes)}/{len(seeds)} seeds, {60 * len(outcomes) / (reported_at - started_at):.0f} a minute"
+                f"{len(outcomes)}/{len(seeds)} seeds, {60 * len(outcomes) / (reported_at - started_at):.0f} per minute"
             )
     cpu_s = sum(outcome.cpu_s for outcome in outcomes)
     return Summary(
@@ -165,7 +182,8 @@ def _replay_seed(seed: int, kinds: tuple[str, ...], mutant: str, history: Path |
 
 def format_run(run: SimulationRun) -> str:
     """Format one simulation run as text: its fault schedule, verdict and violations."""
-    shape, report = run.shape, run.report
+    shape = run.shape
+    report = run.report
     lines = [
         f"seed {run.seed}: {shape.groups} groups, blocks of {shape.block_s} s, flashblocks of {shape.flashblock_ms} ms",
         *(f"  {plan}" for plan in run.schedule),
@@ -181,14 +199,14 @@ def format_summary(summary: Summary) -> str:
     verdict = "FAIL" if summary.failed else "PASS"
     lines = [
         f"{verdict}: {summary.seeds} seeds, {len(summary.failed)} failed; {summary.flashblocks} flashblocks, "
-        f"{summary.leader_changes} changes of leader, {summary.simulated_s:.0f} simulated seconds",
-        f"{summary.cpu_s:.1f} s of processor time, {summary.wall_s:.1f} s on the clock: "
-        f"{summary.seeds_per_cpu_minute:.0f} seeds per processor minute",
+        f"{summary.leader_changes} leader changes, {summary.simulated_s:.0f} simulated seconds",
+        f"{summary.cpu_s:.1f} s CPU time, {summary.wall_s:.1f} s wall time: "
+        f"{summary.seeds_per_cpu_minute:.0f} seeds per CPU minute",
     ]
     if summary.failed:
         lines.append("rules: " + ", ".join(f"{rule} {count}" for rule, count in sorted(summary.rules.items())))
         mutant = f" --mutant {summary.mutant}" if summary.mutant else ""
-        lines.append(f"replay one: flashblocks drill simulate --seed {summary.failed[0]}{mutant}")
+        lines.append(f"to replay a failure: flashblocks drill simulate --seed {summary.failed[0]}{mutant}")
     return "\n".join(lines)
 
 

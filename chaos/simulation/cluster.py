@@ -144,7 +144,8 @@ class SimulatedCluster:
         self.groups = [f"sequencer-{number}" for number in range(self.shape.groups)]
         self.skews: dict[str, list[float]] = {group: [float(GENESIS_TIME_S)] for group in self.groups}
         self.epochs: dict[int, str] = {}
-        self._parts, self._keeps_stories = parts or ClusterParts(), options.stories
+        self._parts = parts or ClusterParts()
+        self._keeps_stories = options.stories
         self._injector = FaultInjector(self.network, self.groups, self.skews, self.history)
         end_s = STEADY_S + self.shape.chaos_s
         fork_s = options.fork_s or random_fork_time(seed, end_s)
@@ -168,7 +169,9 @@ class SimulatedCluster:
     # Construction
 
     def _build(self) -> None:
-        shape, network, parts = self.shape, self.network, self._parts
+        shape = self.shape
+        network = self.network
+        parts = self._parts
         config = RollupConfig(
             l2_chain_id=901,
             genesis_hash=GENESIS_HASH,
@@ -230,7 +233,8 @@ class SimulatedCluster:
         return self._parts.builder(self.network, process, disk, others, timing, skew)
 
     def _build_edge(self, clients: list[str]) -> None:
-        network, record = self.network, self.history.append
+        network = self.network
+        record = self.history.append
         proxies = {f"proxy-{number}": f"proxy-{number}:{PUBLIC_PORT}" for number in range(2)}
         conductor_streams = [f"{group}/conductor:{STREAM_PORT}" for group in self.groups]
         for proxy in proxies:
@@ -342,7 +346,7 @@ class SimulatedCluster:
             for group in self.groups
             if (conductor := self.network.slots[f"{group}/conductor"].component) is not None
         }
-        return f"after {SETTLE_S_MAX:.0f} s without faults not every chain has grown: heads {heads}, conductors {raft}"
+        return f"not every chain grew within {SETTLE_S_MAX:.0f} s of healing: heads {heads}, conductors {raft}"
 
 
 def l1_view(late_s: float) -> SimulatedL1:

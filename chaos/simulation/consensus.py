@@ -60,13 +60,15 @@ class RaftVariant:
     fallback_s: float = FALLBACK_S
     forgets_vote: bool = False
     forwards: bool = False
-    ledger: Callable[[int, bytes], StateMachine] = StateMachine
+    state_machine: Callable[[int, bytes], StateMachine] = StateMachine
 
 
 class SimulatedRaftNode(ElectionsMixin):
     """One simulated Raft member. A message is delivered as a method call on the receiving member's instance."""
 
-    disk_slow, fault, leader_lost_at = False, None, None
+    disk_slow = False
+    fault = None
+    leader_lost_at = None
     """The model has no slow disks and records no traces."""
 
     def __init__(
@@ -74,12 +76,15 @@ class SimulatedRaftNode(ElectionsMixin):
     ) -> None:
         self.name = self.node_id = name
         self.disk = disk
-        self._network, self._process, self._variant = network, process, variant
-        self._clock, self._draw = process.clock, process.clock.draw
+        self._network = network
+        self._process = process
+        self._variant = variant
+        self._clock = process.clock
+        self._draw = process.clock.draw
         self._others = [member for member in members if member != name]
         self._slots = {other: network.slots[f"{other}/conductor"] for other in self._others}
         self._majority = len(members) // 2 + 1
-        self._ledger = variant.ledger(0, GENESIS_HASH)
+        self._state_machine = variant.state_machine(0, GENESIS_HASH)
         self.commit = self.applied = 0
         self.role_leader = False
         self._leader = ""
@@ -109,7 +114,7 @@ class SimulatedRaftNode(ElectionsMixin):
     @property
     def replicated_state(self) -> ReplicatedState:
         """The replicated state as applied on this member."""
-        return self._ledger.state
+        return self._state_machine.state
 
     @property
     def is_leader(self) -> bool:
@@ -184,8 +189,8 @@ class SimulatedRaftNode(ElectionsMixin):
         """Restore state from the simulated disk and start participating."""
         self._process.ports[PORT] = self._receive
         if self.disk.snapshot is not None:
-            index, _, ledger = self.disk.snapshot
-            restored = self._ledger.restore(ledger)
+            index, _, encoded_state = self.disk.snapshot
+            restored = self._state_machine.restore(encoded_state)
             self.commit = self.applied = index
             self._schedule_callback(self._on_event, restored, True)
         for other in self._others:
@@ -199,7 +204,7 @@ class SimulatedRaftNode(ElectionsMixin):
             future.set_result(Rejected(RejectionReason.NOT_LEADER, f"leader is {self.leader()}"))
             return future
         if self._transferring:
-            future.set_result(Rejected(RejectionReason.TRANSFERRING, "leadership is being handed over"))
+            future.set_result(Rejected(RejectionReason.TRANSFERRING, "leadership is being transferred"))
             return future
         self._outstanding[future] = None
         self._process.after(timeout_s, self._resolve, future, UnknownOutcome("timeout"))
@@ -208,7 +213,9 @@ class SimulatedRaftNode(ElectionsMixin):
 
     def _on_result(self, future: asyncio.Future[ProposalOutcome], answer: CommandResult | None) -> None:
         outcome: ProposalOutcome = (
-            Rejected(RejectionReason.NOT_LEADER, "leadership ended before") if answer is None else answer
+            Rejected(RejectionReason.NOT_LEADER, "leadership was lost before the command was appended")
+            if answer is None
+            else answer
         )
         self._schedule_callback(self._resolve, future, outcome)
 
@@ -258,13 +265,13 @@ class SimulatedRaftNode(ElectionsMixin):
             waiting = self._waiting.pop(self.applied, None)
             if command is None:
                 continue
-            answer, events = self._ledger.apply(command)
+            answer, events = self._state_machine.apply(command)
             for event in events:
                 self._schedule_callback(self._on_event, event, self.applied <= self._replayed_to)
             if waiting is not None:
                 waiting[1](answer if waiting[0] == term else None)
         if len(disk.log) > COMPACTION_ENTRIES:
-            disk.compact(self.applied, TRAILING_ENTRIES, self._ledger.snapshot)
+            disk.compact(self.applied, TRAILING_ENTRIES, self._state_machine.snapshot)
 
     # Leader role
 
@@ -273,10 +280,11 @@ class SimulatedRaftNode(ElectionsMixin):
             self._send(other)
 
     def _send(self, other: str) -> None:
-        disk, following = self.disk, self._next[other]
+        disk = self.disk
+        following = self._next[other]
         previous_term = self.disk.term_at(following - 1)
         if previous_term is None or following < disk.first:
-            assert disk.snapshot is not None, "what is no longer in the log is in the snapshot"
+            assert disk.snapshot is not None, "compacted entries must be covered by a snapshot"
             self._post(other, "on_snapshot", disk.term, self.name, disk.snapshot)
             return
         entries = tuple(disk.log[following - disk.first :])
@@ -310,13 +318,15 @@ class SimulatedRaftNode(ElectionsMixin):
     def _step_down(self, term: int) -> None:
         disk = self.disk
         if term > disk.term:
-            disk.term, disk.voted_for = term, ""
+            disk.term = term
+            disk.voted_for = ""
         self._candidate_votes = None
         self._leader = ""
         if self.role_leader:
             self.role_leader = False
             self._schedule_callback(self._on_role, False, disk.term)
-            waiting, self._waiting = self._waiting, {}
+            waiting = self._waiting
+            self._waiting = {}
             del waiting  # their futures resolve as unknown when the conductor is notified
             self._reset_election_timer(ELECTION_S_MIN, ELECTION_S_MAX)
 
@@ -363,11 +373,13 @@ class SimulatedRaftNode(ElectionsMixin):
         self._follow(message.term, message.leader, message.commit)
         if message.previous < self.applied:
             skip = self.applied - message.previous
-            agreed, entries = self.applied, message.entries[skip:]
+            agreed = self.applied
+            entries = message.entries[skip:]
             if len(message.entries) < skip:
                 agreed = message.previous + len(message.entries)
         elif self.disk.term_at(message.previous) == message.previous_term:
-            agreed, entries = message.previous, message.entries
+            agreed = message.previous
+            entries = message.entries
         else:
             self._report_position(
                 message.leader, 0, min(self.disk.last_index, message.previous - 1) + 1 if message.previous else 1
@@ -394,12 +406,12 @@ class SimulatedRaftNode(ElectionsMixin):
             self._post(leader, "on_higher_term", disk.term)
             return
         self._follow(term, leader, snapshot[0])
-        index, _, ledger = snapshot
+        index, _, encoded_state = snapshot
         if index > self.applied:
             disk.install(snapshot)
             self.commit = self.applied = index
             self._replayed_to = max(self._replayed_to, index)
-            self._schedule_callback(self._on_event, self._ledger.restore(ledger), True)
+            self._schedule_callback(self._on_event, self._state_machine.restore(encoded_state), True)
         self._report_position(leader, max(index, self.applied), 0)
 
     def _follow(self, term: int, leader: str, committed: int) -> None:
@@ -458,7 +470,7 @@ class SimulatedRaftNode(ElectionsMixin):
     def check(self) -> None:
         """Assert the member's invariants."""
         assert self.applied == self.commit <= self.disk.last_index or self.disk.snapshot is not None
-        self._ledger.check_invariants()
+        self._state_machine.check_invariants()
 
 
 class SimulatedJournal:

@@ -30,18 +30,18 @@ from flashblocks.chaos.simulation.blocks import (
 from flashblocks.chaos.simulation.execution import ChainDisk, SimulatedExecutionClient
 from flashblocks.chaos.simulation.kernel import Process
 from flashblocks.chaos.simulation.network import Network, ReconnectingLink
-from flashblocks.rpc_node.actions import Action as PendingDecision
 from flashblocks.rpc_node.actions import (
+    Action,
     BackfillAction,
     BlockRef,
     CanonicalBlockEvent,
     ExecuteAction,
+    InvalidateAction,
+    PublishAction,
     RequestResendAction,
     RewindAction,
     SealAction,
 )
-from flashblocks.rpc_node.actions import InvalidateAction as Withdrawn
-from flashblocks.rpc_node.actions import PublishAction as Shown
 from flashblocks.rpc_node.decoding import event_from_frame
 from flashblocks.rpc_node.pending import PendingStateMachine
 from flashblocks.wire.frames import AnnounceGapFrame, FlashblockFrame, RewindFrame
@@ -87,8 +87,10 @@ class StreamObserver:
     def __init__(
         self, network: Network, process: Process, streams: list[tuple[str, bool]], record: EventRecorder
     ) -> None:
-        self.network, self.process = network, process
-        self._streams, self._record = streams, record
+        self.network = network
+        self.process = process
+        self._streams = streams
+        self._record = record
         self._connections: dict[str, int] = {}
         self._last: dict[str, tuple[int, int]] = {}
         self._rewound: dict[str, int] = {}
@@ -96,7 +98,8 @@ class StreamObserver:
     def start(self) -> None:
         """Subscribe to every stream."""
         for slot, edge in self._streams:
-            note, change = partial(self._record_frame, slot, edge), partial(self._on_change, slot)
+            note = partial(self._record_frame, slot, edge)
+            change = partial(self._on_change, slot)
             ReconnectingLink(
                 self.network,
                 self.process,
@@ -146,11 +149,14 @@ class SimulatedRpcNode:
         clients: list[str],
         record: EventRecorder,
     ) -> None:
-        self.network, self.process = network, process
+        self.network = network
+        self.process = process
         self.chain = SimulatedExecutionClient(network, process, disk, clients)
         head = self.chain.head
         self.machine = PendingStateMachine(BlockRef(head.number, head.hash))
-        self._proxies, self._clients, self._record = proxies, clients, record
+        self._proxies = proxies
+        self._clients = clients
+        self._record = record
         self._resending: ReconnectingLink | None = None
         self._backfilling = False
         self._shown: tuple[bytes, int] | None = None
@@ -169,8 +175,10 @@ class SimulatedRpcNode:
 
     def _read(self) -> None:
         """Record a client's read of `latest` and `pending`, computed as the real rpc-node computes it."""
-        now, latest = self.process.clock.now, self.chain.head
-        number, transactions = latest.number, latest.transactions
+        now = self.process.clock.now
+        latest = self.chain.head
+        number = latest.number
+        transactions = latest.transactions
         followed = self.chain.followed.get(self._shown[0]) if self._shown is not None else None
         if followed is not None and self._shown is not None:
             steps = followed.steps[: self._shown[1] + 1]
@@ -192,7 +200,7 @@ class SimulatedRpcNode:
         ):
             self._apply_actions(self.machine.on_flashblock(now, event_from_frame(frame)))
 
-    def _apply_actions(self, actions: list[PendingDecision]) -> None:
+    def _apply_actions(self, actions: list[Action]) -> None:
         now = self.process.clock.now
         for action in actions:
             match action:
@@ -206,12 +214,12 @@ class SimulatedRpcNode:
                         self.chain.set_head(block.hash)
                 case RewindAction(block):
                     self.chain.set_head(block.hash)
-                case Withdrawn(number=number, lost=lost):
+                case InvalidateAction(number=number, lost=lost):
                     self._shown = None
                     self._record(
                         PreconfirmationInvalidated(now, self.process.name, number, tuple(data(one) for one in lost))
                     )
-                case Shown(arrival):
+                case PublishAction(arrival):
                     self._shown = (arrival.payload_id, arrival.index)
                     for raw in arrival.flashblock.diff.transactions if arrival.flashblock is not None else ():
                         self._record(TransactionPreconfirmed(now, data(transaction_hash(raw)), arrival.number))
@@ -320,8 +328,11 @@ class SimulatedSenders:
         senders: int,
         record: EventRecorder,
     ) -> None:
-        self.network, self.process = network, process
-        self._clients, self._period_s, self._record = clients, period_s, record
+        self.network = network
+        self.process = process
+        self._clients = clients
+        self._period_s = period_s
+        self._record = record
         self._nonces = dict.fromkeys(range(1, senders + 1), 0)
         self._waiting: list[tuple[float, bytes]] = []
 

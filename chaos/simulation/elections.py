@@ -99,7 +99,8 @@ class ElectionsMixin:
 
     def _start_election(self) -> None:
         disk = self.disk
-        disk.term, disk.voted_for = disk.term + 1, self.name
+        disk.term = disk.term + 1
+        disk.voted_for = self.name
         self._leader = ""
         self._candidate_votes = {self.name}
         self._reset_election_timer(ELECTION_S_MIN, ELECTION_S_MAX)

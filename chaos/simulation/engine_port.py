@@ -57,7 +57,7 @@ def _methods_of(client: Client) -> dict[str, Callable[..., Any]]:
     }
     methods |= {f"engine_newPayloadV{version}": partial(_new_payload, client) for version in (3, 4)}
     methods |= {f"engine_getPayloadV{version}": partial(_get_payload, client, version) for version in (3, 4, 5)}
-    if hasattr(client, "stand_in"):
+    if hasattr(client, "build_fallback_flashblock"):
         methods |= {
             FALLBACK_BUILD_PATH: partial(_build_fallback_flashblock, client),
             PAYLOAD_PATH: partial(_flashblocks, client),
@@ -122,7 +122,7 @@ def _apply(client: Client, body: bytes) -> bytes:
 
 
 def _build_fallback_flashblock(client: Any, body: bytes) -> bytes:
-    frame, _ = client.stand_in(*msgpack.unpackb(body))
+    frame, _ = client.build_fallback_flashblock(*msgpack.unpackb(body))
     return encode_frame(frame)
 
 

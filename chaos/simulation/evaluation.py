@@ -23,9 +23,9 @@ Detecting a hang takes a second, the successor may turn out to be unhealthy, and
 """
 CLUSTER_WIDE_FAULTS: Final = (
     faults.MAJORITY,
-    faults.EVERYBODY,
+    faults.KILL_ALL,
     faults.BRIDGE,
-    faults.WEATHER,
+    faults.LOSSY_NETWORK,
     faults.BOUNCE_VOTERS,
     faults.POISON,
 )
@@ -40,9 +40,10 @@ def evaluate(history: Sequence[HistoryEvent], groups: int, block_s: float) -> Ch
 
 
 def silences(history: Sequence[HistoryEvent], groups: int) -> Iterator[tuple[float, float]]:
-    """Yield (start, length) in seconds for each pause of the public stream, excluding time without a healthy majority."""
+    """Yield (start, length) in seconds for each stream pause, excluding time without a healthy majority."""
     active_faults: dict[int, FaultInjected] = {}
-    since, newest = 0.0, (-1, -1)
+    since = 0.0
+    newest = (-1, -1)
     for event in history:
         if isinstance(event, FaultInjected):
             active_faults[event.run] = event
@@ -68,4 +69,6 @@ def _majority_unaffected(active_faults: dict[int, FaultInjected], groups: int) -
 def _stalls(history: Sequence[HistoryEvent], groups: int, silence_s_max: float) -> Iterator[Violation]:
     for since, length in silences(history, groups):
         if length > silence_s_max:
-            yield Violation(STALLED, f"no flashblock for {length:.1f} s after {since:.1f} s, and most groups were well")
+            yield Violation(
+                STALLED, f"no flashblock for {length:.1f} s from {since:.1f} s, with a majority of groups healthy"
+            )

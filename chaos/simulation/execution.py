@@ -136,7 +136,9 @@ class SimulatedExecutionClient:
     """Whether this client missed a network upgrade and therefore computes different state roots from the others."""
 
     def __init__(self, network: Network, process: Process, disk: ChainDisk, peers: list[str]) -> None:
-        self.network, self.process, self.disk = network, process, disk
+        self.network = network
+        self.process = process
+        self.disk = disk
         self.pool = TransactionPool()
         self.followed: dict[bytes, FollowedBlock] = {}
         self._peers = peers
@@ -257,7 +259,9 @@ class SimulatedExecutionClient:
         except InvalidTransaction as error:
             return ValidationResult((ApplyStatus.INVALID, last + 1, str(error)))
         if (state.root, followed.header.block_hash(state)) != (flashblock.diff.state_root, flashblock.diff.block_hash):
-            return ValidationResult((ApplyStatus.INVALID, last + 1, "the roots are not as executed"))
+            return ValidationResult(
+                (ApplyStatus.INVALID, last + 1, "the claimed roots differ from the execution result")
+            )
         self.store_flashblock(followed, ExecutedFlashblock(flashblock, state, committed))
         return ValidationResult((ApplyStatus.VALID, flashblock.index + 1, ""))
 
@@ -335,7 +339,8 @@ class SimulatedExecutionClient:
 
     def set_head(self, head: bytes) -> None:
         """Make a stored block the canonical head."""
-        disk, block = self.disk, self.disk.blocks[head]
+        disk = self.disk
+        block = self.disk.blocks[head]
         if disk.head == head:
             return
         for number in range(block.number + 1, disk.blocks[disk.head].number + 1):
@@ -394,7 +399,8 @@ class SimulatedExecutionClient:
                 return False
         if self._target == target:
             self._target = None
-            head, self._wanted_head = self._wanted_head, None
+            head = self._wanted_head
+            self._wanted_head = None
             if head is not None and head in self.disk.blocks:
                 self.set_head(head)
         return True
@@ -432,12 +438,12 @@ class SimulatedFallbackEl(SimulatedExecutionClient):
         frames = [encode_flashblock(one, base.parent_hash) for one in flashblocks]
         return tuple((frame, decode_cached(frame.body)) for frame in frames)
 
-    def stand_in(self, identifier: bytes, index: int) -> tuple[FlashblockFrame, Flashblock]:
+    def build_fallback_flashblock(self, identifier: bytes, index: int) -> tuple[FlashblockFrame, Flashblock]:
         """Build the next flashblock in place of the builder, as the real fallback EL does."""
         followed = self.followed.get(identifier)
         expected = 0 if followed is None else len(followed.steps)
         if index != expected:
-            raise RpcError(SERVER_ERROR, f"index {index} is not next, {expected} is")
+            raise RpcError(SERVER_ERROR, f"index {index} was requested, but the next index is {expected}")
         if followed is None:
             if identifier not in self._builds:
                 raise RpcError(UNKNOWN_PAYLOAD, "Unknown payload")
@@ -471,7 +477,8 @@ class SimulatedFallbackEl(SimulatedExecutionClient):
         flashblocks = [build_flashblock(header, identifier, 0, state, forced, attributes.transactions)]
         chosen = [] if attributes.no_tx_pool else self.pool.best(state, TRANSACTIONS_PER_BLOCK_MAX)
         if chosen and attributes.is_single_flashblock:
-            state, transaction_count = self.execute(state, chosen), forced + len(chosen)
+            state = self.execute(state, chosen)
+            transaction_count = forced + len(chosen)
             flashblocks = [
                 build_flashblock(header, identifier, 0, state, transaction_count, (*attributes.transactions, *chosen))
             ]

@@ -41,7 +41,10 @@ class FaultInjector:
     def __init__(
         self, network: Network, groups: list[str], skews: dict[str, list[float]], history: list[HistoryEvent]
     ) -> None:
-        self._network, self._groups, self._skews, self._history = network, groups, skews, history
+        self._network = network
+        self._groups = groups
+        self._skews = skews
+        self._history = history
         self._wall_clock_s = skews[groups[0]][0]
         self._bouncing = 0
         self._poisoning = False
@@ -53,17 +56,17 @@ class FaultInjector:
             faults.DEAF: self._drop_inbound,
             faults.MUTE: self._drop_outbound,
             faults.BRIDGE: self._bridge,
-            faults.WEATHER: self._degrade_network,
-            faults.UNLINK: self._break_connections,
+            faults.LOSSY_NETWORK: self._degrade_network,
+            faults.BREAK_CONNECTIONS: self._break_connections,
             faults.TRANSFER: self._transfer,
             faults.REWIND: self._rewind,
             faults.POISON: self._seal_invalid_block,
             faults.LOSE_JOURNAL: self._lose_journal,
             faults.MAJORITY: self._kill_majority,
-            faults.EVERYBODY: self._kill_all,
+            faults.KILL_ALL: self._kill_all,
             faults.CLOCK: self._jump_clock,
             faults.NO_BUILDERS: self._kill_builders,
-            faults.LIE: self._publish_wrong_roots,
+            faults.WRONG_ROOTS: self._publish_wrong_roots,
             faults.OUTDATED: self._miss_upgrade,
             faults.STAGE: self._crash_at_stage,
             faults.BOUNCE_VOTERS: self._bounce_voters,
@@ -171,14 +174,15 @@ class FaultInjector:
     def _paths_between_halves(self, plan: FaultPlan) -> list[tuple[str, str]]:
         bridge = int(plan.draw * len(self._groups))
         rest = self._groups[bridge + 1 :] + self._groups[:bridge]
-        left, right = rest[: len(rest) // 2], rest[len(rest) // 2 :]
+        left = rest[: len(rest) // 2]
+        right = rest[len(rest) // 2 :]
         return [path for one in left for two in right for path in ((one, two), (two, one))]
 
     def _bridge(self, plan: FaultPlan, group: str) -> Undo:
         return self._cut(self._paths_between_halves(plan))
 
     def _bounce_voters(self, plan: FaultPlan, group: str) -> Undo:
-        """Restart voters while two partitioned halves compete for the bridging member's vote, which must be persistent."""
+        """Restart voters while two partitioned halves compete for the bridging member's persisted vote."""
         undo = self._cut(self._paths_between_halves(plan))
         self._bounce(self._network.slots[f"{self._leader()}/conductor"])  # without the leader, one half has no majority
         self._bouncing += 1
@@ -207,16 +211,16 @@ class FaultInjector:
     def _publish_wrong_roots(self, plan: FaultPlan, group: str) -> Undo:
         builder = self._network.slots[f"{group}/builder"].component
         if builder is not None:
-            builder.lies = True
+            builder.publishes_wrong_roots = True
 
         def undo() -> None:
             if builder is not None:
-                builder.lies = False
+                builder.publishes_wrong_roots = False
 
         return undo
 
     def _miss_upgrade(self, plan: FaultPlan, group: str) -> Undo:
-        """Make a group miss an upgrade, which activates once the group's conductor has detected the schedule mismatch."""
+        """Make a group miss an upgrade, which activates once its conductor has detected the mismatch."""
         slots = [self._network.slots[f"{group}/{one}"] for one in ("op-node", "builder", "fallback-el")]
         running = [slot.component for slot in slots]
         if running[0] is not None:
@@ -324,7 +328,8 @@ class FaultInjector:
         return self._kill([self._network.slots[f"{each}/{one}"] for each in self._groups for one in faults.COMPONENTS])
 
     def _jump_clock(self, plan: FaultPlan, group: str) -> Undo:
-        skew, jump = self._skews[group], 4.0 * plan.draw - 2.0
+        skew = self._skews[group]
+        jump = 4.0 * plan.draw - 2.0
         skew[0] += jump
 
         def undo() -> None:
@@ -364,11 +369,13 @@ async def _rewind(conductor: Conductor, blocks: int) -> None:
 
 def _try_seal_poison(conductor: Conductor) -> bool:
     """Propose sealing a block with an invalid hash, and return whether such a block is already the head."""
-    state, epoch = conductor.raft.replicated_state, conductor.control.core.epoch
+    state = conductor.raft.replicated_state
+    epoch = conductor.control.core.epoch
     if state.head_hash == POISON_BLOCK_HASH:
         return True
     if epoch is not None and state.open_block is None and state.sealed_blocks:
-        number, parent = state.head_number + 1, state.head_hash
+        number = state.head_number + 1
+        parent = state.head_hash
         envelope = envelope_of(state.sealed_blocks[-1])
         payload = msgspec.structs.replace(
             envelope.payload, block_number=number, parent_hash=parent, block_hash=POISON_BLOCK_HASH

@@ -39,7 +39,9 @@ class Handle:
         self, function: Callable[..., Any], arguments: tuple[Any, ...], context: Context | None, when: float = 0.0
     ) -> None:
         self.function: Callable[..., Any] | None = function
-        self.arguments, self.context, self._when = arguments, context, when
+        self.arguments = arguments
+        self.context = context
+        self._when = when
 
     def __call__(self) -> None:
         """Run the callback unless it was cancelled."""
@@ -126,7 +128,9 @@ class VirtualClock(asyncio.AbstractEventLoop):
             if self._soon:
                 self._run_ready()
             if self.events > EVENTS_MAX:
-                raise Livelock(f"{self.events} events up to {self.now:.3f} s; the last one is {function!r}")
+                raise Livelock(
+                    f"probable busy loop: {self.events} events by {self.now:.3f} s; the last one was {function!r}"
+                )
         self.now = until
 
     def _run_ready(self) -> None:
@@ -220,7 +224,9 @@ class Process:
     """One simulated process of a component, from start to death. `host` names its machine."""
 
     def __init__(self, clock: VirtualClock, name: str, host: str) -> None:
-        self.clock, self.name, self.host = clock, name, host
+        self.clock = clock
+        self.name = name
+        self.host = host
         self.alive = True
         self.paused = False
         self.paused_at = 0.0
@@ -237,7 +243,8 @@ class Process:
 
     def run_inside(self, function: Callable[..., Any], *arguments: Any) -> Any:
         """Call a function synchronously with this process as the current one."""
-        outside, self.clock.current_process = self.clock.current_process, self
+        outside = self.clock.current_process
+        self.clock.current_process = self
         try:
             return function(*arguments)
         finally:
@@ -273,7 +280,7 @@ class Process:
             self._tasks = [task for task in self._tasks if not task.done()]
             self._tasks_max = 2 * len(self._tasks) + TASK_PRUNE_THRESHOLD
 
-    def reach(self, fault_point: str) -> None:
+    def reach_fault_point(self, fault_point: str) -> None:
         """Report that the process reached a fault point; see `flashblocks.actors.component.fault_points`."""
         if self.on_fault_point is not None:
             self.on_fault_point(fault_point)
@@ -285,7 +292,8 @@ class Process:
     def wake(self) -> None:
         """Resume the process, like SIGCONT. Deferred events run now, in order, before any newer ones."""
         self.paused = False
-        held, self.deferred = self.deferred, []
+        held = self.deferred
+        self.deferred = []
         for function, arguments in held:
             self.clock.at(self.clock.now, self, function, *arguments)
 
@@ -294,7 +302,8 @@ class Process:
         self.alive = self.paused = False
         self.deferred.clear()
         self.ports.clear()
-        tasks, self._tasks = self._tasks, []
+        tasks = self._tasks
+        self._tasks = []
         self.run_inside(_discard_tasks, tasks)
 
 

@@ -34,8 +34,7 @@ from flashblocks.conductor.events import PublishAction
 from flashblocks.conductor.flashblock_router import FlashblockRouter
 from flashblocks.conductor.proposals import COMMIT_S_MAX, NOT_LEADER, seal_with_payload_command
 from flashblocks.conductor.publishing import Publisher
-from flashblocks.replicated_state.commands import Accepted, Append, Seal
-from flashblocks.replicated_state.commands import SealWithPayload as SealWhole
+from flashblocks.replicated_state.commands import Accepted, Append, Seal, SealWithPayload
 from flashblocks.replicated_state.state_machine import ApplyResult, OpenBlock, StateMachine
 from flashblocks.rollup_boost.block_registry import BlockRegistry
 from flashblocks.rollup_boost.block_state import BlockState
@@ -64,7 +63,7 @@ class Mutant(msgspec.Struct, frozen=True):
 
 
 class _UnfencedStateMachine(StateMachine):
-    def _check_fencing(self, command: Append | Seal | SealWhole) -> ApplyResult | None:
+    def _check_fencing(self, command: Append | Seal | SealWithPayload) -> ApplyResult | None:
         return None
 
     def check_invariants(self) -> None:
@@ -84,14 +83,14 @@ def _unfence(conductor: Conductor) -> None:
 
 
 _Unfenced = ClusterParts(
-    variant=RaftVariant(forwards=True, ledger=_UnfencedStateMachine), patches={"conductor": _unfence}
+    variant=RaftVariant(forwards=True, state_machine=_UnfencedStateMachine), patches={"conductor": _unfence}
 )
 
 
 # Publish before commit
 
 
-class _PublishBeforeCommitStreaming(FlashblockRouter):
+class _PublishBeforeCommitRouter(FlashblockRouter):
     def on_submitted(self, frame: FlashblockFrame) -> None:
         epoch = self.publisher.epoch
         if epoch is not None:
@@ -99,15 +98,15 @@ class _PublishBeforeCommitStreaming(FlashblockRouter):
         super().on_submitted(frame)
 
 
-def _replace_streaming(streaming: type[FlashblockRouter]) -> Callable[[Conductor], None]:
-    def alter(conductor: Conductor) -> None:
+def _replace_router(router_class: type[FlashblockRouter]) -> Callable[[Conductor], None]:
+    def patch(conductor: Conductor) -> None:
         core = conductor.control.core
-        core.router = streaming(core.context)
+        core.router = router_class(core.context)
 
-    return alter
+    return patch
 
 
-_PublishBeforeCommit = ClusterParts(patches={"conductor": _replace_streaming(_PublishBeforeCommitStreaming)})
+_PublishBeforeCommit = ClusterParts(patches={"conductor": _replace_router(_PublishBeforeCommitRouter)})
 
 
 # Slow leader step-down, and votes that are not persisted
@@ -122,8 +121,8 @@ _ForgetsVote = ClusterParts(variant=RaftVariant(forgets_vote=True))
 # A deposed leader that keeps publishing
 
 
-class _DeposedLeaderStreaming(FlashblockRouter):
-    """Streaming that ignores the loss of leadership and keeps publishing in its last epoch."""
+class _DeposedLeaderRouter(FlashblockRouter):
+    """A router that ignores the loss of leadership and keeps publishing in its last epoch."""
 
     _last_epoch = 0
 
@@ -141,7 +140,7 @@ class _DeposedLeaderStreaming(FlashblockRouter):
             super().on_submitted(frame)
 
 
-_DeposedLeaderPublishes = ClusterParts(patches={"conductor": _replace_streaming(_DeposedLeaderStreaming)})
+_DeposedLeaderPublishes = ClusterParts(patches={"conductor": _replace_router(_DeposedLeaderRouter)})
 
 
 # Resume at index 0
@@ -163,7 +162,7 @@ def _drop_followed_flashblocks(boost: RollupBoost) -> None:
     method = "engine_forkchoiceUpdatedV3"
     forkchoice = boost.engine_server.methods[method]
 
-    async def forgets(state: Any, attributes: Any = None) -> Any:
+    async def drop_and_forward(state: Any, attributes: Any = None) -> Any:
         if attributes is not None:
             wanted = PayloadAttributes.from_json(attributes)
             block = boost.core.blocks.get(payload_id(ForkchoiceState.from_json(state).head, wanted))
@@ -171,7 +170,7 @@ def _drop_followed_flashblocks(boost: RollupBoost) -> None:
                 block.truncate_from(0)
         return await forkchoice(state, attributes)
 
-    boost.engine_server.methods[method] = forgets
+    boost.engine_server.methods[method] = drop_and_forward
 
 
 class _NonResumingBuilder(SimulatedBuilder):
@@ -179,7 +178,7 @@ class _NonResumingBuilder(SimulatedBuilder):
 
 
 _RestartsOpenBlock = ClusterParts(
-    variant=RaftVariant(ledger=_OverwritingStateMachine),
+    variant=RaftVariant(state_machine=_OverwritingStateMachine),
     builder=_NonResumingBuilder,
     patches={"rollup-boost": _drop_followed_flashblocks},
     upstream_op_nodes_only=True,
@@ -190,7 +189,7 @@ _RestartsOpenBlock = ClusterParts(
 
 
 class _UncheckedSealStateMachine(StateMachine):
-    def _seal_with_payload(self, command: SealWhole) -> ApplyResult:
+    def _seal_with_payload(self, command: SealWithPayload) -> ApplyResult:
         if self._state.open_block is not None and self._state.open_block.number == command.number:
             self._state = msgspec.structs.replace(self._state, open_block=None)
         return super()._seal_with_payload(command)
@@ -207,20 +206,21 @@ def _seal_unchecked(conductor: Conductor) -> None:
     """Make the conductor seal any payload as it is, without comparing it to the committed flashblocks."""
 
     async def commit(obj: Any) -> None:
-        envelope, epoch = Envelope.from_json(obj), conductor.control.core.epoch
+        envelope = Envelope.from_json(obj)
+        epoch = conductor.control.core.epoch
         if epoch is None:
             raise RpcError(SERVER_ERROR, NOT_LEADER)
         outcome = await conductor.state_selector.propose(
             seal_with_payload_command(envelope, epoch, conductor.settings.name), COMMIT_S_MAX
         )
         if not isinstance(outcome, Accepted):
-            raise RpcError(SERVER_ERROR, "refused")
+            raise RpcError(SERVER_ERROR, "rejected")
 
     conductor.server.methods["conductor_commitUnsafePayload"] = commit
 
 
 _UncheckedSeal = ClusterParts(
-    variant=RaftVariant(ledger=_UncheckedSealStateMachine),
+    variant=RaftVariant(state_machine=_UncheckedSealStateMachine),
     patches={"rollup-boost": _return_fallback_payload, "conductor": _seal_unchecked},
 )
 
@@ -246,7 +246,7 @@ _IgnoresOpenBlock = ClusterParts(patches={"rollup-boost": _ignore_committed_bloc
 # A proxy that accepts any epoch
 
 
-class _AnyEpochOrdering(StreamMerger):
+class _AnyEpochMerger(StreamMerger):
     def _admit(self, arrival: FlashblockEvent) -> bool:
         if arrival.epoch is not None:
             self.epoch = min(self.epoch, arrival.epoch)
@@ -259,23 +259,23 @@ class _AnyEpochOrdering(StreamMerger):
 
 
 def _accept_any_epoch(proxy: WebsocketProxy) -> None:
-    proxy.core.ordering = _AnyEpochOrdering(OrderSettings())
+    proxy.core.ordering = _AnyEpochMerger(OrderSettings())
 
 
 _ProxyAcceptsAnyEpoch = ClusterParts(
-    patches={"conductor": _replace_streaming(_DeposedLeaderStreaming), "proxy": _accept_any_epoch}
+    patches={"conductor": _replace_router(_DeposedLeaderRouter), "proxy": _accept_any_epoch}
 )
 
 
 # Conductors that do not announce rewinds
 
 
-class _UnannouncedRewindStreaming(FlashblockRouter):
+class _UnannouncedRewindRouter(FlashblockRouter):
     def _announce_rewinds(self) -> None:
         """Skip the rewind announcement."""
 
 
-_UnannouncedRewind = ClusterParts(patches={"conductor": _replace_streaming(_UnannouncedRewindStreaming)})
+_UnannouncedRewind = ClusterParts(patches={"conductor": _replace_router(_UnannouncedRewindRouter)})
 
 
 _FAILOVER_FAULTS: Final = SimulationOptions(kinds=(faults.TRANSFER, faults.CRASH, faults.HANG))
@@ -283,62 +283,62 @@ _ISOLATION_FAULTS: Final = SimulationOptions(kinds=(faults.PARTITION, faults.MUT
 
 MUTANTS: Final[dict[str, Mutant]] = {
     "no-fence": Mutant(
-        "neither the ledger nor the publisher looks at epochs, and a follower's commands are forwarded to the leader",
+        "neither the state machine nor the publisher checks epochs, and followers forward commands to the leader",
         (STALE_EPOCH,),
         _Unfenced,
         _FAILOVER_FAULTS,
     ),
     "publish-first": Mutant(
-        "a flashblock is published when it is offered, not when it is committed",
+        "a flashblock is published when it is submitted, before it is committed",
         (EQUIVOCATION, LOST_FLASHBLOCK),
         _PublishBeforeCommit,
         _ISOLATION_FAULTS,
     ),
     "slow-fallback": Mutant(
-        "an isolated leader believes in itself for 30 s (leaderFallbackTimeout)",
+        "an isolated leader takes 30 s to step down (leaderFallbackTimeout)",
         (STALLED,),
         _SlowFallback,
         SimulationOptions(kinds=(faults.DEAF,), lasts_s=8.0),
     ),
     "forgets-vote": Mutant(
-        "a member forgets term and vote when it restarts (PySyncObj 0.3.14)",
+        "a member loses its term and vote when it restarts (PySyncObj 0.3.14)",
         (EQUIVOCATION, FORK),
         _ForgetsVote,
         SimulationOptions(kinds=(faults.BOUNCE_VOTERS,)),
     ),
     "follower-emits": Mutant(
-        "a conductor that led once passes on what its group builds, whoever leads",
+        "a deposed leader's conductor keeps publishing the flashblocks that its group builds",
         (STALE_EPOCH, EQUIVOCATION),
         _DeposedLeaderPublishes,
         _FAILOVER_FAULTS,
     ),
     "begins-anew": Mutant(
-        "a new leader begins the open block at index 0 instead of k+1",
+        "a new leader restarts the open block at index 0 instead of resuming at k+1",
         (EQUIVOCATION, LOST_TRANSACTION),
         _RestartsOpenBlock,
         _FAILOVER_FAULTS,
     ),
     "own-wish": Mutant(
-        "a new leader's op-node has a newer L1 block in mind, and gets another block than the one that is open",
+        "a new leader's op-node picks a newer L1 origin and gets a different block from the open one",
         (NO_RECOVERY,),
         _IgnoresOpenBlock,
         _FAILOVER_FAULTS,
     ),
     "careless-seal": Mutant(
-        "the fallback EL's block is sealed, whatever was committed of that height",
+        "the fallback EL's block is sealed regardless of the flashblocks committed at that height",
         (LOST_FLASHBLOCK, LOST_TRANSACTION, REORDERED),
         _UncheckedSeal,
-        SimulationOptions(kinds=(faults.UNLINK,)),
+        SimulationOptions(kinds=(faults.BREAK_CONNECTIONS,)),
     ),
     "credulous-proxy": Mutant(
-        "a proxy passes on what an older epoch sends (beside a leader that emits after it was deposed)",
+        "a proxy forwards flashblocks of older epochs, while a deposed leader keeps publishing",
         (STALE_EPOCH,),
         _ProxyAcceptsAnyEpoch,
         _FAILOVER_FAULTS,
         violation_prefix="proxy-",
     ),
     "silent-rewind": Mutant(
-        "nobody tells the stream what was withdrawn",
+        "rewinds are not announced on the stream",
         (GAP, DUPLICATE, EQUIVOCATION, LOST_FLASHBLOCK),
         _UnannouncedRewind,
         SimulationOptions(kinds=(faults.REWIND,)),

@@ -16,12 +16,17 @@ from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.chaos.simulation.kernel import Process, VirtualClock, fail_future, resolve_future
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 
-LOCAL_S_MIN, LOCAL_S_SPREAD = 0.0002, 0.0006
-REMOTE_S_MIN, REMOTE_S_SPREAD = 0.0004, 0.0016
-STRAGGLER_SHARE, STRAGGLER_S_MAX = 0.01, 0.040
+LOCAL_S_MIN = 0.0002
+LOCAL_S_SPREAD = 0.0006
+REMOTE_S_MIN = 0.0004
+REMOTE_S_SPREAD = 0.0016
+STRAGGLER_SHARE = 0.01
+STRAGGLER_S_MAX = 0.040
 LINK_SILENCE_S = 3.0
-LINK_RETRY_S_FIRST, LINK_RETRY_S_MAX = 0.05, 0.5
-LIFELINE_RETRY_S_MIN, LIFELINE_RETRY_S_MAX = 0.02, 0.4
+LINK_RETRY_S_FIRST = 0.05
+LINK_RETRY_S_MAX = 0.5
+LIFELINE_RETRY_S_MIN = 0.02
+LIFELINE_RETRY_S_MAX = 0.4
 DEATH_NOTICE_S = 0.001
 
 
@@ -31,7 +36,9 @@ class PathImpairment:
     __slots__ = ("delay_s_max", "duplicate_share", "loss_share")
 
     def __init__(self, loss_share: float, duplicate_share: float, delay_s_max: float) -> None:
-        self.loss_share, self.duplicate_share, self.delay_s_max = loss_share, duplicate_share, delay_s_max
+        self.loss_share = loss_share
+        self.duplicate_share = duplicate_share
+        self.delay_s_max = delay_s_max
 
 
 class ComponentSlot:
@@ -40,8 +47,11 @@ class ComponentSlot:
     def __init__(
         self, network: Network, name: str, host: str, factory: Callable[[Process, Any], Any], disk: Any
     ) -> None:
-        self.name, self.host, self.disk = name, host, disk
-        self._network, self._factory = network, factory
+        self.name = name
+        self.host = host
+        self.disk = disk
+        self._network = network
+        self._factory = factory
         self.process: Process | None = None
         self.component: Any = None
         self.wanted = True
@@ -62,7 +72,8 @@ class ComponentSlot:
 
     def kill(self) -> None:
         """Kill the component's process, like SIGKILL."""
-        process, self.process = self.process, None
+        process = self.process
+        self.process = None
         if process is not None:
             process.kill()
             self._network.on_death(self, process)
@@ -123,7 +134,8 @@ class Network:
         """Return whether the path between two hosts has been cut, in either direction, for at least `seconds`."""
         if not self.cut:
             return False
-        now, paths = self.clock.now, ((one, other), (other, one))
+        now = self.clock.now
+        paths = ((one, other), (other, one))
         return any(path in self.cut and now - self.cut[path] >= seconds for path in paths)
 
     def reachable(self, source: str, target: str) -> bool:
@@ -186,7 +198,8 @@ class Network:
 
         The future gives the result, RpcRejected, or RpcNoResponse by `timeout_s`.
         """
-        target, future = self.slots[slot], self.clock.create_future()
+        target = self.slots[slot]
+        future = self.clock.create_future()
         self.clock.after(timeout_s, caller, _time_out, future)
         path = (caller.host, target.host)
         if path in self.cut or not caller.alive or self._should_drop(path):
@@ -277,8 +290,12 @@ class _Call:
         arguments: tuple[Any, ...],
         future: asyncio.Future[Any],
     ) -> None:
-        self._network, self.caller, self._target = network, caller, target
-        self._method, self._arguments, self.future = method, arguments, future
+        self._network = network
+        self.caller = caller
+        self._target = target
+        self._method = method
+        self._arguments = arguments
+        self.future = future
 
     def arrive(self) -> None:
         process = self._target.process
@@ -337,7 +354,11 @@ class Connection:
     def __init__(
         self, network: Network, client: Process, server: Process, endpoint: Any, link: ReconnectingLink
     ) -> None:
-        self.network, self.client, self.server, self._endpoint, self._link = network, client, server, endpoint, link
+        self.network = network
+        self.client = client
+        self.server = server
+        self._endpoint = endpoint
+        self._link = link
         self.remote = client.name
         self.broken = False
         self._due = {True: 0.0, False: 0.0}
@@ -412,8 +433,11 @@ class ReconnectingLink:
         name, _, self._port = slot.partition(":")
         self.slot = network.slots[name]
         self.connection: Connection | None = None
-        self._network, self._process = network, process
-        self._on_frame, self._on_change, self._start = on_frame, on_change, start
+        self._network = network
+        self._process = process
+        self._on_frame = on_frame
+        self._on_change = on_change
+        self._start = start
         self._retry_s = LINK_RETRY_S_FIRST
         self._closed = False
         self._try_connect()

@@ -43,7 +43,7 @@ def create_platform(
         schedule_time=lambda: process.clock.now + clock_skew[0],
         random_float=process.clock.draw,
         stages=lambda *_: NO_STAGES,
-        fault_point=process.reach,
+        fault_point=process.reach_fault_point,
     )
 
 
@@ -61,8 +61,10 @@ class RpcClient:
         **ignored: Any,
     ) -> None:
         self.url = url
-        self._timeout_s, self._unknown = timeout_s, unknown
-        self._network, self._process = network, process
+        self._timeout_s = timeout_s
+        self._unknown = unknown
+        self._network = network
+        self._process = process
         self._slot, _, self._port = url.rpartition(":")
 
     async def call(
@@ -113,9 +115,13 @@ class RpcServer:
         registry: Any = None,
         **ignored: Any,
     ) -> None:
-        self.methods, self.registry = dict(methods), registry
+        self.methods = dict(methods)
+        self.registry = registry
         self.url = f"{host}:{port}"
-        self._process, self._port, self._probes, self._fallback = process, str(port), probes, fallback
+        self._process = process
+        self._port = str(port)
+        self._probes = probes
+        self._fallback = fallback
 
     async def start(self) -> None:
         """Start serving on the port."""
@@ -168,7 +174,8 @@ class FrameClient:
         start: Callable[[], tuple[int, int] | None] = lambda: None,
         **ignored: Any,
     ) -> None:
-        self.url, self.counters = url, LinkCounters()
+        self.url = url
+        self.counters = LinkCounters()
         self._create_link = partial(ReconnectingLink, network, process, url, on_frame, on_change, start)
         self._link: ReconnectingLink | None = None
 
@@ -212,8 +219,12 @@ class FrameServer:
         on_peer: Callable[[Any, bool], None] = lambda peer, joined: None,
         **ignored: Any,
     ) -> None:
-        self.port, self.counters, self.peers = port, LinkCounters(), list[Connection]()
-        self._process, self._greet, self._on_change = process, greet, on_peer
+        self.port = port
+        self.counters = LinkCounters()
+        self.peers = list[Connection]()
+        self._process = process
+        self._greet = greet
+        self._on_change = on_peer
         self.on_peer_frame = on_frame
 
     async def start(self) -> None:
@@ -267,7 +278,8 @@ class Backfill:
     """Simulated source of blocks from the other groups' execution clients."""
 
     def __init__(self, network: Network, process: Process, urls: list[str], log: Any) -> None:
-        self._network, self._process = network, process
+        self._network = network
+        self._process = process
         self._slots = [url.rpartition(":")[0] for url in urls]
 
     async def fetch(self, number: int) -> Envelope | None:

@@ -33,11 +33,15 @@ class Subscribers:
         limits: ConnectionLimits,
         options: ServingOptions,
         greeting: InitialMessages,
-        patience: ResumeWaiter,
+        resume_waiter: ResumeWaiter,
         routes: Any,
     ) -> None:
-        self.port, self.limits, self.counters = port, limits, ServingCounters()
-        self._process, self._greeting, self._patience = process, greeting, patience
+        self.port = port
+        self.limits = limits
+        self.counters = ServingCounters()
+        self._process = process
+        self._greeting = greeting
+        self._resume_waiter = resume_waiter
         self._peers: list[Connection] = []
 
     def __len__(self) -> int:
@@ -63,7 +67,7 @@ class Subscribers:
         self._process.spawn(self._replay_and_subscribe(peer, Query("/ws", start, {})))
 
     async def _replay_and_subscribe(self, peer: Connection, query: Query) -> None:
-        await self._patience(query)
+        await self._resume_waiter(query)
         if peer.broken:
             return
         backlog, announcements = self._greeting(query)

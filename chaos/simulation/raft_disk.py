@@ -39,7 +39,11 @@ class RaftDisk:
 
     def lose(self) -> None:
         """Discard all state, as when a damaged journal is set aside, and mark the member as rejoining."""
-        self.term, self.voted_for, self.first, self.snapshot, self.rejoining = 0, "", 1, None, True
+        self.term = 0
+        self.voted_for = ""
+        self.first = 1
+        self.snapshot = None
+        self.rejoining = True
         self.log.clear()
 
     @property
@@ -70,7 +74,7 @@ class RaftDisk:
         for entry in entries:
             position = agreed + 1 - self.first
             if position < len(self.log) and self.log[position][0] != entry[0]:
-                assert agreed + 1 > committed, "a committed entry is about to be cut"
+                assert agreed + 1 > committed, "a committed entry would be truncated"
                 del self.log[position:]
             if position >= len(self.log):
                 self.log.append(entry)
@@ -95,4 +99,5 @@ class RaftDisk:
             del self.log[: index + 1 - self.first]
         else:
             self.log.clear()
-        self.first, self.snapshot = index + 1, snapshot
+        self.first = index + 1
+        self.snapshot = snapshot

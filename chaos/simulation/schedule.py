@@ -21,46 +21,46 @@ PARTITION = "partition"
 DEAF = "deaf"
 MUTE = "mute"
 BRIDGE = "bridge"
-WEATHER = "weather"
-UNLINK = "unlink"
+LOSSY_NETWORK = "weather"
+BREAK_CONNECTIONS = "unlink"
 TRANSFER = "transfer"
 REWIND = "rewind"
 POISON = "poison"
 LOSE_JOURNAL = "lose-journal"
 MAJORITY = "majority"
-EVERYBODY = "everybody"
+KILL_ALL = "everybody"
 CLOCK = "clock"
 BOUNCE_VOTERS = "bounce-voters"
 STAGE = "stage"
 NO_BUILDERS = "no-builders"
-LIE = "lie"
+WRONG_ROOTS = "lie"
 OUTDATED = "outdated"
 
 STAGES: Final = tuple(FAULT_POINTS)
 """The fault points at which a commit can be interrupted."""
 
 KINDS: Final = {
-    CRASH: "SIGKILL a component, or a whole group; it is started again after a while",
-    HANG: "SIGSTOP a component, or a whole group, and wake it later",
-    SLOW: "every event takes a component some milliseconds",
+    CRASH: "SIGKILL a component or a whole group, and restart it later",
+    HANG: "SIGSTOP a component or a whole group, and resume it later",
+    SLOW: "a component takes several milliseconds to process each event",
     PARTITION: "a minority of the groups is cut off from the rest",
-    DEAF: "nothing reaches one group",
-    MUTE: "nothing leaves one group",
-    BRIDGE: "two halves that only one group in between can reach",
-    WEATHER: "messages between groups are lost, doubled and delayed",
-    UNLINK: "every WebSocket of a component breaks",
-    TRANSFER: "an operator hands leadership on",
-    REWIND: "a majority goes back by some blocks, or ends the open one, because an operator says so",
-    POISON: "a block that nobody can execute is sealed, and nothing moves until an operator takes it back",
+    DEAF: "one group's inbound traffic from the other groups is dropped",
+    MUTE: "one group's outbound traffic to the other groups is dropped",
+    BRIDGE: "the groups are split into two halves, with one bridging group that reaches both",
+    LOSSY_NETWORK: "messages between groups are lost, duplicated and delayed",
+    BREAK_CONNECTIONS: "every WebSocket of a component breaks",
+    TRANSFER: "an operator transfers leadership",
+    REWIND: "an operator rewinds the chain by a few blocks or discards the open block",
+    POISON: "an invalid block is sealed, and the chain halts until an operator rewinds it",
     LOSE_JOURNAL: "a conductor is killed and its journal is damaged",
-    MAJORITY: "a majority of the groups is killed and comes back: nothing may move meanwhile",
-    EVERYBODY: "all groups are killed at once and come back",
+    MAJORITY: "a majority of the groups is killed and later restarted; the chain must halt meanwhile",
+    KILL_ALL: "all groups are killed at once and later restarted",
     CLOCK: "the wall clock of one group jumps by up to two seconds",
-    NO_BUILDERS: "the builders of all groups are killed: the fallback ELs go on in their place",
-    OUTDATED: "new rules begin, and one group was not told of them until it is started again",
-    LIE: "a builder publishes flashblocks whose roots are not as executed",
+    NO_BUILDERS: "the builders of all groups are killed, so the fallback ELs must build",
+    OUTDATED: "a network upgrade activates while one group has the old schedule until it is restarted",
+    WRONG_ROOTS: "a builder publishes flashblocks whose roots differ from its execution result",
     STAGE: "the leader's conductor or op-node dies at one stage of a commit",
-    BOUNCE_VOTERS: "the leader is killed, two halves cannot reach each other, and members die as they have voted",
+    BOUNCE_VOTERS: "the leader is killed, the groups are split in two, and members restart right after voting",
 }
 """The description of every fault kind."""
 
@@ -72,19 +72,19 @@ WEIGHTS: Final = {
     DEAF: 2,
     MUTE: 2,
     BRIDGE: 2,
-    WEATHER: 3,
-    UNLINK: 3,
+    LOSSY_NETWORK: 3,
+    BREAK_CONNECTIONS: 3,
     TRANSFER: 4,
     REWIND: 3,
     POISON: 1,
     LOSE_JOURNAL: 1,
     MAJORITY: 1,
-    EVERYBODY: 1,
+    KILL_ALL: 1,
     CLOCK: 1,
     BOUNCE_VOTERS: 1,
     STAGE: 4,
     NO_BUILDERS: 2,
-    LIE: 2,
+    WRONG_ROOTS: 2,
     OUTDATED: 2,
 }
 
@@ -123,9 +123,10 @@ def random_schedule(
 def _random_fault(random: Random, groups: Sequence[str], kind: str, at: float) -> FaultPlan:
     group = LEADER if random.random() < 0.65 else random.choice(groups)
     component = ""
-    if kind in (CRASH, HANG, SLOW, UNLINK):
+    if kind in (CRASH, HANG, SLOW, BREAK_CONNECTIONS):
         component = random.choice((*COMPONENTS, *COMPONENTS, GROUP, "edge"))
         if component == "edge":
-            group, component = random.choice(EDGE_COMPONENTS), ""
+            group = random.choice(EDGE_COMPONENTS)
+            component = ""
     lasts_s = round(random.choice((0.02, 0.1, 0.3, 0.6, 1.2, 2.5)) * (0.5 + random.random()), 3)
     return FaultPlan(round(at, 4), kind, group, component, lasts_s, round(random.random(), 6))

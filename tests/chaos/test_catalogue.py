@@ -71,7 +71,7 @@ def test_upgrade_drill_requires_an_inactive_upgrade(target, tmp_path):
     for times in ({"karstTime": 0}, {"karstTime": 0, "lagoonTime": 4_000_000_000}, {"karstTime": 0, "lagoonTime": 9}):
         genesis.write_text(json.dumps({"config": times}))
         missing.append(CATALOGUE["upgrade-day"].skip_reason(target))
-    assert missing == [None, None, "the chain has the newest rules already: start another one"]
+    assert missing == [None, None, "the chain has already activated its last upgrade; start a new chain"]
 
 
 def test_mid_block_drill_is_skipped_for_single_flashblock_blocks(target, tmp_path):
@@ -81,7 +81,7 @@ def test_mid_block_drill_is_skipped_for_single_flashblock_blocks(target, tmp_pat
     for config in ({}, {"base": {"denim": 4_000_000_000}}, {"base": {"denim": 0}}):
         genesis.write_text(json.dumps({"config": config}))
         missing.append(CATALOGUE["kill-at-middle-flashblock"].skip_reason(target))
-    assert missing[:2] == [None, None] and "come whole" in missing[2]
+    assert missing[:2] == [None, None] and "single-flashblock blocks" in missing[2]
 
 
 def test_multi_host_cluster_skips_drills_that_need_local_access(target):
@@ -93,7 +93,7 @@ def test_multi_host_cluster_skips_drills_that_need_local_access(target):
     for name in ("transfer", "kill-group", "hang-op-node", "two-groups-dead", "follower-behind", "flood"):
         assert CATALOGUE[name].skip_reason(target) is None
     for name in ("partition-leader", "torn-journal", "altered-chain", "reset-follower", "kill-gcs"):
-        assert "live on other hosts" in CATALOGUE[name].skip_reason(target)
+        assert "run on other hosts" in CATALOGUE[name].skip_reason(target)
     for name in ("dies-before-append", "clock-ahead-all", "full-disk-leader"):
         assert CATALOGUE[name].skip_reason(target) is not None
 

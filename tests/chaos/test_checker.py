@@ -38,7 +38,8 @@ from flashblocks.chaos.history import (
     write,
 )
 
-BLOCKS, INDICES = 4, 3
+BLOCKS = 4
+INDICES = 3
 
 
 def seen(number, index, source="proxy", **changes):
@@ -176,16 +177,16 @@ def test_unstreamed_deposit_only_block_is_not_a_gap():
 
     assert violated_rules(history(2)) == {GAP}
     assert violated_rules(history(2, deposits_only=True)) == set()
-    assert violated_rules(history(1, deposits_only=True)) == {GAP}, "the block before it went on unseen"
+    assert violated_rules(history(1, deposits_only=True)) == {GAP}, "the tail of the previous block was not received"
 
 
-@pytest.mark.parametrize("by_a_silent_one", [True, False])
-def test_replaced_unstreamed_block_implies_no_gap_in_its_parent(by_a_silent_one):
+@pytest.mark.parametrize("deposits_only", [True, False])
+def test_replaced_unstreamed_block_implies_no_gap_in_its_parent(deposits_only):
     old = [*(seen(1, index, "a") for index in range(INDICES)), seen(3, 0, "a", parent_hash="old")]
     other = {"payload_id": "new", "epoch": 2, "transactions": ("t",), "block_hash": "new"}
     chain = [
         sealed(1, block_hash="new", transactions=("t",)),
-        sealed(2, parent_hash="new", transactions=("d",), deposits_only=by_a_silent_one),
+        sealed(2, parent_hash="new", transactions=("d",), deposits_only=deposits_only),
     ]
     assert violated_rules([*old, rewound_at(35.0, number=0), seen(1, 0, "a", at=40.0, **other), *chain]) == set()
 
@@ -200,23 +201,23 @@ def test_an_older_epoch_after_a_newer_one_is_stale():
 
 
 def test_new_flashblock_from_deposed_leader_is_stale_on_any_stream():
-    conductor_stream = [seen(1, 0, "a"), seen(1, 1, "a", epoch=2), seen(1, 2, "door", edge=False, epoch=1)]
+    conductor_stream = [seen(1, 0, "a"), seen(1, 1, "a", epoch=2), seen(1, 2, "conductor", edge=False, epoch=1)]
     assert violated_rules([*conductor_stream, seen(1, 2, "a", epoch=2), sealed(1)]) == {STALE_EPOCH}
 
 
 def test_flashblock_committed_before_claim_may_arrive_after_it():
-    late = [seen(1, 0, "a"), seen(1, 1, "new door", edge=False, epoch=2), seen(1, 1, "a"), seen(1, 2, "a")]
-    republished = [seen(1, index, "new door", edge=False, epoch=2) for index in range(INDICES)]
+    late = [seen(1, 0, "a"), seen(1, 1, "new conductor", edge=False, epoch=2), seen(1, 1, "a"), seen(1, 2, "a")]
+    republished = [seen(1, index, "new conductor", edge=False, epoch=2) for index in range(INDICES)]
     assert check([*late, *republished, sealed(1)]).passed
-    other = [seen(1, 2, "new door", edge=False, epoch=2, block_hash="other")]
+    other = [seen(1, 2, "new conductor", edge=False, epoch=2, block_hash="other")]
     assert STALE_EPOCH in violated_rules([*late, *republished[:2], *other, sealed(1)])
-    older = [seen(2, index, "new door", edge=False, epoch=2) for index in range(INDICES)]
+    older = [seen(2, index, "new conductor", edge=False, epoch=2) for index in range(INDICES)]
     assert check([seen(1, 0, "a"), *older, seen(1, 1, "a"), seen(1, 2, "a"), sealed(1), sealed(2)]).passed
 
 
 def test_conductor_may_repeat_or_delay_known_flashblocks():
-    conductor_stream = [seen(n, i, "door", edge=False) for n in (1, 1, 2) for i in range(INDICES)]
-    late = seen(1, 1, "other door", edge=False, epoch=1)
+    conductor_stream = [seen(n, i, "conductor", edge=False) for n in (1, 1, 2) for i in range(INDICES)]
+    late = seen(1, 1, "other conductor", edge=False, epoch=1)
     assert check(
         [seen(1, 0, "x", epoch=1), *valid_history(), *conductor_stream, seen(3, 0, "a2", epoch=4), late]
     ).passed

@@ -53,7 +53,7 @@ def test_in_flight_flashblock_from_dead_leader_does_not_end_gap():
 
 
 def test_gap_ends_when_same_leader_resumes():
-    """The builder hangs with 2/5 in flight; fallback building starts after 0.6 s; leadership moves at the block's end."""
+    """The builder hangs with 2/5 in flight; fallback building starts 0.6 s later; the next block has a new leader."""
     on_the_wire = [seen(100.0, 2, 4, "proxy-0 frames", 1), seen(100.2, 2, 5, "proxy-0 frames", 1)]
     fallback_built = [seen(100.8, 2, 6, "proxy-0 frames", 1), seen(101.0, 2, 7, "proxy-0 frames", 1)]
     successor = [seen(101.4, 3, 0, "proxy-0 frames", 2)]
@@ -110,8 +110,8 @@ def test_a_fault_without_an_observed_end_does_not_count():
 
 
 def test_aborted_drill_fails_with_reason():
-    result = evaluate([*failover(), DrillAborted(110.0, "nobody leads")])
-    assert (result.verdict, result.violations) == ("fail", ["given up: nobody leads"])
+    result = evaluate([*failover(), DrillAborted(110.0, "no leader")])
+    assert (result.verdict, result.violations) == ("fail", ["given up: no leader"])
 
 
 def test_drill_without_load_fails_unless_tps_is_zero():
@@ -121,7 +121,8 @@ def test_drill_without_load_fails_unless_tps_is_zero():
 
 
 def test_accepted_transaction_in_no_block_fails():
-    late, early = TransactionAcknowledged(109.0, "late"), TransactionAcknowledged(99.5, "early")
+    late = TransactionAcknowledged(109.0, "late")
+    early = TransactionAcknowledged(99.5, "early")
     assert evaluate([*failover(), late]).verdict == "pass"
     result = evaluate([*failover(), early, late])
     assert result.violations == ["forgotten: 1 accepted transactions are in no block, the first is early"]

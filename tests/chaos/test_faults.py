@@ -95,7 +95,9 @@ async def test_signalling_missing_process_raises(target, sleeper):
 
 
 async def test_keep_down_stops_replacement_and_kills_it_on_lift(target, sleeper):
-    first, second, third = sleeper(), sleeper(), sleeper()
+    first = sleeper()
+    second = sleeper()
+    third = sleeper()
     fault = KeepDown(target, [register_conductor(target, first.pid)], 1.0)
     await fault.inject()
     assert first.wait(STATE_S_MAX) == -signal.SIGKILL
@@ -109,7 +111,8 @@ async def test_keep_down_stops_replacement_and_kills_it_on_lift(target, sleeper)
 
 
 async def test_combined_fault_acts_as_one(target, sleeper):
-    one, other = sleeper(), sleeper()
+    one = sleeper()
+    other = sleeper()
     affected = [Victim("sequencer-0", "conductor", one.pid)], [Victim("sequencer-1", "conductor", other.pid)]
     fault = CombinedFault([SignalFault(target, KILL, affected[0]), SignalFault(target, HANG, affected[1], hold_s=3.0)])
     assert (fault.kind, fault.hold_s) == ("kill and hang", 3.0)

@@ -83,7 +83,7 @@ def test_wipe_leaves_empty_directory(tmp_path):
     (tmp_path / "file").write_text("x")
     wipe_directory(tmp_path)
     assert list(tmp_path.iterdir()) == []
-    with pytest.raises(DrillError, match="nothing to be hurt"):
+    with pytest.raises(DrillError, match="no log segment to damage"):
         tear_last_record(tmp_path)
 
 
@@ -108,8 +108,8 @@ async def test_full_disk_fails_writes_until_lifted(target, tmp_path):
 
 async def test_an_ordinary_directory_is_never_filled(target, tmp_path):
     (tmp_path / "data" / "sequencer-0").mkdir(parents=True)
-    assert "no disks of their own" in full_disk.full_disk_skip_reason(target)
-    with pytest.raises(DrillError, match="not a file system of its own"):
+    assert "no separate file systems" in full_disk.full_disk_skip_reason(target)
+    with pytest.raises(DrillError, match="not a separate file system"):
         await FullDisk(target, target.groups()[0]).inject()
 
 
@@ -169,7 +169,7 @@ async def test_reports_missing_fault_points(target):
 def test_external_binary_has_no_fault_points(target, monkeypatch):
     with subprocess.Popen(["sleep", "60"]) as program:
         monkeypatch.setattr(target, "groups", lambda: [{"actors": {"op-node": {"pid": program.pid}}}])
-        assert "a program of somebody else" in fault_point_faults.fault_points_skip_reason(target, "op-node")
+        assert "an external binary" in fault_point_faults.fault_points_skip_reason(target, "op-node")
         program.kill()
 
 

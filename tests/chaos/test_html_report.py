@@ -54,7 +54,7 @@ def test_report_is_well_formed_and_self_contained():
 
 def test_report_lists_violations():
     good, bad = failover(), [*failover(), seen(109.0, 2, 1, "proxy-0 text", 0)]
-    assert "all promises kept" in render_report([outcome(good)])
+    assert "all guarantees held" in render_report([outcome(good)])
     text = render_report([outcome(good), outcome(bad)])
     assert "1 of 2 failed" in text
     assert "duplicate: proxy-0 text saw 2/1 twice" in text
@@ -79,7 +79,7 @@ def test_timeline_shows_leaders_faults_subscribers_and_gaps():
     assert any(title.startswith("no flashblock for 7") for title in titles)
     assert "gap announced: 2/3–4" in titles
     assert "not connected" in titles
-    assert "lagoon begins with block 3" in titles
+    assert "lagoon activates at block 3" in titles
     assert ElementTree.fromstring(picture.close_up(evaluate(history).runs[0])) is not None
 
 

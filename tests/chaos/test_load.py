@@ -54,7 +54,8 @@ class FakeNode:
     """A fake node that ignores the first `silent` transactions, rejects the next `rejected`, and seals the rest."""
 
     def __init__(self, silent: int = 0, rejected: int = 0) -> None:
-        self.silent, self.rejected = silent, rejected
+        self.silent = silent
+        self.rejected = rejected
         self.released = asyncio.Event()
         self.hashes: list[str] = []
         self.sealed: list[list[str]] = []
@@ -65,7 +66,7 @@ class FakeNode:
             await self.released.wait()
         if self.rejected:
             self.rejected -= 1
-            raise RpcError(-32000, "no room")
+            raise RpcError(-32000, "txpool is full")
         name = data(keccak256(to_bytes(raw)))
         if name in self.hashes:
             raise RpcError(-32000, "already known")

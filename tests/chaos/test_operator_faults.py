@@ -50,10 +50,10 @@ async def test_paused_conductor_passes_on_transferred_leadership(tmp_path: Path,
         await fault.prepare()
         await fault.inject()
         await until(
-            lambda: running.leader not in (None, successor) and running.leader.conductor, "somebody who may act leads"
+            lambda: running.leader not in (None, successor) and running.leader.conductor, "an unpaused conductor leads"
         )
         assert running.leader.conductor.component.raft.replicated_state.epoch >= epoch + 2, (
-            "the paused one had it in between"
+            "the paused conductor led in between"
         )
         await asyncio.to_thread(fault.abandon)
 
@@ -64,6 +64,6 @@ async def test_rejected_operator_call_raises(tmp_path: Path, target: ClusterClie
         follower = next(group for group in running.groups if group is not leader)
         fault = TransferToPaused(target, endpoints_entry(running, follower), endpoints_entry(running, leader))
         with pytest.raises(
-            DrillError, match=f"{follower.name}/conductor refuses conductor_transferLeaderToServer: node"
+            DrillError, match=f"{follower.name}/conductor failed conductor_transferLeaderToServer: node"
         ):
             await fault.inject()

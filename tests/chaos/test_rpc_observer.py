@@ -22,7 +22,7 @@ async def node():
             return await subscribe(request)
         results = {"eth_blockNumber": "0x7", "eth_getBlockByNumber": responses["pending"]}
         calls = orjson.loads(await request.read())
-        if responses["pending"] == "refuse":
+        if responses["pending"] == "reject":
             error = {"code": -32000, "message": "not ready"}
             return web.json_response([{"jsonrpc": "2.0", "id": one["id"], "error": error} for one in calls])
         return web.json_response(
@@ -87,7 +87,7 @@ async def test_records_null_pending(node):
 
 
 async def test_skips_rejected_reads_and_records_invalidations(node):
-    node[2]["pending"] = "refuse"
+    node[2]["pending"] = "reject"
     events = await observe_until(node, lambda events: events_of_type(PreconfirmationInvalidated, events))
     assert events_of_type(PendingRead, events) == []
     invalidation = events_of_type(PreconfirmationInvalidated, events)[0]

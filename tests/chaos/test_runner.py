@@ -7,8 +7,7 @@ import pytest
 
 from flashblocks.chaos.catalogue import CATALOGUE
 from flashblocks.chaos.faults import Fault
-from flashblocks.chaos.history import DrillAborted, DrillStarted, FaultLifted, ObservationEnded
-from flashblocks.chaos.history import FaultInjected as FaultEvent
+from flashblocks.chaos.history import DrillAborted, DrillStarted, FaultInjected, FaultLifted, ObservationEnded
 from flashblocks.chaos.runner import DrillOptions, DrillRunner, StreamProgress
 from flashblocks.chaos.target import ClusterClient, DrillError
 from tests.chaos.histories import seen
@@ -19,7 +18,7 @@ def test_stream_progress_tracks_newest_flashblock_and_epoch():
     stream = StreamProgress(history)
     stream.update()
     assert (stream.newest_seen_at, stream.epoch) == (0.0, 0)
-    history += [seen(1.0, 1, 0, "text", 0), seen(1.1, 1, 0, "frames", 3), seen(1.2, 9, 9, "door", 7, edge=False)]
+    history += [seen(1.0, 1, 0, "text", 0), seen(1.1, 1, 0, "frames", 3), seen(1.2, 9, 9, "conductor", 7, edge=False)]
     stream.update()
     assert (stream.newest_seen_at, stream.epoch, stream.epoch_at) == (1.0, 3, 1.1)
     history += [seen(2.0, 1, 1, "frames", 4), seen(2.1, 1, 0, "late", 3)]
@@ -35,7 +34,9 @@ class RecordingFault(Fault):
     kind = "noted"
 
     def __init__(self, hold_s=0.0):
-        self.victims, self.hold_s, self.calls = [], hold_s, []
+        self.victims = []
+        self.hold_s = hold_s
+        self.calls = []
 
     async def prepare(self):
         self.calls.append("prepare")
@@ -91,7 +92,7 @@ async def test_fault_is_prepared_injected_lifted_and_recorded():
         streaming.cancel()
     assert fault.calls == ["prepare", "inject", "abandon", "abandon"]
     kinds = [type(event) for event in runner.history]
-    assert kinds.index(FaultEvent) < kinds.index(ObservationEnded) < kinds.index(FaultLifted)
+    assert kinds.index(FaultInjected) < kinds.index(ObservationEnded) < kinds.index(FaultLifted)
 
 
 async def test_cancelled_drill_undoes_its_fault():
@@ -132,5 +133,5 @@ async def test_the_first_fault_waits_until_every_group_is_up():
     starting = StartingCluster(polls=3)
     await starting.wait_for_groups(30)
     assert starting.polls == 0
-    with pytest.raises(DrillError, match="sequencer-1: not level after 0 s"):
+    with pytest.raises(DrillError, match="sequencer-1: not in sync after 0 s"):
         await StartingCluster(polls=3).wait_for_groups(0)

@@ -44,7 +44,7 @@ def test_documented_command_parses(page: str, line: str) -> None:
         targets = re.findall(r"^([a-z-]+):", (ROOT / "Makefile").read_text(), re.M)
         assert set(tokens) <= set(targets)
         return
-    assert program == "flashblocks", f"{page}: what is {program}?"
+    assert program == "flashblocks", f"{page}: unknown program {program}"
     module = importlib.import_module(COMMANDS[tokens[0]][0])
     if tokens[0] in STANDALONE_PARSERS:
         parsed = STANDALONE_PARSERS[tokens[0]]().parse_args(tokens[1:])

@@ -39,7 +39,8 @@ class Tab:
         """Process command responses and events until the browser disconnects."""
         async for message in self._connection:
             decoded = json.loads(message)
-            method, params = decoded.get("method"), decoded.get("params", {})
+            method = decoded.get("method")
+            params = decoded.get("params", {})
             if "id" in decoded:
                 self._responses.pop(decoded["id"]).set_result(decoded)
             elif method == "Runtime.exceptionThrown":

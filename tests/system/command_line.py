@@ -28,7 +28,8 @@ class Cluster:
     """A running cluster, with methods that run CLI commands against it."""
 
     def __init__(self, root: Path, endpoints: dict[str, Any]) -> None:
-        self.root, self.endpoints = root, endpoints
+        self.root = root
+        self.endpoints = endpoints
 
     def run(self, *arguments: str, check: bool = True) -> subprocess.CompletedProcess[str]:
         """Run a command on this cluster."""

@@ -28,8 +28,11 @@ class Sequencer:
     """One `[sequencers.ID]` table of the op-conductor-ops configuration."""
 
     def __init__(self, name: str, described: dict[str, Any]) -> None:
-        self.name, self.raft_addr, self.voting = name, described["raft_addr"], described["voting"]
-        self._conductor, self._node = described["conductor_rpc_url"], described["node_rpc_url"]
+        self.name = name
+        self.raft_addr = described["raft_addr"]
+        self.voting = described["voting"]
+        self._conductor = described["conductor_rpc_url"]
+        self._node = described["node_rpc_url"]
         self._rollup_boost = described["rollup_boost_debug_rpc_url"]
 
     def conductor(self, method: str, *params: Any) -> Any:

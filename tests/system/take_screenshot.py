@@ -11,8 +11,10 @@ from tests.system.browser import CHROMIUM, browser
 from tests.system.command_line import flashblocks
 
 NAME = "picture"
-WIDTH, HEIGHT = 1320, 1120
-TRAFFIC_S, AFTERWARDS_S = 14.0, 5.0
+WIDTH = 1320
+HEIGHT = 1120
+TRAFFIC_S = 14.0
+AFTERWARDS_S = 5.0
 
 
 async def take_screenshot(url: str, path: Path) -> None:
@@ -20,11 +22,11 @@ async def take_screenshot(url: str, path: Path) -> None:
     async with browser() as tab:
         await tab.set_viewport(WIDTH, HEIGHT)
         await tab.open(url)
-        await tab.click(".facts button")  # sends transactions
+        await tab.click(".stats button")  # sends transactions
         await asyncio.sleep(TRAFFIC_S)
-        await tab.click(".press", "Kill the leader")
+        await tab.click(".fault-button", "Kill the leader")
         await tab.wait_for(
-            "[...document.querySelectorAll('.moments li')].some(e => e.textContent.includes('leads in epoch'))"
+            "[...document.querySelectorAll('.feed li')].some(e => e.textContent.includes('became leader in epoch'))"
         )
         await asyncio.sleep(AFTERWARDS_S)
         await tab.evaluate("scrollTo(0, 0)")

@@ -39,7 +39,7 @@ def kill_leader(cluster: Cluster) -> None:
             os.kill(leaders[0], signal.SIGKILL)
             return
         time.sleep(0.2)
-    raise AssertionError("nobody is fit to take over")
+    raise AssertionError("no follower is ready to take over")
 
 
 def kill_leaders_until_done(cluster: Cluster, work: Future[Any]) -> int:

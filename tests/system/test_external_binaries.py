@@ -16,7 +16,8 @@ NAME = "mixed"
 @pytest.mark.long
 @pytest.mark.timeout(300)
 def test_mixed_fleet_loses_no_preconfirmation_on_failover(tmp_path: Path) -> None:
-    op_node, geth = shutil.which("op-node"), shutil.which("op-geth")
+    op_node = shutil.which("op-node")
+    geth = shutil.which("op-geth")
     if op_node is None or geth is None:
         pytest.skip("no op-node and op-geth on the PATH")
     fleet = tmp_path / "fleet"

@@ -13,9 +13,9 @@ pytestmark = [
     pytest.mark.skipif(CHROMIUM is None, reason="no Chromium on this machine (apt-get install chromium)"),
 ]
 
-LEADER = "document.querySelector('.lane.leads strong')?.textContent.replace('▶ ', '')"
-EPOCH = "+(document.querySelector('.lane.leads .badge')?.textContent.match(/\\d+/) ?? 0)"
-EVENT_LOG_TEXT = "[...document.querySelectorAll('.moments li')].map(e => e.textContent).join(' ')"
+LEADER = "document.querySelector('.lane.leader strong')?.textContent.replace('▶ ', '')"
+EPOCH = "+(document.querySelector('.lane.leader .badge')?.textContent.match(/\\d+/) ?? 0)"
+EVENT_LOG_TEXT = "[...document.querySelectorAll('.feed li')].map(e => e.textContent).join(' ')"
 
 
 async def test_a_click_kills_the_leader_and_the_next_one_is_shown(cluster: Cluster) -> None:
@@ -26,13 +26,13 @@ async def test_a_click_kills_the_leader_and_the_next_one_is_shown(cluster: Clust
         await tab.wait_for("document.querySelectorAll('.cell.full').length > 0")
         # No user clicks sooner, and the page does not report changes from its first moments as events.
         await asyncio.sleep(1)
-        await tab.click(".press", "Kill the leader")
+        await tab.click(".fault-button", "Kill the leader")
         await tab.wait_for(f"{EPOCH} > {epoch}")
-        killed = await tab.wait_for(f"{EVENT_LOG_TEXT}.match(/(sequencer-[0-9])\\/conductor is dead/)?.[1]")
-        await tab.wait_for(f"{EVENT_LOG_TEXT}.includes('leads in epoch')")
+        killed = await tab.wait_for(f"{EVENT_LOG_TEXT}.match(/(sequencer-[0-9])\\/conductor is down/)?.[1]")
+        await tab.wait_for(f"{EVENT_LOG_TEXT}.includes('became leader in epoch')")
         assert await tab.wait_for(LEADER) in {group["name"] for group in cluster.endpoints["groups"]}
-        await tab.wait_for(f"{EVENT_LOG_TEXT}.includes('{killed}/conductor is back and well')")
-        assert await tab.evaluate("[...document.querySelectorAll('.lamp.broken')].map(e => e.textContent)") == []
+        await tab.wait_for(f"{EVENT_LOG_TEXT}.includes('{killed}/conductor is healthy again')")
+        assert await tab.evaluate("[...document.querySelectorAll('.guarantee.violated')].map(e => e.textContent)") == []
         assert tab.errors == []
         assert {request.partition("://")[2].partition("/")[0] for request in tab.requests} == {url.partition("://")[2]}
 
@@ -56,7 +56,7 @@ async def test_a_transaction_is_looked_up_by_its_hash_with_the_keyboard_alone(cl
         await tab.evaluate(f"{row}.focus()")
         await tab.press("Enter", "\r")
         await tab.wait_for("document.querySelector('h2')?.textContent.includes('sealed')")
-        await tab.wait_for("document.querySelectorAll('.way > div').length > 3")
+        await tab.wait_for("document.querySelectorAll('.waterfall > div').length > 3")
         assert (await tab.evaluate("location.pathname")).startswith("/tx/0x")
         await sending
         assert tab.errors == []
@@ -67,13 +67,13 @@ async def test_drill_is_run_and_replayed_from_the_page(cluster: Cluster) -> None
     async with browser() as tab:
         await tab.open(cluster.endpoints["page"])
         await tab.wait_for("document.querySelector('.drills select')?.value === 'transfer'")
-        await tab.click(".drills button", "run it")
+        await tab.click(".drills button", "run drill")
         await tab.wait_for("Boolean(document.querySelector('.progress .badge.runs'))")
         await tab.wait_for("document.querySelector('.progress .badge')?.textContent === '✓ passed'")
-        await tab.click(".progress a", "play it again")
-        await tab.wait_for("document.querySelector('.player h2')?.textContent.includes('every promise kept')")
+        await tab.click(".progress a", "view replay")
+        await tab.wait_for("document.querySelector('.player h2')?.textContent.includes('all guarantees held')")
         await tab.click(".controls button", "›")  # step to the next event
-        await tab.wait_for("Boolean(document.querySelector('.lane.leads'))")
+        await tab.wait_for("Boolean(document.querySelector('.lane.leader'))")
         assert tab.errors == []
 
 
@@ -83,5 +83,5 @@ async def test_restarted_component_recovers(cluster: Cluster) -> None:
         await tab.open(cluster.endpoints["page"])
         await tab.wait_for(LEADER)
         await tab.click(".part", "ingress-0")
-        await tab.click("dialog .press", "Restart")
-        await tab.wait_for(f"{EVENT_LOG_TEXT}.includes('ingress-0/ingress is back and well')")
+        await tab.click("dialog .fault-button", "Restart")
+        await tab.wait_for(f"{EVENT_LOG_TEXT}.includes('ingress-0/ingress is healthy again')")

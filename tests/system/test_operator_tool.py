@@ -41,7 +41,7 @@ def wait_for_leader(network: Network) -> Sequencer:
         sole_sequencer = [each.name for each in network.sequencers if each.admin("sequencerActive")] == [leader.name]
         return leader if sole_sequencer and network.leader() is leader else None
 
-    return eventually(poll, "no healthy cluster with one that leads and sequences")
+    return eventually(poll, "the cluster is not healthy with a single sequencing leader")
 
 
 def wait_for_new_blocks(network: Network) -> None:
@@ -49,7 +49,7 @@ def wait_for_new_blocks(network: Network) -> None:
     wanted = max(each.unsafe_head()[0] for each in network.sequencers) + 2
     eventually(
         lambda: all(each.unsafe_head()[0] >= wanted for each in network.sequencers) or None,
-        f"not everybody reached block {wanted}",
+        f"not every op-node reached block {wanted}",
     )
 
 

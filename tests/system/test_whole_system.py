@@ -97,7 +97,7 @@ def ready_follower(cluster: Cluster) -> str:
                 "ready",
             ):
                 return str(group["name"])
-        assert time.monotonic() < deadline, "no follower is fit to lead"
+        assert time.monotonic() < deadline, "no follower is ready to lead"
         time.sleep(0.2)
 
 

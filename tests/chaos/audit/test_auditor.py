@@ -19,7 +19,9 @@ from flashblocks.chaos.audit.html_report import RULE_DESCRIPTIONS, render_audit_
 from flashblocks.chaos.checker import DUPLICATE, EQUIVOCATION, FORK, GAP, LOST_FLASHBLOCK, LOST_TRANSACTION, REORDERED
 from flashblocks.chaos.history import FlashblockSeen, SealedBlock
 
-BLOCKS, INDICES, BLOCK_S = range(10, 16), 10, 2.0
+BLOCKS = range(10, 16)
+INDICES = 10
+BLOCK_S = 2.0
 SEALED_AFTER_S = 0.3
 
 NetworkEvents = list[FlashblockSeen | tuple[float, SealedBlock]]
@@ -87,7 +89,7 @@ FAULTS: dict[str, tuple[NetworkEvents, set[str]]] = {
     "an index is missing": (network(replace_flashblock(12, 3)), {GAP}),
     "the end of a block is missing": (network(replace_flashblock(12, INDICES - 1)), {GAP}),
     "a whole block is missing": (network(lambda event: [] if event.number == 12 else [event]), {GAP}),
-    "a fork's first block, of deposits alone": (
+    "a deposit-only fork activation block": (
         [
             (each[0], replace(each[1], deposits_only=True))
             if not isinstance(each, FlashblockSeen) and each[1].number == 12
@@ -96,9 +98,9 @@ FAULTS: dict[str, tuple[NetworkEvents, set[str]]] = {
         ],
         set(),
     ),
-    "out of turn": (network(replace_flashblock(12, 3, LATE)), {GAP}),
+    "out of order": (network(replace_flashblock(12, 3, LATE)), {GAP}),
     "again": (network(replace_flashblock(12, 3, seen(12, 3), AGAIN)), {DUPLICATE}),
-    "again with other contents": (
+    "duplicate with different contents": (
         network(replace_flashblock(12, 3, seen(12, 3), replace(AGAIN, payload_id="other"))),
         {DUPLICATE, EQUIVOCATION},
     ),
@@ -115,7 +117,7 @@ FAULTS: dict[str, tuple[NetworkEvents, set[str]]] = {
         ],
         {LOST_TRANSACTION, LOST_FLASHBLOCK, CAME_LATER},
     ),
-    "another order": (replace_block(12, swapped), {REORDERED}),
+    "reordered transactions": (replace_block(12, swapped), {REORDERED}),
     "a sealed block is replaced": (
         [*network(), (sealed(12)[0] + 0.2, replace(sealed(12)[1], block_hash="other", parent_hash="h11.9"))],
         {FORK},
@@ -135,7 +137,7 @@ def test_each_fault_produces_only_its_own_finding(fault: str, hashes: bool) -> N
     streamed = {each.number for each in what if isinstance(each, FlashblockSeen)}
     assert blocks == [number for number in BLOCKS if number in streamed]
     text = render_audit_report(audit, "http://node", 99.0)
-    assert text.count('class="badge fail"') == len(rules) == text.count("the stream around the last one")
+    assert text.count('class="badge fail"') == len(rules) == text.count("stream around the latest finding")
 
 
 def test_stats_match_the_input() -> None:

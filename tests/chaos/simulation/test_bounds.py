@@ -41,7 +41,8 @@ BOUNDS = {
 
 def silence_s(run, since, until):
     """Return the longest pause between new flashblocks that overlaps `since`..`until`."""
-    fresh, newest = [], (-1, -1)
+    fresh = []
+    newest = (-1, -1)
     for event in run.history:
         if isinstance(event, FlashblockSeen) and event.edge and (event.number, event.index) > newest:
             newest = (event.number, event.index)

@@ -15,7 +15,7 @@ def test_passing_seeds_print_summary(capsys):
     assert app(["simulate", "--seeds", "3", "--jobs", "1"]) == 0
     out = capsys.readouterr().out
     assert out.startswith("PASS: 3 seeds, 0 failed")
-    assert "seeds per processor minute" in out
+    assert "seeds per CPU minute" in out
 
 
 def test_failing_mutant_prints_seed_to_replay(capsys):
@@ -40,11 +40,12 @@ def test_parallel_and_serial_runs_give_same_summary():
     words = ["drill", "simulate", "--seed", "20", "--seeds", "3", "--jobs", "2", "--json"]
     command = [Path(sys.executable).with_name("flashblocks"), *words]
     done = subprocess.run(command, check=True, capture_output=True, timeout=150)
-    two, one = msgspec.json.decode(done.stdout, type=Summary), run_seeds(range(20, 23), tuple(KINDS))
+    two = msgspec.json.decode(done.stdout, type=Summary)
+    one = run_seeds(range(20, 23), tuple(KINDS))
     assert (one.failed, one.flashblocks, one.simulated_s) == (two.failed, two.flashblocks, two.simulated_s)
 
 
 def test_rejects_unknown_fault_kind(capsys):
     with pytest.raises(SystemExit):
         app(["simulate", "--faults", "crash,earthquake"])
-    assert "no such fault: earthquake" in capsys.readouterr().err
+    assert "unknown fault kind: earthquake" in capsys.readouterr().err

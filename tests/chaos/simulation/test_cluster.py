@@ -30,7 +30,7 @@ def test_guarantees_hold_under_random_schedules(first):
     broken = {outcome.seed: outcome.crash or outcome.rules for outcome in outcomes if not outcome.passed}
     assert not broken
     assert sum(outcome.leaders > 1 for outcome in outcomes) > SEEDS_PER_TEST / 4, "most schedules must move leadership"
-    assert all(outcome.flashblocks > 10 for outcome in outcomes), "the stream must go on in each"
+    assert all(outcome.flashblocks > 10 for outcome in outcomes), "the stream must continue in every run"
 
 
 @pytest.mark.slow
@@ -66,13 +66,14 @@ def test_fork_activation_block_is_not_streamed_and_causes_no_failover():
     streamed = {
         event.number: event.at for event in run.history if isinstance(event, FlashblockSeen) and event.index == 0
     }
-    assert silent == {2} and {1, 3, 4} <= set(streamed), "the block of the fork's time alone"
+    assert silent == {2} and {1, 3, 4} <= set(streamed), "only the activation block is not streamed"
     assert not [event for event in run.history if isinstance(event, GapAnnounced)]
     assert streamed[3] < 4.5, "the next block is streamed from its beginning"
 
 
 def test_same_seed_replays_exactly_and_other_seed_differs():
-    first, second = simulate(42), simulate(42)
+    first = simulate(42)
+    second = simulate(42)
     assert encode(first.history) == encode(second.history)
     assert first.schedule == second.schedule and first.events == second.events
     assert encode(simulate(1).history) != encode(first.history)

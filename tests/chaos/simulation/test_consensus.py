@@ -24,7 +24,8 @@ NAMES = [f"n{number}" for number in range(5)]
 
 class Member:
     def __init__(self, harness, process, name, disk):
-        self.world, self.process = harness, process
+        self.world = harness
+        self.process = process
         self.raft = SimulatedRaftNode(harness.network, process, name, NAMES, disk, harness.variant)
         self.raft.on_leadership(self._on_leadership)
 
@@ -230,7 +231,7 @@ def test_random_faults_lose_no_acknowledged_entry(seed):
         harness.slot(name).start()
     harness.run(3.0)
     leader = harness.leader()
-    assert leader is not None and harness.acknowledged, "the schedule must leave room for work"
+    assert leader is not None and harness.acknowledged, "the schedule must allow some commits"
     assert {(raft.replicated_state.head, raft.applied) for raft in harness.rafts()} == {
         (leader.replicated_state.head, leader.applied)
     }

@@ -30,7 +30,8 @@ def test_silence_is_excused_only_by_majority_faults():
 
 
 def test_silence_timer_restarts_when_majority_recovers():
-    began, ended = fault(0.1, faults.MAJORITY, "g0"), ActorRestored(10.0, 0, 0)
+    began = fault(0.1, faults.MAJORITY, "g0")
+    ended = ActorRestored(10.0, 0, 0)
     assert not stalled(began, ended, seen(10.0 + SILENCE_S_MAX, 2))
     assert stalled(began, ended, seen(10.0 + LONG_S, 2))
 

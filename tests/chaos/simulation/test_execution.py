@@ -48,9 +48,12 @@ BATCHES = (
 
 
 def build_flashblocks(batches=BATCHES):
-    state, count, built = GENESIS_STATE, 0, []
+    state = GENESIS_STATE
+    count = 0
+    built = []
     for index, batch in enumerate(batches):
-        state, count = execute(state, batch), count + len(batch)
+        state = execute(state, batch)
+        count = count + len(batch)
         built.append(
             decode_cached(
                 encode_flashblock(build_flashblock(HEADER, NAME, index, state, count, batch), GENESIS_HASH).body
@@ -100,21 +103,19 @@ def test_wrong_root_or_reused_nonce_is_invalid_and_changes_nothing(client):
 
 
 def test_committed_flashblock_replaces_uncommitted_but_not_vice_versa(client):
-    uncommitted, committed = (
-        build_flashblocks(),
-        build_flashblocks((BATCHES[0], (transfer_transaction(3, 0),), (transfer_transaction(3, 1),))),
-    )
+    uncommitted = build_flashblocks()
+    committed = build_flashblocks((BATCHES[0], (transfer_transaction(3, 0),), (transfer_transaction(3, 1),)))
     statuses(client, uncommitted)
     assert client.apply(committed[1], committed=True)[0] is ApplyStatus.VALID
     assert client.apply(uncommitted[1], committed=False)[0] is ApplyStatus.INVALID
-    assert client.apply(uncommitted[2], committed=False)[0] is ApplyStatus.INVALID, "it stood on what was replaced"
+    assert client.apply(uncommitted[2], committed=False)[0] is ApplyStatus.INVALID, "its predecessor was replaced"
     assert client.apply(committed[2], committed=True)[0] is ApplyStatus.VALID
 
 
 def test_imports_valid_block_and_rejects_wrong_hash(client):
     built = build_flashblocks()
     envelope = assemble_envelope(built)
-    assert client.import_block(envelope) == "VALID", "nothing of it was followed"
+    assert client.import_block(envelope) == "VALID", "none of its flashblocks were followed"
     assert client.forkchoice(envelope.payload.block_hash) == ("VALID", None)
     assert client.head.number == 1 and client.head.state.nonces == {1: 2, 2: 1}
     other = msgspec.structs.replace(envelope.payload, transactions=envelope.payload.transactions[:-1])
@@ -157,8 +158,8 @@ def test_fallback_building_continues_after_followed_flashblocks(client):
     statuses(client, built[:2], committed=True)
     client.submit(transfer_transaction(1, 1))
     with pytest.raises(RpcError):
-        client.stand_in(NAME, 1)
-    frame, own = client.stand_in(NAME, 2)
+        client.build_fallback_flashblock(NAME, 1)
+    frame, own = client.build_fallback_flashblock(NAME, 2)
     assert own.diff.transactions == (transfer_transaction(1, 1),) and frame.index == 2
 
 

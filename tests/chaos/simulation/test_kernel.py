@@ -111,7 +111,8 @@ def test_process_can_kill_itself(clock, process):
 
 
 def test_asyncio_locks_and_timeouts_use_virtual_time(clock, process):
-    lock, seen = asyncio.Lock(), []
+    lock = asyncio.Lock()
+    seen = []
 
     async def work(name, timeout_s):
         try:
@@ -119,16 +120,17 @@ def test_asyncio_locks_and_timeouts_use_virtual_time(clock, process):
                 await asyncio.sleep(1.0)
                 seen.append((name, clock.now))
         except TimeoutError:
-            seen.append((f"{name} gave up", clock.now))
+            seen.append((f"{name} timed out", clock.now))
 
     for name, timeout_s in (("a", 5.0), ("b", 0.5), ("c", 5.0)):
         process.spawn(work(name, timeout_s))
     clock.run(5.0)
-    assert seen == [("b gave up", 0.5), ("a", 1.0), ("c", 2.0)]
+    assert seen == [("b timed out", 0.5), ("a", 1.0), ("c", 2.0)]
 
 
 def test_child_tasks_and_timers_die_with_their_process(clock, process):
-    seen, other = [], Process(clock, "two", "host")
+    seen = []
+    other = Process(clock, "two", "host")
 
     async def late(name):
         await asyncio.sleep(2.0)

@@ -12,8 +12,11 @@ class Echo:
     """A fake component that responds to calls and echoes link messages."""
 
     def __init__(self, process, disk):
-        self.process, self.disk = process, disk
-        self.received, self.peers, self.lost_peers = [], [], 0
+        self.process = process
+        self.disk = disk
+        self.received = []
+        self.peers = []
+        self.lost_peers = 0
 
     def start(self):
         self.disk["starts"] = self.disk.get("starts", 0) + 1
@@ -66,7 +69,8 @@ class NetworkHarness:
         self.caller.spawn(work())
 
     def link(self):
-        self.frames, self.changes = [], []
+        self.frames = []
+        self.changes = []
         return ReconnectingLink(
             self.network, self.caller, "echo", self.frames.append, self.changes.append, start=lambda: "here"
         )

@@ -17,7 +17,9 @@ from flashblocks.conductor import transcript
 
 TRANSCRIPTS = Path(__file__).parent / "transcripts"
 SHAPE = ClusterShape(3, 1, 250, -70, 1.0, 1)
-FAULT_AT_S, WATCHED_S, NO_FORK = 2.35, 3.0, 10**6
+FAULT_AT_S = 2.35
+WATCHED_S = 3.0
+NO_FORK = 10**6
 SCENARIOS = {
     "leader-dies": (faults.CRASH, "group"),
     "leader-is-cut-off": (faults.PARTITION, ""),
