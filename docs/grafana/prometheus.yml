@@ -1,5 +1,6 @@
-# Either of the first two jobs: one endpoint for the whole system, or every component by itself.
-# First: flashblocks metrics --serve 127.0.0.1:9464  – on many hosts on the head or an edge host, it reads all of them.
+# Enable one of the first two jobs: a single endpoint for the whole cluster, or one target per component.
+# Both need `flashblocks metrics --serve 127.0.0.1:9464`. In a multi-host cluster, run it on the head or an edge host;
+# it collects from all hosts.
 global:
   scrape_interval: 5s
 rule_files: [alerts.yml]
@@ -8,10 +9,10 @@ scrape_configs:
     honor_labels: true
     static_configs:
       - targets: ["127.0.0.1:9464"]
-#  - job_name: flashblocks-components   # with exemplars; the alerts know it by this name
+#  - job_name: flashblocks-components   # includes exemplars; the alert rules rely on this job name
 #    http_sd_configs:
 #      - url: http://127.0.0.1:9464/targets
-#  - job_name: flashblocks-hosts        # many hosts: processor, memory and disk of each (Debian: prometheus-node-exporter)
+#  - job_name: flashblocks-hosts        # multi-host: CPU, memory and disk per host (Debian: prometheus-node-exporter)
 #    static_configs:
 #      - targets: ["192.0.2.11:9100", "192.0.2.12:9100", "192.0.2.13:9100", "192.0.2.14:9100", "192.0.2.15:9100"]
 #        labels: {host_kind: sequencer}
@@ -19,6 +20,6 @@ scrape_configs:
 #        labels: {host_kind: edge}
 #      - targets: ["192.0.2.10:9100"]
 #        labels: {host_kind: head}
-#  - job_name: flashblocks-ray          # many hosts: Ray's own figures, on every host
+#  - job_name: flashblocks-ray          # multi-host: Ray's own metrics, from every host
 #    static_configs:
-#      - targets: ["192.0.2.10:6385", "192.0.2.11:6385", "192.0.2.31:6385"]  # and the others
+#      - targets: ["192.0.2.10:6385", "192.0.2.11:6385", "192.0.2.31:6385"]  # and the remaining hosts
