@@ -121,7 +121,7 @@ class ChainSpec(msgspec.Struct, frozen=True, kw_only=True):
         ):
             if activation is not None and timestamp >= activation:
                 return rules
-        raise ValueError(f"a block of before Ecotone (time {timestamp}) cannot be executed")
+        raise ValueError(f"cannot execute a block from before Ecotone (timestamp {timestamp})")
 
     @staticmethod
     def with_times(chain_id: int, times: Mapping[str, int | None], **constants: int) -> "ChainSpec":
@@ -146,20 +146,20 @@ class ChainSpec(msgspec.Struct, frozen=True, kw_only=True):
             raise ValueError("the genesis block must be Holocene or later")
         jovian, osaka, karst = (config.get(f"{fork}Time") for fork in ("jovian", "osaka", "karst"))
         if karst is not None and osaka not in (None, karst):
-            raise ValueError(f"osakaTime ({osaka}) must be karstTime ({karst}) or left out")
+            raise ValueError(f"osakaTime ({osaka}) must equal karstTime ({karst}) or be omitted")
         newest = osaka if karst is None else karst
         if newest is not None and (jovian is None or newest < jovian):
-            raise ValueError("Karst and Osaka cannot begin before Jovian: give that a time, too")
+            raise ValueError("Karst and Osaka cannot begin before Jovian; schedule Jovian no later than them")
         lagoon = config.get("lagoonTime")
         if lagoon is not None and (karst is None or lagoon < karst):
-            raise ValueError("Lagoon cannot begin before Karst: give that a time, too")
+            raise ValueError("Lagoon cannot begin before Karst; schedule Karst no later than Lagoon")
         denim = (config.get("base") or {}).get("denim")
         if denim is not None and lagoon is not None:
             raise ValueError(
                 "a chain has Lagoon or Denim, not both: they use the same address, 0x4200…0030, for different contracts"
             )
         if denim is not None and (jovian is None or denim < jovian):
-            raise ValueError("Denim cannot begin before Jovian: give that a time, too")
+            raise ValueError("Denim cannot begin before Jovian; schedule Jovian no later than Denim")
         optimism = config.get("optimism") or {}
         return ChainSpec(
             chain_id=config["chainId"],

@@ -29,9 +29,10 @@ class StateNotFetched(MissingState):
     """An account or slot has not been fetched from the forked chain yet. The caller may fetch it and retry."""
 
     def __init__(self, address: bytes, slot: int | None = None) -> None:
-        place = "" if slot is None else f", slot {slot:#x}"
-        super().__init__(f"not read from the forked chain yet: 0x{address.hex()}{place}")
-        self.address, self.slot = address, slot
+        slot_text = "" if slot is None else f", slot {slot:#x}"
+        super().__init__(f"state not fetched from the forked chain yet: 0x{address.hex()}{slot_text}")
+        self.address = address
+        self.slot = slot
 
 
 class CallReverted(ExecutionError):

@@ -112,11 +112,14 @@ class BlockFactory:
 
     def blocks(self, count: int, *, randao: int = 7) -> list[Block]:
         """Build `count` consecutive blocks after genesis, with one transfer in each."""
-        header, state, built = self.block.header, self.state, []
+        header = self.block.header
+        state = self.state
+        built = []
         for number in range(count):
             sealed = self.seal(header, state, [self.transfer(0, number)], randao=randao)
             built.append(sealed.block)
-            header, state = sealed.header, sealed.state
+            header = sealed.header
+            state = sealed.state
         return built
 
     def flashblocks(

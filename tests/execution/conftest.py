@@ -97,7 +97,8 @@ class Chain:
         return sign_transaction(key, nonce=nonce, to=to, **arguments)
 
     def advance(self, sealed: SealedBlock) -> None:
-        self.head, self.state = sealed.header, sealed.state
+        self.head = sealed.header
+        self.state = sealed.state
 
 
 @pytest.fixture(scope="session")

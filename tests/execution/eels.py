@@ -29,6 +29,11 @@ class EelsFork:
         def module(path: str) -> Any:
             return importlib.import_module(f"ethereum.forks.{name}.{path}")
 
-        self.fork, self.state, self.transactions = module("fork"), module("state"), module("transactions")
-        self.types, self.trie, self.vm, self.gas = module("fork_types"), module("trie"), module("vm"), module("vm.gas")
+        self.fork = module("fork")
+        self.state = module("state")
+        self.transactions = module("transactions")
+        self.types = module("fork_types")
+        self.trie = module("trie")
+        self.vm = module("vm")
+        self.gas = module("vm.gas")
         self.precompiles = module("vm.precompiled_contracts.mapping").PRE_COMPILED_CONTRACTS

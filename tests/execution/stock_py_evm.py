@@ -216,7 +216,8 @@ class _StockExecutor:
         used = tx.gas - computation.get_gas_remaining()
         used -= min(computation.get_gas_refund(), used // 5)
         used = max(used, _floor_gas(tx, rules))
-        computation.op_gas_used, computation.data_floor_gas = used, 0
+        computation.op_gas_used = used
+        computation.data_floor_gas = 0
         touched = set(collect_touched_accounts(computation))
         if tx.type_id != DEPOSIT_TYPE:
             base_fee = state.execution_context.base_fee_per_gas
@@ -269,7 +270,8 @@ class _StockExecutor:
             message = Message(0, tx.to, sender, 0, b"", b"", create_address=sender if not tx.to else None)
             computation = state.get_computation(message, state.get_transaction_context(tx))
             computation.error = error
-            computation.op_gas_used, computation.data_floor_gas = tx.gas, 0
+            computation.op_gas_used = tx.gas
+            computation.data_floor_gas = 0
         computation.deposit_nonce = nonce
         return computation
 
@@ -360,7 +362,9 @@ class StockBlock:
     def __init__(
         self, spec: ChainSpec, parent: Header, nodes: dict[bytes, bytes], attributes: PayloadAttributes
     ) -> None:
-        self.spec, self.parent, self.attributes = spec, parent, attributes
+        self.spec = spec
+        self.parent = parent
+        self.attributes = attributes
         self.rules = spec.rules(attributes.timestamp)
         database = ChainDB(AtomicDB(MemoryDB(dict(nodes))))
         database.db[parent.hash] = parent.rlp()
@@ -442,9 +446,9 @@ def build_stock(fixture: BlockFixture, sub_blocks: int = 1) -> Header:
     try:
         return _build_stock(fixture, sub_blocks)
     except (EVMMissingData, MissingTrieNode) as error:
-        raise MissingState(f"the witness has nothing under {bytes(error.missing_node_hash).hex()}") from error
+        raise MissingState(f"the witness has no entry for {bytes(error.missing_node_hash).hex()}") from error
     except KeyError as error:
-        raise MissingState(f"the witness has nothing under {error}") from error
+        raise MissingState(f"the witness has no entry for {error}") from error
 
 
 def _build_stock(fixture: BlockFixture, sub_blocks: int) -> Header:

@@ -79,7 +79,8 @@ class DenimChain:
     """A Denim test chain. Each block is built, validated again through block import, and appended."""
 
     def __init__(self, chain, **genesis):
-        self.chain, self.time_ms = chain, chain.head.timestamp * 1000
+        self.chain = chain
+        self.time_ms = chain.head.timestamp * 1000
         chain.spec, block, chain.state = load_genesis(
             default_genesis(timestamp=chain.head.timestamp, jovian_time=0, karst_time=0, **genesis)
         )
@@ -98,7 +99,8 @@ class DenimChain:
     def add_block(self, step_ms=200, **fields):
         sealed = self.open_block(self.time_ms + step_ms, **fields).seal()
         execute_block(self.chain.spec, self.chain.head, self.chain.state, sealed.block)
-        self.chain.head, self.chain.state = sealed.header, sealed.state
+        self.chain.head = sealed.header
+        self.chain.state = sealed.state
         self.time_ms += step_ms
         return sealed
 
@@ -168,15 +170,15 @@ def with_byte_changed(offset, value):
 
 
 INVALID_TIME_DEPOSITS = {
-    "another number's": lambda number: encode_base_time(number + 1, 400),
+    "another block number": lambda number: encode_base_time(number + 1, 400),
     "another source": with_byte_changed(10, 1),
     "another sender": with_byte_changed(40, 1),
     "another recipient": with_byte_changed(60, 1),
     "another gas limit": with_byte_changed(80, 1),
     "another selector": with_byte_changed(87, 1),
     "padding": with_byte_changed(100, 1),
-    "no slot": lambda number: encode_base_time(number, 300),
-    "no deposit": lambda number: sign_transaction(
+    "not a 200 ms slot": lambda number: encode_base_time(number, 300),
+    "not a deposit": lambda number: sign_transaction(
         b"\1" * 32,
         chain_id=901,
         nonce=0,
@@ -209,10 +211,10 @@ def setter_deposit(sender):
 
 
 def test_rejects_repeated_or_pre_denim_base_time_deposit(chain, denim):
-    with pytest.raises(InvalidTransaction, match="no place"):
+    with pytest.raises(InvalidTransaction, match="only as the second transaction"):
         denim.open_block(denim.time_ms + 200, more=[setter_deposit(DEPOSITOR)])
     older = DenimChain(chain)
-    with pytest.raises(InvalidTransaction, match="no place"):
+    with pytest.raises(InvalidTransaction, match="only as the second transaction"):
         older.open_block(older.time_ms + 2000, second=setter_deposit(DEPOSITOR))
 
 
@@ -225,12 +227,12 @@ def test_a_users_call_of_the_setter_is_valid_and_reverts(denim):
 def test_activation_requires_base_time_proxy(chain):
     genesis = default_genesis(timestamp=chain.head.timestamp, jovian_time=0, karst_time=0)
     del genesis["alloc"]["0x" + BASE_TIME_PREDEPLOY.hex()]
-    with pytest.raises(ValueError, match="proxy of BaseTime"):
+    with pytest.raises(ValueError, match="requires the BaseTime proxy"):
         with_upgrades(genesis, {"denim": chain.head.timestamp + 1})
     genesis["config"]["base"] = {"denim": chain.head.timestamp + 1}
     chain.spec, block, chain.state = load_genesis(genesis)
     chain.head = block.header
-    with pytest.raises(InvalidBlock, match="proxy of BaseTime"):
+    with pytest.raises(InvalidBlock, match="requires the BaseTime proxy"):
         OpenBlock.start(chain.spec, chain.head, chain.state, chain.attributes())
 
 
@@ -242,7 +244,7 @@ def test_activation_rejects_proxy_with_wrong_admin(chain):
     }
     chain.spec, block, chain.state = load_genesis(genesis)
     chain.head = block.header
-    with pytest.raises(InvalidBlock, match="proxy of BaseTime"):
+    with pytest.raises(InvalidBlock, match="requires the BaseTime proxy"):
         OpenBlock.start(chain.spec, chain.head, chain.state, chain.attributes())
 
 

@@ -29,7 +29,8 @@ from ethereum_rlp import rlp as eels_rlp  # noqa: E402
 from ethereum_types.bytes import Bytes, Bytes32  # noqa: E402
 from ethereum_types.numeric import U64, U256, Uint  # noqa: E402
 
-PRAGUE, OSAKA = EelsFork("prague"), EelsFork("osaka")
+PRAGUE = EelsFork("prague")
+OSAKA = EelsFork("osaka")
 
 
 def eels_p256(evm: Any) -> None:
@@ -220,7 +221,8 @@ def random_transactions(rng: random.Random) -> list[bytes]:
         data = rng.randbytes(rng.choice([0, 0, 4, 36, 68, 70]))
         to: bytes | None = rng.choice(CONTRACTS)
         if kind != 4 and rng.random() < 0.12:
-            to, data = None, ProgramGenerator(rng).generate()
+            to = None
+            data = ProgramGenerator(rng).generate()
         fields: dict[str, Any] = {"authorization_list": (), "access_list": ()}
         if kind == 4:
             signers = [TEST_ACCOUNTS[1], TEST_ACCOUNTS[2], TEST_ACCOUNTS[0]]
@@ -265,7 +267,8 @@ def run_ours(
         slots = update(None, {hashed_slot(slot): value for slot, value in storage.items()})
         accounts[hashed_address(address)] = Account(nonce, balance, Code.from_bytes(code) if code else NO_CODE, slots)
     state = WorldState().with_accounts(accounts)
-    parent, attributes = PARENT, ATTRIBUTES
+    parent = PARENT
+    attributes = ATTRIBUTES
     if fork is OSAKA:
         parent = msgspec.structs.replace(PARENT, extra_data=b"\1" + PARENT.extra_data[1:] + bytes(8))
         attributes = msgspec.structs.replace(ATTRIBUTES, min_base_fee=0)
@@ -282,7 +285,8 @@ def run_ours(
 
 
 def run_eels(fork: EelsFork, world: dict[bytes, Any], raws: list[bytes], header: Header) -> Outcome:
-    eels_state, address_of = fork.state, fork.types.Address
+    eels_state = fork.state
+    address_of = fork.types.Address
     state = eels_state.State()
     for address, (nonce, balance, code, storage) in world.items():
         eels_state.set_account(state, address_of(address), fork.types.Account(Uint(nonce), U256(balance), Bytes(code)))
@@ -305,7 +309,8 @@ def run_eels(fork: EelsFork, world: dict[bytes, Any], raws: list[bytes], header:
     found: list[bytes | str] = []
     for index, raw in enumerate(raws):
         before = output.block_gas_used
-        typed, legacy = fork.transactions.decode_transaction, fork.transactions.LegacyTransaction
+        typed = fork.transactions.decode_transaction
+        legacy = fork.transactions.LegacyTransaction
         tx = eels_rlp.decode_to(legacy, raw) if raw[0] >= 0xC0 else typed(Bytes(raw))
         try:
             fork.fork.process_transaction(environment, output, tx, Uint(index))
@@ -323,7 +328,8 @@ def run_eels(fork: EelsFork, world: dict[bytes, Any], raws: list[bytes], header:
 
 def assert_engines_agree(fork: EelsFork, seed: int) -> None:
     rng = random.Random(seed)
-    world, raws = random_world(rng), random_transactions(rng)
+    world = random_world(rng)
+    raws = random_transactions(rng)
     ours, header = run_ours(fork, world, raws)
     interpreted, _ = run_ours(fork, world, raws, is_interpreted=True)
     assert ours == interpreted, seed

@@ -27,7 +27,8 @@ from tests.execution.test_stock_py_evm import trie_nodes
 
 RECIPIENT = b"\x77" * 20
 BLOCK_S = 2
-ISTHMUS_BLOCK, JOVIAN_BLOCK = 3, 5
+ISTHMUS_BLOCK = 3
+JOVIAN_BLOCK = 5
 MIN_BASE_FEE_WEI = 5_000_000
 
 # The deployer and initcode of the EIP-2935 contract.
@@ -60,7 +61,8 @@ def attributes_deposit(chain: Any, number: int) -> bytes:
     if number != JOVIAN_BLOCK:
         return chain.l1_deposit()  # type: ignore[no-any-return]
     as_before = msgspec.structs.replace(chain.spec, jovian_time=None)
-    after, chain.spec = chain.spec, as_before
+    after = chain.spec
+    chain.spec = as_before
     raw = chain.l1_deposit()
     chain.spec = after
     return raw  # type: ignore[no-any-return]
@@ -87,7 +89,8 @@ def build_block(chain: Any, raws: list[bytes], pieces: int) -> tuple[SealedBlock
     """Build a block of `raws` in `pieces` steps. Return the final seal and all seals."""
     attributes = chain.attributes(min_base_fee=min_base_fee_at(chain, chain.head.timestamp + BLOCK_S))
     block = OpenBlock.start(chain.spec, chain.head, chain.state, attributes)
-    seals, at = [], 0
+    seals = []
+    at = 0
     for piece in range(pieces):
         end = len(raws) * (piece + 1) // pieces
         for raw in raws[at:end]:

@@ -196,9 +196,9 @@ def test_incomplete_witness_raises_missing_state(recorded_block: tuple[Path, Any
     vector = json.loads(gzip.decompress(path.read_bytes()))
     vector["witness"].pop(vector["parent_header"]["stateRoot"][2:])
     path.write_bytes(gzip.compress(json.dumps(vector).encode(), 1))
-    with pytest.raises(MissingState, match="the witness has nothing under"):
+    with pytest.raises(MissingState, match="the witness has no entry for"):
         replay_file(path)
-    with pytest.raises(MissingState, match="the witness has nothing under"):
+    with pytest.raises(MissingState, match="the witness has no entry for"):
         replay_file(path, build=build_stock)
 
 

@@ -14,7 +14,8 @@ from flashblocks.execution.rpc.calls import call, estimate_gas
 from flashblocks.execution.state.code import Code
 from flashblocks.execution.state.world import Account
 
-RECIPIENT, GAS_HUNGRY_CONTRACT = b"\x77" * 20, b"\x78" * 20
+RECIPIENT = b"\x77" * 20
+GAS_HUNGRY_CONTRACT = b"\x78" * 20
 CAP = 16_777_216
 PAIR = bytes(192)
 MODEXP, PAIRING, P256 = (number.to_bytes(20, "big") for number in (0x05, 0x08, 0x100))

@@ -66,11 +66,11 @@ def three_transactions(chain: Any) -> list[bytes]:
     return [chain.send(account, RECIPIENT, nonce=0, gas_limit=GAS, data=DATA) for account in (1, 2, 1 + 2)]
 
 
-@pytest.mark.parametrize("told", GOLDEN)
-def test_encoding_matches_specification(told: tuple[int, tuple[tuple[int, int], ...]]) -> None:
-    raw, tx_hash = GOLDEN[told]
-    assert encode_post_exec(told[0], dict(told[1])).hex() == raw
-    assert decode_post_exec(bytes.fromhex(raw)) == (told[0], dict(told[1]))
+@pytest.mark.parametrize("case", GOLDEN)
+def test_encoding_matches_specification(case: tuple[int, tuple[tuple[int, int], ...]]) -> None:
+    raw, tx_hash = GOLDEN[case]
+    assert encode_post_exec(case[0], dict(case[1])).hex() == raw
+    assert decode_post_exec(bytes.fromhex(raw)) == (case[0], dict(case[1]))
     assert keccak256(bytes.fromhex(raw)).hex() == tx_hash == decode_transaction(bytes.fromhex(raw)).hash.hex()
 
 
@@ -95,12 +95,15 @@ def test_rejects_malformed_post_exec_transaction(raw: str) -> None:
 
 
 def test_refund_moves_from_fee_vaults_to_sender(lagoon: Any) -> None:
-    refund, raws = 2_100, three_transactions(lagoon)
-    plain, block = lagoon.open(), build_block(lagoon, {2: refund}, raws)
+    refund = 2_100
+    raws = three_transactions(lagoon)
+    plain = lagoon.open()
+    block = build_block(lagoon, {2: refund}, raws)
     for raw in raws:
         plain.append(raw)
     without = plain.seal()
-    base_fee, price = without.header.base_fee_per_gas, without.receipts[2].effective_gas_price
+    base_fee = without.header.base_fee_per_gas
+    price = without.receipts[2].effective_gas_price
     operator = refund * 2_000_000 * 100
 
     def change(address: bytes) -> int:
@@ -113,7 +116,8 @@ def test_refund_moves_from_fee_vaults_to_sender(lagoon: Any) -> None:
     assert change(L1_FEE_VAULT) == change(TEST_ACCOUNTS[1].address) == change(TEST_ACCOUNTS[3].address) == 0
     assert block.header.gas_used == without.header.gas_used - refund
     assert block.header.blob_gas_used == without.header.blob_gas_used
-    refunded, last = block.receipts[2], block.receipts[-1]
+    refunded = block.receipts[2]
+    last = block.receipts[-1]
     assert (refunded.gas_used, refunded.gas_refund) == (GAS - refund, refund)
     assert (last.type, last.status, last.gas_used, last.logs, last.bloom) == (0x7D, 1, 0, (), ZERO_BLOOM)
     assert last.cumulative_gas_used == block.header.gas_used
@@ -125,7 +129,8 @@ def test_settlement_matches_specification_example(lagoon: Any) -> None:
     lagoon.l1 = {"operator_fee_scalar": 7, "operator_fee_constant": 1_000}
     lagoon.head = msgspec.structs.replace(lagoon.head, base_fee_per_gas=1_000_000, gas_used=lagoon.head.gas_limit // 6)
     raw = lagoon.send(1, RECIPIENT, gas_limit=100_000, data=b"\x01" * 725, max_priority_fee_per_gas=2_000_000)
-    plain, block = lagoon.open(), build_block(lagoon, {1: 2_100}, [raw])
+    plain = lagoon.open()
+    block = build_block(lagoon, {1: 2_100}, [raw])
     assert (plain.append(raw).gas_used, block.receipts[1].gas_used) == (50_000, 47_900)
     without = plain.seal()
     paid = (TEST_ACCOUNTS[1].address, SEQUENCER_FEE_VAULT, BASE_FEE_VAULT, OPERATOR_FEE_VAULT)
@@ -169,10 +174,11 @@ def test_post_exec_must_be_last_unique_and_not_from_pool(lagoon: Any, new_chain:
     block.append(first)
     with pytest.raises(InvalidTransaction, match="too late"):
         block.expect_refunds({1: 8})
-    before, post_exec = block.checkpoint(), encode_post_exec(block.number, {1: 7})
+    before = block.checkpoint()
+    post_exec = encode_post_exec(block.number, {1: 7})
     block.append(post_exec)
     for more in (post_exec, second):
-        with pytest.raises(InvalidTransaction, match="nothing follows"):
+        with pytest.raises(InvalidTransaction, match="no transaction may follow"):
             block.append(more)
     block.rollback(before)
     assert block.append(second).status == 1
@@ -186,7 +192,8 @@ def test_post_exec_must_be_last_unique_and_not_from_pool(lagoon: Any, new_chain:
 def test_block_followed_without_refunds_is_reexecuted(lagoon: Any) -> None:
     """Flashblocks may be published before the sequencer has decided the final refunds."""
     chain = Chain(lagoon.spec, ChainBlock(lagoon.head, (), (), lagoon.state))
-    follower, raws = PayloadFollower(chain), three_transactions(lagoon)
+    follower = PayloadFollower(chain)
+    raws = three_transactions(lagoon)
     working = OpenBlock.start(lagoon.spec, lagoon.head, lagoon.state, lagoon.attributes())
     for index, piece in enumerate(([lagoon.l1_deposit()], raws[:2])):
         before = working.transaction_count

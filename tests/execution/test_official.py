@@ -39,7 +39,7 @@ BLOB_GAS_DENOMINATOR = {"Cancun": 3_338_477, "Prague": 5_007_716, "Osaka": 5_007
 
 pytestmark = [
     pytest.mark.long,
-    pytest.mark.skipif(FOLDER is None, reason="ETHEREUM_TESTS names no folder with Ethereum's state tests"),
+    pytest.mark.skipif(FOLDER is None, reason="set ETHEREUM_TESTS to a folder with Ethereum's state tests"),
 ]
 
 
@@ -70,9 +70,9 @@ def find_mismatch(test: dict[str, Any], fork: str, expected: dict[str, Any]) -> 
     try:
         outcome = run(state, expected)
     except InvalidTransaction as error:
-        return None if "expectException" in expected else f"refused: {error}"
+        return None if "expectException" in expected else f"rejected: {error}"
     if "expectException" in expected:
-        return f"not refused: {expected['expectException']}"
+        return f"not rejected: {expected['expectException']}"
     logs = keccak256(encode([[log.address, list(log.topics), log.data] for log in outcome.logs]))
     after = state.world_state()
     after = after.with_accounts({hashed_address(vault): before.account(vault) for vault in VAULTS})
@@ -118,7 +118,10 @@ def build_state(accounts: dict[str, Any]) -> WorldState:
 
 def blob_base_fee(excess: int, fork: str) -> int:
     """Compute the blob base fee with EIP-4844's fake exponential."""
-    total, term, step, denominator = 0, BLOB_GAS_DENOMINATOR[fork], 1, BLOB_GAS_DENOMINATOR[fork]
+    total = 0
+    term = BLOB_GAS_DENOMINATOR[fork]
+    step = 1
+    denominator = BLOB_GAS_DENOMINATOR[fork]
     while term > 0:
         total += term
         term = term * excess // (denominator * step)

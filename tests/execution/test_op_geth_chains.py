@@ -25,7 +25,7 @@ from flashblocks.execution.rpc.tracers.size_budget import TraceSizeBudget
 from flashblocks.execution.state.world import WorldState
 from flashblocks.wire.hexadecimal import data, to_bytes
 
-CHAINS_DIRECTORY = Path(__file__).parent / "judged"
+CHAINS_DIRECTORY = Path(__file__).parent / "op_geth_chains"
 TRACES = json.loads((CHAINS_DIRECTORY / "traces.json").read_bytes())
 TRACERS: list[dict[str, Any]] = [
     {"enableMemory": True, "enableReturnData": True},
@@ -42,7 +42,8 @@ KNOWN_OP_GETH_DIFFERENCES = {("isthmus-to-jovian", block, tracer) for block in (
 def test_blocks_and_traces_match_op_geth(chain: str) -> None:
     recording = json.loads(gzip.decompress((CHAINS_DIRECTORY / f"{chain}.json.gz").read_bytes()))
     spec, genesis, state = load_genesis(recording["genesis"])
-    parent, hashes = genesis.header, {0: genesis.header.hash}
+    parent = genesis.header
+    hashes = {0: genesis.header.hash}
     assert parent.hash == to_bytes(recording["blocks"][0]["hash"], 32, "hash")
     for entry in recording["blocks"][1:]:
         block = Block.from_rlp(to_bytes(entry["raw"], None, "raw"))

@@ -117,7 +117,7 @@ class ExpectedBlockTime(msgspec.Struct, frozen=True):
             return "transactions[1] must be the BaseTime deposit"
         time_ms = timestamp * 1000 + part_ms
         if time_ms != self.time_ms and not (self.may_be_later and time_ms > self.time_ms):
-            return f"block {self.number} is due at {self.time_ms} ms, not at {time_ms}"
+            return f"block {self.number} is due at {self.time_ms} ms, but its timestamp is {time_ms} ms"
         if transactions[1] != encode_base_time(self.number, part_ms):
             return f"transactions[1] is not the BaseTime deposit of block {self.number}"
         return None
@@ -134,7 +134,7 @@ def install_implementation(state: BlockState) -> None:
     if not state.get_code(BASE_TIME_PREDEPLOY) or state.get_storage(BASE_TIME_PREDEPLOY, ADMIN_SLOT) != int.from_bytes(
         PROXY_ADMIN, "big"
     ):
-        raise InvalidBlock(f"Denim needs the proxy of BaseTime at 0x{BASE_TIME_PREDEPLOY.hex()}: this chain has none")
+        raise InvalidBlock(f"Denim requires the BaseTime proxy at 0x{BASE_TIME_PREDEPLOY.hex()}; this chain has none")
     state.set_code(IMPLEMENTATION, implementation_code())
     state.set_nonce(IMPLEMENTATION, 1)
     state.set_storage(BASE_TIME_PREDEPLOY, IMPLEMENTATION_SLOT, int.from_bytes(IMPLEMENTATION, "big"))
@@ -151,4 +151,4 @@ def check_millis_stored(state: BlockState, tx: Transaction, *, succeeded: bool) 
     if not succeeded or state.get_storage(BASE_TIME_PREDEPLOY, MILLIS_PART_SLOT) & MILLIS_PART_MASK != int.from_bytes(
         tx.data[-2:], "big"
     ):
-        raise InvalidTransaction("the BaseTime contract has not taken the block's milliseconds")
+        raise InvalidTransaction("the BaseTime contract did not store the block's milliseconds")

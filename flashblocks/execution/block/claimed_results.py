@@ -33,10 +33,12 @@ def build_flashblock(
     `OpenBlock.new_account_balances`).
     """
     header = sealed.header
-    transactions, receipts = sealed.transactions[first_transaction:], sealed.receipts[first_transaction:]
+    transactions = sealed.transactions[first_transaction:]
+    receipts = sealed.receipts[first_transaction:]
     post_exec = transactions[-1] if receipts and receipts[-1].type == POST_EXEC_TYPE else None
     if post_exec is not None:
-        transactions, receipts = transactions[:-1], receipts[:-1]
+        transactions = transactions[:-1]
+        receipts = receipts[:-1]
     diff = FlashblockDiff(
         state_root=header.state_root,
         receipts_root=header.receipts_root,
@@ -104,7 +106,8 @@ def validate_claimed_results(
         if diff.blob_gas_used is None:
             diff = msgspec.structs.replace(diff, blob_gas_used=0)
         _reject_first_mismatch("diff", diff, computed.diff)
-    claimed_metadata, computed_metadata = claimed.metadata, computed.metadata
+    claimed_metadata = claimed.metadata
+    computed_metadata = computed.metadata
     if claimed_metadata.block_number != computed_metadata.block_number:
         raise RejectedFlashblock(
             f"metadata.block_number: have {claimed_metadata.block_number}, want {computed_metadata.block_number}"
@@ -115,7 +118,7 @@ def validate_claimed_results(
             for each in {**computed_metadata.receipts, **claimed_metadata.receipts}
             if computed_metadata.receipts.get(each) != claimed_metadata.receipts.get(each)
         )
-        raise RejectedFlashblock(f"metadata.receipts: 0x{wrong.hex()} is not as executed")
+        raise RejectedFlashblock(f"metadata.receipts: 0x{wrong.hex()} differs from the executed receipt")
     if claimed_metadata.new_account_balances != computed_metadata.new_account_balances:
         for address, balance in claimed_metadata.new_account_balances.items():
             if balance != balance_of(address):
@@ -128,7 +131,8 @@ def _reject_first_mismatch(where: str, claimed: msgspec.Struct | None, computed:
     if claimed is None or computed is None:
         raise RejectedFlashblock(f"{where}: must be present exactly at index 0")
     for name in claimed.__struct_fields__:
-        have, want = getattr(claimed, name), getattr(computed, name)
+        have = getattr(claimed, name)
+        want = getattr(computed, name)
         if have != want:
             raise RejectedFlashblock(f"{where}.{name}: have {_format_value(have)}, want {_format_value(want)}")
 

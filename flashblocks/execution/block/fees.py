@@ -30,7 +30,8 @@ L1_SIZE_COEFFICIENT = 836_500
 L1_SIZE_MINIMUM = 100_000_000
 MILLION = 10**6
 L1_GAS_CACHE_ENTRIES = 1_024
-GAS_ZERO_BYTE, GAS_NONZERO_BYTE = 4, 16
+GAS_ZERO_BYTE = 4
+GAS_NONZERO_BYTE = 16
 
 OPERATOR_FEE_SCALAR_UNIT = 10**6  # Isthmus
 OPERATOR_FEE_JOVIAN_FACTOR = 100
@@ -146,13 +147,14 @@ def decode_extra_data(spec: ChainSpec, header: Header) -> tuple[int, int, int]:
     extra = header.extra_data
     if not spec.is_holocene(header.timestamp):
         if extra:
-            raise InvalidBlock(f"extra data 0x{extra.hex()} before Holocene")
+            raise InvalidBlock(f"extra data 0x{extra.hex()} must be empty before Holocene")
         return spec.eip1559_denominator, spec.eip1559_elasticity, 0
     jovian = spec.is_jovian(header.timestamp)
     size = JOVIAN_EXTRA_DATA_BYTES if jovian else HOLOCENE_EXTRA_DATA_BYTES
     if len(extra) != size or extra[0] != int(jovian):
-        raise InvalidBlock(f"extra data 0x{extra.hex()} is not the EIP-1559 parameters of this fork")
-    denominator, elasticity = int.from_bytes(extra[1:5], "big"), int.from_bytes(extra[5:9], "big")
+        raise InvalidBlock(f"extra data 0x{extra.hex()} does not encode this fork's EIP-1559 parameters")
+    denominator = int.from_bytes(extra[1:5], "big")
+    elasticity = int.from_bytes(extra[5:9], "big")
     if not denominator or not elasticity:
         raise InvalidBlock("extra data has a zero EIP-1559 denominator or elasticity")
     return denominator, elasticity, int.from_bytes(extra[9:], "big")
@@ -166,20 +168,22 @@ def encode_extra_data(spec: ChainSpec, timestamp: int, eip1559_params: bytes, mi
     """
     if not spec.is_holocene(timestamp):
         if any(eip1559_params) or min_base_fee is not None:
-            raise InvalidAttributes("eip1559Params and minBaseFee before their forks")
+            raise InvalidAttributes("eip1559Params and minBaseFee are not allowed before Holocene")
         return b""
     if len(eip1559_params) != 8:
         raise InvalidAttributes("eip1559Params must be 8 bytes since Holocene")
-    denominator, elasticity = int.from_bytes(eip1559_params[:4], "big"), int.from_bytes(eip1559_params[4:], "big")
+    denominator = int.from_bytes(eip1559_params[:4], "big")
+    elasticity = int.from_bytes(eip1559_params[4:], "big")
     if denominator == 0 and elasticity == 0:
-        denominator, elasticity = spec.eip1559_denominator, spec.eip1559_elasticity
+        denominator = spec.eip1559_denominator
+        elasticity = spec.eip1559_elasticity
     elif denominator == 0 or elasticity == 0:
-        raise InvalidAttributes("eip1559Params must both be zero or both not")
+        raise InvalidAttributes("eip1559Params: denominator and elasticity must both be zero or both be non-zero")
     extra = denominator.to_bytes(4, "big") + elasticity.to_bytes(4, "big")
     if not spec.is_jovian(timestamp):
         if min_base_fee is not None:
-            raise InvalidAttributes("minBaseFee before Jovian")
+            raise InvalidAttributes("minBaseFee is not allowed before Jovian")
         return b"\0" + extra
     if min_base_fee is None:
-        raise InvalidAttributes("minBaseFee is missing since Jovian")
+        raise InvalidAttributes("minBaseFee is required since Jovian")
     return b"\1" + extra + min_base_fee.to_bytes(8, "big")

@@ -26,7 +26,12 @@ from flashblocks.execution.primitives.fastlz import (
 SIGNATURE_BYTES = 68
 
 # Memory layout: a scratch word at 0, the variables, the FastLZ hash table (four bytes per entry), the transaction.
-LENGTH, POSITION, ANCHOR, SIZE, MATCH_POSITION, TABLE = 0x20, 0x40, 0x60, 0x80, 0xA0, 0xC0
+LENGTH = 0x20
+POSITION = 0x40
+ANCHOR = 0x60
+SIZE = 0x80
+MATCH_POSITION = 0xA0
+TABLE = 0xC0
 DATA = TABLE + 4 * (HASH_MASK + 1) + 32
 
 _FUNCTIONS = {
@@ -39,9 +44,9 @@ _FUNCTIONS = {
     "decimals()": "decimals",
     "DECIMALS()": "decimals",
     "version()": "version",
-    "isEcotone()": "yes",
-    "isFjord()": "yes",
-    "isIsthmus()": "yes",
+    "isEcotone()": "return_true",
+    "isFjord()": "return_true",
+    "isIsthmus()": "return_true",
     "isJovian()": "is_jovian",
     "overhead()": "overhead",
     "scalar()": "scalar",
@@ -56,21 +61,21 @@ _L1_BLOCK_GETTERS = {
 
 def gas_price_oracle_code() -> bytes:
     """Return GasPriceOracle 1.6.0 for a chain that starts at Isthmus. A DA footprint scalar in L1Block means Jovian."""
-    getter_labels = {signature: f"ask{index}" for index, signature in enumerate(_L1_BLOCK_GETTERS)}
+    getter_labels = {signature: f"getter{index}" for index, signature in enumerate(_L1_BLOCK_GETTERS)}
     source = [
-        "callvalue @refuse jumpi",
+        "callvalue @reject jumpi",
         dispatch(_FUNCTIONS | getter_labels),
-        "refuse: push0 push0 revert",
-        "answer: push0 mstore 32 push0 return ; (value)",
-        "yes: 1 @answer jump",
-        "decimals: 6 @answer jump",
-        "base_fee: basefee @answer jump",
+        "reject: push0 push0 revert",
+        "return_word: push0 mstore 32 push0 return ; (value)",
+        "return_true: 1 @return_word jump",
+        "decimals: 6 @return_word jump",
+        "base_fee: basefee @return_word jump",
         f"version: {return_string('1.6.0')}",
         f"overhead: {revert_with_reason('GasPriceOracle: overhead() is deprecated')}",
         f"scalar: {revert_with_reason('GasPriceOracle: scalar() is deprecated')}",
     ]
     source += [
-        f"{getter_labels[oracle_signature]}: {_call_l1_block(l1_block_signature, f'got{index}')} @answer jump"
+        f"{getter_labels[oracle_signature]}: {_call_l1_block(l1_block_signature, f'got{index}')} @return_word jump"
         for index, (oracle_signature, l1_block_signature) in enumerate(_L1_BLOCK_GETTERS.items())
     ]
     return assemble("\n".join([*source, _FEE_ASSEMBLY, _FASTLZ_ASSEMBLY]))
@@ -78,17 +83,17 @@ def gas_price_oracle_code() -> bytes:
 
 def _call_l1_block(signature: str, label: str) -> str:
     """Return assembly that calls an L1Block getter and pushes the result. `label` must be unique for each use."""
-    return f"@{label} 0x{selector(signature).hex()} @ask jump {label}:"
+    return f"@{label} 0x{selector(signature).hex()} @l1_call jump {label}:"
 
 
 _FEE_ASSEMBLY = f"""
-    ask:                                    ; (return address, selector) -> answer of L1Block
-        224 shl push0 mstore 32 push0 4 push0 0x{L1_BLOCK.hex()} gas staticcall @asked jumpi push0 push0 revert
-    asked:
+    l1_call:                                ; (return address, selector) -> L1Block's result
+        224 shl push0 mstore 32 push0 4 push0 0x{L1_BLOCK.hex()} gas staticcall @l1_called jumpi push0 push0 revert
+    l1_called:
         push0 mload swap1 jump
 
     is_jovian:
-        {_call_l1_block("daFootprintGasScalar()", "footprint")} iszero iszero @answer jump
+        {_call_l1_block("daFootprintGasScalar()", "footprint")} iszero iszero @return_word jump
 
     l1_fee:
         @l1_fee_size @compress jump
@@ -97,11 +102,11 @@ _FEE_ASSEMBLY = f"""
     l1_fee_estimate:                        ; (estimated size in millionths)
         {_call_l1_block("baseFeeScalar()", "scalar_of_base")} {_call_l1_block("basefee()", "base")} mul 16 mul
         {_call_l1_block("blobBaseFeeScalar()", "scalar_of_blobs")} {_call_l1_block("blobBaseFee()", "blobs")} mul add
-        mul {MILLION * MILLION} swap1 div @answer jump
+        mul {MILLION * MILLION} swap1 div @return_word jump
 
-    l1_fee_upper_bound:                     ; nothing of it compresses: one byte more for each 255, and 16
+    l1_fee_upper_bound:                     ; worst case: one extra byte per 255, plus 16
         4 calldataload {SIGNATURE_BYTES} add dup1 255 swap1 div add 16 add
-        {SIGNATURE_BYTES} swap1 sub         ; which l1_fee_size adds
+        {SIGNATURE_BYTES} swap1 sub         ; l1_fee_size adds them back
         @l1_fee_size jump
 
     l1_gas_used:
@@ -109,12 +114,12 @@ _FEE_ASSEMBLY = f"""
     l1_gas_used_size:
         @l1_gas_used_estimate swap1 @estimate jump
     l1_gas_used_estimate:
-        16 mul {MILLION} swap1 div @answer jump
+        16 mul {MILLION} swap1 div @return_word jump
 
     estimate:                               ; (return address, FastLZ size) -> estimated size in millionths of a byte
         {SIGNATURE_BYTES} add {L1_SIZE_COEFFICIENT} mul {L1_SIZE_INTERCEPT} swap1 sub
-        dup1 {L1_SIZE_MINIMUM} gt @estimate_least jumpi swap1 jump
-    estimate_least:
+        dup1 {L1_SIZE_MINIMUM} gt @estimate_minimum jumpi swap1 jump
+    estimate_minimum:
         pop {L1_SIZE_MINIMUM} swap1 jump
 
     operator_fee:
@@ -124,21 +129,21 @@ _FEE_ASSEMBLY = f"""
     operator_fee_jovian:
         {OPERATOR_FEE_JOVIAN_FACTOR} mul
     operator_fee_constant:
-        {_call_l1_block("operatorFeeConstant()", "operator_constant")} add @answer jump
+        {_call_l1_block("operatorFeeConstant()", "operator_constant")} add @return_word jump
 """
 
 _LITERAL_SIZE_ASSEMBLY = "dup1 31 add 5 shr add"  # size of unmatched bytes: one extra byte per run of 32
 
 _FASTLZ_ASSEMBLY = f"""
     compress:                               ; (return address) -> FastLZ size of the call's bytes
-        4 calldataload dup1 0xffffffff lt @refuse jumpi
-        4 add dup1 calldataload dup1 0xffffffff lt @refuse jumpi    ; (return, place of the length, length)
-        dup2 32 add dup2 add calldatasize lt @refuse jumpi
+        4 calldataload dup1 0xffffffff lt @reject jumpi
+        4 add dup1 calldataload dup1 0xffffffff lt @reject jumpi    ; (return, offset of the length, length)
+        dup2 32 add dup2 add calldatasize lt @reject jumpi
         dup1 {LENGTH} mstore
         swap1 32 add {DATA} calldatacopy
         2 {POSITION} mstore
 
-    search:                                 ; three bytes that were there before, at most {WINDOW_BYTES} bytes ago
+    search:                                 ; find these three bytes within the previous {WINDOW_BYTES}
         {POSITION} mload {INPUT_MARGIN_BYTES + 1} add {LENGTH} mload gt iszero @rest jumpi
         @visited {POSITION} mload @visit jump
     visited:
@@ -147,7 +152,7 @@ _FASTLZ_ASSEMBLY = f"""
         {MATCH_POSITION} mload {POSITION} mload sub {WINDOW_BYTES} lt @missed jumpi
         {ANCHOR} mload {POSITION} mload sub {_LITERAL_SIZE_ASSEMBLY} {SIZE} mload add {SIZE} mstore
         push0
-    extend:                                 ; (length of the match behind the three); the first that differs counts
+    extend:                                 ; (match length after three bytes), including the first mismatch
         {POSITION} mload 7 add dup2 add {LENGTH} mload gt iszero @matched jumpi
         dup1 {MATCH_POSITION} mload add {DATA + 3} add mload
         dup2 {POSITION} mload add {DATA + 3} add mload xor 248 shr
@@ -166,7 +171,7 @@ _FASTLZ_ASSEMBLY = f"""
     rest:
         {ANCHOR} mload {LENGTH} mload sub {_LITERAL_SIZE_ASSEMBLY} {SIZE} mload add swap1 jump
 
-    visit:                                  ; (return address, position) -> what the table had for the bytes there
+    visit:                                  ; (return address, position) -> previous table entry for those bytes
         dup1 {DATA} add mload
         dup1 push0 byte dup2 1 byte 8 shl or swap1 2 byte 16 shl or
         {HASH_MULTIPLIER} mul {HASH_SHIFT} shr {HASH_MASK} and 2 shl {TABLE} add

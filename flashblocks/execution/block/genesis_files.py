@@ -46,13 +46,13 @@ def check_genesis(genesis: Any, *, with_state: bool = True) -> dict[str, Any]:
         ValueError: Naming the missing or invalid field.
     """
     if not isinstance(genesis, dict):
-        raise ValueError("a genesis file is one JSON object")
+        raise ValueError("a genesis file must contain one JSON object")
     needed = ("config", "alloc", "gasLimit") if with_state and "forked" not in genesis else ("config", "gasLimit")
     missing = [name for name in needed if not genesis.get(name)]
     if missing and genesis.get("stateHash"):
-        raise ValueError("it has the state's hash alone (stateHash): the accounts themselves are needed")
+        raise ValueError("the genesis has only a stateHash; provide one that lists its accounts in alloc")
     if missing:
-        raise ValueError(f"no genesis file: {' and '.join(missing)} missing")
+        raise ValueError(f"not a genesis file: {' and '.join(missing)} missing")
     normalized = {
         name: _normalize_quantity(genesis[name], name) for name in _HEADER_NUMBERS if genesis.get(name) is not None
     }
@@ -79,14 +79,14 @@ def read_alloc(document: Any) -> dict[str, dict[str, Any]]:
     if isinstance(document, dict) and "result" in document:
         document = document["result"]
     if isinstance(document, str) and (packed := re.fullmatch("0x((?:[0-9a-fA-F]{2})+)", document.strip())):
-        document = parse_json(bytes.fromhex(packed[1]), "the state in it")
+        document = parse_json(bytes.fromhex(packed[1]), "the hex-encoded state dump")
     if isinstance(document, dict):
         for name in ("accounts", "alloc"):
             if isinstance(document.get(name), dict):
                 document = document[name]
                 break
     if not isinstance(document, dict) or not document or not all(map(_is_address, document)):
-        raise ValueError("no accounts by address: {address: {balance, nonce, code, storage}} is needed")
+        raise ValueError("no accounts by address found; expected {address: {balance, nonce, code, storage}}")
     return {_normalize_address(address): account for address, account in _normalize_accounts(document, "").items()}
 
 
@@ -142,13 +142,13 @@ def _check_base_time(genesis: Mapping[str, Any]) -> None:
     """Raise ValueError unless the genesis has the BaseTime proxy, behind which Denim installs its contract."""
     alloc = {_normalize_address(address): account for address, account in genesis["alloc"].items()}
     if not alloc.get("0x" + BASE_TIME.hex(), {}).get("code"):
-        raise ValueError(f"Denim needs the proxy of BaseTime at 0x{BASE_TIME.hex()}, and the genesis has none")
+        raise ValueError(f"Denim requires the BaseTime proxy at 0x{BASE_TIME.hex()}; the genesis has none")
 
 
 def _normalize_config(config: Any) -> dict[str, Any]:
     """Convert the numeric fields of a chain config to integers; some tools write them as strings."""
     if not isinstance(config, dict):
-        raise ValueError("config: an object is needed")
+        raise ValueError("config: expected an object")
     numbers: dict[str, Any] = {
         name: parse_uint(value, f"config.{name}")
         for name, value in config.items()
@@ -163,7 +163,7 @@ def _normalize_config(config: Any) -> dict[str, Any]:
 
 def _normalize_accounts(alloc: Any, json_path: str) -> dict[str, dict[str, Any]]:
     if not isinstance(alloc, dict):
-        raise ValueError(f"{json_path}: an object is needed")
+        raise ValueError(f"{json_path}: expected an object")
     return {
         address: _normalize_account(address, account, f"{json_path}.{address}".lstrip("."))
         for address, account in alloc.items()
@@ -172,7 +172,7 @@ def _normalize_accounts(alloc: Any, json_path: str) -> dict[str, dict[str, Any]]
 
 def _normalize_account(address: str, account: Any, json_path: str) -> dict[str, Any]:
     if not _is_address(address) or not isinstance(account, dict):
-        raise ValueError(f"{json_path}: {{address: {{balance, nonce, code, storage}}}} is needed")
+        raise ValueError(f"{json_path}: expected {{address: {{balance, nonce, code, storage}}}}")
     normalizers: dict[str, Callable[[Any, str], Any]] = {
         "balance": _normalize_quantity,
         "nonce": _normalize_quantity,
@@ -186,7 +186,7 @@ def _normalize_account(address: str, account: Any, json_path: str) -> dict[str, 
 
 def _normalize_storage(slots: Any, json_path: str) -> dict[str, str]:
     if not isinstance(slots, dict):
-        raise ValueError(f"{json_path}: an object is needed")
+        raise ValueError(f"{json_path}: expected an object")
     return {
         _normalize_word(slot, json_path): _normalize_word(value, f"{json_path}.{slot}") for slot, value in slots.items()
     }
@@ -207,9 +207,9 @@ def _normalize_quantity(value: Any, json_path: str) -> str:
 
 def _check_hex_bytes(value: Any, json_path: str, length: int | None = None) -> str:
     if not isinstance(value, str) or not re.fullmatch("(0x)?[0-9a-fA-F]*", value):
-        raise ValueError(f"{json_path}: hexadecimal digits are needed")
+        raise ValueError(f"{json_path}: expected hexadecimal digits")
     if length is not None and len(value.removeprefix("0x")) > 2 * length:
-        raise ValueError(f"{json_path}: {length} bytes are needed")
+        raise ValueError(f"{json_path}: expected at most {length} bytes")
     return value
 
 

@@ -82,7 +82,8 @@ def execute_block(
         raise InvalidBlock("transactions[1] must be the BaseTime deposit")
     sealed = working.seal()
     for field in COMPUTED_FIELDS:
-        have, want = getattr(header, field), getattr(sealed.header, field)
+        have = getattr(header, field)
+        want = getattr(sealed.header, field)
         if have != want:
             have, want = (f"0x{v.hex()}" if isinstance(v, bytes) else v for v in (have, want))
             raise InvalidBlock(f"invalid {field}: have {have}, want {want}")

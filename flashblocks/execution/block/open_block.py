@@ -94,14 +94,17 @@ class OpenBlock:
     ) -> None:
         """Initialize the block. Use `start` or `from_header` instead of calling this directly."""
         self.spec = spec
-        self.parent_hash, self.base_fee, self.number = header.parent_hash, header.base_fee_per_gas, header.number
+        self.parent_hash = header.parent_hash
+        self.base_fee = header.base_fee_per_gas
+        self.number = header.number
         self.attributes: PayloadAttributes | None = None
         self.is_dry_run = False
         """Whether the block is never published.
 
         A deposit that reads unfetched fork state then raises StateNotFetched, as other transactions do.
         """
-        self._header, self._state = header, state
+        self._header = header
+        self._state = state
         self._expected_time = expected_time  # set only under Denim
         self._warm = precompile_addresses(state.environment.rules) | {header.fee_recipient}
         self._only_deposits = only_deposits
@@ -131,7 +134,7 @@ class OpenBlock:
         if not spec.is_valid_child_timestamp(parent.timestamp, attributes.timestamp):
             raise InvalidAttributes(f"timestamp {attributes.timestamp} is not after the parent's {parent.timestamp}")
         if not 0 < attributes.gas_limit < GAS_LIMIT_END:
-            raise InvalidAttributes(f"gas limit {attributes.gas_limit}")
+            raise InvalidAttributes(f"invalid gas limit {attributes.gas_limit}")
         header = Header(
             parent_hash=parent.hash,
             fee_recipient=attributes.fee_recipient,
@@ -236,7 +239,7 @@ class OpenBlock:
         if refunds or self._refunds:
             settled = [(index, receipt.gas_refund or 0) for index, receipt in enumerate(self._receipts)]
             if any(refunds.get(index, 0) != gas for index, gas in settled):
-                raise InvalidTransaction("a refund comes too late for its transaction")
+                raise InvalidTransaction("refund declared too late: its transaction has already been executed")
         self._refunds = refunds
 
     def append(
@@ -264,7 +267,7 @@ class OpenBlock:
         state = self._state
         totals = self._totals
         if totals.closed:
-            raise InvalidTransaction("nothing follows a post-exec transaction")
+            raise InvalidTransaction("no transaction may follow the post-exec transaction")
         if tx.type == POST_EXEC_TYPE:
             return self._append_post_exec(tx)
         sets_base_time = (tx.is_deposit or self._expected_time is not None) and self._check_base_time_deposit(tx)
@@ -276,18 +279,16 @@ class OpenBlock:
         footprint = 0
         if not tx.is_deposit:
             if self._only_deposits:
-                raise InvalidTransaction("the first block of a fork holds deposits only")
+                raise InvalidTransaction("the first block of a fork may contain deposits only")
             assert l1 is not None
             footprint = da_footprint(tx.fee_size, l1) if l1.da_footprint_gas_scalar else 0
             if footprint and totals.da_footprint + footprint > self._header.gas_limit:
                 raise InvalidTransaction("DA footprint limit reached")
         checkpoint = state.snapshot()
-        state.deadline, state.clock, state.precomputed_result, state.last_revm_result = (
-            deadline,
-            clock,
-            precomputed,
-            None,
-        )
+        state.deadline = deadline
+        state.clock = clock
+        state.precomputed_result = precomputed
+        state.last_revm_result = None
         try:
             outcome = apply_transaction(
                 state,
@@ -324,7 +325,9 @@ class OpenBlock:
             return False
         if self._expected_time is None or len(self._transactions) != 1:
             if tx.is_deposit and is_base_time_deposit(tx):
-                raise InvalidTransaction("a BaseTime deposit has no place here")
+                raise InvalidTransaction(
+                    "a BaseTime deposit is allowed only as the second transaction of a Denim block"
+                )
             return False
         error = self._expected_time.find_error(self.timestamp, (self._transactions[0], tx.raw))
         if error is not None:
@@ -337,7 +340,7 @@ class OpenBlock:
             raise InvalidTransaction("transaction type not supported")
         settled = {index: receipt.gas_refund for index, receipt in enumerate(self._receipts) if receipt.gas_refund}
         if decode_post_exec(tx.raw) != (self.number, settled):
-            raise InvalidTransaction("post-exec transaction: not of this block, or not the refunds that were settled")
+            raise InvalidTransaction("post-exec transaction: block number or refunds do not match this block")
         totals = self._totals
         totals.closed = True
         receipt = Receipt(
@@ -415,7 +418,7 @@ class OpenBlock:
     def rollback(self, checkpoint: BlockCheckpoint) -> None:
         """Discard everything appended after `checkpoint`. Later checkpoints become invalid."""
         if checkpoint._transaction_count > len(self._transactions):
-            raise ValueError("the mark lies ahead of the block")
+            raise ValueError("the checkpoint is ahead of the block")
         self._state = checkpoint._state  # importing fork state may have replaced the object
         self._state.revert(checkpoint._undo_length)
         self._totals = copy(checkpoint._totals)

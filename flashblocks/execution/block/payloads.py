@@ -20,7 +20,7 @@ def block_from_envelope(spec: ChainSpec, envelope: Envelope, transactions_root: 
     payload = envelope.payload
     isthmus = spec.is_isthmus(payload.timestamp)
     if isthmus != (payload.withdrawals_root is not None):
-        raise InvalidBlock("withdrawalsRoot must be present exactly since Isthmus")
+        raise InvalidBlock("withdrawalsRoot is required since Isthmus and not allowed before")
     header = Header(
         parent_hash=payload.parent_hash,
         fee_recipient=payload.fee_recipient,

@@ -116,7 +116,7 @@ def message_passer_code() -> bytes:
         version:
             1 push0 mstore 32 push0 return
 
-        burn:                       ; into a contract that destroys itself as it is made: 0x30ff is address selfdestruct
+        burn:                       ; send to initcode that self-destructs: 0x30ff is ADDRESS SELFDESTRUCT
             selfbalance 0x30ff push0 mstore 2 30 dup3 create pop
             0x{BURNT_TOPIC.hex()} push0 push0 log2 stop
 
@@ -140,7 +140,7 @@ def message_passer_code() -> bytes:
         initiate:
             4 calldataload 0x{"ff" * 20} and 64 mstore
             36 calldataload 128 mstore
-            68 calldataload 4 add   ; where the data's length lies
+            68 calldataload 4 add   ; offset of the data's length
             dup1 calldataload       ; (at, length)
             dup1 0xffffffff lt @bad jumpi
             dup1 192 mstore

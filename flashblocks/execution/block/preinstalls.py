@@ -61,13 +61,13 @@ def multicall_code() -> bytes:
     """Return the bytecode of Multicall3, which batches calls and returns each one's status and output."""
     getters = {signature: f"get{index}" for index, signature in enumerate(_MULTICALL_GETTERS)}
     getter_bodies = [
-        f"get{index}: callvalue @refuse jumpi {value} push0 mstore 32 push0 return"
+        f"get{index}: callvalue @reject jumpi {value} push0 mstore 32 push0 return"
         for index, value in enumerate(_MULTICALL_GETTERS.values())
     ]
     return assemble(
         f"""
         {dispatch(_MULTICALL_BATCHES | getters)}
-        refuse: push0 push0 revert
+        reject: push0 push0 revert
         {" ".join(getter_bodies)}
 
         aggregate:                          ; -> (block number, bytes[])
@@ -80,18 +80,18 @@ def multicall_code() -> bytes:
             4 calldataload iszero {_MAY_FAIL} mstore 36 @with_block jump
         block_and_aggregate:
             4
-        with_block:                         ; the hash of the block that runs is not known yet: zero
+        with_block:                         ; the current block's hash is unknown, so it is zero
             number {_OUTPUT_OFFSET} mstore 96 {_OUTPUT_OFFSET + 64} mstore {_OUTPUT_OFFSET + 96} swap1 32 @begin jump
         aggregate3:                         ; -> (bool, bytes)[]
             32 {_OUTPUT_OFFSET} mstore {_OUTPUT_OFFSET + 32} 4 64 @begin jump
         aggregate3_value:
             32 {_OUTPUT_OFFSET} mstore {_OUTPUT_OFFSET + 32} 4 96
 
-        begin:                              ; (where the results go, where the calls' place stands, BYTES)
+        begin:                              ; (results position, position of the calls' offset, BYTES)
             {_BYTES} mstore
-            calldataload 4 add dup1 calldataload dup1 0xffffffff lt @refuse jumpi
+            calldataload 4 add dup1 calldataload dup1 0xffffffff lt @reject jumpi
             dup1 {_COUNT} mstore
-            swap1 32 add {_CALLS} mstore    ; (where the results go, count)
+            swap1 32 add {_CALLS} mstore    ; (results position, count)
             dup1 dup3 mstore
             5 shl swap1 32 add dup1 {_OFFSETS} mstore add {_END} mstore
 
@@ -99,23 +99,23 @@ def multicall_code() -> bytes:
             {_COUNT} mload {_INDEX} mload lt iszero @done jumpi
             {_INDEX} mload 5 shl {_CALLS} mload add calldataload {_CALLS} mload add {_CALL} mstore
             {_OFFSETS} mload {_END} mload sub {_INDEX} mload 5 shl {_OFFSETS} mload add mstore
-            push0 push0                     ; nothing of the result is copied yet
-            {_CALL} mload dup1 {_BYTES} mload add calldataload add      ; its bytes: length, then data
+            push0 push0                     ; the output is copied later
+            {_CALL} mload dup1 {_BYTES} mload add calldataload add      ; the call's bytes: length, then data
             dup1 calldataload dup1 swap2 32 add {_END} mload calldatacopy
             {_END} mload
             push0 {_BYTES} mload 96 eq iszero @without_value jumpi
             pop {_CALL} mload 64 add calldataload
-            dup1 {_SPENT} mload add dup1 {_SPENT} mload gt @refuse jumpi {_SPENT} mstore
+            dup1 {_SPENT} mload add dup1 {_SPENT} mload gt @reject jumpi {_SPENT} mstore
         without_value:
             {_CALL} mload calldataload 96 shl 96 shr gas call
             dup1 @succeeded jumpi
-            {_BYTES} mload 32 eq @asked_once jumpi
+            {_BYTES} mload 32 eq @global_flag jumpi
             {_CALL} mload 32 add calldataload @succeeded jumpi @failed jump
-        asked_once:
+        global_flag:
             {_MAY_FAIL} mload @succeeded jumpi
         failed:
             {revert_with_reason("Multicall3: call failed")}
-        succeeded:                          ; (whether it did)
+        succeeded:                          ; (success)
             {_END} mload mstore {_ONLY_BYTES} mload @bytes jumpi
             64 {_END} mload 32 add mstore {_END} mload 64 add {_END} mstore
         bytes:
@@ -140,19 +140,19 @@ def create2_deployer_code() -> bytes:
     functions = {
         "deploy(uint256,bytes32,bytes)": "deploy",
         "computeAddress(bytes32,bytes32)": "own",
-        "computeAddressWithDeployer(bytes32,bytes32,address)": "of_another",
+        "computeAddressWithDeployer(bytes32,bytes32,address)": "other_deployer",
     }
     return assemble(
         f"""
-        calldatasize iszero @take jumpi
-        callvalue @refuse jumpi
+        calldatasize iszero @receive jumpi
+        callvalue @reject jumpi
         {dispatch(functions)}
-        refuse: push0 push0 revert
-        take: stop                          ; ether for the constructors
+        reject: push0 push0 revert
+        receive: stop                          ; accept ether for constructors
 
         deploy:
-            68 calldataload 4 add dup1 calldataload dup1 iszero @empty jumpi        ; (place of the length, length)
-            dup1 0xffffffff lt @refuse jumpi
+            68 calldataload 4 add dup1 calldataload dup1 iszero @empty jumpi        ; (offset of the length, length)
+            dup1 0xffffffff lt @reject jumpi
             dup1 swap2 32 add push0 calldatacopy
             36 calldataload swap1 push0 4 calldataload create2 iszero @failed jumpi stop
         empty: {revert_with_reason("Create2: bytecode length is zero")}
@@ -160,7 +160,7 @@ def create2_deployer_code() -> bytes:
 
         own:
             address @compute jump
-        of_another:
+        other_deployer:
             68 calldataload
         compute:                            ; keccak(0xff, deployer, salt, code hash)
             96 shl 1 mstore 0xff push0 mstore8

@@ -24,7 +24,8 @@ _HISTORY_CODE_HASH = keccak256(HISTORY_CODE)
 
 def run_system_calls(state: BlockState, parent_hash: bytes, parent_beacon_root: bytes) -> None:
     """Store the parent beacon root and the parent hash in their system contracts, if these are deployed."""
-    timestamp, number = state.timestamp, state.block_number
+    timestamp = state.timestamp
+    number = state.block_number
     code_hash = state.get_code_hash(BEACON_ROOTS_ADDRESS)
     if code_hash == _BEACON_ROOTS_CODE_HASH:
         slot = timestamp % BEACON_ROOTS_RING

@@ -80,7 +80,7 @@ def apply_transaction(
         if tx.gas_limit > gas_available:
             raise InvalidTransaction("gas limit reached")
         if gas_refund:
-            raise InvalidTransaction("a deposit pays nothing that could be given back")
+            raise InvalidTransaction("a deposit cannot receive a gas refund")
         state.begin_transaction(warm)
         return _apply_deposit(state, tx)
     sender = tx.sender
@@ -170,7 +170,7 @@ def _apply_signed(
     result = _execute(state, tx, sender, nonce, price)
     gas_used = _charged_gas(tx, result, refund, rules.isthmus) - gas_refund
     if gas_used < 0:
-        raise InvalidTransaction(f"gas refund {gas_refund} is more than the {gas_used + gas_refund} used")
+        raise InvalidTransaction(f"gas refund {gas_refund} exceeds the {gas_used + gas_refund} gas used")
     operator = operator_fee(gas_used, l1, rules)
     reimbursement = (tx.gas_limit - gas_used) * price + operator_limit - operator
     if reimbursement:
@@ -197,9 +197,9 @@ def _apply_deposit(state: BlockState, tx: Transaction) -> TransactionOutcome:
     checkpoint = state.snapshot()
     try:
         if tx.gas_limit < tx.intrinsic_gas or (isthmus and tx.gas_limit < tx.floor_gas):
-            raise CallCannotStart("deposit below its intrinsic gas")
+            raise CallCannotStart("deposit gas limit is below its intrinsic gas")
         if tx.to is None and len(tx.data) > INITCODE_SIZE_LIMIT_BYTES:
-            raise CallCannotStart("deposit with too much initcode")
+            raise CallCannotStart("deposit initcode exceeds the size limit")
         state.increment_nonce(sender)
         result = _execute(state, tx, sender, nonce, 0)
     except CallCannotStart as error:
@@ -253,7 +253,8 @@ def _execute(state: BlockState, tx: Transaction, sender: bytes, nonce: int, pric
     if to is None:
         return _create(state, tx, nonce, price, gas)
     warm.add(to)
-    code, code_at = state.code_of(to), to
+    code = state.code_of(to)
+    code_at = to
     if code is not NO_CODE and state.environment.rules.isthmus and code.delegate is not None:
         code_at = code.delegate
         warm.add(code_at)

@@ -30,7 +30,7 @@ _FUNCTIONS = {
     "withdraw(uint256)": "withdraw",
 }
 
-_NONPAYABLE = "callvalue @refuse jumpi"  # revert if the call carries ether
+_NONPAYABLE = "callvalue @reject jumpi"  # revert if the call carries ether
 # The first two arguments, as addresses.
 _ADDRESS_ARG_1, _ADDRESS_ARG_2 = (f"{at} calldataload 96 shl 96 shr" for at in (4, 36))
 
@@ -47,13 +47,13 @@ def weth_code() -> bytes:
 
         name: {_NONPAYABLE} {return_string("Wrapped Ether")}
         symbol: {_NONPAYABLE} {return_string("WETH")}
-        decimals: {_NONPAYABLE} 18 @answer jump
-        total_supply: {_NONPAYABLE} selfbalance @answer jump
+        decimals: {_NONPAYABLE} 18 @return_word jump
+        total_supply: {_NONPAYABLE} selfbalance @return_word jump
         balance_of: {_NONPAYABLE} @read {_ADDRESS_ARG_1} @balance_slot jump
         allowance: {_NONPAYABLE} @read {_ADDRESS_ARG_1} {_ADDRESS_ARG_2} @allowance_slot jump
         read: sload
-        answer: push0 mstore 32 push0 return
-        refuse: push0 push0 revert
+        return_word: push0 mstore 32 push0 return
+        reject: push0 push0 revert
 
         balance_slot:                       ; (return address, account) -> slot
             push0 mstore push0 32 mstore 64 push0 keccak256 swap1 jump
@@ -66,7 +66,7 @@ def weth_code() -> bytes:
         approved:                           ; (amount, slot)
             dup2 swap1 sstore
             push0 mstore {_ADDRESS_ARG_1} caller {APPROVAL_TOPIC} 32 push0 log3
-            1 @answer jump
+            1 @return_word jump
 
         transfer:
             {_NONPAYABLE} 36 calldataload {_ADDRESS_ARG_1} caller @move jump
@@ -76,29 +76,29 @@ def weth_code() -> bytes:
             @allowed dup2 caller @allowance_slot jump
         allowed:                            ; (amount, to, from, slot)
             dup1 sload dup1 not iszero @unlimited jumpi
-            dup1 dup6 gt @refuse jumpi
+            dup1 dup6 gt @reject jumpi
             dup5 swap1 sub swap1 sstore @move jump
         unlimited:
             pop pop
 
         move:                               ; (amount, to, from)
-            @taken dup2 @balance_slot jump
-        taken:                              ; (amount, to, from, slot)
-            dup1 sload dup1 dup6 gt @refuse jumpi
+            @debit dup2 @balance_slot jump
+        debit:                              ; (amount, to, from, slot)
+            dup1 sload dup1 dup6 gt @reject jumpi
             dup5 swap1 sub swap1 sstore
-            @given dup3 @balance_slot jump
-        given:
+            @credit dup3 @balance_slot jump
+        credit:
             dup1 sload dup5 add swap1 sstore
             dup3 push0 mstore {TRANSFER_TOPIC} 32 push0 log3
-            1 @answer jump
+            1 @return_word jump
 
         withdraw:
             {_NONPAYABLE} 4 calldataload @withdrawn caller @balance_slot jump
         withdrawn:                          ; (amount, slot)
-            dup1 sload dup1 dup4 gt @refuse jumpi
+            dup1 sload dup1 dup4 gt @reject jumpi
             dup3 swap1 sub swap1 sstore
             push0 push0 push0 push0 dup5 caller
-            dup2 iszero {WITHDRAWAL_GAS} mul call iszero @refuse jumpi
+            dup2 iszero {WITHDRAWAL_GAS} mul call iszero @reject jumpi
             push0 mstore caller {WITHDRAWAL_TOPIC} 32 push0 log2 stop
         """
     )

@@ -108,7 +108,7 @@ def _apply_precomputed(state: BlockState, call: EvmCall, precomputed: bytes) -> 
     try:
         return apply_result(state, precomputed, ran_on_this_state=False)
     except (struct.error, IndexError, ValueError) as error:
-        raise InvalidTransaction(f"what was found elsewhere cannot be read: {error}") from error
+        raise InvalidTransaction(f"cannot decode the shared execution result: {error}") from error
 
 
 def _traces_calls_only(state: BlockState) -> bool:

@@ -85,7 +85,8 @@ def g2_add(data: bytes) -> bytes:
 
 def g1_msm(data: bytes) -> bytes:
     """Compute a G1 multi-scalar multiplication over (point, scalar) pairs of 160 bytes each."""
-    points, scalars = [], []
+    points = []
+    scalars = []
     for at in range(0, len(data), G1_PAIR_BYTES):
         points.append(_decode_g1(data[at : at + G1_BYTES], True))
         scalars.append(Scalar.from_be_bytes_mod_order(data[at + G1_BYTES : at + G1_PAIR_BYTES]))
@@ -94,7 +95,8 @@ def g1_msm(data: bytes) -> bytes:
 
 def g2_msm(data: bytes) -> bytes:
     """Compute a G2 multi-scalar multiplication over (point, scalar) pairs of 288 bytes each."""
-    points, scalars = [], []
+    points = []
+    scalars = []
     for at in range(0, len(data), G2_PAIR_BYTES):
         points.append(_decode_g2(data[at : at + G2_BYTES], True))
         scalars.append(Scalar.from_be_bytes_mod_order(data[at + G2_BYTES : at + G2_PAIR_BYTES]))
@@ -103,7 +105,8 @@ def g2_msm(data: bytes) -> bytes:
 
 def pairing_is_one(data: bytes) -> bool:
     """Return whether the product of the pairings of all (G1, G2) pairs in `data` (384 bytes each) is one."""
-    left, right = [], []
+    left = []
+    right = []
     for at in range(0, len(data), PAIRING_BYTES):
         left.append(_decode_g1(data[at : at + G1_BYTES], True))
         right.append(_decode_g2(data[at + G1_BYTES : at + PAIRING_BYTES], True))
@@ -132,7 +135,8 @@ def verify_kzg_proof(commitment: bytes, z: bytes, y: bytes, proof: bytes) -> boo
     """
     if int.from_bytes(z, "big") >= ORDER or int.from_bytes(y, "big") >= ORDER:
         raise ValueError("number is not a field element")
-    at, value = Scalar.from_be_bytes(z), Scalar.from_be_bytes(y)
+    at = Scalar.from_be_bytes(z)
+    value = Scalar.from_be_bytes(y)
     difference = G1Point.from_compressed_bytes(commitment) - G1Point() * value
     shifted = _kzg_setup_point() - G2Point() * at
     return GT.pairing_check([difference, -G1Point.from_compressed_bytes(proof)], [G2Point(), shifted])

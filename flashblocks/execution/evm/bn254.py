@@ -41,9 +41,11 @@ def _load_libmcl() -> Any:
     del mclbn256.mclbn256_bs, mclbn256.mcl_bs
     library = mclbn256.load_library("libmclbn256")
     if library.mclBn_init(_BN_SNARK1, _COMPILED_TIME_VAR) != 0:
-        raise ImportError("libmclbn256 does not know alt_bn128")
+        raise ImportError("libmclbn256 does not support alt_bn128")
     library.mclBn_verifyOrderG2(1)
-    pointer, size, data = ctypes.c_void_p, ctypes.c_size_t, ctypes.c_char_p
+    pointer = ctypes.c_void_p
+    size = ctypes.c_size_t
+    data = ctypes.c_char_p
     library.mclBnFp_setBigEndianMod.argtypes = library.mclBnFr_setBigEndianMod.argtypes = (pointer, data, size)
     library.mclBnFp_getLittleEndian.argtypes = (pointer, size, pointer)
     library.mclBnFp_getLittleEndian.restype = size
@@ -75,7 +77,8 @@ def _set_field(pointer: int, value: bytes) -> None:
 
 
 def _decode_g1(data: bytes) -> _G1:
-    x, y = data[:32], data[32:64]
+    x = data[:32]
+    y = data[32:64]
     if x >= _FIELD_END or y >= _FIELD_END:
         raise ValueError("coordinate is not a field element")
     point = _G1()  # all zeros is the point at infinity
@@ -120,7 +123,8 @@ def _encode_g1(point: _G1) -> bytes:
 
 def add(data: bytes) -> bytes:
     """Add the two G1 points in 128 bytes of input."""
-    a, b = _decode_g1(data[:64]), _decode_g1(data[64:])
+    a = _decode_g1(data[:64])
+    b = _decode_g1(data[64:])
     pointer = _address(a)
     _mcl.mclBnG1_add(pointer, pointer, _address(b))
     return _encode_g1(a)
@@ -141,7 +145,8 @@ def pairing_is_one(data: bytes) -> bool:
     count = len(data) // PAIR_BYTES
     if count == 0:
         return True
-    left, right = (_G1 * count)(), (_G2 * count)()
+    left = (_G1 * count)()
+    right = (_G2 * count)()
     for index in range(count):
         at = index * PAIR_BYTES
         left[index] = _decode_g1(data[at : at + G1_BYTES])

@@ -52,8 +52,12 @@ INITCODE_SIZE_LIMIT_BYTES = 49_152  # EIP-3860
 GAS_SELFDESTRUCT = 5_000
 GAS_CLZ = 5
 
-CALL, CALLCODE, DELEGATECALL, STATICCALL = 0xF1, 0xF2, 0xF4, 0xFA
-CLZ, SELFDESTRUCT = 0x1E, 0xFF
+CALL = 0xF1
+CALLCODE = 0xF2
+DELEGATECALL = 0xF4
+STATICCALL = 0xFA
+CLZ = 0x1E
+SELFDESTRUCT = 0xFF
 
 sys.setrecursionlimit(max(sys.getrecursionlimit(), RECURSION_LIMIT_FRAMES))
 # py-evm hashes through eth_hash, whose default backend is ten times slower.
@@ -384,7 +388,8 @@ class CallOpcode:
     gas_cost = 0
 
     def __init__(self, kind: int, call: Callable[..., tuple[int, int]]) -> None:
-        self.kind, self.call = kind, call
+        self.kind = kind
+        self.call = call
 
     def __call__(self, computation: Frame) -> None:
         """Run the call."""
@@ -448,7 +453,8 @@ def interpret(state: BlockState, call: EvmCall) -> EvmResult:
         frame = _run_top_frame(state, call)
     except InsufficientFunds as failure:
         raise CallCannotStart(str(failure)) from None
-    gas_left, error = frame._gas_meter.gas_remaining, frame._error
+    gas_left = frame._gas_meter.gas_remaining
+    error = frame._error
     if error is not None:
         return EvmResult(gas_left, error=geth_error_text(error), output=frame._output)
     logs = [
@@ -459,12 +465,17 @@ def interpret(state: BlockState, call: EvmCall) -> EvmResult:
 
 
 def _run_top_frame(state: BlockState, call: EvmCall) -> Frame:
-    frames, context = frame_class(state), TransactionContext(call.gas_price, call.sender)
-    gas, to, sender, value = call.gas, call.to, call.sender, call.value
+    frames = frame_class(state)
+    context = TransactionContext(call.gas_price, call.sender)
+    gas = call.gas
+    to = call.to
+    sender = call.sender
+    value = call.value
     if call.is_create:
         initcode = Message(gas, b"", sender, value, b"", Code.from_bytes(call.data), create_address=to)
         return frames.apply_create_message(state, initcode, context)
-    code, is_delegation = state.code_of(call.code_address), call.code_address != to
+    code = state.code_of(call.code_address)
+    is_delegation = call.code_address != to
     message = Message(
         gas, to, sender, value, call.data, code, code_address=call.code_address, is_delegation=is_delegation
     )

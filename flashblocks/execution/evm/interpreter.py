@@ -43,11 +43,17 @@ _STATIC_GAS = _opcode_table(
 
 def run(frame: Any) -> None:
     """Run a frame to its end, raising its VM errors. The local `gas` replaces the meter for inline instructions."""
-    meter, stack, code = frame._gas_meter, frame._stack.values, frame.msg.code.raw
-    destinations, size = frame.msg.code.jump_destinations, len(code)
+    meter = frame._gas_meter
+    stack = frame._stack.values
+    code = frame.msg.code.raw
+    destinations = frame.msg.code.jump_destinations
+    size = len(code)
     gas = meter.gas_remaining
-    kinds, prices, needs = _KINDS, _STATIC_GAS, _STACK_INPUTS
-    steps_until_check, pc = DEADLINE_CHECK_STEPS, 0
+    kinds = _KINDS
+    prices = _STATIC_GAS
+    needs = _STACK_INPUTS
+    steps_until_check = DEADLINE_CHECK_STEPS
+    pc = 0
     while True:
         opcode = code[pc] if pc < size else op.STOP
         pc += 1

@@ -51,7 +51,8 @@ def _pow_mod_odd(library: Any, base: int, exponent: int, modulus: int) -> int:
 def _openssl_mod_pow(library: Any, base: int, exponent: int, modulus: int) -> int:
     size = (modulus.bit_length() + 7) // 8
     numbers = [_to_bignum(library, value) for value in (base, exponent, modulus)]
-    result, context = library.BN_new(), library.BN_CTX_new()
+    result = library.BN_new()
+    context = library.BN_CTX_new()
     try:
         output = ctypes.create_string_buffer(size)
         done = library.BN_mod_exp(result, *numbers, context) == 1
@@ -72,7 +73,8 @@ def _to_bignum(library: Any, value: int) -> Any:
 @cache
 def load_libcrypto() -> Any:
     """Return the libcrypto that hashlib is linked with, or None if it is inaccessible (static builds)."""
-    pointer, size = ctypes.c_void_p, ctypes.c_int
+    pointer = ctypes.c_void_p
+    size = ctypes.c_int
     signatures = {
         "BN_CTX_new": (pointer, []),
         "BN_CTX_free": (None, [pointer]),
@@ -88,7 +90,8 @@ def load_libcrypto() -> Any:
         library = ctypes.CDLL(_hashlib.__file__)
         for name, (result, arguments) in signatures.items():
             function = getattr(library, name)
-            function.restype, function.argtypes = result, arguments
+            function.restype = result
+            function.argtypes = arguments
     except (ImportError, AttributeError, OSError):
         return None
     return library

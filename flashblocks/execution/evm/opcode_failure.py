@@ -17,10 +17,8 @@ MEMORY_END_BYTES = 0x1FFFFFFFE0  # above this, geth's memory gas calculation ove
 GAS_COLD_ACCOUNT_SURCHARGE = gas_costs.GAS_COLD_ACCOUNT - gas_costs.GAS_WARM
 INITCODE_SIZE_LIMIT_BYTES = 49_152  # EIP-3860
 OUT_OF_GAS = "out of gas"
-WRITE_PROTECTION_ERROR, REENTRANCY_SENTRY_ERROR = (
-    "out of gas: write protection",
-    "out of gas: not enough gas for reentrancy sentry",
-)
+WRITE_PROTECTION_ERROR = "out of gas: write protection"
+REENTRANCY_SENTRY_ERROR = "out of gas: not enough gas for reentrancy sentry"
 
 # Geth's constant gas for the opcodes where it differs from py-evm's.
 _CONSTANT_GAS = {
@@ -82,7 +80,8 @@ class OpcodeFailure(NamedTuple):
 
 def explain_failure(frame: Any, opcode: int, before: PreStepState, error: VMError) -> OpcodeFailure | None:
     """Return geth's cost and error for a failed instruction, or None if the frame's own values already match."""
-    kind, required = type(error).__name__, _STACK_INPUTS.get(opcode, 0)
+    kind = type(error).__name__
+    required = _STACK_INPUTS.get(opcode, 0)
     definition = frame.opcodes.get(opcode)
     constant = _CONSTANT_GAS.get(opcode, definition.gas_cost if definition else 0)
     if kind == "InsufficientStack":
@@ -124,7 +123,8 @@ def _memory_end(opcode: int, words: list[int]) -> int:
 
 
 def _memory_gas(size: int, end: int) -> int:
-    old_words, new_words = (size + 31) // 32, (end + 31) // 32
+    old_words = (size + 31) // 32
+    new_words = (end + 31) // 32
     return (
         3 * (new_words - old_words) + new_words * new_words // 512 - old_words * old_words // 512
         if new_words > old_words
@@ -134,7 +134,9 @@ def _memory_gas(size: int, end: int) -> int:
 
 def _dynamic_gas(frame: Any, opcode: int, before: PreStepState) -> int:
     """Return an instruction's gas other than its constant cost and memory expansion."""
-    words, state, contract = before.stack_words, frame.state, frame.msg.storage_address
+    words = before.stack_words
+    state = frame.state
+    contract = frame.msg.storage_address
     if opcode in _PER_WORD_GAS:
         at, price = _PER_WORD_GAS[opcode]
         by_size = price * ((words[-1 - at] + 31) // 32)

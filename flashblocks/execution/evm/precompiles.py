@@ -22,7 +22,9 @@ PrecompileTable = Mapping[bytes, Precompile]
 ECRECOVER = 0x01
 RIPEMD160 = 0x03
 MODEXP = 0x05
-BN254_ADD, BN254_MULTIPLY, BN254_PAIRING = 0x06, 0x07, 0x08
+BN254_ADD = 0x06
+BN254_MULTIPLY = 0x07
+BN254_PAIRING = 0x08
 BLAKE2F = 0x09
 BLS_G1_ADD, BLS_G1_MSM, BLS_G2_ADD, BLS_G2_MSM, BLS_PAIRING, BLS_MAP_G1, BLS_MAP_G2 = range(0x0B, 0x12)
 POINT_EVALUATION = 0x0A
@@ -30,8 +32,10 @@ P256_VERIFY = 0x100
 
 ECRECOVER_GAS = 3_000
 BLS_G1_ADD_GAS, BLS_G1_MSM_GAS = 375, 12_000  # EIP-2537
-BLS_G2_ADD_GAS, BLS_G2_MSM_GAS = 600, 22_500
-BLS_MAP_G1_GAS, BLS_MAP_G2_GAS = 5_500, 23_800
+BLS_G2_ADD_GAS = 600
+BLS_G2_MSM_GAS = 22_500
+BLS_MAP_G1_GAS = 5_500
+BLS_MAP_G2_GAS = 23_800
 RIPEMD160_GAS = 600
 RIPEMD160_WORD_GAS = 120
 BN254_ADD_GAS = 150
@@ -137,7 +141,10 @@ class PrecompileCall:
     """The minimal py-evm computation interface that a precompile needs, for calls that come from revm."""
 
     def __init__(self, state: BlockState, number: int, gas: int, data: memoryview) -> None:
-        self.state, self.number, self.gas_left, self.data = state, number, gas, data
+        self.state = state
+        self.number = number
+        self.gas_left = gas
+        self.data = data
         self.output = b""
 
     @property
@@ -209,7 +216,7 @@ def check_deadline(state: BlockState, precompile: bytes, gas: int) -> None:
         return
     speed = gas_throughput(state.environment.rules.osaka).get(precompile, GAS_PER_S_DEFAULT)
     if state.clock() + gas / speed >= state.deadline:
-        raise OutOfTime("no time for a long precompile call")
+        raise OutOfTime("a long precompile call would not finish before the deadline")
 
 
 def _native_precompiles(rules: Rules) -> dict[int, Precompile]:
@@ -234,7 +241,11 @@ def _point_evaluation(curve: Any) -> Precompile:
         data = computation.msg.data
         if len(data) != POINT_EVALUATION_BYTES:
             raise PrecompileError("invalid input length")
-        versioned, z, y, commitment, proof = data[:32], data[32:64], data[64:96], data[96:144], data[144:]
+        versioned = data[:32]
+        z = data[32:64]
+        y = data[64:96]
+        commitment = data[96:144]
+        proof = data[144:]
         if versioned != b"\1" + hashlib.sha256(commitment).digest()[1:]:
             raise PrecompileError("mismatched versioned hash")
         if not run_curve_operation(lambda _: curve.kzg_proof_holds(commitment, z, y, proof), data):
@@ -287,7 +298,7 @@ def _bn254() -> dict[int, Precompile]:
         pairs, rest = divmod(len(data), curve.PAIR_BYTES)
         computation.consume_gas(BN254_PAIRING_GAS + BN254_PAIRING_PAIR_GAS * pairs, "ecPairing")
         if rest:
-            raise PrecompileError("ecPairing: input is not whole pairs")
+            raise PrecompileError("ecPairing: input length is not a valid number of pairs")
         computation._output = TRUE_WORD if run_curve_operation(curve.pairing_is_one, bytes(data)) else FALSE_WORD
 
     return {BN254_ADD: add, BN254_MULTIPLY: multiply, BN254_PAIRING: pairing}
@@ -307,7 +318,7 @@ def _bls12(curve: Any) -> dict[int, Precompile]:
         def precompile(computation: Any) -> None:
             pairs, rest = divmod(len(computation.msg.data), size)
             if rest or not pairs:
-                raise PrecompileError("input is not whole pairs")
+                raise PrecompileError("input length is not a valid number of pairs")
             discount = discounts[min(pairs, len(discounts)) - 1]
             computation.consume_gas(pairs * gas * discount // 1_000, "BLS12-381 MSM")
             computation._output = run_curve_operation(run, computation.msg.data_as_bytes)
@@ -317,7 +328,7 @@ def _bls12(curve: Any) -> dict[int, Precompile]:
     def pairing(computation: Any) -> None:
         pairs, rest = divmod(len(computation.msg.data), curve.PAIRING_BYTES)
         if rest or not pairs:
-            raise PrecompileError("input is not whole pairs")
+            raise PrecompileError("input length is not a valid number of pairs")
         computation.consume_gas(BLS_PAIRING_GAS + BLS_PAIRING_PAIR_GAS * pairs, "BLS12-381 pairing")
         computation._output = (
             TRUE_WORD if run_curve_operation(curve.pairing_is_one, computation.msg.data_as_bytes) else FALSE_WORD
@@ -390,7 +401,7 @@ def run_modexp_osaka(computation: Any) -> None:
     """Run MODEXP with Osaka's rules (EIP-7823, EIP-7883): any length above the limit fails the call."""
     data = computation.msg.data
     if max(modexp_lengths(data)) > OSAKA_LENGTH_BYTES_MAX:
-        raise PrecompileOutOfGas(f"modexp: a length above {OSAKA_LENGTH_BYTES_MAX} bytes")
+        raise PrecompileOutOfGas(f"modexp: an operand is longer than {OSAKA_LENGTH_BYTES_MAX} bytes")
     computation.consume_gas(modexp_gas(data, osaka=True), "modexp")
     computation._output = modexp(data)
 

@@ -10,14 +10,17 @@ if TYPE_CHECKING:
 
 ENTER, LEAVE, LOG = range(3)
 
-_ENTER_RECORD, _LEAVE_RECORD, _LOG_RECORD = Struct("<B20s20sQ32sI"), Struct("<BQI"), Struct("<20sB")
+_ENTER_RECORD = Struct("<B20s20sQ32sI")
+_LEAVE_RECORD = Struct("<BQI")
+_LOG_RECORD = Struct("<20sB")
 
 
 def replay_call_trace(trace: bytes, tracer: "Tracer") -> None:
     """Invoke the tracer's hooks for each event in `trace`, as the interpreter's frames would."""
     from eth.exceptions import Revert
 
-    at, end = 0, len(trace)
+    at = 0
+    end = len(trace)
     while at < end:
         event = trace[at]
         at += 1

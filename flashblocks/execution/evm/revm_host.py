@@ -32,7 +32,9 @@ LAST_PRECOMPILE_BEFORE_ISTHMUS, LAST_PRECOMPILE_SINCE_ISTHMUS, P256_VERIFY = (
 MEMORY_PAGES_MAX = 1_024
 MESSAGE_BUFFER_BYTES = 16_384  # enough for nearly all messages; the buffer grows once for a longer one
 
-ACCOUNT_EXISTS, STORAGE_EMPTY, CREATE_COLLIDES = 1, 2, 4
+ACCOUNT_EXISTS = 1
+STORAGE_EMPTY = 2
+CREATE_COLLIDES = 4
 STATUS_ABORT = 1
 FLAG_TRACE_CALLS = 2
 
@@ -40,7 +42,8 @@ _BLOCK = Struct("<BHQQQQQQ20s32s")
 _CALL = Struct("<BQ16s32s20s20s20sB")
 _PREFETCHED_ACCOUNT = Struct("<20sBQ32s32s")
 _ACCOUNT = Struct("<BBQ32s32s")
-_PRECOMPILE_REQUEST, _PRECOMPILE_RESPONSE = Struct("<HQII"), Struct("<BBQI")
+_PRECOMPILE_REQUEST = Struct("<HQII")
+_PRECOMPILE_RESPONSE = Struct("<BBQI")
 _SIZE = Struct("<I")
 _SLOT = Struct("x20s32s")
 
@@ -110,7 +113,8 @@ class RevmInstance:
             del self._state
             self._codes.clear()
         if self._host_error is not None:
-            host_error, self._host_error = self._host_error, None
+            host_error = self._host_error
+            self._host_error = None
             raise host_error
         result = self._read(location)
         self._pages = memory_pages(result)
@@ -121,7 +125,8 @@ class RevmInstance:
         return self._fastlz_size(self._engine, self._write(data)) & 0xFFFFFFFF
 
     def _read(self, location: int) -> bytes:
-        at, size = location >> 32, location & 0xFFFFFFFF
+        at = location >> 32
+        size = location & 0xFFFFFFFF
         return self._memory[at : at + size].tobytes()
 
     def _write(self, message: bytes) -> int:
@@ -166,7 +171,8 @@ class RevmInstance:
         _ACCOUNT.pack_into(self._memory, buffer, 0, *info)
 
     def _slot(self) -> None:
-        buffer, memory = self._exchange_buffer, self._memory
+        buffer = self._exchange_buffer
+        memory = self._memory
         address, slot = _SLOT.unpack_from(memory, buffer)
         memory[buffer : buffer + 33] = self._state.get_storage(address, int.from_bytes(slot)).to_bytes(33)
 
@@ -226,7 +232,9 @@ def _encode_message(state: BlockState, call: EvmCall, account_info: AccountInfoL
         environment.fee_recipient,
         environment.prev_randao,
     )
-    sender, to, code_at = call.sender, call.to, call.code_address
+    sender = call.sender
+    to = call.to
+    code_at = call.code_address
     prefetched = {sender, to, code_at}
     head = _CALL.pack(
         call.is_create | flags,

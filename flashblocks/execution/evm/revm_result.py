@@ -11,7 +11,8 @@ from flashblocks.execution.primitives.receipt import Log
 from flashblocks.execution.state.block_state import BlockState
 from flashblocks.execution.state.code import Code
 
-DESTROYED, NEW_CODE = 1, 2
+DESTROYED = 1
+NEW_CODE = 2
 SIZE_BYTES = 4
 
 _RESULT = Struct("<BBQqII")

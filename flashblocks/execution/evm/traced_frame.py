@@ -75,13 +75,13 @@ class TracedFrame(Frame):
         """Apply a message and trace the call. Creations are traced by `apply_create_message` instead."""
         if message.is_create:
             return super().apply_message(state, message, context, parent_computation)
-        kind, sender, to = op.CALL, message.sender, message.to
+        kind = op.CALL
+        sender = message.sender
+        to = message.to
         if parent_computation is not None:
-            kind, sender, to = (
-                parent_computation.opcode,
-                parent_computation.msg.storage_address,
-                parent_computation.callee,
-            )
+            kind = parent_computation.opcode
+            sender = parent_computation.msg.storage_address
+            to = parent_computation.callee
         value = None if kind == op.STATICCALL else message.value
         state.tracer.on_enter(kind, sender, to, bytes(message.data), message.gas, value)
         return _trace_exit(parent_computation, super().apply_message(state, message, context, parent_computation))
@@ -112,12 +112,18 @@ class TracedFrame(Frame):
 
     def run(self) -> None:
         """Run the code one instruction at a time."""
-        tracer, meter, raw, stack = self.tracer, self._gas_meter, self.msg.code.raw, self.stack_words
-        steps_until_check, size, stream = DEADLINE_CHECK_STEPS, len(raw), self.code
+        tracer = self.tracer
+        meter = self._gas_meter
+        raw = self.msg.code.raw
+        stack = self.stack_words
+        steps_until_check = DEADLINE_CHECK_STEPS
+        size = len(raw)
+        stream = self.code
         while True:
             pc = stream.program_counter
             opcode = raw[pc] if pc < size else op.STOP
-            self.opcode, self.child_gas = opcode, None
+            self.opcode = opcode
+            self.child_gas = None
             before = meter.gas_remaining
             pre_step = PreStepState(before, len(stack), stack[-7:], len(self._memory._bytes), len(self.state.undo))
             tracer.on_step(self, pc, opcode)
@@ -144,10 +150,13 @@ class TracedFrame(Frame):
                 self.check_deadline()
 
     def _step(self, opcode: int, next_pc: int) -> None:
-        message, state, stack = self.msg, self.state, self.stack_words
+        message = self.msg
+        state = self.state
+        stack = self.stack_words
         self.code.program_counter = next_pc
         if opcode == op.SELFDESTRUCT and stack:
-            beneficiary, balance = stack[-1].to_bytes(32, "big")[12:], state.get_balance(message.storage_address)
+            beneficiary = stack[-1].to_bytes(32, "big")[12:]
+            balance = state.get_balance(message.storage_address)
             try:
                 run_py_evm_opcode(self, opcode, next_pc, stack)
             except Halt:
@@ -165,21 +174,29 @@ class TracedFrame(Frame):
 
     def _trace_aborted_create(self, opcode: int, size: int, at: int, value: int) -> None:
         """Trace a creation that failed before its initcode started."""
-        gas, contract = self._gas_meter.gas_remaining, self.msg.storage_address
+        gas = self._gas_meter.gas_remaining
+        contract = self.msg.storage_address
         error: VMError
         if self.state.get_balance(contract) < value:
-            given, left, error = gas - (gas >> 6), gas - (gas >> 6), InsufficientFunds("")
+            given = gas - (gas >> 6)
+            left = gas - (gas >> 6)
+            error = InsufficientFunds("")
         elif self.msg.depth >= evm.CALL_DEPTH_LIMIT:
-            given, left, error = gas - (gas >> 6), gas - (gas >> 6), StackDepthLimit("max call depth exceeded")
+            given = gas - (gas >> 6)
+            left = gas - (gas >> 6)
+            error = StackDepthLimit("max call depth exceeded")
         else:
-            given, left, error = self.last_gas_charge, 0, ContractCreationCollision("")
+            given = self.last_gas_charge
+            left = 0
+            error = ContractCreationCollision("")
         self.child_gas = given, left
         self.tracer.on_enter(opcode, contract, b"", bytes(self._memory._bytes[at : at + size]), given, value)
         self.tracer.on_exit(given - left, b"", error)
 
 
 def _trace_exit(parent: Any, child: Frame) -> Frame:
-    gas, left = child.msg.gas, child._gas_meter.gas_remaining
+    gas = child.msg.gas
+    left = child._gas_meter.gas_remaining
     if parent is not None:
         parent.child_gas = gas, left
     child.state.tracer.on_exit(gas - left, child._output, child._error)

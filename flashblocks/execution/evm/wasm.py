@@ -35,7 +35,8 @@ class Module:
     """A compiled WebAssembly module, from which any number of instances can be created."""
 
     def __init__(self, engine: wasmtime.Engine, module: wasmtime.Module) -> None:
-        self.engine, self.module = engine, module
+        self.engine = engine
+        self.module = module
 
     @staticmethod
     def compile(raw: bytes) -> "Module":
@@ -97,7 +98,8 @@ class Instance:
             run()
             return 0
 
-        callback, function = _Import(called), ffi.wasmtime_func_t()
+        callback = _Import(called)
+        function = ffi.wasmtime_func_t()
         self._callbacks.append(callback)
         _new_function(
             self._context, ctypes.cast(kind.ptr(), ctypes.c_void_p), callback, None, None, ctypes.byref(function)
@@ -109,13 +111,12 @@ class Instance:
         export = self._exports[name]
         assert isinstance(export, wasmtime.Func)
         raw = (ctypes.c_uint64 * (2 * ARGUMENTS_MAX))()  # 16 bytes per value
-        trap, count = ctypes.c_void_p(), ctypes.c_size_t(ARGUMENTS_MAX)
-        context, function, values, trapped = (
-            self._context,
-            ctypes.byref(export._func),
-            ctypes.byref(raw),
-            ctypes.byref(trap),
-        )
+        trap = ctypes.c_void_p()
+        count = ctypes.c_size_t(ARGUMENTS_MAX)
+        context = self._context
+        function = ctypes.byref(export._func)
+        values = ctypes.byref(raw)
+        trapped = ctypes.byref(trap)
 
         def run(first: int = 0, second: int = 0) -> int:
             raw[0], raw[2] = first, second

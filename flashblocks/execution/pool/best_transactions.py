@@ -43,7 +43,8 @@ class BestTransactions:
 
     def __next__(self) -> Transaction:
         """Return the next transaction. The previous one counts as included unless its sender was invalidated."""
-        last, self._last = self._last, None
+        last = self._last
+        self._last = None
         if last is not None:
             self._push(last.tx.sender, last.tx.nonce + 1)
         while self._heap:

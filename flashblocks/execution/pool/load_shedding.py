@@ -34,7 +34,7 @@ MEASUREMENT_AGE_S_MAX = 5.0
 RATE_WINDOW_S = 1.0
 REJECTED_SENDERS_MAX = 10_000
 REJECTION_TTL_S = 10.0  # a resent transaction may arrive through another node
-BUSY_MESSAGE = "the chain is busy: more comes than it takes; try again"
+BUSY_MESSAGE = "the chain is busy: transactions are arriving faster than it can include them; try again"
 
 
 class LoadShedder:
@@ -45,7 +45,9 @@ class LoadShedder:
         self._late_since_s: float | None = None
         self._last_rejection_s = float("-inf")
         self._shedding = False
-        self._tokens, self._last_refill_s, self._overdraft = 0.0, 0.0, 0.0
+        self._tokens = 0.0
+        self._last_refill_s = 0.0
+        self._overdraft = 0.0
         self._rejected_nonces: dict[bytes, int] = {}  # sender → lowest rejected nonce, which it must resend
         self._rejections_reset_s = float("-inf")
 
@@ -53,7 +55,8 @@ class LoadShedder:
         """Record the waits of transactions that just completed; `waiting` is the number still queued."""
         if not waited_s:
             return
-        shortest_wait_s, count = min(waited_s), len(waited_s)
+        shortest_wait_s = min(waited_s)
+        count = len(waited_s)
         self._completions.append((now, count))
         while self._completions[0][0] <= now - RATE_WINDOW_S:
             self._completions.popleft()
@@ -67,7 +70,9 @@ class LoadShedder:
         elif self._late_since_s is not None and (
             now >= self._late_since_s + SHED_AFTER_S or waiting > BURST_TRANSACTIONS_MAX
         ):
-            self._shedding, self._last_rejection_s, self._tokens = True, now, 0.0
+            self._shedding = True
+            self._last_rejection_s = now
+            self._tokens = 0.0
         earned_tokens = TARGET_WAIT_S / max(shortest_wait_s, TARGET_WAIT_S / ADMISSION_RATIO_MAX) * count
         self._overdraft = OVERDRAFT_S * completed_per_s
         self._tokens = min(self._tokens, self._overdraft) + earned_tokens
@@ -85,7 +90,8 @@ class LoadShedder:
         if not self.is_shedding(now):
             return True
         if now >= self._rejections_reset_s + REJECTION_TTL_S:
-            self._rejected_nonces, self._rejections_reset_s = {}, now
+            self._rejected_nonces = {}
+            self._rejections_reset_s = now
         self._tokens = max(self._tokens, min(1.0, self._tokens + ADMITTED_PER_S_MIN * (now - self._last_refill_s)))
         self._last_refill_s = now
         if not self._has_capacity(sender, nonce, highest_nonce):

@@ -140,7 +140,7 @@ class TransactionPool:
             raise InvalidTransaction("replacement transaction underpriced")
         size_bytes = self._sizes.get(sender, 0) + len(tx.raw) - (len(replaced.tx.raw) if replaced else 0)
         if size_bytes > limits.size_bytes_per_sender_max:
-            text = f"{size_bytes} bytes of one sender in the pool, limit {limits.size_bytes_per_sender_max}"
+            text = f"{size_bytes} bytes pooled for this sender, limit {limits.size_bytes_per_sender_max}"
             raise InvalidTransaction(f"account limit exceeded: {text}")
         if replaced is None:
             self._check_sender_limits(tx, queue, pending or self.head.state)
@@ -268,7 +268,7 @@ class TransactionPool:
         assert queued == self._by_hash
         assert self._size_bytes == sum(len(pooled.tx.raw) for pooled in queued.values())
         for sender, queue in self._queues.items():
-            assert queue, "an empty queue is dropped"
+            assert queue, "empty queues must be removed"
             assert len(queue) <= self.limits.transactions_per_sender_max
             assert self._costs[sender] == sum(pooled.cost for pooled in queue.values())
             assert all(pooled.tx.nonce == nonce and pooled.tx.sender == sender for nonce, pooled in queue.items())
@@ -304,7 +304,7 @@ class TransactionPool:
             if tx.nonce != (account.nonce if account else 0):
                 raise InvalidTransaction("gapped-nonce tx from delegated accounts")
         if len(queue) >= self.limits.transactions_per_sender_max:
-            raise InvalidTransaction(f"account limit exceeded: {len(queue)} transactions of one sender in the pool")
+            raise InvalidTransaction(f"account limit exceeded: {len(queue)} transactions pooled for this sender")
 
     def _insert(self, pooled: PooledTransaction) -> None:
         tx = pooled.tx
@@ -413,7 +413,8 @@ class TransactionPool:
         if self._eviction_heap is None:
             return
         queue = self._queues[sender]
-        last, first = max(queue), min(queue)
+        last = max(queue)
+        first = min(queue)
         reachable = last - first + 1 == len(queue) and first <= self.head.state.nonce(sender)
         tip = min(effective_tip(pooled.tx, self.head.base_fee) for pooled in queue.values())
         heappush(self._eviction_heap, (int(reachable), tip, -queue[last].arrival_index, queue[last].tx.hash))

@@ -125,7 +125,8 @@ def validate_sender(tx: Transaction, head: PoolHead, pending: WorldState | None,
     nonce, balance = (account.nonce, account.balance) if account else (0, 0)
     if pending is not None and (later := pending.account(tx.sender)) is not None:
         # The pool still holds the preconfirmed transactions, so their cost counts against the larger balance.
-        nonce, balance = max(nonce, later.nonce), max(balance, later.balance)
+        nonce = max(nonce, later.nonce)
+        balance = max(balance, later.balance)
     if account is not None and account.code.raw and account.code.delegate is None:
         raise InvalidTransaction(f"sender not an eoa: address 0x{tx.sender.hex()}, len(code): {len(account.code.raw)}")
     if tx.nonce < nonce:

@@ -70,7 +70,8 @@ def _triples_and_buckets(data: bytes) -> tuple[list[int], list[int]]:
 
 def _match_length(data: bytes, earlier: int, at: int, end: int) -> int:
     """Count equal bytes from both positions on, including the first mismatching byte."""
-    length, longest = 0, end - at
+    length = 0
+    longest = end - at
     while (
         length + COMPARE_CHUNK_BYTES <= longest
         and data[earlier + length : earlier + length + COMPARE_CHUNK_BYTES]

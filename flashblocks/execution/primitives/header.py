@@ -129,7 +129,7 @@ def _decode_header(fields: list[rlp.RlpItem]) -> Header:
         raise InvalidBlock(f"a header has 20 or 21 fields, not {len(fields)}")
     values = [item for item in fields if isinstance(item, bytes)]
     if len(values) != len(fields):
-        raise InvalidBlock("header fields are byte strings")
+        raise InvalidBlock("header fields must be byte strings")
     return Header(
         parent_hash=_fixed_bytes(values[0], 32),
         uncles_hash=_fixed_bytes(values[1], 32),
@@ -157,7 +157,7 @@ def _decode_header(fields: list[rlp.RlpItem]) -> Header:
 
 def _fixed_bytes(value: bytes, size: int) -> bytes:
     if len(value) != size:
-        raise InvalidBlock(f"header field of {len(value)} bytes where {size} belong")
+        raise InvalidBlock(f"header field has {len(value)} bytes, expected {size}")
     return value
 
 

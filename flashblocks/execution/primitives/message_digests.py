@@ -39,11 +39,11 @@ def typed_data_digest(value: Any) -> bytes:
     types = {name: _parse_fields(name, listed) for name, listed in to_object(request.get("types"), "types").items()}
     text = sum(len(kind) + len(field) for fields in types.values() for field, kind in fields)
     if len(types) > TYPES_MAX or text > TYPES_TEXT_MAX:
-        raise WireError(f"types: at most {TYPES_MAX} with {TYPES_TEXT_MAX} characters")
+        raise WireError(f"types: at most {TYPES_MAX} types with {TYPES_TEXT_MAX} characters in total")
     types.setdefault(DOMAIN, [(name, kind) for name, kind in DOMAIN_FIELDS.items() if name in domain])
     primary = request.get("primaryType")
     if not isinstance(primary, str) or primary not in types:
-        raise WireError("primaryType: not among the types")
+        raise WireError("primaryType: not defined in types")
     hashed = _Types(types)
     signed = b"\x19\x01" + _hash_struct(hashed, DOMAIN, domain, 0)
     if primary != DOMAIN:
@@ -71,9 +71,10 @@ def _parse_fields(name: str, listed: Any) -> Fields:
     fields = []
     for each in listed:
         field = to_object(each, f"field of {name}")
-        field_name, kind = field.get("name"), field.get("type")
+        field_name = field.get("name")
+        kind = field.get("type")
         if not isinstance(field_name, str) or not isinstance(kind, str):
-            raise WireError(f"type {name}: a field has a name and a type")
+            raise WireError(f"type {name}: every field needs a name and a type")
         fields.append((field_name, kind))
     return fields
 
@@ -86,7 +87,8 @@ def _hash_struct(types: _Types, name: str, value: Any, depth: int) -> bytes:
 
 def _encode_type(types: Mapping[str, Fields], name: str) -> bytes:
     """Return EIP-712's encodeType: the struct's signature, then those of the referenced structs, sorted by name."""
-    found, unseen = {name}, [name]
+    found = {name}
+    unseen = [name]
     while unseen:
         for _, kind in types[unseen.pop()]:
             inner = kind.split("[")[0]

@@ -32,7 +32,7 @@ def decode_post_exec(raw: bytes) -> PostExec:
     try:
         version, number, entries = decode_list(raw[1:])
         if not isinstance(entries, list):
-            raise InvalidEncoding("no list of refunds")
+            raise InvalidEncoding("expected a list of refunds")
         pairs = [_decode_refund(entry) for entry in entries]
         found = PostExec(_uint(number), dict(pairs))
         if _uint(version) != POST_EXEC_VERSION:
@@ -41,7 +41,7 @@ def decode_post_exec(raw: bytes) -> PostExec:
         raise InvalidTransaction(f"post-exec transaction: {error}") from None
     indices = [index for index, _ in pairs]
     if not pairs or indices != sorted(found.refunds) or 0 in found.refunds.values():
-        raise InvalidTransaction("post-exec transaction: refunds must be there, in order, and none of them 0")
+        raise InvalidTransaction("post-exec transaction: expected one or more non-zero refunds, sorted by index")
     return found
 
 
@@ -54,11 +54,11 @@ def block_refunds(transactions: Sequence[bytes]) -> Mapping[int, int]:
 
 def _decode_refund(entry: RlpItem) -> tuple[int, int]:
     if not isinstance(entry, list) or len(entry) != 2:
-        raise InvalidEncoding("a refund is an index and its gas")
+        raise InvalidEncoding("expected a refund as [index, gas]")
     return _uint(entry[0]), _uint(entry[1])
 
 
 def _uint(item: RlpItem) -> int:
     if not isinstance(item, bytes) or len(item) > 8 or item[:1] == b"\0":
-        raise InvalidEncoding("not an integer in its shortest form")
+        raise InvalidEncoding("expected a canonical 64-bit integer")
     return int.from_bytes(item, "big")

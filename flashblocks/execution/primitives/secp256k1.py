@@ -28,7 +28,8 @@ if sys.version_info < (3, 13):
 
     def recover(digest: bytes, signature: bytes) -> bytes:
         """Recover the signer's public key, bypassing coincurve's classes, which add 20 % overhead."""
-        parsed, key = ffi.new("secp256k1_ecdsa_recoverable_signature *"), ffi.new("secp256k1_pubkey *")
+        parsed = ffi.new("secp256k1_ecdsa_recoverable_signature *")
+        key = ffi.new("secp256k1_pubkey *")
         if not (
             len(digest) == 32
             and len(signature) == 65
@@ -36,8 +37,9 @@ if sys.version_info < (3, 13):
             and lib.secp256k1_ecdsa_recoverable_signature_parse_compact(_context, parsed, signature, signature[64])
             and lib.secp256k1_ecdsa_recover(_context, key, parsed, digest)
         ):
-            raise ValueError("no signature")
-        written, size = ffi.new("unsigned char[65]"), ffi.new("size_t *", 65)
+            raise ValueError("invalid signature")
+        written = ffi.new("unsigned char[65]")
+        size = ffi.new("size_t *", 65)
         lib.secp256k1_ec_pubkey_serialize(_context, written, size, key, lib.SECP256K1_EC_UNCOMPRESSED)
         found: bytes = ffi.buffer(written)[1:]
         return found

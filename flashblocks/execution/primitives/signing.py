@@ -53,9 +53,11 @@ def sign_transaction(
 
     Amounts are in wei. Types 0 and 1 use `max_fee_per_gas` as the gas price. Without a key, r and s are zero.
     """
-    fee, tip = minimal_bytes(max_fee_per_gas), minimal_bytes(max_priority_fee_per_gas)
+    fee = minimal_bytes(max_fee_per_gas)
+    tip = minimal_bytes(max_priority_fee_per_gas)
     tail: list[RlpItem] = [minimal_bytes(gas_limit), to or b"", minimal_bytes(value), data]
-    chain, count = minimal_bytes(chain_id), minimal_bytes(nonce)
+    chain = minimal_bytes(chain_id)
+    count = minimal_bytes(nonce)
     if kind == LEGACY_TYPE:
         fields: list[RlpItem] = [count, fee, *tail]
         r, s, parity = _signature(keccak256(encode([*fields, chain, b"", b""])), private_key)

@@ -201,10 +201,12 @@ _FAST_PATH_END_BYTES = 68
 def _decode_fast_path(raw: bytes) -> Transaction | None:
     """Decode the most common form, an EIP-1559 call without an access list. Return None for any other input."""
     end_at = len(raw) - _FAST_PATH_END_BYTES
-    start, end = _FAST_PATH_START.match(raw), _FAST_PATH_END.match(raw, end_at)
+    start = _FAST_PATH_START.match(raw)
+    end = _FAST_PATH_END.match(raw, end_at)
     if start is None or end is None or start.end() >= end_at:
         return None
-    payload, encoded_data = raw[start.start(1) :], raw[start.end() : end_at]
+    payload = raw[start.start(1) :]
+    encoded_data = raw[start.end() : end_at]
     data = string_payload(encoded_data)
     if encode_bytes(data) != encoded_data or wrap_list(payload) != raw[1:]:
         return None
@@ -228,7 +230,9 @@ def _decode_legacy(raw: bytes, fields: list[RlpItem]) -> Transaction:
     tx.nonce, tx.gas_limit = _uint64(fields[0]), _uint64(fields[2])
     tx.max_fee_per_gas = tx.max_priority_fee_per_gas = _uint(fields[1])
     tx.to, tx.value, tx.data = _recipient(fields[3]), _uint(fields[4]), _bytes(fields[5])
-    v, r, s = _uint(fields[6]), _uint(fields[7]), _uint(fields[8])
+    v = _uint(fields[6])
+    r = _uint(fields[7])
+    s = _uint(fields[8])
     if v >= 35:  # EIP-155
         tx.chain_id = (v - 35) >> 1
         signed = [*fields[:6], minimal_bytes(tx.chain_id), b"", b""]
@@ -355,8 +359,13 @@ def unsigned_transaction(
 ) -> Transaction:
     """Build an unsigned transaction for eth_call and similar methods. It is never included in a block."""
     tx = Transaction(b"", DYNAMIC_FEE_TYPE, EMPTY_HASH)
-    tx.gas_limit, tx.to, tx.value, tx.data = gas_limit, to, value, data
-    tx.access_list, tx.authorization_list, tx._sender = access_list, authorizations, sender
+    tx.gas_limit = gas_limit
+    tx.to = to
+    tx.value = value
+    tx.data = data
+    tx.access_list = access_list
+    tx.authorization_list = authorizations
+    tx._sender = sender
     tx.intrinsic_gas, tx.floor_gas = intrinsic_and_floor_gas(data, to is None, access_list, len(authorizations))
     return tx
 

@@ -187,7 +187,7 @@ def _parse_storage_override(value: Any) -> dict[int, int] | None:
     if value is None:
         return None
     if not isinstance(value, dict):
-        raise WireError("state override: expected slots by position")
+        raise WireError("state override: expected an object that maps slots to values")
     return {parse_slot(key): parse_slot(word) for key, word in value.items()}
 
 
@@ -225,7 +225,7 @@ def parse_block_override(value: Any) -> BlockOverride:
     for field, (names, read) in _BLOCK_FIELDS.items():
         values = [given.pop(name) for name in names if name in given]
         if len(values) > 1:
-            raise WireError(f"block overrides: {names[0]} and {names[1]} are the same")
+            raise WireError(f"block overrides: {names[0]} and {names[1]} are aliases; set only one")
         if values:
             fields[field] = read(values[0])
     if given:
@@ -255,12 +255,14 @@ class LogFilter(msgspec.Struct, frozen=True):
         """Return whether a new block is within the filter's range. A bound given as a tag is open."""
         if self.block_hash is not None:
             return self.block_hash == block_hash
-        first, last = self.from_block.number, self.to_block.number
+        first = self.from_block.number
+        last = self.to_block.number
         return (first is None or first <= number) and (last is None or number <= last)
 
     def check_range(self) -> None:
         """Raise WireError with geth's message if no new block can be within the range."""
-        first, last = self.from_block, self.to_block
+        first = self.from_block
+        last = self.to_block
         if last.number is not None:
             fits = first.tag == "earliest" or (first.number is not None and first.number <= last.number)
         else:

@@ -90,7 +90,8 @@ def call(
     working = journal(state, environment)
     if blob_base_fee is not None:
         working.blob_base_fee = blob_base_fee
-    working.deadline, working.clock = deadline, clock
+    working.deadline = deadline
+    working.clock = clock
     apply_overrides(working, overrides or {})
     if gas is None:
         gas = min(header.gas_limit, GAS_CAP_DEFAULT)

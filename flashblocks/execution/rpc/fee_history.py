@@ -62,7 +62,8 @@ def _rewards(block: RpcBlock, percentiles: Sequence[float]) -> list[int]:
         return [0] * len(percentiles)
     total = sum(gas for _, gas in paid)
     rewards = []
-    position, seen = 0, paid[0][1]
+    position = 0
+    seen = paid[0][1]
     for percentile in percentiles:
         while seen < total * percentile / 100 and position < len(paid) - 1:
             position += 1
@@ -77,7 +78,8 @@ def suggested_tip(block: RpcBlock) -> int:
     If another transaction as large as the block's largest would have fitted, return the minimum, because the single
     builder includes anything that pays. Otherwise return the median tip plus 10 %.
     """
-    header, receipts = block.header, block.receipts
+    header = block.header
+    receipts = block.receipts
     largest = max((receipt.gas_used for receipt in receipts), default=0)
     most_data = max((receipt.blob_gas_used or 0 for receipt in receipts), default=0)
     if max(header.gas_used + largest, header.blob_gas_used + most_data) <= header.gas_limit or not receipts:

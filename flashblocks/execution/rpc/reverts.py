@@ -30,7 +30,8 @@ def revert_error(text: str, revert_data: bytes) -> RpcError:
 
 def revert_reason(revert_data: bytes) -> str | None:
     """Decode the message of Error(string) or Panic(uint256) revert data; return None for other data."""
-    selector, arguments = revert_data[:4], revert_data[4:]
+    selector = revert_data[:4]
+    arguments = revert_data[4:]
     if selector == PANIC_SELECTOR and len(arguments) == 32:
         code = int.from_bytes(arguments, "big")
         return PANICS.get(code, f"unknown panic code: {code:#x}")

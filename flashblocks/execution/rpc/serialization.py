@@ -311,7 +311,8 @@ def receipts_json(block: RpcBlock, first: int = 0, *, only: int | None = None) -
 
     Log indices are block-wide.
     """
-    receipts, logs_before = [], 0
+    receipts = []
+    logs_before = 0
     timestamps = _timestamp_fields(block.header.timestamp, block_time_ms(block))
     for index, (tx, receipt) in enumerate(zip(block.transactions, block.receipts, strict=True)):
         if index >= first if only is None else index == only:
@@ -336,10 +337,11 @@ def receipt_json(block: RpcBlock, index: int) -> Json:
 
 
 def logs_json(block: RpcBlock, log_filter: LogFilter, first: int = 0, end: int | None = None) -> list[Json]:
-    """Serialize the logs that match `log_filter` in the block's transactions from `first` up to, not including, `end`."""
+    """Serialize the logs that match `log_filter` in the block's transactions `first` to `end` (exclusive)."""
     if not log_filter.may_match(block.header.logs_bloom):
         return []
-    found, log_index = [], 0
+    found = []
+    log_index = 0
     timestamps = _timestamp_fields(block.header.timestamp, block_time_ms(block))
     for index, (tx, receipt) in enumerate(zip(block.transactions[:end], block.receipts, strict=False)):
         for position, log in enumerate(receipt.logs if index >= first else ()):

@@ -74,7 +74,8 @@ class Code:
 def _find_jump_destinations(raw: bytes) -> bytes:
     # Use a byte per position, because a set would take two megabytes for 24 KiB of JUMPDESTs.
     found = bytearray(raw.translate(_ONLY_JUMPDESTS)) + bytes(PUSH32 - PUSH0)  # padding for a truncated final PUSH
-    at, size = 0, len(raw)
+    at = 0
+    size = len(raw)
     while at < size:
         op = raw[at]
         at += 1

@@ -71,13 +71,17 @@ class FetchedState(msgspec.Struct, frozen=True, array_like=True):
                 added = ACCOUNT_BYTES + len(fetched_account.code)
                 if size and size + added > bytes_max:
                     yield FetchedState(accounts, slots)
-                    accounts, slots, size = {}, {}, 0
+                    accounts = {}
+                    slots = {}
+                    size = 0
                 accounts[address] = fetched_account
                 size += added
             for slot, value in self.slots.get(address, {}).items():
                 if size and size + SLOT_BYTES > bytes_max:
                     yield FetchedState(accounts, slots)
-                    accounts, slots, size = {}, {}, 0
+                    accounts = {}
+                    slots = {}
+                    size = 0
                 slots.setdefault(address, {})[slot] = value
                 size += SLOT_BYTES
         if size:
@@ -132,7 +136,7 @@ def decode_import_deposit(transaction: Transaction) -> FetchedState:
     try:
         fetched = msgspec.msgpack.decode(transaction.data, type=FetchedState)
     except msgspec.DecodeError as error:
-        raise InvalidTransaction(f"parts of the forked chain: {error}") from error
+        raise InvalidTransaction(f"invalid fork state import: {error}") from error
     slots = [entry for values in fetched.slots.values() for entry in values.items()]
     sizes_fit = (
         all(len(address) == 20 for address in (*fetched.accounts, *fetched.slots))
@@ -143,7 +147,7 @@ def decode_import_deposit(transaction: Transaction) -> FetchedState:
         and all(len(slot) == 32 and len(value) <= 32 for slot, value in slots)
     )
     if not sizes_fit:
-        raise InvalidTransaction("parts of the forked chain: an address, a word or a slot of another length")
+        raise InvalidTransaction("invalid fork state import: an address, value or slot has the wrong length")
     return fetched
 
 

@@ -67,7 +67,8 @@ class Journal:
             self._has_transaction_scoped_undo = False
             retained = []
             seen = set()
-            warm, transient = self.warm, self.transient
+            warm = self.warm
+            transient = self.transient
             for entry in undo[start:]:
                 container = entry[0]
                 if container is warm or container is transient:
@@ -115,7 +116,8 @@ class Journal:
                 if container is self.accounts:
                     self._dirty_accounts.add(key)
         if checkpoint < self._touched_upto:
-            self._touched, self._touched_upto = set(), 0
+            self._touched = set()
+            self._touched_upto = 0
         if checkpoint < self._transaction_start:
             self._transaction_start = checkpoint
             self.warm = set()
@@ -391,7 +393,8 @@ class Journal:
 
     def touched_balances(self) -> dict[bytes, int]:
         """Return the balance, in wei, of each of the `touched_addresses`, sorted by address."""
-        accounts, found = self.accounts, {}
+        accounts = self.accounts
+        found = {}
         for address in sorted(self.touched_addresses()):
             record = accounts[address] if address in accounts else self.record(address)
             found[address] = record[1] if record else 0
@@ -400,7 +403,8 @@ class Journal:
     def touched_addresses(self) -> set[bytes]:
         """Return every account whose record or storage the block has written. Call this only between transactions."""
         self.end_transaction()
-        accounts, touched = self.accounts, self._touched
+        accounts = self.accounts
+        touched = self._touched
         for container, key, _ in self.undo[self._touched_upto :]:
             touched.add(key if container is accounts else container)
         self._touched_upto = len(self.undo)

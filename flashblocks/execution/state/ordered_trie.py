@@ -22,7 +22,8 @@ class OrderedTrie:
     __slots__ = ("_branches", "_first", "_last", "_leaves", "count", "root")
 
     def __init__(self) -> None:
-        self.count, self.root = 0, EMPTY_ROOT
+        self.count = 0
+        self.root = EMPTY_ROOT
         self._leaves: list[bytes] = []  # each value's reference as a leaf with an empty path
         self._first = self._last = b""  # only these two values can be leaves with a non-empty path
         self._branches: dict[tuple[int, int], bytes] = {}  # branch references, by the index range that they cover
@@ -33,7 +34,8 @@ class OrderedTrie:
             return self
         grown = OrderedTrie()
         grown.count, grown._branches = self.count + len(values), self._branches.copy()
-        grown._first, grown._last = self._first if self.count else values[0], values[-1]
+        grown._first = self._first if self.count else values[0]
+        grown._last = values[-1]
         grown._leaves = self._leaves + [
             b"\xa0" + keccak256(_leaf_prefix(len(value)) + value)
             if len(value) >= INLINE_NODE_LIMIT_BYTES
@@ -56,10 +58,11 @@ class OrderedTrie:
         return _branch([*short, _branch([self._leaves[0], *longer])])
 
     def _subtree_reference(self, first: int, end: int, digits: int) -> bytes:
-        """Return the reference of the subtree for indexes `first` to `end` (exclusive), with `digits` key nibbles left."""
+        """Return the subtree reference for indexes `first` to `end` (exclusive), with `digits` key nibbles left."""
         if first >= self.count:
             return NO_CHILD
-        end, path = min(end, self.count), ""
+        end = min(end, self.count)
+        path = ""
         while digits and first >> 4 * (digits - 1) == (end - 1) >> 4 * (digits - 1):
             digits -= 1
             path += f"{first >> 4 * digits & 15:x}"

@@ -144,7 +144,8 @@ def proof(root: Node | None, key: str, load: NodeLoader = no_load) -> list[bytes
     Nodes shorter than a hash are embedded in their parents and are not listed, except for the root.
     """
     found: list[bytes] = []
-    below, depth = root, 0
+    below = root
+    depth = 0
     while below is not None:
         node = cast(Leaf | Extension | Branch, _resolve(below, key[:depth], load) if type(below) is bytes else below)
         if depth == 0 or len(node.ref) > INLINE_NODE_LIMIT_BYTES:

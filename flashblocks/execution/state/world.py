@@ -115,7 +115,7 @@ class WorldState:
             try:
                 return nodes[hashed]
             except KeyError:
-                raise MissingState(f"the witness has nothing under {hashed.hex()}") from None
+                raise MissingState(f"the witness has no entry for {hashed.hex()}") from None
 
         node = trie.root_reference(root)
         try:

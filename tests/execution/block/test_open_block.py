@@ -88,7 +88,8 @@ def test_every_wei_of_a_transfer_is_accounted_for(chain: Any, wallets: list[byte
     raw = chain.send(1, RECIPIENT, value=12_345)
     receipt = block.append(raw)
     after = block.seal().state
-    tip, base_fee = 10**6, block.base_fee
+    tip = 10**6
+    base_fee = block.base_fee
     assert receipt.gas_used == 21_000
     assert receipt.effective_gas_price == base_fee + tip
     operator = 21_000 * 2_000_000 // 10**6 + 77

@@ -71,7 +71,7 @@ def test_withdrawn_ether_can_be_burnt(chain: Any) -> None:
     state = block.seal().state
     assert state.balance(MESSAGE_PASSER) == 0
     created = keccak256(rlp([MESSAGE_PASSER, b"\1"]))[12:]
-    assert state.balance(created) == 0, "nobody has it"
+    assert state.balance(created) == 0, "the ether is destroyed"
     version = call(chain.spec, chain.head, state, to=MESSAGE_PASSER, data=selector("MESSAGE_VERSION()"))
     assert version.output == word(1)
 

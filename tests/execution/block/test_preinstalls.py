@@ -11,8 +11,11 @@ from flashblocks.execution.evm.assembler import assemble, selector
 from flashblocks.execution.primitives.keccak import keccak256
 from flashblocks.execution.rpc.calls import AccountOverride, CallResult, call
 
-CHAIN_ID, BALANCE_OF = selector("getChainId()"), selector("balanceOf(address)")
-REVERTING_CONTRACT, ECHO_CONTRACT, EMPTY_ADDRESS = b"\x51" * 20, b"\x52" * 20, b"\x53" * 20
+CHAIN_ID = selector("getChainId()")
+BALANCE_OF = selector("balanceOf(address)")
+REVERTING_CONTRACT = b"\x51" * 20
+ECHO_CONTRACT = b"\x52" * 20
+EMPTY_ADDRESS = b"\x53" * 20
 OVERRIDES = {
     REVERTING_CONTRACT: AccountOverride(code=assemble("0xabcd push0 mstore 2 30 revert")),
     ECHO_CONTRACT: AccountOverride(code=assemble("calldatasize push0 push0 calldatacopy callvalue calldatasize mstore "
@@ -68,7 +71,8 @@ def test_required_call_failure_reverts_batch(chain: Any) -> None:
 
 
 def test_legacy_aggregate_variants(chain: Any) -> None:
-    pair, number = "(address,bytes)[]", chain.head.number
+    pair = "(address,bytes)[]"
+    number = chain.head.number
     calls = [(ECHO_CONTRACT, b"one"), (ECHO_CONTRACT, b"")]
     failing = [*calls, (REVERTING_CONTRACT, b"")]
     echoed = [b"one" + bytes(32), bytes(32)]
@@ -123,7 +127,8 @@ def test_deployment_proxy_deploys_at_create2_address(chain: Any) -> None:
     """Foundry checks the proxy's code hash and reads the new address from 20 bytes of output."""
     code = preinstalls()[DEPLOYMENT_PROXY]
     assert keccak256(code).hex() == "2fa86add0aed31f33a762c9d88e807c475bd51d0f52bd0955754b2608f7e4989"
-    salt, init = b"\x07" * 32, assemble("0x5ffd push0 mstore 2 30 return")
+    salt = b"\x07" * 32
+    init = assemble("0x5ffd push0 mstore 2 30 return")
     block = chain.open()
     created_address = keccak256(b"\xff" + DEPLOYMENT_PROXY + salt + keccak256(init))[12:]
     assert call_contract(chain, DEPLOYMENT_PROXY, salt + init).output == created_address
@@ -133,7 +138,8 @@ def test_deployment_proxy_deploys_at_create2_address(chain: Any) -> None:
 
 
 def test_create2_deployer(chain: Any) -> None:
-    salt, init = b"\x07" * 32, assemble("callvalue push0 sstore 0x5ffd push0 mstore 2 30 return")
+    salt = b"\x07" * 32
+    init = assemble("callvalue push0 sstore 0x5ffd push0 mstore 2 30 return")
     created_address = keccak256(b"\xff" + CREATE2_DEPLOYER + salt + keccak256(init))[12:]
     calldata = selector("computeAddress(bytes32,bytes32)") + salt + keccak256(init)
     assert call_contract(chain, CREATE2_DEPLOYER, calldata).output == encode(["address"], [created_address])

@@ -22,7 +22,8 @@ class WethClient:
     """Calls WETH in one open block; senders are identified by their test account index."""
 
     def __init__(self, chain: Any) -> None:
-        self.chain, self.block = chain, chain.open()
+        self.chain = chain
+        self.block = chain.open()
 
     def send(self, account: int, signature: str, *values: Any, value: int = 0) -> Any:
         data = call_data(signature, *values) if signature else b""
@@ -45,7 +46,9 @@ def test_name_symbol_and_decimals(chain: Any) -> None:
 
 
 def test_deposit_transfer_and_withdraw(chain: Any, wallets: list[bytes]) -> None:
-    token, alice, bob = WethClient(chain), wallets[1], wallets[2]
+    token = WethClient(chain)
+    alice = wallets[1]
+    bob = wallets[2]
     (log,) = token.send(1, "deposit()", value=50).logs
     assert (log.topics, log.data) == ((_word(DEPOSIT_TOPIC), alice.rjust(32, b"\0")), encode(["uint256"], [50]))
     token.send(1, "", value=20)
@@ -63,7 +66,7 @@ def test_deposit_transfer_and_withdraw(chain: Any, wallets: list[bytes]) -> None
     assert (log.topics, log.data) == ((_word(WITHDRAWAL_TOPIC), bob.rjust(32, b"\0")), encode(["uint256"], [15]))
     assert before - token.block.seal().state.balance(WETH) == 15
     assert token.send(2, "withdraw(uint256)", 26).status == 0
-    assert token.send(2, "transfer(address,uint256)", alice, 0, value=1).status == 0, "a transfer takes no ether"
+    assert token.send(2, "transfer(address,uint256)", alice, 0, value=1).status == 0, "transfer is not payable"
     assert token.balances(alice, bob) == [60, 25]
 
 
@@ -82,13 +85,15 @@ def test_allowances(chain: Any, wallets: list[bytes]) -> None:
     assert (token.send(2, transfer_from, alice, carol, 11).status, allowed()) == (0, 10)
     token.send(1, "approve(address,uint256)", bob, UNLIMITED_ALLOWANCE)
     assert (token.send(2, transfer_from, alice, carol, 11).status, allowed()) == (1, UNLIMITED_ALLOWANCE)
-    assert token.send(2, transfer_from, alice, carol, 70).status == 0, "more than there is"
-    assert token.send(1, transfer_from, alice, carol, 1).status == 1, "one's own needs no allowance"
+    assert token.send(2, transfer_from, alice, carol, 70).status == 0, "exceeds the balance"
+    assert token.send(1, transfer_from, alice, carol, 1).status == 1, "the owner needs no allowance"
     assert token.balances(alice, carol) == [68, 32]
 
 
 def test_storage_layout_matches_solidity(chain: Any, wallets: list[bytes]) -> None:
-    token, alice, bob = WethClient(chain), wallets[1], wallets[2]
+    token = WethClient(chain)
+    alice = wallets[1]
+    bob = wallets[2]
     token.send(1, "deposit()", value=9)
     token.send(1, "approve(address,uint256)", bob, 4)
     state = token.block.seal().state

@@ -1,6 +1,6 @@
 # pragma version ~=0.4.3
 """
-@notice Makes one pair per two tokens from a blueprint (ERC-5202), at an address that follows from the tokens.
+@notice Deploys one pair per two tokens from a blueprint (ERC-5202), at an address derived from the tokens.
 """
 
 event PairCreated:

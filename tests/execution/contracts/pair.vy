@@ -1,7 +1,7 @@
 # pragma version ~=0.4.3
 """
-@notice A constant-product pool of two tokens with a fee of 0.3 %, after the interface of Uniswap V2's pair.
-        Whoever calls has sent the tokens before; shares are counted here, without being a token of their own.
+@notice A constant-product pool of two tokens with a fee of 0.3 %, with the interface of Uniswap V2's pair.
+        The caller transfers the tokens first. Liquidity shares are tracked here and are not a token.
 """
 
 interface Token:

@@ -1,6 +1,6 @@
 # pragma version ~=0.4.3
 """
-@notice What wallets call: adds liquidity in the pool's ratio, swaps along a path of tokens, checks limits and deadlines.
+@notice Entry point for wallets: adds liquidity in the pool's ratio, swaps along a path of tokens, checks limits and deadlines.
 """
 
 interface Token:

@@ -1,6 +1,6 @@
 # pragma version ~=0.4.3
 """
-@notice A plain ERC-20: the whole supply belongs to whoever deploys it.
+@notice A plain ERC-20: the deployer receives the whole supply.
 """
 
 event Transfer:

@@ -16,7 +16,7 @@ SIZES = st.sampled_from([1, 7, 8, 9, 16, 31, 32, 33, 64, 200])
 def always_openssl(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(modular_power, "OPENSSL_WORK_MIN", 0)
     if modular_power.load_libcrypto() is None:
-        pytest.skip("this Python's OpenSSL cannot be reached")
+        pytest.skip("this Python build does not expose OpenSSL")
 
 
 @given(st.data(), SIZES, SIZES, SIZES)

@@ -25,7 +25,8 @@ def test_clz(new_chain: Any) -> None:
     # The SLOAD lifts the gas above the calldata floor (EIP-7623), which would otherwise hide the cost of CLZ.
     code = assemble("9 sload pop push0 calldataload") + b"\x1e" + assemble("push0 mstore 32 push0 return")
     plain = assemble("9 sload pop push0 calldataload push0 mstore 32 push0 return")
-    account, other = Account(1, 0, Code.from_bytes(code), None), Account(1, 0, Code.from_bytes(plain), None)
+    account = Account(1, 0, Code.from_bytes(code), None)
+    other = Account(1, 0, Code.from_bytes(plain), None)
     before, since = (
         new_chain({TARGET: account, b"\x62" * 20: other}, jovian_time=0, **more) for more in ({}, {"karst_time": 0})
     )
@@ -44,7 +45,9 @@ def modexp_input(base: bytes, exponent: bytes, modulus: bytes) -> bytes:
     return word(len(base)) + word(len(exponent)) + word(len(modulus)) + base + exponent + modulus
 
 
-ONES, TWO, FIVE = b"\xff" * 32, b"\2", b"\5"
+ONES = b"\xff" * 32
+TWO = b"\2"
+FIVE = b"\5"
 
 
 @pytest.mark.parametrize(
@@ -124,7 +127,8 @@ def test_p256(data: str, output: bytes) -> None:
 
 
 def test_pairing_input_limit_applies_to_karst_but_not_osaka() -> None:
-    pairing, data = precompiles.address(precompiles.BN254_PAIRING), bytes(57_600 + 192)
+    pairing = precompiles.address(precompiles.BN254_PAIRING)
+    data = bytes(57_600 + 192)
     with pytest.raises(OutOfGas, match="above 57600"):
         TABLE[pairing](Computation(data))
     precompiles.table(OSAKA)[pairing](Computation(data))

@@ -78,8 +78,12 @@ def run_ours(number: int, data: bytes) -> tuple[bytes, int] | None:
 
 def valid_inputs(rng: random.Random) -> dict[int, list[bytes]]:
     """Return valid inputs for each precompile, by number."""
-    a, b = rng.randrange(1, BN_ORDER), rng.randrange(1, BLS_ORDER)
-    g1, g2, bn1, bn2 = bls_g1(b), bls_g2(b + 1), bn_g1(a), bn_g2(a + 1)
+    a = rng.randrange(1, BN_ORDER)
+    b = rng.randrange(1, BLS_ORDER)
+    g1 = bls_g1(b)
+    g2 = bls_g2(b + 1)
+    bn1 = bn_g1(a)
+    bn2 = bn_g2(a + 1)
     modexp = word(3) + word(2) + word(33) + rng.randbytes(38)
     return {
         0x01: [rng.randbytes(32) + word(27) + word(a) + word(a + 1)],

@@ -102,7 +102,8 @@ def test_bn254_addition_and_multiplication() -> None:
 @pytest.mark.long
 def test_bn254_pairing() -> None:
     rng = random.Random(5)
-    a, b = rng.randrange(1, BN_ORDER), rng.randrange(1, BN_ORDER)
+    a = rng.randrange(1, BN_ORDER)
+    b = rng.randrange(1, BN_ORDER)
     balanced = bn_g1(a) + bn_g2(b) + bn_g1(BN_ORDER - a * b % BN_ORDER) + bn_g2(1)
     assert run_native_and_pure(precompiles.BN254_PAIRING, balanced) == (word(1), 45_000 + 2 * 34_000)
     assert run_native_and_pure(precompiles.BN254_PAIRING, bn_g1(a) + bn_g2(b)) == (word(0), 79_000)
@@ -131,7 +132,8 @@ def test_bn254_rejects_point_outside_subgroup() -> None:
         candidate = Fq2([x, 0])
         rhs = candidate * candidate * candidate + b2
         a1 = rhs ** ((BN_FIELD - 3) // 4)
-        alpha, x0 = a1 * a1 * rhs, a1 * rhs
+        alpha = a1 * a1 * rhs
+        x0 = a1 * rhs
         y = Fq2([0, 1]) * x0 if alpha == Fq2([BN_FIELD - 1, 0]) else ((Fq2.one() + alpha) ** ((BN_FIELD - 1) // 2)) * x0
         if y * y == rhs:
             break
@@ -170,7 +172,8 @@ def bls_g1_outside_subgroup() -> bytes:
 
 @pytest.mark.long
 def test_bls12_381_agrees_with_pure_python() -> None:
-    a, b = 12345, BLS_ORDER - 7
+    a = 12345
+    b = BLS_ORDER - 7
     for x, y in ((0, 0), (a, 0), (a, a), (a, BLS_ORDER - a), (a, b)):
         assert run_native_and_pure(precompiles.BLS_G1_ADD, bls_g1(x) + bls_g1(y)) is not None
         assert run_native_and_pure(precompiles.BLS_G2_ADD, bls_g2(x) + bls_g2(y)) is not None
@@ -226,7 +229,9 @@ def test_point_evaluation_agrees_with_ckzg(monkeypatch: pytest.MonkeyPatch) -> N
     loaded = functools.cache(point_evaluation.load_trusted_setup)  # py-evm loads it for every call
     monkeypatch.setattr(point_evaluation, "load_trusted_setup", loaded)
     # A blob of the numbers 1 to 4096 at the point 5, computed with c-kzg-4844.
-    commitment, y, proof = bytes.fromhex(COMMITMENT), bytes.fromhex(KZG_Y), bytes.fromhex(KZG_PROOF)
+    commitment = bytes.fromhex(COMMITMENT)
+    y = bytes.fromhex(KZG_Y)
+    proof = bytes.fromhex(KZG_PROOF)
     z = word(5)
     infinity = b"\xc0" + bytes(47)
     expected = word(4096) + word(BLS_ORDER)
@@ -256,7 +261,8 @@ def test_ecrecover_agrees_with_py_evm() -> None:
     from flashblocks.execution.primitives.signature import CURVE_ORDER
     from flashblocks.execution.primitives.signing import address_of, sign_digest
 
-    key, digest = b"\x13" * 32, b"\x14" * 32
+    key = b"\x13" * 32
+    digest = b"\x14" * 32
     r, s, parity = sign_digest(digest, key)
     good = digest + word(27 + parity) + word(r) + word(s)
     assert run_native_and_pure(precompiles.ECRECOVER, good) == (bytes(12) + address_of(key), 3_000)

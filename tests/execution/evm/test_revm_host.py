@@ -56,12 +56,10 @@ def precompile_inputs(number: int, rng: random.Random) -> list[bytes]:
         valid = [count.to_bytes(4, "big") + rng.randbytes(208) + bytes((count % 2,)) for count in rounds]
         return [*valid, valid[0][:-1], valid[0] + b"\0", valid[0][:-1] + b"\2", b""]
     if number == BN254_ADD:
-        point, double = (
-            (1, 2),
-            (
-                1368015179489954701390400359078579693043519447331113978918064868415326638035,
-                9918110051302171585080402603319702774565515993150576347155970296011118125764,
-            ),
+        point = (1, 2)
+        double = (
+            1368015179489954701390400359078579693043519447331113978918064868415326638035,
+            9918110051302171585080402603319702774565515993150576347155970296011118125764,
         )
         field = 21888242871839275222246405745257275088696311157297823662689037894645226208583
         points = [(0, 0), point, double, (1, field - 2), (1, 3), (field, 0), (0, 5), (1 + field, 2)]
@@ -169,7 +167,7 @@ def test_instance_over_memory_limit_is_not_reused(chain: Any) -> None:
 @pytest.mark.timeout(1800)
 def test_committed_wasm_is_reproducible_from_crate(tmp_path: Path) -> None:
     if not has_rust_toolchain():
-        pytest.skip("needs the Rust of rust-toolchain.toml, with its target for WebAssembly")
+        pytest.skip("requires the Rust version in rust-toolchain.toml and its WebAssembly target")
     shutil.copytree(ENGINE, tmp_path / "flashblocks/execution/evm/engine")
     shutil.copy(ENGINE.parents[3] / "Makefile", tmp_path)
     subprocess.run(["make", "engine"], cwd=tmp_path, check=True)

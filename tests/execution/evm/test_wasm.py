@@ -71,7 +71,8 @@ def test_trap_raises_with_its_message(module: Module) -> None:
 
 
 def test_serialized_machine_code_loads(module: Module, tmp_path: Path) -> None:
-    code, file = module.machine_code(), tmp_path / "code"
+    code = module.machine_code()
+    file = tmp_path / "code"
     file.write_bytes(code)
     assert create_instance(Module.load(str(file)))[0].function("ask")(8, 1) == 2
     for number, other in enumerate((b"something else", code[: len(code) // 2])):

@@ -7,14 +7,17 @@ import pytest
 from flashblocks.execution.pool.load_shedding import LoadShedder
 
 FLASHBLOCK_S = 0.2
-SENDER, OTHER = bytes(20), bytes([1] * 20)
+SENDER = bytes(20)
+OTHER = bytes([1] * 20)
 
 
 def simulate_waits(
     offered_per_s: int, included_per_s: int, seconds: int, stall_s: tuple[float, float] = (0, 0)
 ) -> list[list[float]]:
     """Return the waits of the transactions in each flashblock. No flashblocks appear in the interval `stall_s`."""
-    shedder, queue, found = LoadShedder(), deque[float](), list[list[float]]()
+    shedder = LoadShedder()
+    queue = deque[float]()
+    found = list[list[float]]()
     for step in range(round(seconds / FLASHBLOCK_S)):
         now = step * FLASHBLOCK_S
         for each in range(round(offered_per_s * FLASHBLOCK_S)):
@@ -36,12 +39,16 @@ def simulate_retrying_senders(senders: int, offered_per_s: int, included_per_s: 
 
     A sender learns of a rejection after a short delay and then sends another transaction with that nonce.
     """
-    shedder, retry_delay_s, found = LoadShedder(), 0.3, list[float]()
+    shedder = LoadShedder()
+    retry_delay_s = 0.3
+    found = list[float]()
     waiting: list[dict[int, float]] = [{} for _ in range(senders)]
     returned: list[list[tuple[float, int]]] = [[] for _ in range(senders)]
-    signed, included = [0] * senders, [0] * senders
+    signed = [0] * senders
+    included = [0] * senders
     for number in range(offered_per_s * seconds):
-        now, sender = number / offered_per_s, number % senders
+        now = number / offered_per_s
+        sender = number % senders
         usable = [nonce for at_s, nonce in returned[sender] if at_s <= now]
         if usable:
             returned[sender] = [each for each in returned[sender] if each[1] != min(usable)]
@@ -128,13 +135,13 @@ def test_admits_gap_filling_nonce_and_rejects_nonce_after_gap() -> None:
         nonce += 1
     for _ in range(2):
         shedder.record_completed(3.9, [5.0] * 500, 2_000)
-    assert not shedder.try_admit(3.9, SENDER, nonce + 1, nonce - 1), "it would wait for the one that was refused"
+    assert not shedder.try_admit(3.9, SENDER, nonce + 1, nonce - 1), "it is behind a rejected nonce"
     assert shedder.try_admit(3.9, OTHER, nonce + 1, None)
     assert shedder.try_admit(3.9, SENDER, nonce, nonce - 1)
     assert shedder.try_admit(3.9, SENDER, nonce + 1, nonce)
     while shedder.try_admit(3.9, SENDER, nonce + 9, nonce):
         pass
-    assert shedder.try_admit(3.9, SENDER, nonce - 1, nonce), "others wait for it"
+    assert shedder.try_admit(3.9, SENDER, nonce - 1, nonce), "queued transactions depend on this nonce"
 
 
 def test_reserves_capacity_for_new_senders() -> None:

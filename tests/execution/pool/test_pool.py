@@ -336,7 +336,9 @@ def test_new_head_drops_included_transactions_and_reorg_reinjects_them() -> None
 
 def test_new_head_drops_unaffordable_and_oversized_transactions() -> None:
     pool = build_pool()
-    expensive, wide, fine = signed(0, 0, value=ETHER // 2), signed(1, 0, gas=25_000_000, cap=10**9), signed(2, 0)
+    expensive = signed(0, 0, value=ETHER // 2)
+    wide = signed(1, 0, gas=25_000_000, cap=10**9)
+    fine = signed(2, 0)
     for tx in (expensive, wide, fine):
         pool.add(tx, 0.0)
     poorer = build_head(build_state(balance=ETHER // 4))
@@ -423,7 +425,7 @@ def test_limits_bytes_per_sender() -> None:
     pool = build_pool(build_state(balance=100 * ETHER), size_bytes_per_sender_max=250_000)
     pool.add(large_transaction(nonce=1), now=0)
     pool.add(large_transaction(nonce=2), now=0)
-    with pytest.raises(InvalidTransaction, match=r"account limit exceeded: 2\d{5} bytes of one sender in the pool"):
+    with pytest.raises(InvalidTransaction, match=r"account limit exceeded: 2\d{5} bytes pooled for this sender"):
         pool.add(large_transaction(nonce=3, size_bytes=10_000), now=0)
     pool.add(large_transaction(nonce=2, size_bytes=1_000, tip=2 * GWEI, cap=200 * GWEI), now=0)
     pool.add(large_transaction(nonce=3), now=0)
@@ -443,10 +445,13 @@ def test_validation_does_not_compress_large_transaction(monkeypatch: pytest.Monk
 
 
 def test_fork_with_gas_cap_drops_transactions_above_it_with_reason() -> None:
-    state, spec = build_state(balance=10 * ETHER), ChainSpec(chain_id=901, jovian_time=0, karst_time=1_002)
+    state = build_state(balance=10 * ETHER)
+    spec = ChainSpec(chain_id=901, jovian_time=0, karst_time=1_002)
     header = msgspec.structs.replace(HEADER, extra_data=b"\1" + HEADER.extra_data[1:] + bytes(8))
     pool = TransactionPool(spec, PoolHead.from_header(spec, header, state))
-    above, at_the_cap, behind = signed(0, gas=(1 << 24) + 1), signed(1, gas=1 << 24), signed(0, 1)
+    above = signed(0, gas=(1 << 24) + 1)
+    at_the_cap = signed(1, gas=1 << 24)
+    behind = signed(0, 1)
     for tx in (above, at_the_cap, behind):
         pool.add(tx, 0.0)
     header = msgspec.structs.replace(header, number=8, timestamp=1_002)

@@ -62,7 +62,7 @@ def test_typed_data_digest_matches_eth_account() -> None:
         **MAIL,
         "types": {name: t for name, t in MAIL["types"].items() if name != "EIP712Domain"},
     }  # type: ignore[attr-defined]
-    assert typed_data_digest(without) == typed_data_digest(MAIL), "the domain's type is known without being said"
+    assert typed_data_digest(without) == typed_data_digest(MAIL), "the domain type is inferred if omitted"
 
 
 def test_accepts_all_integer_formats_and_rejects_bad_values() -> None:

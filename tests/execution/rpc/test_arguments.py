@@ -21,7 +21,8 @@ from flashblocks.execution.rpc.arguments import (
 from flashblocks.execution.rpc.calls import AccountOverride
 from flashblocks.wire.hexadecimal import WireError
 
-A, B = b"\xaa" * 20, b"\xbb" * 20
+A = b"\xaa" * 20
+B = b"\xbb" * 20
 T1, T2, T3 = (bytes([n]) * 32 for n in (1, 2, 3))
 HASH = "0x" + "12" * 32
 
@@ -169,7 +170,7 @@ def test_bloom_without_entry_excludes_block() -> None:
     assert not parse_log_filter({"address": to_hex(A)}).may_match(bytes(256))
     assert not parse_log_filter({"topics": [None, to_hex(T1)]}).may_match(bytes(256))
     assert parse_log_filter(None) == LogFilter() and LogFilter().may_match(bytes([1]) * 256)
-    assert not LogFilter().may_match(bytes(256)), "no event, whatever is asked"
+    assert not LogFilter().may_match(bytes(256)), "an empty bloom matches no filter"
 
 
 @pytest.mark.parametrize(
@@ -248,7 +249,8 @@ def test_rejects_invalid_block_override(value: Any) -> None:
 
 def test_log_filter_block_range() -> None:
     """Check which new blocks a range covers, and reject ranges that cannot cover any new block."""
-    one, other = b"\1" * 32, b"\2" * 32
+    one = b"\1" * 32
+    other = b"\2" * 32
     within = parse_log_filter({"fromBlock": "0x2", "toBlock": "0x3"})
     assert [within.covers(number, one) for number in (1, 2, 3, 4)] == [False, True, True, False]
     assert [parse_log_filter({"blockHash": to_hex(one)}).covers(1, each) for each in (one, other)] == [True, False]

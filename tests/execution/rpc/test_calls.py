@@ -96,7 +96,7 @@ def test_gas_price_is_base_fee_plus_tip(new_chain: Any, wallets: list[bytes]) ->
 
     assert paid(gas_price=10**9, tip=11) == 11
     assert paid(gas_price=fee + 5, tip=11) == 5, "never more than the maximum"
-    assert paid(gas_price=fee + 7) == 7, "a legacy price is paid whole"
+    assert paid(gas_price=fee + 7) == 7, "a legacy price is paid in full"
     assert paid() == 0
     for run in (call, estimate_gas):
         with pytest.raises(InvalidTransaction, match="max priority fee per gas higher than max fee per gas"):
@@ -113,7 +113,8 @@ def test_overrides_blob_base_fee(new_chain: Any) -> None:
 
 
 def test_estimate_reports_insufficient_funds(chain: Any) -> None:
-    poor, to = b"\x71" * 20, b"\x62" * 20
+    poor = b"\x71" * 20
+    to = b"\x62" * 20
     with pytest.raises(InvalidTransaction, match=rf"insufficient funds .* have 0 want {21_000 * 10**9}$"):
         estimate_gas(chain.spec, chain.head, chain.state, sender=poor, to=to, gas_price=10**9)
     assert estimate_gas(chain.spec, chain.head, chain.state, sender=poor, to=to) == 21_000

@@ -6,7 +6,9 @@ from typing import Any
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
 from flashblocks.execution.rpc.chain_config import chain_config
 
-START, JOVIAN, KARST = 1_750_000_000, 1_750_000_100, 1_750_000_200
+START = 1_750_000_000
+JOVIAN = 1_750_000_100
+KARST = 1_750_000_200
 
 
 def config_at(timestamp: int) -> tuple[Any, bytes]:

@@ -12,7 +12,9 @@ from flashblocks.wire.hexadecimal import WireError
 
 
 def blocks_with_tips(forge: Any, tips: list[list[int]]) -> list[ChainBlock]:
-    header, state, built = forge.block.header, forge.state, []
+    header = forge.block.header
+    state = forge.state
+    built = []
     nonces = [0] * 10
     for block_tips in tips:
         raws = []
@@ -22,7 +24,8 @@ def blocks_with_tips(forge: Any, tips: list[list[int]]) -> list[ChainBlock]:
         sealed = forge.seal(header, state, raws)
         transactions = tuple(decode_transaction(raw) for raw in sealed.transactions)
         built.append(ChainBlock(sealed.header, transactions, sealed.receipts, sealed.state))
-        header, state = sealed.header, sealed.state
+        header = sealed.header
+        state = sealed.state
     return built
 
 
@@ -49,7 +52,7 @@ def test_suggested_tip_rises_only_when_block_is_full(block_factory: Any) -> None
     """op-geth's rule for full blocks: suggest the median tip plus 10 %."""
     unit = 10**8
     one, other = blocks_with_tips(block_factory, [[unit, unit], [10 * unit, unit, 100 * unit]])
-    assert suggested_tip(one) == suggested_tip(other) == TIP_WEI_DEFAULT == 1_000_000, "there is plenty of room"
+    assert suggested_tip(one) == suggested_tip(other) == TIP_WEI_DEFAULT == 1_000_000, "the blocks are not full"
     largest = max(receipt.gas_used for receipt in one.receipts)
 
     def limited(block: ChainBlock, gas_limit: int) -> ChainBlock:
@@ -59,7 +62,9 @@ def test_suggested_tip_rises_only_when_block_is_full(block_factory: Any) -> None
     assert suggested_tip(limited(one, one.header.gas_used + largest)) == TIP_WEI_DEFAULT, "one more fits"
     assert suggested_tip(limited(one, one.header.gas_used + largest - 1)) == 110_000_000
     assert suggested_tip(limited(other, other.header.gas_used)) == 11 * unit
-    assert suggested_tip(limited(one, 2 * one.header.gas_used)) == TIP_WEI_DEFAULT, "a half-full block says nothing"
+    assert suggested_tip(limited(one, 2 * one.header.gas_used)) == TIP_WEI_DEFAULT, (
+        "a half-full block gives the default"
+    )
 
 
 @pytest.mark.parametrize("value", [5, [101], [-1], [50, 10], ["1"], [True], [1] * 101])

@@ -14,7 +14,9 @@ from flashblocks.execution.state.trie import update
 from flashblocks.execution.state.world import Account, WorldState
 from tests.execution.test_stock_py_evm import trie_nodes
 
-HOLDER, EMPTY, ABSENT = b"\x01" * 20, b"\x02" * 20, b"\x03" * 20
+HOLDER = b"\x01" * 20
+EMPTY = b"\x02" * 20
+ABSENT = b"\x03" * 20
 
 
 def random_state(accounts: int, slots: int) -> WorldState:

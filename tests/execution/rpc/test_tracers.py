@@ -110,7 +110,8 @@ def test_flat_call_tracer_matches_geth() -> None:
 
 def test_call_tracer_handles_maximum_call_depth() -> None:
     recursive = "0x" + assemble("push0 push0 push0 push0 push0 address gas call").hex()
-    trace, depth = run_trace({"tracer": "callTracer"}, code=recursive, gas=2**40), 1
+    trace = run_trace({"tracer": "callTracer"}, code=recursive, gas=2**40)
+    depth = 1
     while "calls" in trace:
         (trace,) = trace["calls"]
         depth += 1
@@ -203,7 +204,7 @@ def test_parses_go_duration_timeouts() -> None:
 CALLS = {
     "calls": "push0 push0 5 push0 1 0xbb 50000 call push0 push0 push0 push0 push0 0xbb 50000 callcode add",
     "other kinds": "push0 push0 33 push0 0xbb 50000 delegatecall push0 push0 5 push0 4 50000 staticcall",
-    "nobody and precompiles": "push0 push0 push0 push0 1 0x99 50000 call push0 push0 5 push0 2 50000 staticcall",
+    "empty account and precompiles": "push0 push0 push0 push0 1 0x99 50000 call push0 push0 5 push0 2 50000 staticcall",
     "creations": "0x69600160005260206000f3 push0 mstore 10 22 1 create 3 10 22 push0 create2",
     "a creation that reverts": "0x60205ffd push0 mstore 4 28 push0 create",
     "logs between calls": "1 push0 push0 log1 push0 push0 push0 push0 push0 0xbb 50000 call 2 push0 push0 log1",

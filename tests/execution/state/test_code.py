@@ -10,7 +10,8 @@ INTERESTING = st.sampled_from([0x5B, 0x5B, 0x5F, 0x60, 0x61, 0x62, 0x7F, 0x00, 0
 
 def reference_jump_destinations(raw: bytes) -> set[int]:
     """Compute the jump destinations exactly as the yellow paper defines them (9.4.3)."""
-    found, at = set(), 0
+    found = set()
+    at = 0
     while at < len(raw):
         if raw[at] == 0x5B:
             found.add(at)

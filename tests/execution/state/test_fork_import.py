@@ -40,7 +40,8 @@ def empty_fork_state() -> WorldState:
 
 def fetch_from(state: WorldState, *missing: StateNotFetched) -> FetchedState:
     """Fetch the missing accounts and slots from `state`, which plays the live chain."""
-    accounts, slots = {}, {}
+    accounts = {}
+    slots = {}
     for need in missing:
         if need.slot is None:
             account = state.account(need.address)

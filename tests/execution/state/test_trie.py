@@ -87,11 +87,14 @@ def test_ordered_root_is_same_when_built_incrementally(count: int) -> None:
 
 @pytest.mark.parametrize("size_max", [1, 300])
 def test_ordered_trie_matches_general_trie_at_shape_boundaries(size_max: int) -> None:
-    rng, grown, general = random.Random(size_max), OrderedTrie(), None
+    rng = random.Random(size_max)
+    grown = OrderedTrie()
+    general = None
     for count in (*range(1, 540), *range(4_090, 4_120), *range(65_534, 65_556)):
         new = {rlp.encode(at).hex(): rng.randbytes(rng.randint(1, size_max)) for at in range(grown.count, count)}
         grown.extended([b"another branch"] * len(new))
-        grown, general = grown.extended(list(new.values())), trie.update(general, new)
+        grown = grown.extended(list(new.values()))
+        general = trie.update(general, new)
         assert grown.root == trie.root_hash(general), count
 
 

@@ -35,7 +35,9 @@ class CallTracer(Tracer):
     def __init__(
         self, budget: TraceSizeBudget, *, only_top_call: bool = False, with_log: bool = False, first_log_index: int = 0
     ) -> None:
-        self._budget, self._only_top_call, self._with_log = budget, only_top_call, with_log
+        self._budget = budget
+        self._only_top_call = only_top_call
+        self._with_log = with_log
         self._log_index = first_log_index
         self._call_stack: list[dict[str, Any]] = []
         self._logs_before: list[int] = []
@@ -102,7 +104,8 @@ class CallTracer(Tracer):
 
     def on_log(self, address: bytes, topics: tuple[int, ...], data_: bytes) -> None:
         """Attach a log to the current call, with the number of sub-calls that preceded it."""
-        index, self._log_index = self._log_index, self._log_index + 1
+        index = self._log_index
+        self._log_index = self._log_index + 1
         if not self._with_log or (self._only_top_call and self._depth > 1):
             return
         self._budget.consume(CALL_SIZE_BYTES + 2 * len(data_))

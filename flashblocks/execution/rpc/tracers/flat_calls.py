@@ -27,7 +27,8 @@ class FlatCallTracer(CallTracer):
 
 
 def _to_parity_trace(call: dict[str, Any]) -> dict[str, Any]:
-    kind, value = call["type"], call.get("value", "0x0")
+    kind = call["type"]
+    value = call.get("value", "0x0")
     if kind == "SELFDESTRUCT":
         action = {"address": call["from"], "balance": value, "refundAddress": call["to"]}
         return {"type": "suicide", "action": action, "result": None}

@@ -40,7 +40,8 @@ def parse_trace_options(value: Any) -> TraceOptions:
     }
     if not isinstance(name, str) or name not in factories:
         raise WireError(
-            f"tracer {short_repr(name)} is not here: callTracer, prestateTracer, noopTracer, or none for every step"
+            f"tracer {short_repr(name)} is not supported; use callTracer, prestateTracer or noopTracer, "
+            "or omit it for the struct logger"
         )
     return TraceOptions(factories[name](tracer_config if name else config), _parse_timeout(config.get("timeout")))
 
@@ -63,7 +64,8 @@ def _struct_logger_factory(config: Mapping[str, Any]) -> TracerFactory:
 
 
 def _call_tracer_factory(config: Mapping[str, Any]) -> TracerFactory:
-    top, logs = _parse_flag(config, "onlyTopCall"), _parse_flag(config, "withLog")
+    top = _parse_flag(config, "onlyTopCall")
+    logs = _parse_flag(config, "withLog")
 
     def create(budget: TraceSizeBudget, index: int) -> "Tracer":
         from flashblocks.execution.rpc.tracers.call_tree import CallTracer

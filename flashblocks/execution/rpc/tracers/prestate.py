@@ -38,7 +38,8 @@ class PrestateTracer(Tracer):
     """A tracer that records each account and slot on first access, when it still has its original value."""
 
     def __init__(self, config: PrestateConfig, budget: TraceSizeBudget) -> None:
-        self._config, self._budget = config, budget
+        self._config = config
+        self._budget = budget
         self._accounts: dict[bytes, AccountRecord] = {}
         self._slots: dict[bytes, dict[int, int]] = {}
         self._created: set[bytes] = set()
@@ -46,7 +47,7 @@ class PrestateTracer(Tracer):
         self._recorded_in_step: list[tuple[dict[Any, Any], Any]] = []
 
     def on_tx_start(self, state: BlockState, tx: Transaction) -> None:
-        """Record the accounts that are always involved: sender, recipient, op-geth's two fee recipients, authorities."""
+        """Record the accounts always involved: sender, recipient, op-geth's two fee recipients, authorities."""
         self._state = state
         to = tx.to
         if to is None:

@@ -29,11 +29,13 @@ def trace_block(
 
     `block` must be the block that contains them, freshly opened. Raises OutOfTime or TraceTooLarge.
     """
-    traces, logs = [], 0
+    traces = []
+    logs = 0
     for position, tx in enumerate(transactions):
         tracer = create_tracer(budget, logs) if position >= first else None
         if tracer is not None:
-            block.state.frame_classes, block.state.tracer = TRACED_FRAMES, tracer
+            block.state.frame_classes = TRACED_FRAMES
+            block.state.tracer = tracer
             tracer.on_tx_start(block.state, tx)
         receipt = block.append(tx, deadline=deadline, clock=clock)
         logs += len(receipt.logs)
@@ -83,7 +85,9 @@ class _TracedState(BlockState):
 
     def __init__(self, base: WorldState, environment: Environment, tracer: Tracer, tx: Transaction) -> None:
         super().__init__(base, environment)
-        self.frame_classes, self.tracer, self._tx = TRACED_FRAMES, tracer, tx
+        self.frame_classes = TRACED_FRAMES
+        self.tracer = tracer
+        self._tx = tx
 
     def begin_transaction(self, warm: frozenset[bytes]) -> None:
         """Begin the transaction and notify the tracer."""

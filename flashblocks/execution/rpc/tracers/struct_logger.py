@@ -28,13 +28,16 @@ class StructLogger(Tracer):
     """A tracer that encodes each instruction as JSON immediately, which needs a tenth of the memory of objects."""
 
     def __init__(self, config: StructLoggerConfig, budget: TraceSizeBudget) -> None:
-        self._config, self._budget = config, budget
+        self._config = config
+        self._budget = budget
         self._encoded_steps: list[bytes] = []
         self._open_steps: list[tuple[int, dict[str, Any]] | None] = []
         self._storage: dict[bytes, dict[str, str]] = {}
         self._frames: list[TracedFrame] = []
         self._ancestor_refunds = self._depth = 0
-        self._output, self._gas_used, self._failed = b"", 0, False
+        self._output = b""
+        self._gas_used = 0
+        self._failed = False
 
     def on_enter(self, *_: Any) -> None:
         """Track the call depth."""
@@ -69,7 +72,8 @@ class StructLogger(Tracer):
         if config.return_data and frame.return_data:
             entry["returnData"] = data(frame.return_data)
         if config.storage and ((opcode == op.SLOAD and stack) or (opcode == op.SSTORE and len(stack) > 1)):
-            contract, slot = frame.msg.storage_address, stack[-1]
+            contract = frame.msg.storage_address
+            slot = stack[-1]
             value = stack[-2] if opcode == op.SSTORE else frame.state.get_storage(contract, slot)
             known = self._storage.setdefault(contract, {})
             known[_word(slot)] = _word(value)
@@ -94,7 +98,8 @@ class StructLogger(Tracer):
 
     def on_tx_end(self, gas_used: int, success: bool) -> None:
         """Record the transaction's gas used and whether it failed."""
-        self._gas_used, self._failed = gas_used, not success
+        self._gas_used = gas_used
+        self._failed = not success
 
     def result(self) -> dict[str, Any]:
         """Return `{gas, failed, returnValue, structLogs}`."""
@@ -107,7 +112,8 @@ class StructLogger(Tracer):
 
     def _set_refund(self, entry: dict[str, Any], frame: TracedFrame) -> None:
         """Set the entry's transaction-wide refund counter, unless it is 0. Each frame holds only its own share."""
-        depth, frames = frame.msg.depth, self._frames
+        depth = frame.msg.depth
+        frames = self._frames
         if len(frames) != depth + 1 or frames[-1] is not frame:
             frames[depth:] = [frame]
             self._ancestor_refunds = sum(ancestor._gas_meter.gas_refunded for ancestor in frames[:-1])

@@ -1,11 +1,11 @@
-//! BLAKE2b's compression (EIP-152, RFC 7693) in pieces: one call may have millions of rounds, and the host may want an end.
+//! BLAKE2b compression (EIP-152, RFC 7693), run in chunks: a call may have millions of rounds, and the host may abort it.
 //!
-//! Input: rounds (4 bytes), h (8 words), m (16), t (2), whether it is the last block (1 byte).
+//! Input: rounds (4 bytes), h (8 words), m (16), t (2), final-block flag (1 byte).
 
 use crate::host::{Host, Stopped};
 
 const INPUT_BYTES: usize = 213;
-const ROUNDS_BETWEEN_LOOKS: usize = 10_000; // whole turns of SIGMA
+const ROUNDS_BETWEEN_LOOKS: usize = 10_000; // a whole number of SIGMA cycles
 const INITIAL: [u64; 8] = [
     0x6a09e667f3bcc908, 0xbb67ae8584caa73b, 0x3c6ef372fe94f82b, 0xa54ff53a5f1d36f1,
     0x510e527fade682d1, 0x9b05688c2b3e6c1f, 0x1f83d9abfb41bd6b, 0x5be0cd19137e2179,
@@ -23,12 +23,12 @@ const SIGMA: [[usize; 16]; 10] = [
     [10, 2, 8, 4, 7, 6, 1, 5, 15, 11, 9, 14, 3, 12, 13, 0],
 ];
 
-/// What a call costs; None for an input that is none.
+/// Return the gas cost of a call, or None if the input is invalid.
 pub fn rounds(input: &[u8]) -> Option<u64> {
     (input.len() == INPUT_BYTES && input[212] <= 1).then(|| u32::from_be_bytes(input[..4].try_into().unwrap()).into())
 }
 
-/// The new h, for an input that `rounds` knows.
+/// Return the new state h. The input must have been validated by `rounds`.
 pub fn run(input: &[u8], host: &mut Host) -> Result<Vec<u8>, Stopped> {
     let word = |index: usize| u64::from_le_bytes(input[4 + 8 * index..12 + 8 * index].try_into().unwrap());
     let (h, m): ([u64; 8], [u64; 16]) = (std::array::from_fn(word), std::array::from_fn(|index| word(8 + index)));
@@ -50,7 +50,7 @@ pub fn run(input: &[u8], host: &mut Host) -> Result<Vec<u8>, Stopped> {
     Ok((0..8).flat_map(|index| (h[index] ^ v[index] ^ v[index + 8]).to_le_bytes()).collect())
 }
 
-/// The first `count` rounds of a turn of SIGMA, whose numbers are constants here.
+/// Run the first `count` rounds of one SIGMA cycle, with the permutation indices as constants.
 fn ten_rounds(v: &mut [u64; 16], m: &[u64; 16], count: usize) {
     macro_rules! rounds {
         ($($n:literal)*) => { $(

@@ -1,4 +1,4 @@
-//! Addition on the curve alt_bn128 (EIP-196), which costs so little gas that the way to the host would take longer.
+//! alt_bn128 point addition (EIP-196), which costs so little gas that calling the host would take longer than the work.
 
 use revm::primitives::{U256, uint};
 
@@ -7,7 +7,7 @@ const POINT_BYTES: usize = 64;
 
 type Point = (U256, U256);
 
-/// The sum of the two points at the beginning of the input, or None where one of them is none.
+/// Add the two points at the start of the input. Return None if either is invalid.
 pub fn add(input: &[u8]) -> Option<Vec<u8>> {
     let mut points = [0; 2 * POINT_BYTES];
     let size = input.len().min(points.len());
@@ -16,7 +16,7 @@ pub fn add(input: &[u8]) -> Option<Vec<u8>> {
     Some([x.to_be_bytes::<32>(), y.to_be_bytes::<32>()].concat())
 }
 
-/// A point of the curve y² = x³ + 3; infinity is written as two zeros.
+/// Decode a point on the curve y² = x³ + 3. The point at infinity is encoded as two zeros.
 fn point(data: &[u8]) -> Option<Point> {
     let (x, y) = (U256::from_be_slice(&data[..32]), U256::from_be_slice(&data[32..]));
     let is_point = x < FIELD && y < FIELD && {
@@ -37,7 +37,7 @@ fn sum((x1, y1): Point, (x2, y2): Point) -> Point {
     let (rise, run) = if x1 != x2 {
         (minus(y2, y1), minus(x2, x1))
     } else if y1 == y2 {
-        (times(U256::from(3), times(x1, x1)), y1.add_mod(y1, FIELD)) // the tangent; no point has y = 0
+        (times(U256::from(3), times(x1, x1)), y1.add_mod(y1, FIELD)) // doubling: the tangent; no point has y = 0
     } else {
         return (zero, zero);
     };

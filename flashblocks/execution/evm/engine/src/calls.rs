@@ -1,7 +1,7 @@
-//! What calls there were, told to a host that asks for it: geth's callTracer is made of it.
+//! The call trace that the host can request, from which it builds the output of geth's callTracer.
 //!
-//! Only what needs no more than this is told. Where a call fails but by reverting, where a contract destroys itself, and
-//! where it would take too much room, there is nothing, and the host's interpreter looks closer.
+//! Only simple executions are traced. If a call fails other than by reverting, a contract self-destructs, or the
+//! trace grows too large, the trace is discarded and the host re-executes the transaction on its interpreter.
 
 use crate::{Environment, message};
 use revm::{
@@ -20,7 +20,7 @@ const LOG: u8 = 2;
 
 #[derive(Default)]
 pub struct Calls {
-    /// None where nobody asked, or there is more to it.
+    /// The encoded trace; None if it was not requested or has been discarded.
     told: Option<Vec<u8>>,
     logs: usize,
 }
@@ -30,12 +30,12 @@ impl Calls {
         *self = Calls { told: is_wanted.then(Vec::new), logs: 0 };
     }
 
-    /// All of it; empty where there is nothing to tell.
+    /// Return the encoded trace, which is empty if there is none.
     pub fn told(&self) -> &[u8] {
         self.told.as_deref().unwrap_or_default()
     }
 
-    /// Opcode, caller, callee, gas, value, input.
+    /// Record the start of a call: opcode, caller, callee, gas, value, input.
     pub fn enter(&mut self, frame: &FrameInit, environment: &mut Environment) {
         let Some(told) = &mut self.told else { return };
         let mut head = |opcode: u8, from: Address, to: Address, gas: u64, value: U256| {
@@ -67,7 +67,7 @@ impl Calls {
         self.give_up_if(false);
     }
 
-    /// Whether it reverted, gas used, output.
+    /// Record the end of a call: whether it reverted, gas used, output.
     pub fn leave(&mut self, result: &FrameResult, environment: &Environment) {
         self.logs = environment.journaled_state.inner.logs.len();
         let Some(told) = &mut self.told else { return };
@@ -78,7 +78,7 @@ impl Calls {
         self.give_up_if(!ended.is_ok() && ended != InstructionResult::Revert);
     }
 
-    /// A piece of a frame has run: its logs, as in the result.
+    /// Record the logs that a frame emitted since it last resumed, encoded as in the result.
     pub fn ran(&mut self, action: &InterpreterAction, environment: &Environment) {
         let Some(told) = &mut self.told else { return };
         let logs = &environment.journaled_state.inner.logs;

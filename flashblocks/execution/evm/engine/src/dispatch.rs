@@ -1,5 +1,5 @@
-//! The loop over instructions. revm calls them through a table of function pointers, which WebAssembly checks at every
-//! call; a `match` over the same table lets the compiler put them in place, and simple code runs three times as fast.
+//! The instruction loop. revm dispatches through a table of function pointers, which WebAssembly checks on every
+//! call. A `match` over the same table lets the compiler inline them, and simple code runs three times as fast.
 
 use crate::{Environment, keccak};
 use revm::interpreter::{
@@ -16,9 +16,9 @@ const TABLE: InstructionTable<EthInterpreter, Environment> = {
     table
 };
 
-/// After so much work the host is asked whether there is still time; an instruction is one, long ones are more.
+/// Units of work between deadline checks by the host. An instruction is one unit; long-running ones count as more.
 const WORK_BETWEEN_LOOKS: u64 = 1 << 15;
-/// Instructions whose work grows with their gas: hashes, copies, logs, creations.
+/// Instructions whose work grows with their gas: hashes, copies, logs, creations and EXP.
 const LONG: [u8; 14] = [0x20, 0x37, 0x39, 0x3c, 0x3e, 0x5e, 0xa0, 0xa1, 0xa2, 0xa3, 0xa4, 0xf0, 0xf5, 0x0a];
 const GAS_PER_WORK: u64 = 4;
 
@@ -46,7 +46,7 @@ macro_rules! in_place {
     };
 }
 
-/// Run a frame until it ends or calls.
+/// Run a frame until it finishes or makes a call.
 pub fn run(
     interpreter: &mut Interpreter<EthInterpreter>,
     gas_table: &GasTable,

@@ -1,6 +1,6 @@
-//! The size after FastLZ compression, from which Fjord's rules estimate what a transaction takes on L1.
+//! The FastLZ-compressed size of a transaction, from which Fjord estimates its size on L1.
 //!
-//! As `FlzCompressLen` of op-geth (core/types/rollup_cost.go): LZ77 with a table of 8192 places.
+//! Equivalent to op-geth's `FlzCompressLen` (core/types/rollup_cost.go): LZ77 with an 8192-entry table.
 
 const TABLE_PLACES: usize = 8192;
 const WINDOW_BYTES: usize = 0x1fff;
@@ -25,7 +25,7 @@ pub fn size(data: &[u8]) -> usize {
             continue;
         }
         total += literals(at - anchor);
-        // The first byte that differs ends the match but is counted.
+        // The first mismatching byte ends the match, but is counted.
         let longest = limit + 9 - (at + 3);
         let same = data[earlier + 3..].iter().zip(&data[at + 3..at + 3 + longest]).take_while(|(a, b)| a == b).count();
         let length = (same + 1).min(longest);

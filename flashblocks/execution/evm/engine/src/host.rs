@@ -1,7 +1,7 @@
-//! The state before the transaction, which the host holds: asked for once, when it is first needed.
+//! Access to the pre-transaction state, which the host holds. Each value is requested once, on first use.
 //!
-//! A question is written on the desk, a buffer whose place the host knows, and the answer is written over it. So no
-//! import has arguments or results, whose passing would take longer than most answers.
+//! A request is written to the exchange buffer (`desk`), and the host overwrites it with the response. Imports
+//! therefore have no arguments or results, which would take longer to pass than most requests take to serve.
 
 use crate::message::Reader;
 use revm::{
@@ -13,37 +13,37 @@ use revm::{
 
 #[link(wasm_import_module = "host")]
 unsafe extern "C" {
-    /// An address (20 bytes) → as `Known::read`.
+    /// Address (20 bytes) → account, in the format of `Known::read`.
     #[link_name = "account"]
     fn ask_account();
-    /// An address and a slot (32 bytes) → its word.
+    /// Address and slot (32 bytes) → storage value.
     #[link_name = "slot"]
     fn ask_slot();
-    /// The hash of a code → its size (4 bytes); the code is fetched then.
+    /// Code hash → code size (4 bytes). The code itself is then copied by `fetch`.
     #[link_name = "code"]
     fn ask_code();
-    /// A block number (8 bytes) → its hash.
+    /// Block number (8 bytes) → block hash.
     #[link_name = "block_hash"]
     fn ask_block_hash();
-    /// Number of a precompile, gas, place and size of the input → see `precompiles.rs`.
+    /// Precompile number, gas, input pointer and input size → result; see `precompiles.rs`.
     #[link_name = "precompile"]
     fn ask_precompile();
-    /// Nothing; it may end the transaction, and lets others work.
+    /// No arguments. Lets the host check its deadline, abort the transaction, and run other threads.
     #[link_name = "clock"]
     fn ask_clock();
-    /// A place in memory (4 bytes), to which the long part of the last answer is copied.
+    /// Pointer (4 bytes) to which the host copies the variable-length part of its last response.
     #[link_name = "fetch"]
     fn ask_fetch();
 }
 
 pub const DESK_BYTES: usize = 256;
-/// The first byte of the desk after a question: whether the host wants the whole transaction to end here.
+/// Status in the first byte of a response. Any other value means that the host aborts the transaction.
 const GO_ON: u8 = 0;
 
-/// All codes together that are kept for later transactions; above it they are forgotten and asked for again.
+/// Limit on the total size of code cached across transactions. Above it, the cache is cleared.
 const CODES_BYTES_MAX: usize = 16 << 20;
 
-/// The host has ended the transaction: its time is up, or it lacks a part of the state.
+/// The host aborted the transaction, because its deadline passed or some state is missing.
 #[derive(Debug)]
 pub struct Stopped;
 impl std::fmt::Display for Stopped {
@@ -54,20 +54,20 @@ impl std::fmt::Display for Stopped {
 impl std::error::Error for Stopped {}
 impl DBErrorMarker for Stopped {}
 
-/// An account as the host told it.
+/// An account as reported by the host.
 #[derive(Clone, Debug)]
 pub struct Known {
     pub exists: bool,
-    /// None of its slots holds anything: they need not be asked for.
+    /// The account's storage is empty, so its slots need not be requested.
     pub is_bare: bool,
-    /// It has neither code nor nonce, and still no contract can be created there (EIP-7610).
+    /// The account has neither code nor a nonce, but creating a contract there still collides (EIP-7610).
     pub is_taken: bool,
     pub nonce: u64,
     pub balance: U256,
     pub code_hash: B256,
 }
 impl Known {
-    /// Flags (1: exists, 2: bare, 4: taken), nonce (8 bytes), balance, code hash.
+    /// Decode flags (1: exists, 2: empty storage, 4: creation collides), nonce (8 bytes), balance, code hash.
     pub fn read(reader: &mut Reader<'_>) -> Self {
         let flags = reader.byte();
         Known {
@@ -84,13 +84,13 @@ impl Known {
 #[derive(Debug)]
 pub struct Host {
     desk: Box<[u8; DESK_BYTES]>,
-    /// Accounts that were asked for or told in the message.
+    /// Accounts that were requested from the host or prefetched in the message.
     pub known: AddressMap<Known>,
     codes: B256Map<Bytecode>,
     codes_bytes: usize,
-    /// Since the clock was last looked at; goes on from frame to frame.
+    /// Work done since the last deadline check, carried across frames.
     pub work: u64,
-    /// What the last frame that failed could not run.
+    /// The opcode at which the most recent failing frame stopped.
     pub last_opcode: u8,
 }
 impl Default for Host {
@@ -118,7 +118,7 @@ impl Host {
         self.ask(&[], ask_clock).map(|_| ())
     }
 
-    /// Run a precompile of the host's: the gas that is left and the output, or None where it failed.
+    /// Run a precompile on the host. Return the gas left and the output, or None if it failed.
     pub fn precompile(&mut self, number: u16, gas: u64, input: &[u8]) -> Result<Option<(u64, Vec<u8>)>, Stopped> {
         let (place, size) = (input.as_ptr() as u32, input.len() as u32);
         let question = [&number.to_le_bytes()[..], &gas.to_le_bytes(), &place.to_le_bytes(), &size.to_le_bytes()];
@@ -144,8 +144,8 @@ impl Host {
             self.desk[at..at + part.len()].copy_from_slice(part);
             at += part.len();
         }
-        // SAFETY: the host writes to the desk, and where `fetch` tells it to. The barrier is for the compiler, which
-        // does not see that it does.
+        // SAFETY: the host writes only to the exchange buffer and to the pointer passed to `fetch`. The barrier is needed
+        // because the compiler cannot see those writes.
         unsafe { host() };
         let desk = std::hint::black_box(&self.desk[..]);
         if desk[0] == GO_ON { Ok(Reader(&desk[1..])) } else { Err(Stopped) }
@@ -182,7 +182,7 @@ impl Database for Host {
             return Ok(None);
         }
         let Known { nonce, balance, code_hash, .. } = known;
-        // Else it is asked for when it is run or read: a partial state may not have the others.
+        // Otherwise the code is requested only when it is run or read, as a partial state may lack unused code.
         let code = if code_hash == KECCAK_EMPTY { Some(Bytecode::default()) } else { self.codes.get(&code_hash).cloned() };
         Ok(Some(AccountInfo { balance, nonce, code_hash, code, account_id: None }))
     }

@@ -1,8 +1,8 @@
-//! Keccak-256, whose permutation is most of what hashing contracts cost.
+//! Keccak-256, whose permutation dominates the cost of hash-heavy contracts.
 //!
-//! The machine has fewer registers than the state has words. Written as sums over an array, what is compiled from
-//! WebAssembly keeps nearly all of it on the stack and moves it about; here each word is stored when it is ready and read where it is
-//! needed, a tenth faster and as fast as native code.
+//! The state has more words than the CPU has registers. With the usual array formulation, code compiled from
+//! WebAssembly spills and shuffles nearly all of them. Here each word is stored when it is ready and loaded where it is
+//! needed, which is 10 % faster and as fast as native code.
 
 use crate::Environment;
 use revm::{
@@ -24,7 +24,7 @@ const CONSTANTS: [u64; 24] = [
     0x8000000080008081, 0x8000000000008080, 0x0000000080000001, 0x8000000080008008,
 ];
 
-/// For each lane after the steps ρ and π: where it was before them, and by how many bits it is turned.
+/// For each lane after the ρ and π steps: its source lane and its rotation in bits.
 const MOVES: [(usize, u32); LANES] = {
     let mut moves = [(0, 0); LANES];
     let (mut x, mut y, mut turn, mut step) = (1, 0, 1, 1);
@@ -38,7 +38,7 @@ const MOVES: [(usize, u32); LANES] = {
     moves
 };
 
-/// The instruction, as revm's own but for the hash.
+/// The KECCAK256 instruction: the same as revm's, except for the hash implementation.
 pub fn keccak256(context: InstructionContext<'_, Environment, EthInterpreter>) -> InstructionExecResult {
     let InstructionContext { interpreter, host } = context;
     popn_top!([offset], top, interpreter);
@@ -64,7 +64,7 @@ fn hash(bytes: &[u8]) -> [u8; 32] {
     }
     let (words, rest) = rest.as_chunks();
     sponge.absorb(words);
-    // The end is marked by a 1.
+    // The padding starts with a 1 byte.
     sponge.state[words.len()] ^= rest.iter().rfold(1, |word, byte| word << 8 | u64::from(*byte));
     sponge.state[RATE_BYTES / 8 - 1] ^= 1 << 63;
     sponge.permute();
@@ -75,7 +75,7 @@ fn hash(bytes: &[u8]) -> [u8; 32] {
     hash
 }
 
-/// The state with room for the next one, side by side, so that one register points to both.
+/// The current and next state, adjacent in memory so that one register addresses both.
 struct Sponge {
     state: [u64; LANES],
     other: [u64; LANES],
@@ -121,9 +121,9 @@ fn round(from: &[u64; LANES], to: &mut [u64; LANES], sums: &mut [u64; 5], consta
     }
 }
 
-/// Write it now: a compiler may put off whatever else it is told.
+/// Store a word with a volatile write, which the compiler cannot defer.
 #[inline(always)]
 fn store(place: &mut u64, value: u64) {
-    // SAFETY: it is a reference.
+    // SAFETY: the pointer comes from a valid reference.
     unsafe { (&raw mut *place).write_volatile(value) }
 }

@@ -1,8 +1,8 @@
-//! The code of one transaction, run by revm on a state that the host holds.
+//! Runs the code of one transaction on revm, against state that the host holds.
 //!
-//! The host has done what comes before (checks, fees, nonce, delegations) and does what comes after (refunds, fees).
-//! It writes a message into the buffer, calls `run`, and reads what came of it: see `message.rs` for both forms. What
-//! the message lacks is asked of the host while the code runs: see `host.rs`.
+//! The host handles everything before execution (checks, fees, nonce, delegations) and after it (refunds, fees).
+//! It writes a message into the buffer, calls `run`, and reads the result; `message.rs` defines both formats. State
+//! that the message lacks is requested from the host during execution; see `host.rs`.
 
 mod blake2f;
 mod bn254;
@@ -30,10 +30,10 @@ use revm::{
     primitives::{Address, constants::CALL_STACK_LIMIT, hardfork::SpecId},
 };
 
-/// All that an instruction can reach.
+/// The context that instructions can access.
 pub type Environment = Context<BlockEnv, TxEnv, CfgEnv, Host, Journal<Host>, (), LocalContext>;
 
-/// A machine with what it keeps from one transaction to the next: analysed code and room for frames.
+/// An EVM instance, with the analysed code and frame storage that it reuses across transactions.
 pub struct Engine {
     environment: Environment,
     frames: FrameStack<EthFrame>,
@@ -46,14 +46,14 @@ pub struct Engine {
 
 static LAST_WORDS: std::sync::Mutex<String> = std::sync::Mutex::new(String::new());
 
-/// Why the module has panicked: place (upper half) and size (lower half) of a text.
+/// Return the last panic message as a pointer (upper 32 bits) and length (lower 32 bits).
 #[unsafe(no_mangle)]
 pub extern "C" fn last_words() -> u64 {
     let text = LAST_WORDS.lock().unwrap();
     (text.as_ptr() as u64) << 32 | text.len() as u64
 }
 
-/// Make a machine; the host keeps the pointer.
+/// Create an EVM instance. The host keeps the returned pointer.
 #[unsafe(no_mangle)]
 pub extern "C" fn create() -> *mut Engine {
     std::panic::set_hook(Box::new(|panic| *LAST_WORDS.lock().unwrap() = panic.to_string()));
@@ -69,10 +69,10 @@ pub extern "C" fn create() -> *mut Engine {
     }))
 }
 
-/// Where messages of up to `size` bytes are to be written from now on.
+/// Reserve the buffer for messages of up to `size` bytes and return its address.
 ///
 /// # Safety
-/// `engine` is what `create` gave.
+/// `engine` must be a pointer returned by `create`.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn room(engine: *mut Engine, size: usize) -> *mut u8 {
     let engine = unsafe { &mut *engine };
@@ -80,20 +80,20 @@ pub unsafe extern "C" fn room(engine: *mut Engine, size: usize) -> *mut u8 {
     engine.input.as_mut_ptr()
 }
 
-/// Where the questions to the host and its answers lie.
+/// Return the address of the exchange buffer for host requests and responses.
 ///
 /// # Safety
-/// `engine` is what `create` gave.
+/// `engine` must be a pointer returned by `create`.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn desk(engine: *mut Engine) -> *mut u8 {
     unsafe { &mut *engine }.environment.journaled_state.database.desk()
 }
 
-/// Run the message, the first `size` bytes of the buffer; gives the place of the result (upper half) and its size (lower half),
-/// which is 0 when the host has stopped it.
+/// Run the message in the first `size` bytes of the buffer. Return the result's pointer (upper 32 bits) and length
+/// (lower 32 bits); the length is 0 if the host aborted the transaction.
 ///
 /// # Safety
-/// `engine` is what `create` gave.
+/// `engine` must be a pointer returned by `create`.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn run(engine: *mut Engine, size: usize) -> u64 {
     let engine = unsafe { &mut *engine };
@@ -110,10 +110,10 @@ pub unsafe extern "C" fn run(engine: *mut Engine, size: usize) -> u64 {
     (engine.output.as_ptr() as u64) << 32 | engine.output.len() as u64
 }
 
-/// What the first `size` bytes of the buffer take after FastLZ compression: see `fastlz.rs`.
+/// Return the FastLZ-compressed size of the first `size` bytes of the buffer; see `fastlz.rs`.
 ///
 /// # Safety
-/// `engine` is what `create` gave.
+/// `engine` must be a pointer returned by `create`.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fastlz_size(engine: *mut Engine, size: usize) -> usize {
     fastlz::size(&unsafe { &*engine }.input[..size])
@@ -179,7 +179,7 @@ impl Engine {
         Ok(FrameInit { depth: 0, memory, frame_input })
     }
 
-    /// revm's own loop over frames (`Handler::run_exec_loop`), with our dispatch of instructions.
+    /// Run revm's frame loop (`Handler::run_exec_loop`) with this crate's instruction dispatch.
     fn run_frames(&mut self, first: FrameInit) -> Result<FrameResult, ContextError<Stopped>> {
         let Engine { environment, frames, precompiles, calls, gas_table, .. } = self;
         let mut next = first;
@@ -190,7 +190,7 @@ impl Engine {
             let place = if is_first { frames.start_init() } else { frames.get_next() };
             let mut result = match EthFrame::init_with_context(place, environment, precompiles, next)? {
                 ItemOrResult::Item(token) => {
-                    // SAFETY: the token is that of the place just asked for.
+                    // SAFETY: the token belongs to the frame slot that was just requested.
                     unsafe { if is_first { frames.end_init(token) } else { frames.push(token) } };
                     None
                 }
@@ -223,14 +223,14 @@ impl Engine {
     }
 }
 
-/// EIP-7610: no contract is created where there is storage. revm looks at code and nonce alone, so such an account is
-/// given a nonce until it has looked.
+/// Enforce EIP-7610: creating a contract at an address with storage fails. revm checks only code and nonce, so such an
+/// account gets a temporary nonce until that check has run.
 fn mark_taken(frame: &FrameInit, environment: &mut Environment) -> Result<Option<Address>, Stopped> {
     let FrameInput::Create(create) = &frame.frame_input else { return Ok(None) };
     let journal = &mut environment.journaled_state;
     let caller = &journal.load_account(create.caller())?.info;
     if frame.depth > CALL_STACK_LIMIT as usize || caller.balance < create.value() {
-        return Ok(None); // it is not begun
+        return Ok(None); // the creation does not start
     }
     let address = create.created_address(caller.nonce);
     journal.database.basic(address)?;

@@ -1,4 +1,4 @@
-//! What crosses the border as bytes. Numbers are little-endian, words of the EVM, addresses and hashes as they are.
+//! Byte formats exchanged with the host. Integers are little-endian; EVM words, addresses and hashes are unchanged.
 
 use crate::{Environment, host::Known};
 use revm::{
@@ -40,13 +40,13 @@ impl<'a> Reader<'a> {
 }
 
 pub enum Target {
-    /// `code_at` is `to`, or what it delegates to.
+    /// `code_at` is `to`, or the account to which `to` delegates.
     Call { to: Address, code_at: Address },
     Create { address: Address },
 }
 
-/// The block (see `block`), then: flags (1: a creation, 2: the calls are to be told), gas, gas price (16 bytes), value, sender,
-/// callee or new contract, where the code is, the accounts that are known, what is warm besides, the data.
+/// The block (see `block`), then: flags (1: creation, 2: trace calls), gas, gas price (16 bytes), value, sender,
+/// callee or new contract, code address, prefetched accounts, additional warm addresses and slots, and the data.
 pub struct Message {
     pub spec: SpecId,
     pub precompiles: u16,
@@ -89,7 +89,7 @@ impl Message {
     }
 }
 
-/// Number, time, gas limit, base fee, blob base fee, fee recipient, randomness.
+/// Decode the block: number, timestamp, gas limit, base fee, blob base fee, fee recipient, prevrandao.
 fn block(reader: &mut Reader<'_>) -> BlockEnv {
     BlockEnv {
         number: U256::from(reader.number()),
@@ -106,7 +106,7 @@ fn block(reader: &mut Reader<'_>) -> BlockEnv {
     }
 }
 
-/// Addresses, each with its slots.
+/// Decode a list of addresses, each with its slots.
 fn warm(reader: &mut Reader<'_>) -> AddressMap<HashSet<StorageKey>> {
     let count = reader.size();
     (0..count)
@@ -117,9 +117,9 @@ fn warm(reader: &mut Reader<'_>) -> AddressMap<HashSet<StorageKey>> {
         .collect()
 }
 
-/// The calls (see `calls.rs`), then the result: how it ended (`reason`), at which opcode, gas left, gas to refund, pages of memory in
-/// use; the output; logs (address, topics, data); accounts that were written (flags: 1 destroyed, 2 new code; nonce,
-/// balance, code, slots that changed).
+/// Encode the call trace (see `calls.rs`), then the result: status (`reason`), last opcode, gas left, gas refund, memory
+/// pages in use; output; logs (address, topics, data); written accounts (flags: 1 destroyed, 2 new code; nonce,
+/// balance, code, changed slots).
 pub fn write(out: &mut Vec<u8>, calls: &[u8], result: &FrameResult, environment: &Environment) {
     blob(out, calls);
     let (journal, before) = (&environment.journaled_state.inner, &environment.journaled_state.database.known);
@@ -133,7 +133,7 @@ pub fn write(out: &mut Vec<u8>, calls: &[u8], result: &FrameResult, environment:
     count(out, journal.logs.len());
     journal.logs.iter().for_each(|one| log(out, one));
     let mut written = written(&journal.journal);
-    // An empty account that was touched goes: the host does that, once the fees are paid.
+    // The host removes touched empty accounts, after the fees are paid.
     let is_swept = |address: &Address| before.get(address).is_some_and(|known| known.exists);
     written.extend(
         journal.state.iter().filter(|(at, it)| it.is_touched() && it.is_empty() && is_swept(at)).map(|(at, _)| *at),
@@ -164,7 +164,7 @@ pub fn write(out: &mut Vec<u8>, calls: &[u8], result: &FrameResult, environment:
     }
 }
 
-/// How a call ended, as far as geth has words for it. A later revm may number its own reasons anew.
+/// Map a call's result to a stable code for geth's error messages; revm's own numbering may change between versions.
 fn reason(ended: InstructionResult) -> u8 {
     use InstructionResult::*;
     match ended {
@@ -178,11 +178,11 @@ fn reason(ended: InstructionResult) -> u8 {
         CreateCollision => 8,
         CreateContractStartingWithEF => 9,
         OpcodeNotFound | NotActivated | InvalidFEOpcode => 10,
-        _ => 2, // out of gas, or what takes all gas as that does
+        _ => 2, // out of gas, or another failure that consumes all gas
     }
 }
 
-/// Accounts that were written, even if they are as before: flashblocks name them.
+/// Accounts that were written, even if unchanged, because flashblocks list them.
 fn written(journal: &[JournalEntry]) -> AddressSet {
     let mut found = AddressSet::default();
     for entry in journal {

@@ -1,5 +1,5 @@
-//! Precompiled contracts. The cheap ones are here, where a way to the host would take longer than they do; the curves
-//! and big numbers are the host's, which has native code and the networks' limits for them.
+//! Precompiles. Cheap ones run here, because calling the host would take longer than the work. Curve and big-number
+//! operations run on the host, which has native code for them and enforces each fork's limits.
 
 use crate::{
     Environment, blake2f, bn254,
@@ -22,7 +22,7 @@ const BN254_ADD: u16 = 6;
 const BLAKE2F: u16 = 9;
 const P256_VERIFY: u64 = 0x100;
 
-/// Which there are, by a number of the host's: the highest of the first twenty, plus `P256_VERIFY` where there is one.
+/// The active precompiles. The host encodes them as the highest consecutive address, plus `P256_VERIFY` if present.
 #[derive(Default)]
 pub struct Precompiled {
     chosen: u16,
@@ -93,7 +93,7 @@ impl PrecompileProvider<Environment> for Precompiled {
 
 type Found = Option<(u64, Vec<u8>)>;
 
-/// Gas left and output; None inside where it failed, None outside where it is the host's.
+/// Return gas left and output. The inner None means that the call failed; the outer None that the host must run it.
 fn own(number: u16, gas: u64, input: &[u8], host: &mut Host) -> Result<Option<Found>, Stopped> {
     let words = (input.len() as u64).div_ceil(32);
     let paid = |price: u64, run: &dyn Fn() -> Vec<u8>| gas.checked_sub(price).map(|left| (left, run()));
