@@ -329,7 +329,7 @@ class FlashblockSource:
     async def _run_long_running(self, builder: FlashblockBuilder, due_s: float) -> float:
         """Execute a long-running transaction, if there is one, and return the flashblock's new due time.
 
-        It runs in a thread, so that the event loop stays responsive. Health frames tell rollup-boost that the builder
+        It runs in a thread, so that the event loop stays responsive. Health frames notify rollup-boost that the builder
         is busy.
         """
         while self._flashblock_builder is builder and (long_running := builder.next_long_running()) is not None:

@@ -1,9 +1,8 @@
-"""The Engine API of an execution client (execution-apis engine/; OP specs protocol/exec-engine), plus flashblock
-endpoints.
+"""The Engine API of an execution client, plus its flashblock endpoints.
 
-Method names, status values and error codes follow the specification. Two extensions: `POST /flashblocks/v1/apply`
-validates a flashblock frame and returns the result, and `POST /flashblocks/v1/payload` returns a payload as
-flashblocks.
+Method names, status values and error codes follow the specifications (execution-apis engine/; OP specs
+protocol/exec-engine). `POST /flashblocks/v1/apply` and `POST /flashblocks/v1/payload` are extensions: the first
+validates a flashblock frame and returns the result, the second returns a payload as flashblocks.
 """
 
 from __future__ import annotations

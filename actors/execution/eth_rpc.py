@@ -141,7 +141,7 @@ class EthRpc:
         ]
 
     async def state_deposits_for(self, transactions: Any) -> list[str]:
-        """flashblocks_partsFor: return deposits that import the fork state these deposits need; empty without a fork."""
+        """flashblocks_partsFor: return deposits that import the fork state these deposits need, if any."""
         if not isinstance(transactions, list):
             raise RpcError(INVALID_PARAMS, "expected an array of raw transactions")
         try:

@@ -1,4 +1,4 @@
-"""Long polling for work that may outlast a caller's timeout: the caller repeats its request until the result is ready."""
+"""Long polling for work that may outlast a timeout: the caller repeats its request until the result is ready."""
 
 from __future__ import annotations
 

@@ -71,5 +71,5 @@ def trigger_times_s(timing: FlashblockTiming, timestamp_s: float, now_s: float) 
 
 
 def is_in_first_half(timing: FlashblockTiming, timestamp_s: float, at_s: float) -> bool:
-    """Return whether at least half of the block time remains at ``at_s`` (Unix seconds), so a flashblock may be late."""
+    """Return whether half the block time or more remains at ``at_s`` (Unix seconds), so a flashblock may be late."""
     return at_s + timing.block_time_ms / 2000 <= timestamp_s

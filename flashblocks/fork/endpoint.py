@@ -37,18 +37,30 @@ class FailureKind(enum.Enum):
 
 
 _MESSAGE_REGEXES: Final = (
-    (FailureKind.RATE_LIMITED, r"rate.?limit|too many requests|limit exceeded|capacity|per second|throttl|exceeded.*(quota|units)"),
+    (
+        FailureKind.RATE_LIMITED,
+        r"rate.?limit|too many requests|limit exceeded|capacity|per second|throttl|exceeded.*(quota|units)",
+    ),
     (FailureKind.BATCH_TOO_LARGE, r"batch"),
     (
         FailureKind.STATE_PRUNED,
         r"missing trie node|state .*(not available|unavailable|histor|pruned)|pruned|archive|old data not available"
         r"|distance to target block|historical state|no state available|state histor|block is too old|world state",
     ),
-    (FailureKind.METHOD_UNSUPPORTED, r"method.*(not (found|available|supported|allowed|exist)|does not exist|disabled)|unsupported"),
-    (FailureKind.LAGGING, r"header not found|unknown block|block not found|header for hash|not find block|resource not found"),
-    (FailureKind.BLOCK_HASH_UNSUPPORTED, r"unmarshal|invalid (argument|type|params|block)|expected|deserializ|did not match|hex string"),
+    (
+        FailureKind.METHOD_UNSUPPORTED,
+        r"method.*(not (found|available|supported|allowed|exist)|does not exist|disabled)|unsupported",
+    ),
+    (
+        FailureKind.LAGGING,
+        r"header not found|unknown block|block not found|header for hash|not find block|resource not found",
+    ),
+    (
+        FailureKind.BLOCK_HASH_UNSUPPORTED,
+        r"unmarshal|invalid (argument|type|params|block)|expected|deserializ|did not match|hex string",
+    ),
     (FailureKind.UNAUTHORIZED, r"unauthori[sz]ed|forbidden|api.?key|authenticat|access denied|invalid project"),
-)  # fmt: skip
+)
 _PATTERNS: Final = tuple((kind, re.compile(words, re.IGNORECASE)) for kind, words in _MESSAGE_REGEXES)
 _HTTP_STATUS_KINDS: Final = {
     401: FailureKind.UNAUTHORIZED,

@@ -211,13 +211,13 @@ def test_long_running_transaction_times_out_once_then_runs_without_deadline(
 
 
 def test_low_gas_transaction_is_long_running_after_two_timeouts(pool: TransactionPool, sign: Sign) -> None:
-    unlucky = sign(0, 0)
-    pool.add(unlucky, now=0)
-    pool.record_overrun(unlucky)
-    assert not pool.is_long_running(unlucky.hash)
-    pool.record_overrun(unlucky)
-    assert pool.is_long_running(unlucky.hash)
-    pool.remove(unlucky.hash)
+    transfer = sign(0, 0)
+    pool.add(transfer, now=0)
+    pool.record_overrun(transfer)
+    assert not pool.is_long_running(transfer.hash)
+    pool.record_overrun(transfer)
+    assert pool.is_long_running(transfer.hash)
+    pool.remove(transfer.hash)
     assert not pool.long_running_hashes()
 
 

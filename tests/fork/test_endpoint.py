@@ -15,7 +15,7 @@ from flashblocks.fork.endpoint import (
 
 
 @pytest.mark.parametrize(
-    ("text", "trouble"),
+    ("text", "kind"),
     [
         ("missing trie node 1234 (path ) state 0x12 is not available", FailureKind.STATE_PRUNED),  # geth
         ("distance to target block exceeds maximum proof window", FailureKind.STATE_PRUNED),  # reth
@@ -35,8 +35,8 @@ from flashblocks.fork.endpoint import (
         ("execution reverted", FailureKind.REJECTED),
     ],
 )
-def test_classifies_provider_error_messages(text: str, trouble: FailureKind):
-    assert classify_failure(text, code=-32000) is trouble
+def test_classifies_provider_error_messages(text: str, kind: FailureKind):
+    assert classify_failure(text, code=-32000) is kind
 
 
 def test_classifies_error_codes_and_http_statuses():

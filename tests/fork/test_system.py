@@ -116,10 +116,10 @@ async def test_swap_on_a_forked_exchange(tmp_path: Path):
         # 1 ether into reserves of 100 and 400, less the 0.3 % fee, as on the live chain.
         assert first["status"] == "0x1"
         assert await owned() == 10**18 * 997 * 4 * 10**20 // (10**20 * 1000 + 10**18 * 997)
-        asked = live.requests
+        requests_before = live.requests
         again = await user.send_and_wait(BOB, *exchange.swap(10**18, bob))
         assert again["status"] == "0x1"
-        assert live.requests == asked, "fetched state is in the chain and is not fetched again"
+        assert live.requests == requests_before, "fetched state is in the chain and is not fetched again"
         for receipt in (first, again):
             await assert_clients_agree(user, int(receipt["blockNumber"], 16))
 
@@ -137,9 +137,9 @@ async def test_swap_with_single_flashblock_blocks(tmp_path: Path):
         assert await user.call_int("eth_call", {"to": token, "data": balance_call}, "latest") > 0
         block = await user.call("eth_getBlockByNumber", receipt["blockNumber"], False)
         assert int(block["gasLimit"], 16) == live.header.gas_limit // 10
-        asked = live.requests
+        requests_before = live.requests
         assert (await user.send_and_wait(BOB, *exchange.swap(10**18, address_of(BOB))))["status"] == "0x1"
-        assert live.requests == asked
+        assert live.requests == requests_before
 
 
 async def test_fork_of_single_flashblock_chain_keeps_gas_per_second(tmp_path: Path):
@@ -149,14 +149,14 @@ async def test_fork_of_single_flashblock_chain_keeps_gas_per_second(tmp_path: Pa
         exchange.live as live,
         forked_cluster(live, tmp_path / "source", block_time_s=SINGLE_FLASHBLOCK_BLOCK_TIME_S) as source,
     ):
-        there = await source.call("eth_getBlockByNumber", "latest", False)
+        source_block = await source.call("eth_getBlockByNumber", "latest", False)
         endpoint = Endpoint(source.system.rpc_url)
         for block_time_s, shares in ((SINGLE_FLASHBLOCK_BLOCK_TIME_S, 1), (2, 10)):
             async with forked_cluster(endpoint, tmp_path / str(shares), block_time_s=block_time_s) as user:
                 receipt = await user.send_and_wait(BOB, *exchange.swap(10**18, address_of(BOB)))
                 assert receipt["status"] == "0x1"
                 block = await user.call("eth_getBlockByNumber", receipt["blockNumber"], False)
-                assert int(block["gasLimit"], 16) == int(there["gasLimit"], 16) * shares
+                assert int(block["gasLimit"], 16) == int(source_block["gasLimit"], 16) * shares
 
 
 async def test_offline_fork_uses_only_the_cache(tmp_path: Path):
@@ -165,13 +165,13 @@ async def test_offline_fork_uses_only_the_cache(tmp_path: Path):
     async with exchange.live as live:
         async with forked_cluster(live, tmp_path, block_time_s=SINGLE_FLASHBLOCK_BLOCK_TIME_S) as user:
             assert (await user.send_and_wait(BOB, *exchange.swap(10**18, address_of(BOB))))["status"] == "0x1"
-        asked = live.requests
+        requests_before = live.requests
         async with forked_cluster(live, tmp_path, offline=True, block_time_s=SINGLE_FLASHBLOCK_BLOCK_TIME_S) as user:
             assert (await user.send_and_wait(BOB, *exchange.swap(10**18, address_of(BOB))))["status"] == "0x1"
             assert await user.call("eth_getTransactionReceipt", data(b"\x01" * 32)) is None
             with pytest.raises(RpcRejected, match="--fork-offline"):
                 await user.call("eth_getBalance", data(b"\x78" * 20), "latest")
-        assert live.requests == asked
+        assert live.requests == requests_before
 
 
 async def test_swap_example_runs(tmp_path: Path):
@@ -271,13 +271,13 @@ async def test_forks_a_flashblocks_chain(tmp_path: Path):
     async with exchange.live as live, forked_cluster(live, tmp_path / "source") as source:
         assert (await source.send_and_wait(BOB, *exchange.swap(10**18, address_of(BOB))))["status"] == "0x1"
         token, balance_call = exchange.balance_of(1, address_of(BOB))
-        asked = {"to": token, "data": balance_call}
-        before = await source.call_int("eth_call", asked, "latest")
+        balance_query = {"to": token, "data": balance_call}
+        before = await source.call_int("eth_call", balance_query, "latest")
         async with forked_cluster(Endpoint(source.system.rpc_url), tmp_path / "fork") as user:
-            assert await user.call_int("eth_call", asked, "latest") == before
+            assert await user.call_int("eth_call", balance_query, "latest") == before
             assert (await user.send_and_wait(BOB, *exchange.swap(10**18, address_of(BOB))))["status"] == "0x1"
-            assert await user.call_int("eth_call", asked, "latest") > before
-            assert await source.call_int("eth_call", asked, "latest") == before
+            assert await user.call_int("eth_call", balance_query, "latest") > before
+            assert await source.call_int("eth_call", balance_query, "latest") == before
 
 
 async def test_new_leader_needs_no_endpoint_for_imported_state(tmp_path: Path):
@@ -290,9 +290,9 @@ async def test_new_leader_needs_no_endpoint_for_imported_state(tmp_path: Path):
         before = await until(lambda: user.system.leader, "a leader")
         await user.system.stop_group(before)
         await until(lambda: user.system.leader not in (None, before), "another leader")
-        asked = live.requests
+        requests_before = live.requests
         assert (await user.send_and_wait(BOB, *exchange.swap(10**18, address_of(BOB))))["status"] == "0x1"
-        assert live.requests == asked
+        assert live.requests == requests_before
         again = await user.call("eth_getTransactionReceipt", first["transactionHash"])
         assert (again["blockNumber"], again["transactionIndex"]) == (first["blockNumber"], first["transactionIndex"])
 

@@ -77,7 +77,7 @@ def _describe_value(state: BlockState, location: StateKey) -> str:
     if slot is not None:
         return str(state.get_storage(address, slot))
     record = state.record(address)
-    return "nobody" if record is None else f"nonce {record[0]}, {record[1]} wei, code 0x{record[2].hash.hex()}"
+    return "no account" if record is None else f"nonce {record[0]}, {record[1]} wei, code 0x{record[2].hash.hex()}"
 
 
 def _first_difference(

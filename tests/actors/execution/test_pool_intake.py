@@ -22,11 +22,11 @@ SPEC, GENESIS, STATE = load_genesis(default_genesis())
 class IntakeHarness:
     """A pool behind a `PoolIntake`, with records of its recoveries and callbacks."""
 
-    def __init__(self, *, believes: bool = False) -> None:
+    def __init__(self, *, trust_senders: bool = False) -> None:
         self.pool = TransactionPool(SPEC, PoolHead.from_header(SPEC, GENESIS.header, STATE))
         self.recovered = 0
         self.submitted: list[tuple[bytes, bool]] = []
-        self._intake = PoolIntake(self.pool, self._recover, self._on_submitted, trust_senders=believes)
+        self._intake = PoolIntake(self.pool, self._recover, self._on_submitted, trust_senders=trust_senders)
 
     async def _recover(self, transactions: Sequence[Transaction]) -> None:
         self.recovered += len(transactions)
@@ -43,10 +43,12 @@ class IntakeHarness:
 
 
 @pytest.mark.parametrize(
-    ("believes", "trusted", "sender"), [(True, True, BOB), (True, False, ALICE), (False, True, ALICE)]
+    ("trust_senders", "trusted", "sender"), [(True, True, BOB), (True, False, ALICE), (False, True, ALICE)]
 )
-async def test_claimed_sender_is_used_only_if_trusted_and_enabled(believes: bool, trusted: bool, sender: bytes) -> None:
-    pool = IntakeHarness(believes=believes)
+async def test_claimed_sender_is_used_only_if_trusted_and_enabled(
+    trust_senders: bool, trusted: bool, sender: bytes
+) -> None:
+    pool = IntakeHarness(trust_senders=trust_senders)
     assert await pool.forward(ForwardedTransaction(1, to_bytes(signed_transfer_hex()), BOB), trusted=trusted) == [
         ForwardResult(1)
     ]

@@ -59,10 +59,10 @@ def test_shared_result_skips_sender_recovery_and_long_runs(block_factory, stream
     follower, errors = follow_with_partial_results(block_factory, stream, partial_results)
     assert errors == [None] * 3
     assert len(ran) <= 1, "only the short deposit of index 0 is executed"
-    here, there = (each.followed_block(stream[0].payload_id) for each in (follower, reference))
+    actual, expected = (each.followed_block(stream[0].payload_id) for each in (follower, reference))
     for index in range(3):
-        assert here.sealed(index).receipts == there.sealed(index).receipts
-        assert here.sealed(index).state.root == there.sealed(index).state.root
+        assert actual.sealed(index).receipts == expected.sealed(index).receipts
+        assert actual.sealed(index).state.root == expected.sealed(index).state.root
     monkeypatch.undo()
     # Later transactions build on the same state, also from an earlier index.
     for index in (1, 2):
@@ -85,13 +85,13 @@ def test_shared_run_can_be_rolled_back(block_factory, stream, partial_results):
     assert working.seal().header.hash == before
 
 
-@pytest.mark.parametrize("lie", ["another sender", "another run", "a run cut short"])
-def test_block_hash_exposes_wrong_shared_result(block_factory, stream, partial_results, lie):
+@pytest.mark.parametrize("corruption", ["another sender", "another run", "a run cut short"])
+def test_block_hash_exposes_wrong_shared_result(block_factory, stream, partial_results, corruption):
     senders = list(partial_results[1].senders)
     runs = dict(partial_results[1].runs)
-    if lie == "another sender":
+    if corruption == "another sender":
         senders[0] = TEST_ACCOUNTS[2].address
-    elif lie == "another run":
+    elif corruption == "another run":
         runs[1] = runs[1].replace(b"\x07", b"\x08")
     else:
         runs[1] = runs[1][:-9]
@@ -169,13 +169,15 @@ def test_shared_outcome_skips_execution_and_allows_building_on(
         patched.setattr(OpenBlock, "append", None)
         patched.setattr(transaction_module, "recover_address", None)
         follower, bad_results = follow_with_full_results(block_factory, stream, full_results, ask_at)
-        here, there = (each.followed_block(stream[0].payload_id) for each in (follower, validator))
+        actual, expected = (each.followed_block(stream[0].payload_id) for each in (follower, validator))
         for index in (2, 0, 1):
-            assert here.sealed(index) == msgspec.structs.replace(there.sealed(index), state=here.sealed(index).state)
-            assert here.sealed(index).state.root == there.sealed(index).state.root
+            assert actual.sealed(index) == msgspec.structs.replace(
+                expected.sealed(index), state=actual.sealed(index).state
+            )
+            assert actual.sealed(index).state.root == expected.sealed(index).state.root
     assert bad_results == []
     for index in range(3):
-        continued = [each.fork_open_block(index) for each in (here, there)]
+        continued = [each.fork_open_block(index) for each in (actual, expected)]
         for working in continued:
             working.append(block_factory.transfer(2, 0))
         assert continued[0].seal().header.hash == continued[1].seal().header.hash
@@ -187,10 +189,10 @@ def test_block_from_shared_outcomes_joins_the_chain(block_factory, stream, valid
     follower, bad_results = follow_with_full_results(block_factory, stream, full_results)
     for each in (follower, validator):
         assert each.insert_into_chain(stream[-1].diff.block_hash)
-    here, there = (each.chain.block_in_memory(stream[-1].diff.block_hash) for each in (follower, validator))
-    assert (here.header, here.receipts) == (there.header, there.receipts)
-    assert [tx.sender for tx in here.transactions] == [tx.sender for tx in there.transactions]
-    assert here.state.root == there.state.root and bad_results == []
+    actual, expected = (each.chain.block_in_memory(stream[-1].diff.block_hash) for each in (follower, validator))
+    assert (actual.header, actual.receipts) == (expected.header, expected.receipts)
+    assert [tx.sender for tx in actual.transactions] == [tx.sender for tx in expected.transactions]
+    assert actual.state.root == expected.state.root and bad_results == []
 
 
 def test_wrong_outcome_triggers_full_reexecution(block_factory, stream, validator, full_results):
@@ -216,16 +218,16 @@ def test_ignores_outcome_of_another_flashblock(block_factory, stream, full_resul
     assert result.status == "VALID" and follower.followed_block(stream[0].payload_id).steps[1].shared_result is None
 
 
-@pytest.mark.parametrize("believes", [True, False])
+@pytest.mark.parametrize("uses_shared_results", [True, False])
 def test_import_of_partly_followed_block_executes_only_the_rest(
-    block_factory, stream, validator, full_results, believes, monkeypatch
+    block_factory, stream, validator, full_results, uses_shared_results, monkeypatch
 ):
     follower = (
         follow_with_full_results(block_factory, stream[:2], full_results[:2])[0]
-        if believes
+        if uses_shared_results
         else PayloadFollower(block_factory.chain())
     )
-    if not believes:
+    if not uses_shared_results:
         assert [follower.apply(each).status for each in stream[:2]] == ["VALID"] * 2
     block = validator.followed_block(stream[0].payload_id).sealed().block
     known = follower.decoded_prefix(block)

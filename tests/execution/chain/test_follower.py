@@ -101,10 +101,10 @@ def test_rejects_wrong_base_fields(block_factory: Any, field: str, value: Any) -
 def test_accepts_omitted_optional_fields_and_extra_balances(block_factory: Any) -> None:
     stream = build_stream(block_factory)
     bare = replace(stream[0], metadata=replace(stream[0].metadata, new_account_balances={}, receipts={}))
-    wordy = {**stream[1].metadata.new_account_balances, b"\x77" * 20: 0}
+    extra_balances = {**stream[1].metadata.new_account_balances, b"\x77" * 20: 0}
     follower = PayloadFollower(block_factory.chain())
     assert follower.apply(change_diff(blob_gas_used=None)(bare)).status == "VALID"
-    assert follower.apply(change_metadata(new_account_balances=wordy)(stream[1])).status == "VALID"
+    assert follower.apply(change_metadata(new_account_balances=extra_balances)(stream[1])).status == "VALID"
 
 
 def test_error_names_invalid_transaction_and_late_deposit(block_factory: Any) -> None:

@@ -160,7 +160,7 @@ def test_blocks_with_logs_are_found_without_reading_the_others(block_factory: An
 def test_batch_indexing_misses_no_transaction_across_a_reorg(block_factory: Any, tmp_path: Path) -> None:
     count = persistence.INDEX_BATCH_BLOCKS_MIN
     ours = block_factory.blocks(2 * count)
-    theirs = block_factory.blocks(2 * count + 2, randao=8)
+    side_branch = block_factory.blocks(2 * count + 2, randao=8)
     opened = PersistedChain(block_factory, tmp_path)
     index = opened.persistence.transaction_index
     opened.extend(ours[: count - 1])
@@ -168,11 +168,11 @@ def test_batch_indexing_misses_no_transaction_across_a_reorg(block_factory: Any,
     assert index.last_indexed == 0
     opened.extend(ours[count - 1 :])
     assert opened.persistence.maintain(opened.chain)
-    opened.extend(theirs)  # a reorg in the middle of an indexing batch
+    opened.extend(side_branch)  # a reorg in the middle of an indexing batch
     opened.run_maintenance()
     assert index.last_indexed == 2 * count + 2
-    numbers = [index.find(decode_transaction(block.transactions[1]).hash) for block in theirs]
-    assert numbers == [block.header.number for block in theirs]
+    numbers = [index.find(decode_transaction(block.transactions[1]).hash) for block in side_branch]
+    assert numbers == [block.header.number for block in side_branch]
     opened.close()
 
 
@@ -221,13 +221,13 @@ def test_torn_tail_loses_only_the_torn_records(block_factory: Any, tmp_path: Pat
 
 def test_side_chains_and_reorgs_survive(block_factory: Any, tmp_path: Path) -> None:
     ours = block_factory.blocks(3)
-    theirs = block_factory.blocks(2, randao=8)
+    side_branch = block_factory.blocks(2, randao=8)
     opened = PersistedChain(block_factory, tmp_path)
     opened.extend(ours)
-    opened.extend(theirs)
+    opened.extend(side_branch)
     opened.close()
     again = PersistedChain(block_factory, tmp_path)
-    assert again.chain.head.hash == theirs[1].hash and again.chain.by_number(3) is None
+    assert again.chain.head.hash == side_branch[1].hash and again.chain.by_number(3) is None
     again.chain.set_head(ours[2].hash)
     assert again.chain.head.hash == ours[2].hash
     again.close()
@@ -281,15 +281,15 @@ def test_reading_a_corrupt_old_block_raises_store_corrupt(block_factory: Any, tm
 
 def test_a_snapshot_of_an_abandoned_branch_is_not_used(block_factory: Any, tmp_path: Path) -> None:
     ours = block_factory.blocks(SNAPSHOT_DEPTH_BLOCKS + 2)
-    theirs = block_factory.blocks(2, randao=8)
+    side_branch = block_factory.blocks(2, randao=8)
     opened = PersistedChain(block_factory, tmp_path, every=1)
     opened.extend(ours)
     opened.run_maintenance()
     assert [snapshot.metadata.number for snapshot in load_snapshots(tmp_path)] == [2]
-    opened.extend(theirs)
+    opened.extend(side_branch)
     opened.close()
     again = PersistedChain(block_factory, tmp_path)
-    assert again.chain.head.hash == theirs[1].hash and again.chain.first.number == 0
+    assert again.chain.head.hash == side_branch[1].hash and again.chain.first.number == 0
     again.close()
 
 
