@@ -14,21 +14,34 @@ import msgspec
 
 from flashblocks.cli.output import CommandError, print_json, print_line
 
-VIOLATION_STATUS, NOTHING_SEEN_STATUS = 1, 2
+VIOLATION_STATUS = 1
+NOTHING_SEEN_STATUS = 2
 STEP_S = 0.25
 REPORT_INTERVAL_S = 30.0
 
 
 def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
     """Add the options of ``flashblocks audit`` to *parser*."""
-    parser.add_argument("--stream", required=True, metavar="WSS", help="a stream of Flashblocks or Subblocks")
     parser.add_argument(
-        "--rpc", required=True, metavar="HTTPS", help="a node of the same network, for its sealed blocks"
+        "--stream", required=True, metavar="WSS", help="WebSocket URL of the Flashblocks or Subblocks stream"
     )
-    parser.add_argument("--duration", type=float, help="seconds; without it until Ctrl-C")
-    parser.add_argument("--report", type=Path, metavar="FILE", help="keep a page of it here, renewed as it goes on")
     parser.add_argument(
-        "--json", action="store_true", help="a JSON object a line: each block, each finding, the figures"
+        "--rpc",
+        required=True,
+        metavar="HTTPS",
+        help="JSON-RPC URL of a node of the same network, used to fetch sealed blocks",
+    )
+    parser.add_argument("--duration", type=float, metavar="S", help="seconds to run the audit (default: until Ctrl-C)")
+    parser.add_argument(
+        "--report",
+        type=Path,
+        metavar="FILE",
+        help=f"write an HTML report to this file, updated every {REPORT_INTERVAL_S:.0f} s (default: no report)",
+    )
+    parser.add_argument(
+        "--json",
+        action="store_true",
+        help="print one JSON object per line: each block, each violation, and finally the statistics",
     )
 
 
@@ -37,7 +50,7 @@ def run(options: argparse.Namespace) -> int:
     from flashblocks.chaos.audit.auditor import Audit
 
     if options.duration is not None and options.duration <= 0:
-        raise CommandError("--duration must be more than 0")
+        raise CommandError("--duration must be greater than 0")
     audit = Audit(options.stream, time.time())
     with suppress(KeyboardInterrupt):
         asyncio.run(_run_audit(audit, options))
@@ -51,7 +64,7 @@ def run(options: argparse.Namespace) -> int:
 
         Console().print(statistics_table(figures))
     if not figures.flashblocks:
-        raise CommandError("no flashblock was seen in a sealed block: nothing was judged", NOTHING_SEEN_STATUS)
+        raise CommandError("nothing was checked: no flashblock of a sealed block was received", NOTHING_SEEN_STATUS)
     return VIOLATION_STATUS if figures.found else 0
 
 

@@ -17,7 +17,8 @@ VIOLATIONS_SHOWN_MAX = 8
 
 def live_panel(audit: Audit, now: float, width: int) -> RenderableType:
     """Render the audit's current position, statistics and latest violations."""
-    figures, last = audit.stats(now), audit.last
+    figures = audit.stats(now)
+    last = audit.last
     where = "waiting for a flashblock" if last is None else f"block {last.number}, index {last.index}"
     if last is not None and now - last.at > 1:
         where += f", {now - last.at:.0f} s ago"
@@ -32,7 +33,7 @@ def live_panel(audit: Audit, now: float, width: int) -> RenderableType:
     for line in lines:
         line.no_wrap = True
     s = int(now - audit.started_at)
-    footer = f"{s // 3600:d}:{s // 60 % 60:02d}:{s % 60:02d} · Ctrl-C ends the audit"
+    footer = f"{s // 3600:d}:{s // 60 % 60:02d}:{s % 60:02d} · Ctrl-C stops the audit"
     return Panel(
         Group(Text(where), "", statistics_table(figures), "", *lines),
         title=audit.source,
@@ -44,26 +45,27 @@ def live_panel(audit: Audit, now: float, width: int) -> RenderableType:
 
 def statistics_table(figures: AuditStats) -> Table:
     """Render the audit statistics, one per row."""
-    interval, sealed = figures.interval, figures.until_sealed
+    interval = figures.interval
+    sealed = figures.until_sealed
     broken = figures.not_in_block + figures.moved
     rows = [
-        ("judged", f"{figures.blocks} blocks, {figures.flashblocks} flashblocks"),
+        ("checked", f"{figures.blocks} blocks, {figures.flashblocks} flashblocks"),
         ("preconfirmed", f"{figures.transactions} transactions"),
-        ("  did not hold", f"{broken} ({figures.broken_percent:.4f} %)"),
-        ("  not in their block", f"{figures.not_in_block}, {figures.came_later} of them in a later one"),
-        ("  in another order", f"{figures.moved}"),
+        ("  not honoured", f"{broken} ({figures.broken_percent:.4f} %)"),
+        ("  not in their block", f"{figures.not_in_block}, of which {figures.came_later} in a later block"),
+        ("  reordered", f"{figures.moved}"),
         (
-            "between flashblocks",
+            "flashblock interval",
             f"{interval.p50:.0f} ± {interval.deviation:.0f} ms, p99 {interval.p99:.0f}, longest {interval.most:.0f}",
         ),
-        ("until sealed", f"p50 {sealed.p50:.0f} ms, p99 {sealed.p99:.0f}, longest {sealed.most:.0f}"),
-        ("findings", ", ".join(f"{count} × {rule}" for rule, count in figures.found.items()) or "none"),
+        ("time to seal", f"p50 {sealed.p50:.0f} ms, p99 {sealed.p99:.0f}, longest {sealed.most:.0f}"),
+        ("violations", ", ".join(f"{count} × {rule}" for rule, count in figures.found.items()) or "none"),
         ("connections", f"{figures.connections}"),
     ]
     grid = Table.grid(padding=(0, 3))
     for name, value in rows:
-        grid.add_row(name, Text(value, "red" if name == "findings" and figures.found else ""))
+        grid.add_row(name, Text(value, "red" if name == "violations" and figures.found else ""))
     if figures.unanswered or figures.unjudged:
-        text = f"{figures.unanswered} calls unanswered, {figures.unjudged} flashblocks not judged: {figures.rpc_error}"
+        text = f"{figures.unanswered} calls failed, {figures.unjudged} flashblocks not checked: {figures.rpc_error}"
         grid.add_row("RPC", text)
     return grid

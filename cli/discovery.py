@@ -20,7 +20,18 @@ CONTROLLER_S_MAX = 2.0
 
 def add_name_option(parser: argparse.ArgumentParser) -> None:
     """Add the ``--name`` option shared by all commands that act on a running cluster."""
-    parser.add_argument("--name", default=None, help="which cluster, when more than one is running")
+    parser.add_argument(
+        "--name", default=None, help="name of the running cluster (default: the only one, else the one named 'default')"
+    )
+
+
+def add_jwt_secret_option(parser: argparse.ArgumentParser) -> None:
+    """Add the ``--jwt-secret`` option shared by all commands that call admin methods."""
+    parser.add_argument(
+        "--jwt-secret",
+        metavar="FILE",
+        help="file with the cluster's JWT secret (default: jwt.hex in its data directory)",
+    )
 
 
 def find_cluster(name: str | None) -> RunDirectory:
@@ -33,11 +44,15 @@ def find_cluster(name: str | None) -> RunDirectory:
     if name is None:
         name = next(iter(running)) if len(running) == 1 else DEFAULT_NAME
         if name not in running and running:
-            raise CommandError(f"several clusters are running; say which with --name: {', '.join(running)}")
+            raise CommandError(f"several clusters are running; choose one with --name: {', '.join(running)}")
     if name in running:
         return running[name]
     others = f"; running: {', '.join(running)}" if running else ""
-    hint = "; a host that was booted since has lost its files: ask another one" if watched_addresses() else ""
+    hint = (
+        "; if this host was rebooted, it lost the cluster's run directory: try another host"
+        if watched_addresses()
+        else ""
+    )
     text = f"no cluster named {name!r} is running{others}; start one with: flashblocks up --name {name}{hint}"
     raise CommandError(text)
 
@@ -62,7 +77,7 @@ def _fetch_from_controller(run: RunDirectory) -> dict[str, Any] | None:
 
     content = asyncio.run(fetch_first([f"{url}/{run.endpoints.name}" for url in state.keeper_urls], CONTROLLER_S_MAX))
     if content is None:
-        print_notice("the keeper does not answer: process ids and restarts may be old")
+        print_notice("the cluster controller is not responding; pids and restart counts may be stale")
         return None
     write_atomically(run.endpoints, content)
     found: dict[str, Any] = orjson.loads(content)
@@ -84,5 +99,5 @@ def read_cluster_secret(directory: RunDirectory, found: dict[str, Any], path: st
 
     secret = find_secret(found, directory.endpoints, Path(path) if path else None)
     if secret is None:
-        raise CommandError(f"no secret in {path or found['jwt_secret']}; say where it is with --jwt-secret")
+        raise CommandError(f"no JWT secret at {path or found['jwt_secret']}; pass its path with --jwt-secret")
     return secret

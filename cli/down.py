@@ -14,11 +14,18 @@ from flashblocks.cli.output import CommandError, print_line, print_notice
 
 def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
     """Add the options of ``flashblocks down`` to *parser*."""
-    parser.add_argument("--name", default=None, help="which cluster (default: the default one, else the only one)")
     parser.add_argument(
-        "--address", metavar="RAY", default=None, help="end a cluster on many hosts whose files this host does not have"
+        "--name", default=None, help="name of the cluster to stop (default: the only one, else the one named 'default')"
     )
-    parser.add_argument("--all", action="store_true", help="every cluster of this user, crashed ones too")
+    parser.add_argument(
+        "--address",
+        metavar="RAY",
+        default=None,
+        help="Ray address of a multi-host cluster, or 'auto' on a Ray host (default: read from the run directory)",
+    )
+    parser.add_argument(
+        "--all", action="store_true", help="stop all clusters of this user and clean up after crashed ones"
+    )
 
 
 def run(options: argparse.Namespace) -> int:
@@ -38,7 +45,7 @@ def run(options: argparse.Namespace) -> int:
         print_line("nothing is running")
         if watched_addresses():
             print_line(
-                "a system on many hosts whose files this host has lost: flashblocks down --address auto [--name NAME]"
+                "to stop a multi-host cluster whose files this host lost: flashblocks down --address auto [--name NAME]"
             )
     for directory in runs:
         if directory.is_multi_host():
@@ -51,7 +58,7 @@ def run(options: argparse.Namespace) -> int:
 
 
 def _tear_down(directory: RunDirectory, address: str = "") -> int:
-    print_notice(f"{directory.name}: ending its actors on all hosts …")
+    print_notice(f"{directory.name}: stopping actors on all hosts …")
     try:
         result = tear_down(directory, address)
     except MissingRayToken as error:
@@ -65,14 +72,16 @@ def format_teardown(directory: RunDirectory, result: TeardownResult) -> list[str
     """Return output lines that summarize a multi-host teardown, including hosts that need manual cleanup."""
     name = directory.name
     if result.error:
-        return [f"{name}: Ray does not answer ({result.error}); only this host's files were removed"]
-    lines = [f"{name}: {result.actors} actors ended, files removed on {len(result.cleaned)} hosts; Ray goes on"]
+        return [f"{name}: Ray did not respond ({result.error}); only this host's files were removed"]
+    lines = [
+        f"{name}: {result.actors} actors stopped, files removed on {len(result.cleaned)} hosts; Ray is still running"
+    ]
     if result.silent:
-        lines.append(f"{name}: no answer from {', '.join(result.silent)}: remove {directory.path} there by hand")
+        lines.append(f"{name}: no response from {', '.join(result.silent)}: remove {directory.path} there manually")
     return lines
 
 
 def _format_result(name: str, was_running: bool, existed: bool) -> str:
     if was_running:
-        return f"{name}: ended; no process, port or temporary file is left"
-    return f"{name}: was not running; cleaned up what a crash had left" if existed else f"{name}: was not running"
+        return f"{name}: stopped; no process, port or temporary file is left"
+    return f"{name}: was not running; cleaned up after a crash" if existed else f"{name}: was not running"

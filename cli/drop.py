@@ -7,25 +7,37 @@ import asyncio
 from collections.abc import Mapping
 from typing import Any
 
-from flashblocks.cli.discovery import add_name_option, find_cluster, load_endpoints, read_cluster_secret
+from flashblocks.cli.discovery import (
+    add_jwt_secret_option,
+    add_name_option,
+    find_cluster,
+    load_endpoints,
+    read_cluster_secret,
+)
 from flashblocks.cli.output import CommandError, print_json, print_line
 
 RESPONSE_S_MAX = 25.0
-HASH_CHARACTERS, ADDRESS_CHARACTERS = 66, 42
+HASH_CHARACTERS = 66
+ADDRESS_CHARACTERS = 42
 ALL = "all"
 
 
 def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
     """Add the options of ``flashblocks drop`` to *parser*."""
-    parser.add_argument("what", help="a transaction's hash, an account (all that it sent), or: all")
-    parser.add_argument("--jwt-secret", metavar="FILE", help="the cluster's secret (default: in its data directory)")
+    parser.add_argument(
+        "what",
+        metavar=f"TXHASH|ADDRESS|{ALL}",
+        help=f"the pending transactions to drop: one by its hash, those of a sender address, or '{ALL}'",
+    )
+    add_jwt_secret_option(parser)
     add_name_option(parser)
-    parser.add_argument("--json", action="store_true", help="machine-readable")
+    parser.add_argument("--json", action="store_true", help="print the number of dropped transactions as JSON")
 
 
 def run(options: argparse.Namespace) -> int:
     """Drop the transactions everywhere. Exit with 1 if none was pending or a node did not respond."""
-    call, run_directory = _rpc_call_for(options.what), find_cluster(options.name)
+    call = _rpc_call_for(options.what)
+    run_directory = find_cluster(options.name)
     found = load_endpoints(run_directory)
     secret = read_cluster_secret(run_directory, found, options.jwt_secret)
     responses = asyncio.run(_call_all(found, secret, call))
@@ -33,7 +45,11 @@ def run(options: argparse.Namespace) -> int:
     if options.json:
         print_json({"dropped": dropped})
     else:
-        print_line(f"dropped {dropped}" if dropped else "nothing of that waits; what a flashblock shows is not dropped")
+        print_line(
+            f"dropped {dropped}"
+            if dropped
+            else "no matching pending transaction; preconfirmed transactions cannot be dropped"
+        )
     return 0 if dropped else 1
 
 
@@ -45,7 +61,7 @@ def _rpc_call_for(subject: str) -> tuple[str, ...]:
         return "admin_dropTransaction", subject
     if subject.startswith("0x") and len(subject) == ADDRESS_CHARACTERS:
         return "admin_dropSenderTransactions", subject
-    raise CommandError(f"expected a transaction's hash, an account or: {ALL}; got {subject!r}")
+    raise CommandError(f"expected a transaction hash, an address or '{ALL}'; got {subject!r}")
 
 
 async def _call_all(found: Mapping[str, Any], secret: bytes, call: tuple[str, ...]) -> list[Any]:
@@ -55,7 +71,8 @@ async def _call_all(found: Mapping[str, Any], secret: bytes, call: tuple[str, ..
     """
     from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 
-    responses, failed = [], []
+    responses = []
+    failed = []
     for entry in found["rpc_nodes"] or found["ingress"]:
         client = RpcClient(entry["http"], jwt_secret=secret, timeout_s=RESPONSE_S_MAX)
         try:

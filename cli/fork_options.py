@@ -19,7 +19,8 @@ from flashblocks.wire.forwarded_for import is_loopback
 
 CALLS_PER_S_MAX = 100_000.0
 TAGS = ("latest", "safe", "finalized")
-HASH_DIGITS, NUMBER_DIGITS_MAX = 64, 16
+HASH_DIGITS = 64
+NUMBER_DIGITS_MAX = 16
 
 
 class ForkSetup(NamedTuple):
@@ -43,30 +44,41 @@ class ForkSetup(NamedTuple):
 
 def configure(parser: argparse.ArgumentParser) -> None:
     """Add the fork options to *parser*."""
-    group = parser.add_argument_group("a fork of a live chain")
+    group = parser.add_argument_group("forking a live chain")
     group.add_argument(
         "--fork",
         metavar="URL",
         type=_parse_url,
         action="append",
         default=[],
-        help="go on from a live chain's newest block, with its contracts and accounts; repeated: others to ask",
+        help="fork the live chain at this JSON-RPC URL, with its contracts and accounts; repeat to add fallback "
+        "endpoints",
     )
     group.add_argument(
-        "--fork-block", metavar="NUMBER|HASH", type=_parse_block, default=None, help="from this block instead"
+        "--fork-block",
+        metavar="NUMBER|HASH",
+        type=_parse_block,
+        default=None,
+        help="block to fork from: a number, a hash, 'safe' or 'finalized' (default: latest)",
     )
     group.add_argument(
-        "--fork-offline", action="store_true", help="ask nobody: all that is needed was read on an earlier start"
+        "--fork-offline",
+        action="store_true",
+        help="use only the state cached by an earlier run; never contact the endpoint",
     )
     group.add_argument(
         "--fork-rate",
         metavar="CALLS",
         type=_parse_rate,
         default=0.0,
-        help="calls per second at most (default: as it answers)",
+        help="maximum calls per second to the fork endpoint (default: no limit)",
     )
     group.add_argument(
-        "--fork-cache", metavar="DIR", type=Path, default=None, help="where what was read is kept (default: ~/.cache)"
+        "--fork-cache",
+        metavar="DIR",
+        type=Path,
+        default=None,
+        help="directory for cached fork state (default: ~/.cache/flashblocks/forks)",
     )
 
 
@@ -78,7 +90,7 @@ def prepare_fork(options: argparse.Namespace) -> ForkSetup | None:
     """
     if not options.fork and not options.fork_offline:
         if options.fork_block:
-            raise CommandError("--fork-block: of which chain? Say --fork URL too")
+            raise CommandError("--fork-block requires --fork URL")
         return None
     _check_conflicting_options(options)
     from flashblocks.actors.cluster.forked_chain import generate_accounts, read_existing_genesis
@@ -91,7 +103,7 @@ def prepare_fork(options: argparse.Namespace) -> ForkSetup | None:
     existing = read_existing_genesis(options.data_dir)
     if existing is not None:
         if options.address is not None:
-            raise CommandError(f"--fork: the chain in {options.data_dir} goes on as it is; start it without --fork")
+            raise CommandError(f"--fork: {options.data_dir} already holds a chain; start it without --fork")
         return ForkSetup(int(existing["config"]["chainId"]), urls=urls, calls_per_s=options.fork_rate)
     wanted = ForkOptions(
         urls=urls,
@@ -103,9 +115,9 @@ def prepare_fork(options: argparse.Namespace) -> ForkSetup | None:
         directory=(options.fork_cache or default_directory()).absolute(),
     )
     if options.address is not None and any(is_loopback(urlsplit(url).hostname or "") for url in urls):
-        print_notice("--fork: every host asks the endpoint itself; a loopback address is another one on each of them")
-    block = f"block {options.fork_block}" if options.fork_block else "the newest block"
-    print_notice(f"reading {block} of {', '.join(display_names(urls)) or str(wanted.directory)} …")
+        print_notice("--fork: each host contacts the endpoint itself, so a loopback address differs between hosts")
+    block = f"block {options.fork_block}" if options.fork_block else "the latest block"
+    print_notice(f"reading {block} from {', '.join(display_names(urls)) or str(wanted.directory)} …")
     generated = generate_accounts()
     try:
         forked = asyncio.run(prepare_fork(wanted, int(time.time()), [account.address for account in generated]))
@@ -126,28 +138,28 @@ def format_fork_summary(endpoints: Mapping[str, Any]) -> list[str]:
     lines = [
         "Fork",
         f"  block        {forked['number']} {forked['hash']} of chain {forked['chainId']}",
-        f"  kept in      {forked['directory']}",
-        "  rich         cast rpc anvil_setBalance ADDRESS WEI, or anvil_impersonateAccount HOLDER",
+        f"  cache        {forked['directory']}",
+        "  get funds    cast rpc anvil_setBalance ADDRESS WEI, or anvil_impersonateAccount HOLDER",
     ]
     if endpoints["chain_id"] == forked["chainId"]:
-        lines.append(
-            "  careful      it has the live chain's id: what you sign here is valid there, too (another: --chain-id)"
-        )
+        lines.append("  warning      same id as the live chain: what you sign here is valid there too (see --chain-id)")
     return lines
 
 
 def _check_conflicting_options(options: argparse.Namespace) -> None:
     for name in ("genesis", "alloc"):
         if getattr(options, name) is not None:
-            raise CommandError(f"--fork and --{name} do not go together")
+            raise CommandError(f"--fork cannot be combined with --{name}")
     if "denim" in dict(options.upgrade):
         raise CommandError(
-            "--fork: the live chain lacks the contract that Denim needs; begin with it: --block-time 0.2"
+            "--fork: the live chain lacks the contract that a Denim upgrade needs; use --block-time 0.2 instead"
         )
     for component in ("op_node", "fallback_el", "builder"):
         if getattr(options, component):
             flag = component.replace("_", "-")
-            raise CommandError(f"--{flag}: such a client needs the whole state of a chain, a fork has parts of it")
+            raise CommandError(
+                f"--{flag} cannot be used with --fork: it needs the whole state, and a fork has only part"
+            )
 
 
 def _parse_url(text: str) -> str:
@@ -157,12 +169,10 @@ def _parse_url(text: str) -> str:
     """
     text = text.strip().strip("\"'").strip()
     if not text:
-        raise argparse.ArgumentTypeError("it is empty: is the variable set that it comes from?")
+        raise argparse.ArgumentTypeError("the URL is empty; is the variable set that should contain it?")
     scheme, host = _scheme_and_host(text if "://" in text else f"//{text}")
     if scheme in ("ws", "wss"):
-        raise argparse.ArgumentTypeError(
-            f"{scheme}:// is its WebSocket: take the http{scheme[2:]}:// address beside it"
-        )
+        raise argparse.ArgumentTypeError(f"{scheme}:// is a WebSocket URL; use the endpoint's http{scheme[2:]}:// URL")
     if not host or scheme not in ("", "http", "https"):
         raise argparse.ArgumentTypeError("expected http://… or https://…")
     return text if scheme else f"{'http' if _is_ip_or_localhost(host) else 'https'}://{text}"
@@ -198,7 +208,9 @@ def _parse_block(text: str) -> str:
             return text.lower()
         if len(digits) <= NUMBER_DIGITS_MAX:
             return str(int(digits, 16))
-    raise argparse.ArgumentTypeError(f"expected a number, the 32 bytes of a hash, or {', '.join(TAGS)}; got {text!r}")
+    raise argparse.ArgumentTypeError(
+        f"expected a block number, a 32-byte hash, or one of {', '.join(TAGS)}; got {text!r}"
+    )
 
 
 def _parse_rate(text: str) -> float:

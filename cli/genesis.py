@@ -12,16 +12,20 @@ from flashblocks.cli.output import CommandError, print_json
 
 def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
     """Add the options of ``flashblocks genesis`` to *parser*."""
-    parser.add_argument("--chain-id", type=int, default=ClusterOptions().chain_id, help="chain id")
-    parser.add_argument("--timestamp", type=int, default=None, help="time of block 0 in seconds (default: now)")
-    parser.add_argument("--jovian-time", type=int, default=0, help="when Jovian begins, in seconds (default: at once)")
-    parser.add_argument("--karst-time", type=int, default=None, help="when Karst begins (default: with Jovian)")
-    parser.add_argument("--lagoon-time", type=int, default=None, help="when Lagoon begins (default: never)")
     parser.add_argument(
-        "--denim-time", type=int, default=None, help="when whole blocks every 200 ms begin (default: never)"
+        "--chain-id", type=int, default=ClusterOptions().chain_id, metavar="ID", help="chain id of the genesis"
     )
-    parser.add_argument("--rollup", action="store_true", help="print the chain's rollup.json instead, for an op-node")
-    parser.add_argument("--json", action="store_true", help="for symmetry; the output is JSON anyway")
+    times = (
+        ("--timestamp", None, "timestamp of block 0, in Unix seconds (default: now)"),
+        ("--jovian-time", 0, "Jovian activation time, in Unix seconds (default: at genesis)"),
+        ("--karst-time", None, "Karst activation time, in Unix seconds (default: same as Jovian)"),
+        ("--lagoon-time", None, "Lagoon activation time, in Unix seconds (default: never)"),
+        ("--denim-time", None, "activation time of Denim's 200 ms blocks, in Unix seconds (default: never)"),
+    )
+    for flag, default, text in times:
+        parser.add_argument(flag, type=int, default=default, metavar="TIME", help=text)
+    parser.add_argument("--rollup", action="store_true", help="print op-node's rollup.json instead of the genesis")
+    parser.add_argument("--json", action="store_true", help="has no effect; the output is always JSON")
 
 
 def run(options: argparse.Namespace) -> int:

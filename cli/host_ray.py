@@ -13,7 +13,7 @@ import signal
 import socket
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from flashblocks.actors.cluster.ray_environment import TOKEN_PATH_DEFAULT
@@ -48,46 +48,85 @@ def app(arguments: Sequence[str]) -> int:
 
 def build_parser() -> argparse.ArgumentParser:
     """Build the argument parser of ``flashblocks ray``."""
-    parser = argparse.ArgumentParser(prog="flashblocks ray", description="Ray on this host of many")
-    verbs = parser.add_subparsers(dest="verb", required=True, metavar="VERB")
-    _add_start_options(verbs.add_parser("start", help="start Ray here and keep it running; does nothing where it runs"))
-    stop = verbs.add_parser("stop", help="end this host's Ray, and nobody else's")
-    stop.add_argument("--node-address", default=None, help="which, where this machine stands for several hosts")
-    stop.set_defaults(run=_stop)
-    restart = verbs.add_parser("restart", help="end this host's Ray and start it as it was, with what is installed now")
-    restart.add_argument("--node-address", default=None, help="which, where this machine stands for several hosts")
-    restart.set_defaults(run=_restart)
-    token = verbs.add_parser("token", help="make the token of a new cluster, unless there is one")
-    token.set_defaults(run=_create_token)
-    listing = verbs.add_parser("ports", help="what Ray listens on, for the firewall")
-    listing.add_argument("--json", action="store_true", help="machine-readable")
-    listing.set_defaults(run=_print_ports)
+    parser = argparse.ArgumentParser(
+        prog="flashblocks ray", description="manage Ray on one host of a multi-host cluster"
+    )
+    verbs = parser.add_subparsers(dest="verb", required=True, metavar="VERB", help="the operation to perform")
+
+    def add_verb(name: str, run: Callable[[argparse.Namespace], int], text: str) -> argparse.ArgumentParser:
+        verb = verbs.add_parser(name, help=text, description=text)
+        verb.set_defaults(run=run)
+        return verb
+
+    start = add_verb("start", _start, "start Ray on this host under a watchdog, unless it is already running")
+    _add_start_options(start)
+    stop = add_verb("stop", _stop, "stop the Ray node that 'flashblocks ray start' started on this host")
+    restart = add_verb("restart", _restart, "restart Ray with its previous options and the currently installed code")
+    for verb in (stop, restart):
+        verb.add_argument(
+            "--node-address",
+            default=None,
+            metavar="IP",
+            help="address of the Ray node, if this machine runs several (default: this host's primary address)",
+        )
+    add_verb("token", _create_token, "create Ray's authentication token for a new cluster, unless it exists")
+    ports = add_verb("ports", _print_ports, "list the ports on which Ray listens, for configuring a firewall")
+    ports.add_argument("--json", action="store_true", help="print the list of ports as JSON")
     return parser
 
 
 def _add_start_options(start: argparse.ArgumentParser) -> None:
-    start.add_argument("--head", action="store_true", help="this host is Ray's head; nothing else runs on it")
-    start.add_argument("--head-address", default="", metavar="HOST[:PORT]", help="the head to join")
+    start.add_argument("--head", action="store_true", help="start the Ray head, which by default runs no components")
     start.add_argument(
-        "--node-address", default=None, help="this host's address (default: the one that faces the head)"
+        "--head-address",
+        default="",
+        metavar="HOST[:PORT]",
+        help="address of the Ray head to join; required without --head",
     )
     start.add_argument(
-        "--edge", default="", metavar="A,B", help="the addresses of the edge hosts; others are sequencers"
+        "--node-address",
+        default=None,
+        metavar="IP",
+        help="this host's IP address (default: its address on the route to the head)",
     )
-    start.add_argument("--resources", default=None, metavar="JSON", help="what this host is for, instead of --edge")
+    start.add_argument(
+        "--edge",
+        default="",
+        metavar="A,B",
+        help="addresses of the edge hosts; a worker that is not listed is a sequencer host (default: none)",
+    )
+    start.add_argument(
+        "--resources",
+        default=None,
+        metavar="JSON",
+        help='role of this host as Ray resources: {"sequencer": 1} or {"edge": 1} (default: derived from --edge)',
+    )
     start.add_argument(
         "--gcs-storage",
         default="",
-        metavar="WHERE",
-        help="rocksdb:/PATH or redis://HOST:PORT, password in $RAY_REDIS_PASSWORD",
+        metavar="URL",
+        help="where the head persists its state: rocksdb:/PATH, or redis://HOST:PORT with the password in "
+        "$RAY_REDIS_PASSWORD (default: in memory, so a failed head is not restarted)",
     )
-    start.add_argument("--autoscaling-config", default="", help="as of ray start; ray up passes it to the head")
-    start.add_argument("--temp-dir", default="", help="Ray's own directory (head only)")
-    start.add_argument("--port-offset", type=int, default=0, help="added to every port of Ray")
-    start.add_argument("--foreground", action="store_true", help="stay, for systemd or a container")
-    start.add_argument("--restart", action="store_true", help="end the Ray of this host first")
-    start.add_argument("--dry-run", action="store_true", help="print environment and command")
-    start.set_defaults(run=_start)
+    start.add_argument(
+        "--autoscaling-config",
+        default="",
+        metavar="FILE",
+        help="cluster config for the head's autoscaler, as supplied by 'ray up' (default: none)",
+    )
+    start.add_argument(
+        "--temp-dir", default="", metavar="DIR", help="Ray's temporary directory; head only (default: Ray's default)"
+    )
+    start.add_argument(
+        "--port-offset", type=int, default=0, metavar="N", help="number added to each of Ray's ports (default: 0)"
+    )
+    start.add_argument(
+        "--foreground", action="store_true", help="run the watchdog in the foreground, for systemd or a container"
+    )
+    start.add_argument("--restart", action="store_true", help="stop Ray on this host first if it is running")
+    start.add_argument(
+        "--dry-run", action="store_true", help="print the environment and 'ray start' command without running it"
+    )
 
 
 def _start(options: argparse.Namespace) -> int:
@@ -107,7 +146,7 @@ def _start(options: argparse.Namespace) -> int:
         print_line(redact_command(config.command))
         return 0
     if not token_path().is_file():
-        raise CommandError(f"there is no token at {token_path()}; make one on one host: flashblocks ray token")
+        raise CommandError(f"no Ray token at {token_path()}; create it on one host with: flashblocks ray token")
     files = WatchdogFiles(wanted.address)
     if options.restart:
         _stop_watchdog(files)
@@ -136,12 +175,12 @@ def _wait_until_running(files: WatchdogFiles, address: str) -> int:
     while time.monotonic() < deadline and (found := files.read_status()) is not None:
         pid, is_running = found
         if is_running:
-            print_line(f"Ray runs on {address} and is kept running (guard: pid {pid}, log: {files.log})")
+            print_line(f"Ray is running on {address} (watchdog pid {pid}, log: {files.log})")
             return 0
         time.sleep(POLL_S)
     tail = files.log.read_bytes()[-LOG_TAIL_BYTES:].decode(errors="replace") if files.log.exists() else ""
-    outlook = "its guard goes on trying" if files.read_status() is not None else "its guard has ended"
-    raise CommandError(f"Ray does not run on {address} yet; {outlook}\n{tail}")
+    outlook = "its watchdog keeps trying" if files.read_status() is not None else "its watchdog has exited"
+    raise CommandError(f"Ray is not running on {address} yet; {outlook}\n{tail}")
 
 
 def _ray_options(options: argparse.Namespace) -> RayOptions:
@@ -182,7 +221,7 @@ def own_address(destination: str = "") -> str:
             probe.connect((destination or PROBE_ADDRESS, PROBE_PORT))
         except OSError as error:
             if destination:
-                raise CommandError(f"no route to {destination} ({error}); say --node-address") from None
+                raise CommandError(f"no route to {destination} ({error}); specify --node-address") from None
             return _only_address()
         address: str = probe.getsockname()[0]
     return address
@@ -192,13 +231,14 @@ def _only_address() -> str:
     """Return the single address of a host that has no default route."""
     found = local_addresses(Path("/proc/net/fib_trie").read_text())
     if len(found) != 1:
-        raise CommandError(f"this host has {len(found)} addresses ({', '.join(found)}); say --node-address")
+        raise CommandError(f"this host has {len(found)} addresses ({', '.join(found)}); specify --node-address")
     return found[0]
 
 
 def local_addresses(fib_trie: str) -> list[str]:
     """Return this host's non-loopback IPv4 addresses from the content of /proc/net/fib_trie."""
-    found, address = [], ""
+    found = []
+    address = ""
     for line in fib_trie.splitlines():
         words = line.split()
         if words[:1] == ["|--"]:
@@ -221,10 +261,10 @@ def _stop(options: argparse.Namespace) -> int:
     address = options.node_address or own_address()
     files = WatchdogFiles(address)
     if files.read_status() is None:
-        print_line(f"no Ray is kept running on {address}")
+        print_line(f"no Ray watchdog is running on {address}")
         return 0
     _stop_watchdog(files)
-    print_line(f"Ray on {address} was ended")
+    print_line(f"stopped Ray on {address}")
     return 0
 
 
@@ -233,7 +273,7 @@ def _restart(options: argparse.Namespace) -> int:
     files = WatchdogFiles(address)
     config = files.read_config() if files.read_status() is not None else None
     if config is None:
-        raise CommandError(f"no Ray is kept running on {address}; start it with: flashblocks ray start")
+        raise CommandError(f"no Ray watchdog is running on {address}; start one with: flashblocks ray start")
     _stop_watchdog(files)
     return _start_watchdog(files, config, address)
 
@@ -257,9 +297,9 @@ def _create_token(options: argparse.Namespace) -> int:
     existed = path.exists()
     write_secret(path)
     if path.stat().st_mode & 0o077:
-        print_notice(f"others can read {path}; it is made private")
+        print_notice(f"{path} was readable by other users; changing its mode to 0600")
         path.chmod(0o600)
-    print_line(f"{path}: {'kept' if existed else 'made'}; ray up delivers it to every host (file_mounts)")
+    print_line(f"{path}: {'exists' if existed else 'created'}; ray up copies it to every host (file_mounts)")
     return 0
 
 

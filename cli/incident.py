@@ -12,7 +12,13 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from flashblocks.cli.discovery import add_name_option, find_cluster, load_endpoints, read_cluster_secret
+from flashblocks.cli.discovery import (
+    add_jwt_secret_option,
+    add_name_option,
+    find_cluster,
+    load_endpoints,
+    read_cluster_secret,
+)
 from flashblocks.cli.output import CommandError, print_json, print_line, print_notice
 
 RESPONSE_S_MAX = 20.0
@@ -27,16 +33,30 @@ Stories = dict[str, Sequence[str]]
 def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
     """Add the options of ``flashblocks incident`` to *parser*."""
     parser.description = (
-        "Each conductor keeps its last few thousand facts and decisions in memory, about a minute and a half. One that "
-        "was killed has lost its own; the others tell what they saw of it. What op-nodes, rollup-boosts and "
-        "websocket-proxies remember is kept with --save as well."
+        "Show each conductor's events and actions around the last leader change. A conductor keeps its last few "
+        "thousand of them (its story, about 90 seconds) in memory. A killed conductor has lost its story, but "
+        "those of the others show what they observed."
     )
-    parser.add_argument("--save", metavar="DIR", type=Path, help="keep all of it, a file for each component")
-    parser.add_argument("--from", metavar="DIR", type=Path, dest="kept", help="read what was kept there instead")
-    parser.add_argument("--seconds", type=float, default=1.0, help="how much before and after the new leader's claim")
-    parser.add_argument("--jwt-secret", metavar="FILE", help="the cluster's secret (default: in its data directory)")
+    parser.add_argument(
+        "--save",
+        metavar="DIR",
+        type=Path,
+        help="save the full stories in this directory, including those of op-nodes, rollup-boosts and proxies "
+        "(default: do not save)",
+    )
+    parser.add_argument(
+        "--from",
+        metavar="DIR",
+        type=Path,
+        dest="kept",
+        help="read stories saved with --save from this directory (default: query the running cluster)",
+    )
+    parser.add_argument(
+        "--seconds", type=float, default=1.0, help="seconds to show before and after the new leader claimed its epoch"
+    )
+    add_jwt_secret_option(parser)
     add_name_option(parser)
-    parser.add_argument("--json", action="store_true", help="machine-readable")
+    parser.add_argument("--json", action="store_true", help="print the timeline as JSON")
 
 
 def run(options: argparse.Namespace) -> int:
@@ -54,18 +74,19 @@ def run(options: argparse.Namespace) -> int:
         try:
             _, moments, ahead_s = read_story(story)
         except (ValueError, KeyError, TypeError, AttributeError) as error:
-            raise CommandError(f"the story of {node} cannot be read: {error}") from None
+            raise CommandError(f"cannot read the story of {node}: {error}") from None
         moments_by_node[node] = [moment._replace(now=moment.now + ahead_s) for moment in moments]
     claim = last_claim_time(moments_by_node)
     if claim is None:
-        raise CommandError("no conductor remembers a change of leader: it was more than a minute or two ago")
+        raise CommandError("no leader change found; conductors keep only the last minute or two of events")
     found = transcript_lines(moments_by_node, claim - options.seconds, claim + options.seconds)
     if options.json:
         print_json({"claimed_at": claim, "lines": msgspec.to_builtins(found)})
     else:
         at = time.strftime("%H:%M:%S", time.localtime(claim))
         print_line(
-            f"Seconds before and after the claim of {at}; -> is what was decided.\n{format_transcript(found, claim)}".rstrip()
+            f"Seconds relative to the epoch claim at {at}; -> marks an action.\n"
+            f"{format_transcript(found, claim)}".rstrip()
         )
     return 0
 
@@ -90,7 +111,7 @@ async def _fetch_stories(options: argparse.Namespace) -> Stories:
                 raise RpcRejected(status, text.decode(errors="replace"))
             return name, text.decode().splitlines()
         except (RpcRejected, RpcNoResponse) as error:
-            print_notice(f"{name} tells nothing: {error}")
+            print_notice(f"cannot fetch the story of {name}: {error}")
             return None
         finally:
             await client.close()
@@ -109,7 +130,7 @@ async def _fetch_stories(options: argparse.Namespace) -> Stories:
             requests.append(fetch(f"proxy-{number}{COMPONENT_SEPARATOR}websocket-proxy", _http_origin(url), "/story"))
     found = dict(response for response in await asyncio.gather(*requests) if response is not None)
     if all(COMPONENT_SEPARATOR in name for name in found):
-        raise CommandError("no conductor answers; look at: flashblocks status")
+        raise CommandError("no conductor responded; check: flashblocks status")
     return found
 
 
@@ -120,7 +141,7 @@ def _save_stories(directory: Path, stories: Stories) -> None:
             (directory / f"{node}{SUFFIX}").write_text("\n".join(story) + "\n")
     except OSError as error:
         raise CommandError(f"--save {directory}: {error.strerror}") from None
-    print_notice(f"what {len(stories)} components remember is in {directory}")
+    print_notice(f"saved the stories of {len(stories)} components in {directory}")
 
 
 def _http_origin(url: str) -> str:
@@ -136,5 +157,5 @@ def _load_stories(directory: Path) -> Stories:
     except (OSError, UnicodeDecodeError) as error:
         raise CommandError(f"--from {directory}: {error}") from None
     if not found:
-        raise CommandError(f"--from {directory}: there is no file *{SUFFIX}")
+        raise CommandError(f"--from {directory}: no *{SUFFIX} files found")
     return found

@@ -41,7 +41,8 @@ class Jaeger:
 
     def find_root_candidates(self, operation: str, tag: str, value: str) -> Sequence[Span]:
         """Return the spans of traces that have an *operation* span with this tag, limited to this run if known."""
-        run, tags = run_name().hex(), {tag: value} if tag else {}
+        run = run_name().hex()
+        tags = {tag: value} if tag else {}
         return self._search("conductor", operation, tags | ({names.RUN: run} if run else {}))
 
     def find_send_span(self, tx_hash: str) -> Span | None:
@@ -66,8 +67,8 @@ class Jaeger:
             except _NoSuchPath:
                 continue
         raise CommandError(
-            f"{self._url} is not where Jaeger is asked for traces: that is its page for browsers, port 16686 as a rule;"
-            " 4317 and 4318 take spans"
+            f"{self._url} is not Jaeger's query service; use the URL of its web UI, usually on port 16686"
+            " (4317 and 4318 only receive spans)"
         )
 
     def _get_spans(self, path: str, read: Callable[[Any], Iterator[Span]]) -> Sequence[Span]:
@@ -86,7 +87,7 @@ class Jaeger:
                 raise _NoSuchPath from None
             raise CommandError(f"Jaeger at {self._url}: {error}: {body[:200].decode(errors='replace')}") from None
         except (OSError, ValueError, KeyError, TypeError) as error:
-            raise CommandError(f"Jaeger at {self._url} does not answer: {error}") from None
+            raise CommandError(f"Jaeger at {self._url} did not respond: {error}") from None
 
 
 def _legacy_search_path(service: str, operation: str, tags: Mapping[str, str]) -> str:

@@ -20,14 +20,24 @@ POLL_S = 0.05
 
 def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
     """Add the subcommands and options of ``flashblocks leader`` to *parser*."""
-    verbs = parser.add_subparsers(dest="verb", required=True, metavar="show|transfer|kill")
-    show = verbs.add_parser("show", help="the leading group and its epoch")
-    transfer = verbs.add_parser("transfer", help="hand the lead to another group")
-    transfer.add_argument("--to", metavar="NAME", help="the group that shall lead (default: the ledger's choice)")
-    kill = verbs.add_parser("kill", help="SIGKILL the leading conductor now, and say who leads then")
-    for each in (show, transfer, kill):
-        add_name_option(each)
-        each.add_argument("--json", action="store_true", help="machine-readable")
+    verbs = parser.add_subparsers(
+        dest="verb", required=True, metavar="show|transfer|kill", help="the operation to perform"
+    )
+    summaries = {
+        "show": "print the leading group and its leader epoch",
+        "transfer": "transfer leadership to another group",
+        "kill": "SIGKILL the leading conductor and print the new leader",
+    }
+    for name, summary in summaries.items():
+        verb = verbs.add_parser(name, help=summary, description=summary)
+        if name == "transfer":
+            verb.add_argument(
+                "--to",
+                metavar="NAME",
+                help="group to make the leader, such as sequencer-2 (default: the leader chooses)",
+            )
+        add_name_option(verb)
+        verb.add_argument("--json", action="store_true", help="print the leader and its epoch as JSON")
 
 
 def run(options: argparse.Namespace) -> int:
@@ -51,7 +61,7 @@ def _print_leader(leader: Mapping[str, Any], as_json: bool, verb: str) -> int:
         print_json(leader)
     else:
         took = f", {leader['took_ms']:.0f} ms after the request" if "took_ms" in leader else ""
-        active = "" if leader["active"] else " (its op-node does not sequence yet)"
+        active = "" if leader["active"] else " (its op-node is not sequencing yet)"
         print_line(f"{leader['group']} {verb}, epoch {leader['epoch']}{active}{took}")
     return 0
 
@@ -73,7 +83,7 @@ async def _current_leader(target: Any, groups: Sequence[Any]) -> dict[str, Any]:
 
     leader = leader_entry(await target.find_leader(groups))
     if leader is None:
-        raise CommandError("no group leads at the moment")
+        raise CommandError("there is no leader at the moment")
     return leader
 
 
@@ -90,7 +100,7 @@ async def _transfer(target: Any, groups: Sequence[Any], wanted: str | None) -> d
     try:
         await _request_transfer(target.client(conductor_urls[old["group"]]), wanted)
     except (RpcRejected, RpcNoResponse) as error:
-        raise CommandError(f"{old['group']} did not hand over: {error}") from None
+        raise CommandError(f"{old['group']} did not transfer leadership: {error}") from None
     return await _wait_for_new_leader(target, groups, old, started)
 
 
@@ -117,7 +127,7 @@ async def _wait_for_new_leader(
         if new is not None and new["active"] and (new["epoch"], new["group"]) != (old["epoch"], old["group"]):
             return {**new, "took_ms": (time.monotonic() - started) * 1000}
         await asyncio.sleep(POLL_S)
-    raise CommandError(f"no new active leader within {TRANSFER_S_MAX:.0f} s; look at: flashblocks status")
+    raise CommandError(f"no new active leader within {TRANSFER_S_MAX:.0f} s; check: flashblocks status")
 
 
 async def _request_transfer(conductor: Any, wanted: str | None) -> None:
@@ -127,5 +137,5 @@ async def _request_transfer(conductor: Any, wanted: str | None) -> None:
     membership = await conductor.call("conductor_clusterMembership", timeout_s=RESPONSE_S_MAX)
     address = next((each["addr"] for each in membership["servers"] if each["id"] == wanted), None)
     if address is None:
-        raise CommandError(f"{wanted} is no member of the Raft cluster")
+        raise CommandError(f"{wanted} is not a member of the Raft cluster")
     await conductor.call("conductor_transferLeaderToServer", wanted, address, timeout_s=RESPONSE_S_MAX)

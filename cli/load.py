@@ -15,11 +15,20 @@ LOST_STATUS = 1
 def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
     """Add the options of ``flashblocks load`` to *parser*."""
     add_name_option(parser)
-    parser.add_argument("--tps", type=float, help="transactions per second")
-    parser.add_argument("--duration", type=float, help="seconds")
-    parser.add_argument("--burst", type=int, help="so many within one second, instead of --tps and --duration")
-    parser.add_argument("--mix", help="transfer (the default), erc20, or both with a comma: taken in turn")
-    parser.add_argument("--json", action="store_true", help="machine-readable")
+    parser.add_argument("--tps", type=float, help="transactions to send per second; required without --burst")
+    parser.add_argument("--duration", type=float, metavar="S", help="seconds to keep sending; required without --burst")
+    parser.add_argument(
+        "--burst",
+        type=int,
+        metavar="N",
+        help="send N transactions within one second, instead of --tps and --duration (default: no burst)",
+    )
+    parser.add_argument(
+        "--mix",
+        metavar="KINDS",
+        help="comma-separated transaction kinds to send in rotation: transfer, erc20 (default: transfer)",
+    )
+    parser.add_argument("--json", action="store_true", help="print the load report as JSON")
 
 
 def run(options: argparse.Namespace) -> int:
@@ -48,14 +57,14 @@ def _rate_and_duration(options: argparse.Namespace) -> tuple[float, float]:
     """Return the rate in transactions per second and the duration in seconds."""
     if options.burst is not None:
         if options.tps is not None or options.duration is not None:
-            raise CommandError("--burst is instead of --tps and --duration")
+            raise CommandError("--burst cannot be combined with --tps or --duration")
         if options.burst <= 0:
-            raise CommandError("--burst must be more than 0")
+            raise CommandError("--burst must be greater than 0")
         return float(options.burst), 1.0
     if options.tps is None or options.duration is None:
-        raise CommandError("give --tps and --duration, or --burst")
+        raise CommandError("specify --tps and --duration, or --burst")
     if options.duration <= 0:
-        raise CommandError("--duration must be more than 0")
+        raise CommandError("--duration must be greater than 0")
     return options.tps, options.duration
 
 
@@ -65,19 +74,23 @@ async def _run(load: Any) -> Any:
 
 def _print_report(report: dict[str, Any]) -> None:
     print_line(
-        f"sent {report['sent']} of {report['due']} due ({report['tps_wanted']:g}/s wanted), "
+        f"sent {report['sent']} of {report['due']} scheduled (target {report['tps_wanted']:g}/s), "
         f"preconfirmed {report['preconfirmed']}, sealed {report['sealed']} ({report['tps_sealed']:g}/s)"
     )
     for key, label in (
-        ("accepted_ms", "due → accepted"),
-        ("preconfirmed_ms", "due → seen on the stream"),
-        ("sealed_ms", "due → sealed"),
+        ("accepted_ms", "scheduled → accepted"),
+        ("preconfirmed_ms", "scheduled → preconfirmed"),
+        ("sealed_ms", "scheduled → sealed"),
     ):
         values = report[key]
         if values:
             print_line(f"  {label:<26}" + "  ".join(f"{name} {value:8.1f} ms" for name, value in values.items()))
-    for key in ("refused", "unknown", "not_sent_in_time"):
+    for key, label in (
+        ("refused", "rejected"),
+        ("unknown", "outcome unknown"),
+        ("not_sent_in_time", "not sent in time"),
+    ):
         if report[key]:
-            print_line(f"  {key.replace('_', ' ')}: {report[key]}")
+            print_line(f"  {label}: {report[key]}")
     for text, count in report["errors"].items():
         print_line(f"  {count} × {text}")

@@ -22,30 +22,30 @@ OPTION_FILE_DEPTH_MAX = 8
 _QUOTED_OR_COMMENT = re.compile(r"""('[^']*'|"(?:\\.|[^"\\])*"|\\.)|(?<!\S)#[^\n]*""", re.DOTALL)
 
 COMMANDS = {
-    "up": ("flashblocks.cli.up", "start a cluster on this machine and show it live"),
-    "down": ("flashblocks.cli.down", "end a cluster and remove everything temporary"),
-    "status": ("flashblocks.cli.status", "what runs, who leads, how healthy each component is"),
-    "watch": ("flashblocks.cli.watch", "the flashblock stream, one line per flashblock"),
-    "leader": ("flashblocks.cli.leader", "show the leader, or hand the lead to another group"),
+    "up": ("flashblocks.cli.up", "start a cluster and show a live view of it"),
+    "down": ("flashblocks.cli.down", "stop a cluster and remove its temporary files"),
+    "status": ("flashblocks.cli.status", "show the leader and the health of every component"),
+    "watch": ("flashblocks.cli.watch", "print the flashblock stream, one line per flashblock"),
+    "leader": ("flashblocks.cli.leader", "show the leader, transfer leadership, or kill the leader"),
     "load": ("flashblocks.cli.load", "send transactions at a fixed rate and report latencies"),
-    "drop": ("flashblocks.cli.drop", "take a stuck transaction out of every pool, and send it no more"),
-    "rewind": ("flashblocks.cli.rewind", "take back what came after a block: for one that nobody can execute"),
-    "trace": ("flashblocks.cli.trace", "where the time of a transaction, block or failover went"),
-    "incident": ("flashblocks.cli.incident", "what every conductor heard and decided around the last change of leader"),
-    "metrics": ("flashblocks.cli.metrics", "every component's metrics as one, and targets for Prometheus"),
-    "drill": ("flashblocks.chaos.cli", "break something on purpose and judge what subscribers saw"),
-    "audit": ("flashblocks.cli.audit", "follow any network's preconfirmations and say which of them held"),
-    "run": ("flashblocks.cli.run", "one component as a plain process, without Ray"),
+    "drop": ("flashblocks.cli.drop", "remove stuck transactions from every pool and stop resending them"),
+    "rewind": ("flashblocks.cli.rewind", "discard all blocks after a given one, to recover from a bad block"),
+    "trace": ("flashblocks.cli.trace", "show where the time of a transaction, block or failover was spent"),
+    "incident": ("flashblocks.cli.incident", "show each conductor's events and actions around the last leader change"),
+    "metrics": ("flashblocks.cli.metrics", "print all components' metrics, or their Prometheus scrape targets"),
+    "drill": ("flashblocks.chaos.cli", "inject faults and check that subscribers lost no preconfirmation"),
+    "audit": ("flashblocks.cli.audit", "check any network's preconfirmations against its sealed blocks"),
+    "run": ("flashblocks.cli.run", "run one component as a plain process, without Ray"),
     "replace-host": (
         "flashblocks.cli.replace_host",
-        "on many hosts: another host takes the place of one that is gone for good",
+        "replace a permanently lost host of a multi-host cluster",
     ),
     "ray": (
         "flashblocks.cli.host_ray",
-        "on many hosts: start Ray on this one and keep it running; its token, its ports",
+        "manage Ray on one host of a multi-host cluster",
     ),
     "genesis": ("flashblocks.cli.genesis", "print the genesis of the development chain"),
-    "replay": ("flashblocks.cli.replay", "execute recorded blocks again and compare every hash"),
+    "replay": ("flashblocks.cli.replay", "re-execute recorded blocks and compare their hashes"),
 }
 
 
@@ -57,7 +57,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return 0
     if words[0] == "--version":
         return _version()
-    command, rest = words[0], words[1:]
+    command = words[0]
+    rest = words[1:]
     if command not in COMMANDS:
         print(f"flashblocks: unknown command {command!r}\n\n{overview()}", file=sys.stderr)
         return 2
@@ -81,11 +82,11 @@ def overview() -> str:
         [
             "usage: flashblocks COMMAND [options]",
             "",
-            "Five sequencers, one chain, a flashblock every 200 ms – and none is lost when the leader dies.",
+            "OP Stack Flashblocks with high availability: a flashblock every 200 ms, none lost when the leader fails.",
             "",
             *lines,
             "",
-            "flashblocks COMMAND --help explains a command; all that only read take --json.",
+            "Run flashblocks COMMAND --help for a command's options. Most commands accept --json.",
         ]
     )
 

@@ -23,9 +23,15 @@ METRICS_ADDRESS_KEYS = ("metrics", "rpc", "engine", "http", "ws")
 def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
     """Add the options of ``flashblocks metrics`` to *parser*."""
     add_name_option(parser)
-    parser.add_argument("--targets", action="store_true", help="print the targets as Prometheus' HTTP discovery wants")
     parser.add_argument(
-        "--serve", metavar="HOST:PORT", help="serve /metrics (all of them) and /targets there until Ctrl-C"
+        "--targets",
+        action="store_true",
+        help="print the scrape targets in Prometheus HTTP service discovery format, instead of the metrics",
+    )
+    parser.add_argument(
+        "--serve",
+        metavar="HOST:PORT",
+        help="serve the merged /metrics and /targets at this address until Ctrl-C (default: print once)",
     )
 
 
@@ -122,7 +128,9 @@ def _serve(address: str, find_endpoints: Callable[[], Mapping[str, Any]]) -> int
         server = ThreadingHTTPServer((host or "127.0.0.1", int(port)), Handler)
     except (OSError, ValueError) as error:
         raise CommandError(f"--serve {address}: {error}") from None
-    print_notice(f"http://{server.server_address[0]!s}:{server.server_address[1]}/metrics and /targets; Ctrl-C ends it")
+    print_notice(
+        f"serving http://{server.server_address[0]!s}:{server.server_address[1]}/metrics and /targets until Ctrl-C"
+    )
     with server:
         server.serve_forever()
     return 0

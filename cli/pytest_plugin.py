@@ -36,7 +36,8 @@ class Chain:
     """A running chain: its URLs, chain id and funded accounts, with helpers for tests."""
 
     def __init__(self, name: str, endpoints: dict[str, Any]) -> None:
-        self.name, self.endpoints = name, endpoints
+        self.name = name
+        self.endpoints = endpoints
         self.url: str = endpoints["rpc"]["http"]
         self.ws_url: str = endpoints["rpc"]["ws"]
         self.stream_urls: list[str] = endpoints["stream"]
@@ -72,7 +73,7 @@ _COMMAND = (str(Path(sys.executable).with_name("flashblocks")),)
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     """Register the ini option `flashblocks_up`."""
-    parser.addini("flashblocks_up", "options of `flashblocks up` for the chain of the tests", default=UP_DEFAULT)
+    parser.addini("flashblocks_up", "options passed to `flashblocks up` to start the test chain", default=UP_DEFAULT)
 
 
 @pytest.fixture(scope="session")

@@ -20,15 +20,16 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
         "--address",
         metavar="RAY",
         default=None,
-        help="a cluster whose files this host does not have (auto: its own Ray)",
+        help="Ray address of the cluster, or 'auto' on a Ray host (default: read from the run directory)",
     )
-    parser.add_argument("old", metavar="OLD", help="address of the host that is gone")
-    parser.add_argument("new", metavar="NEW", help="address of the host that takes its place; Ray must run there")
+    parser.add_argument("old", metavar="OLD", help="address of the lost host")
+    parser.add_argument("new", metavar="NEW", help="address of the replacement host, where Ray must be running")
 
 
 def run(options: argparse.Namespace) -> int:
     """Replace the host, printing progress until all components have their new settings."""
-    name, address = options.name or DEFAULT_NAME, options.address
+    name = options.name or DEFAULT_NAME
+    address = options.address
     if address is None:
         name, address = _local_cluster(options.name)
     try:
@@ -49,8 +50,8 @@ def run(options: argparse.Namespace) -> int:
             elif text := format_event(event):
                 print_line(text)
     if failed or process.returncode:
-        raise CommandError(failed or f"the replacement was given up (status {process.returncode})")
-    print_line(f"{name}: {options.new} has taken the place of {options.old}; put it into cluster.yaml as well")
+        raise CommandError(failed or f"the replacement failed (exit status {process.returncode})")
+    print_line(f"{name}: replaced {options.old} with {options.new}; update cluster.yaml to match")
     return 0
 
 
@@ -59,7 +60,7 @@ def _local_cluster(name: str | None) -> tuple[str, str]:
     directory = find_cluster(name)
     state = directory.read_state()
     if state is None or not state.ray_address:
-        raise CommandError(f"the cluster {directory.name!r} lives on this machine alone; it has no hosts to replace")
+        raise CommandError(f"the cluster {directory.name!r} runs on a single machine; it has no hosts to replace")
     return directory.name, state.ray_address
 
 
@@ -67,11 +68,11 @@ def format_event(event: dict[str, object]) -> str:
     """Return the output line for a controller event, or "" if the event is not shown."""
     match event["event"]:
         case "ordered":
-            return f"order {event['version']} is with {event['hosts']} hosts"
+            return f"cluster spec version {event['version']} delivered to {event['hosts']} hosts"
         case "renewing":
             return f"{event['host']}: restarting with the new addresses"
         case "renewed":
-            return f"{event['host']}: serves"
+            return f"{event['host']}: serving"
         case "host-silent":
-            return f"{event['address']}: does not answer; it is renewed when it is back"
+            return f"{event['address']}: not responding; it will be updated when it returns"
     return ""

@@ -14,17 +14,21 @@ MISMATCH_STATUS = 1
 
 def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
     """Add the options of ``flashblocks replay`` to *parser*."""
-    parser.add_argument("files", nargs="+", metavar="FILE", help="a block with its witness: JSON, perhaps gzipped")
-    parser.add_argument("--sub-blocks", type=int, default=1, help="build the block in this many flashblocks")
+    parser.add_argument(
+        "files", nargs="+", metavar="FILE", help="JSON file, optionally gzipped, with a block and its execution witness"
+    )
+    parser.add_argument(
+        "--sub-blocks", type=int, default=1, metavar="N", help="number of flashblocks to split each block into"
+    )
     parser.add_argument(
         "--trace-cache",
         metavar="DIR",
         type=Path,
-        help="no effect; it was for code that contracts were compiled to",
+        help="has no effect; accepted for compatibility with earlier releases (default: none)",
     )
     # Accepted for compatibility with earlier releases.
     parser.add_argument("--engine", choices=("fast", "stock"), help=argparse.SUPPRESS)
-    parser.add_argument("--json", action="store_true", help="machine-readable")
+    parser.add_argument("--json", action="store_true", help="print the results of all files as JSON")
 
 
 def run(options: argparse.Namespace) -> int:
@@ -34,11 +38,11 @@ def run(options: argparse.Namespace) -> int:
     from flashblocks.execution.replay import ReplayResult
 
     if options.engine is not None:
-        print_notice("--engine has no effect: there is one engine")
+        print_notice("--engine has no effect: there is only one engine")
     if options.sub_blocks < 1:
         raise CommandError("--sub-blocks must be at least 1", 2)
     if options.trace_cache is not None:
-        print_notice("--trace-cache has no effect any more: nothing is compiled from contracts")
+        print_notice("--trace-cache has no effect: contracts are no longer compiled")
     load_engine()
     results: list[ReplayResult] = []
     with ManualCollector() as collector:  # as in the components, garbage collection runs only between blocks

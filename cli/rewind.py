@@ -8,7 +8,13 @@ import time
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from flashblocks.cli.discovery import add_name_option, find_cluster, load_endpoints, read_cluster_secret
+from flashblocks.cli.discovery import (
+    add_jwt_secret_option,
+    add_name_option,
+    find_cluster,
+    load_endpoints,
+    read_cluster_secret,
+)
 from flashblocks.cli.output import CommandError, print_json, print_line, print_notice
 
 LEADER_S_MAX = 20.0
@@ -19,12 +25,14 @@ UNCONFIRMED_STATUS = 1
 
 def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
     """Add the options of ``flashblocks rewind`` to *parser*."""
-    parser.add_argument("block", type=int, help="the last block that stays")
-    parser.add_argument("--reason", required=True, help="why: everybody who listens is told")
-    parser.add_argument("--yes", action="store_true", help="do it; without this, only what would be withdrawn is shown")
-    parser.add_argument("--jwt-secret", metavar="FILE", help="the cluster's secret (default: in its data directory)")
+    parser.add_argument("block", type=int, help="number of the last block to keep, which becomes the head")
+    parser.add_argument("--reason", required=True, help="reason for the rewind, announced to all subscribers")
+    parser.add_argument(
+        "--yes", action="store_true", help="perform the rewind (default: only show what it would discard)"
+    )
+    add_jwt_secret_option(parser)
     add_name_option(parser)
-    parser.add_argument("--json", action="store_true", help="machine-readable")
+    parser.add_argument("--json", action="store_true", help="print the result of the rewind as JSON")
 
 
 def run(options: argparse.Namespace) -> int:
@@ -43,11 +51,11 @@ async def _rewind(urls: Sequence[str], secret: bytes, options: argparse.Namespac
     try:
         statuses = [status for status in await asyncio.gather(*map(_status, clients)) if status is not None]
         if not statuses:
-            raise CommandError("no conductor answers; look at: flashblocks status")
+            raise CommandError("no conductor responded; check: flashblocks status")
         newest = max(statuses, key=lambda status: (status["epoch"], status["number"]))
         _check_block(options.block, newest)
         if not options.yes:
-            print_notice(_format_warning(options.block, newest) + "\nSay it again with --yes to do it.")
+            print_notice(_format_warning(options.block, newest) + "\nRun the command again with --yes to rewind.")
             return UNCONFIRMED_STATUS
         epoch = await _request_rewind(clients, options.block, options.reason)
     finally:
@@ -55,21 +63,22 @@ async def _rewind(urls: Sequence[str], secret: bytes, options: argparse.Namespac
     if options.json:
         print_json({"block": options.block, "epoch": epoch, "withdrawn": newest["sealed"] - options.block})
     else:
-        print_line(f"block {options.block} is the head again since epoch {epoch}; everybody who listens was told")
+        print_line(f"rewound to block {options.block} in epoch {epoch}; all subscribers were notified")
     return 0
 
 
 def _check_block(block: int, newest: Mapping[str, Any]) -> None:
     if not 0 <= block <= newest["sealed"]:
-        raise CommandError(f"block {block}: the newest sealed block is {newest['sealed']}")
+        raise CommandError(f"cannot rewind to block {block}: the latest sealed block is {newest['sealed']}")
 
 
 def _format_warning(block: int, newest: Mapping[str, Any]) -> str:
-    sealed, opened = newest["sealed"], newest["index"] is not None
+    sealed = newest["sealed"]
+    opened = newest["index"] is not None
     count = sealed - block
     blocks = f"{count} sealed block{'' if count == 1 else 's'}"
     what = " and ".join([*([blocks] if count else []), *(["the open block"] if opened else [])]) or "nothing"
-    return f"This withdraws {what} after block {block}: transactions that people saw confirmed."
+    return f"This discards {what} after block {block}, including transactions that users saw confirmed."
 
 
 async def _status(client: Any) -> Mapping[str, Any] | None:
@@ -90,7 +99,8 @@ async def _request_rewind(clients: Sequence[Any], block: int, reason: str) -> in
     from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
     from flashblocks.conductor.proposals import NOT_LEADER
 
-    deadline, problem = time.monotonic() + LEADER_S_MAX, ""
+    deadline = time.monotonic() + LEADER_S_MAX
+    problem = ""
     while time.monotonic() < deadline:
         for client in clients:
             try:
@@ -101,4 +111,4 @@ async def _request_rewind(clients: Sequence[Any], block: int, reason: str) -> in
             except RpcNoResponse as error:
                 problem = f"; {error}"
         await asyncio.sleep(RETRY_S)
-    raise CommandError(f"no group leads with a majority{problem}")
+    raise CommandError(f"no leader with a quorum{problem}")

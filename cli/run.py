@@ -25,7 +25,10 @@ def configure(parser: argparse.ArgumentParser, arguments: list[str]) -> None:
     parser.formatter_class = argparse.HelpFormatter
     parser.allow_abbrev = False  # settings may share a prefix
     parser.add_argument(
-        "component", choices=sorted(COMPONENTS), metavar="COMPONENT", help=", ".join(sorted(COMPONENTS))
+        "component",
+        choices=sorted(COMPONENTS),
+        metavar="COMPONENT",
+        help=f"the component to run: {', '.join(sorted(COMPONENTS))}; add --help after it to list its settings",
     )
     parser.add_argument("command", nargs="?", choices=("node",), help=argparse.SUPPRESS)  # as in `op-rbuilder node`
     if arguments and arguments[0] in COMPONENTS:
@@ -108,6 +111,6 @@ def run(options: argparse.Namespace) -> int:
     except SettingsError as error:
         raise CommandError(str(error), status=2) from None
     except (OSError, ValueError) as error:  # a file is missing or has invalid content
-        raise CommandError(f"{component} cannot be set up: {error}", status=2) from None
+        raise CommandError(f"cannot start {component}: {error}", status=2) from None
     except LookupError as error:
-        raise CommandError(f"{component} cannot be set up: {error!r}", status=2) from None
+        raise CommandError(f"cannot start {component}: {error!r}", status=2) from None

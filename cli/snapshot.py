@@ -18,7 +18,9 @@ STATUS_ADDRESS_KEYS = {
     "fallback-el": "rpc",
 }
 RECENT_UPGRADE_S = 3600
-GOOD, DEGRADED, BAD = "good", "middling", "bad"
+GOOD = "good"
+DEGRADED = "middling"
+BAD = "bad"
 _HEALTH_VALUES = {
     GOOD: {"", "healthy", "ready", "ok", "serving", "200"},
     DEGRADED: {"partial", "syncing", "catching up", "206"},

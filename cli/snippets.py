@@ -40,14 +40,16 @@ def accounts_section(endpoints: Mapping[str, Any]) -> str:
     """Return the section that lists the funded development accounts and their private keys."""
     lines = [f"  {account['address']}  {account['private_key']}" for account in endpoints["accounts"]]
     if endpoints["accounts"][0]["address"].lower() not in WELL_KNOWN_ADDRESSES:
-        return "\n".join(["Accounts (10,000 ETH each, here alone; these keys were made for this chain)", *lines])
-    title = "Accounts (10,000 ETH each; these keys are known to everybody: development only)"
+        return "\n".join(["Accounts (10,000 ETH each on this chain only; the keys were generated for it)", *lines])
+    title = "Accounts (10,000 ETH each; the keys are publicly known, so use them for development only)"
     return "\n".join([title, *lines, f"  mnemonic: {MNEMONIC}"])
 
 
 def tools_section(endpoints: Mapping[str, Any]) -> str:
     """Return the section with setup instructions for Foundry, Hardhat and MetaMask."""
-    url, first, second = endpoints["rpc"]["http"], endpoints["accounts"][0], endpoints["accounts"][1]
+    url = endpoints["rpc"]["http"]
+    first = endpoints["accounts"][0]
+    second = endpoints["accounts"][1]
     return f"""Tools
   Foundry   export FOUNDRY_NETWORK=optimism
             cast send {second["address"]} --value 1ether --rpc-url {url} --private-key {first["private_key"]}
@@ -57,7 +59,9 @@ def tools_section(endpoints: Mapping[str, Any]) -> str:
 
 def web3_py_snippet(endpoints: Mapping[str, Any]) -> str:
     """Return a web3.py snippet that sends a transfer and gets its receipt with the next flashblock."""
-    url, first, second = endpoints["rpc"]["http"], endpoints["accounts"][0], endpoints["accounts"][1]
+    url = endpoints["rpc"]["http"]
+    first = endpoints["accounts"][0]
+    second = endpoints["accounts"][1]
     return f"""web3.py – a transfer, preconfirmed with the next flashblock
   from web3 import Web3
   w3 = Web3(Web3.HTTPProvider("{url}"))
@@ -71,7 +75,9 @@ def web3_py_snippet(endpoints: Mapping[str, Any]) -> str:
 
 def viem_snippet(endpoints: Mapping[str, Any]) -> str:
     """Return a viem (TypeScript) snippet that sends a transfer and waits for its receipt."""
-    url, first, second = endpoints["rpc"]["http"], endpoints["accounts"][0], endpoints["accounts"][1]
+    url = endpoints["rpc"]["http"]
+    first = endpoints["accounts"][0]
+    second = endpoints["accounts"][1]
     return f"""viem – the same
   import {{ createWalletClient, defineChain, http, parseEther, publicActions }} from 'viem'
   import {{ privateKeyToAccount }} from 'viem/accounts'

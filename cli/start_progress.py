@@ -28,45 +28,44 @@ class StartProgress:
 
     def add(self, event: Mapping[str, Any]) -> None:
         """Print the line for one event. Unknown events are ignored."""
-        kind, after = event["event"], f"{event['after_s']:6.1f} s"
+        kind = event["event"]
+        after = f"{event['after_s']:6.1f} s"
         if kind == "starting":
             self._total = event["components"]
             self._show(f"{after}  starting Ray for {self._total} actors")
         elif kind == "joining":
             self._show(f"{after}  joining Ray at {event['address']}")
         elif kind == "waiting":
-            self._show(f"{after}  Ray does not have {event['lacking']} yet; waiting")
+            self._show(f"{after}  waiting for {event['lacking']} to join Ray")
         elif kind == "placed":
             self._show(f"{after}  on {len(event['hosts'])} hosts: {', '.join(event['hosts'])}")
             for remark in event["remarks"]:
                 self._show(f"          {remark}")
         elif kind == "keeper-up":
             self._total = event["components"]
-            self._show(f"{after}  the keeper runs on {event['address']}; {self._total} actors to start")
+            self._show(f"{after}  controller running on {event['address']}; starting {self._total} actors")
         elif kind == "going-on-without":
-            self._show(f"{after}  no answer from {', '.join(event['hosts'])}: going on without")
+            self._show(f"{after}  continuing without unresponsive hosts: {', '.join(event['hosts'])}")
         elif kind == "ray-up":
             self._show(f"{after}  Ray is up")
         elif kind == "ray-again":
-            self._show(f"{after}  Ray did not come up ({event['error']}); trying again")
+            self._show(f"{after}  Ray did not start ({event['error']}); retrying")
         elif kind == "chain-prepared":
             self._show(f"{after}  chain {event['chain_id']}, genesis {event['genesis_hash']}")
         elif kind == "awaited":
-            self._show(
-                f"{after}  {event['component']} is yours; it fits in when started like this:\n{event['command']}"
-            )
+            self._show(f"{after}  waiting for external {event['component']}; start it with:\n{event['command']}")
         elif kind == "component-up":
             self._up.add(event["component"])
             self._show(f"{after}  [{len(self._up):>2}/{self._total}] {event['component']}")
         elif kind == "component-ended":
             reason = event.get("why") or "see its log"
-            self._show(f"{after}  {event['component']} ended ({reason}); Ray starts it again")
+            self._show(f"{after}  {event['component']} exited ({reason}); Ray is restarting it")
         elif kind == "ray-lost":
-            self._show(f"{after}  Ray's {event['process']} ended: {event['remark']}")
+            self._show(f"{after}  Ray's {event['process']} exited: {event['remark']}")
 
     def summary(self) -> str:
         """Return how many components are serving, as text."""
-        return f"{len(self._up)} of {self._total} components serve"
+        return f"{len(self._up)} of {self._total} components are serving"
 
 
 async def progress_events(cluster: LocalClusterHandle | MultiHostClusterHandle) -> AsyncIterator[Mapping[str, Any]]:
@@ -76,7 +75,7 @@ async def progress_events(cluster: LocalClusterHandle | MultiHostClusterHandle) 
         for event in cluster.progress.read_new():
             yield event
         if ended:
-            raise CommandError(with_host_problems("the cluster ended while starting"))
+            raise CommandError(with_host_problems("the cluster exited during startup"))
         await asyncio.sleep(PROGRESS_POLL_S)
 
 

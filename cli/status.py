@@ -18,7 +18,7 @@ PIPED_WIDTH = 140  # table width when stdout is not a terminal
 def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
     """Add the options of ``flashblocks status`` to *parser*."""
     add_name_option(parser)
-    parser.add_argument("--json", action="store_true", help="machine-readable, complete")
+    parser.add_argument("--json", action="store_true", help="print the full status of every component as JSON")
 
 
 def run(options: argparse.Namespace) -> int:
@@ -49,9 +49,9 @@ def run(options: argparse.Namespace) -> int:
     for host in snapshot.get("hosts", ()):
         if not host["alive"]:
             print_notice(
-                f"host {host['address']} does not answer: {', '.join(host['instances']) or 'nothing runs there'}"
+                f"host {host['address']} is not responding: {', '.join(host['instances']) or 'nothing runs there'}"
             )
     if silent:
-        print_notice(with_host_problems(f"no answer from: {', '.join(silent)}", snapshot["data_dir"]))
+        print_notice(with_host_problems(f"no response from: {', '.join(silent)}", snapshot["data_dir"]))
     healthy = not silent and snapshot["leader"] is not None and snapshot["leader"]["active"]
     return 0 if healthy else UNHEALTHY_STATUS

@@ -75,10 +75,16 @@ def summarize_flashblock(message: FlashblockFrame | ExternalFlashblock, at: floa
     """Summarize a flashblock message that arrived at Unix time *at*."""
     whole = False
     if isinstance(message, ExternalFlashblock):
-        epoch, transactions, gas_used, size_bytes = 0, message.transactions, message.gas_used, len(message.text)
+        epoch = 0
+        transactions = message.transactions
+        gas_used = message.gas_used
+        size_bytes = len(message.text)
     else:
         diff, whole = (body := decode_body(message.body)).diff, body.whole
-        epoch, transactions, gas_used, size_bytes = message.epoch, diff.transactions, diff.gas_used, len(message.body)
+        epoch = message.epoch
+        transactions = diff.transactions
+        gas_used = diff.gas_used
+        size_bytes = len(message.body)
     return SeenFlashblock(
         at=at,
         epoch=epoch,

@@ -16,25 +16,43 @@ if TYPE_CHECKING:
     from flashblocks.cli.jaeger import Jaeger
 
 LAST_FAILOVER = "last-failover"
-BAR_CELLS_MIN, BAR_CELLS_MAX = 8, 72
+BAR_CELLS_MIN = 8
+BAR_CELLS_MAX = 72
 NAME_CELLS = 30
 SERVICE_CELLS_MIN = 10
 TIME_HEADINGS = ("at ms", "took ms")
 INCOMPLETE_HINT = (
-    "a trace is complete one or two seconds after it happened, and of blocks every 200 ms that hold nothing of users "
-    "one in ten has one"
+    "traces take one or two seconds to complete, and only one in ten 200 ms blocks without user transactions is traced"
 )
-NO_FAILOVER_HINT = "no group has taken over from another so far; to see it happen: flashblocks leader kill"
+NO_FAILOVER_HINT = "there has been no failover yet; to trigger one, run: flashblocks leader kill"
 
 
 def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
     """Add the options of ``flashblocks trace`` to *parser*."""
-    parser.add_argument("what", metavar=f"TXHASH|BLOCK|{LAST_FAILOVER}", help="transaction hash, block number or hash")
+    parser.add_argument(
+        "what",
+        metavar=f"TXHASH|BLOCK|{LAST_FAILOVER}",
+        help=f"the trace to show: a transaction hash, a block number or hash, or {LAST_FAILOVER}",
+    )
     add_name_option(parser)
-    parser.add_argument("--data-dir", type=Path, help="read the trace files below this directory instead")
-    parser.add_argument("--jaeger", metavar="URL", help="ask Jaeger instead of the files, http://127.0.0.1:16686 say")
-    parser.add_argument("--save", metavar="FILE", type=Path, help="also write it as OTLP JSON, for Jaeger's UI to open")
-    parser.add_argument("--json", action="store_true", help="machine-readable, complete")
+    parser.add_argument(
+        "--data-dir",
+        type=Path,
+        metavar="DIR",
+        help="read the trace files under this directory (default: the running cluster's data directory)",
+    )
+    parser.add_argument(
+        "--jaeger",
+        metavar="URL",
+        help="query Jaeger at this URL, such as http://127.0.0.1:16686 (default: read the trace files)",
+    )
+    parser.add_argument(
+        "--save",
+        metavar="FILE",
+        type=Path,
+        help="also write the trace to this file as OTLP JSON, which Jaeger's UI can open (default: do not save)",
+    )
+    parser.add_argument("--json", action="store_true", help="print the full trace as JSON")
 
 
 def run(options: argparse.Namespace) -> int:
@@ -101,8 +119,8 @@ class _TraceFiles:
 
         _select_run(directory)
         self._directory = directory
-        collector = "; one that sends them to a collector has none there: --jaeger URL asks Jaeger"
-        self.location = f"in the files below {directory}" + ("" if any(directory.glob(TRACE_FILES)) else collector)
+        collector = "; a cluster that exports to a collector writes no trace files, so use --jaeger URL"
+        self.location = f"in the files under {directory}" + ("" if any(directory.glob(TRACE_FILES)) else collector)
 
     def by_id(self, trace_id: str) -> Sequence[Any]:
         """Return all spans of a trace."""
@@ -145,7 +163,9 @@ def find_trace(source: _TraceFiles | Jaeger, subject: str) -> list[Any]:
     elif re.fullmatch(r"\d+|0x[0-9a-fA-F]{1,16}", subject):
         found = _find_block_span(source, names.BLOCK_NUMBER, str(int(subject, 0)))
     else:
-        raise CommandError(f"{subject!r} is no transaction hash, no block and not {LAST_FAILOVER}", status=2)
+        raise CommandError(
+            f"{subject!r} is not a transaction hash, a block number or hash, or {LAST_FAILOVER}", status=2
+        )
     return [] if found is None else reader.select_trace(source.by_id(found.trace_id), found.trace_id)
 
 
@@ -233,9 +253,9 @@ def render_trace(spans: Sequence[Any], link: str | None, width: int) -> list[Any
         parts.append("  ".join(f"[dim]{name}[/] {_ms(seconds):.1f} ms" for name, seconds in phases.items()))
     lost = reader.orphan_spans(spans)
     if reader.root_span(spans) is None:
-        parts.append(f"the root span is not there (yet): {INCOMPLETE_HINT}")
+        parts.append(f"the root span is missing: {INCOMPLETE_HINT}")
     elif lost:
-        parts.append(f"{len(lost)} spans have a parent that is not there")
+        parts.append(f"{len(lost)} spans have a missing parent")
     if link is not None:
         parts.append(f"in Jaeger: {link}")
     return parts
@@ -260,7 +280,8 @@ def waterfall(spans: Sequence[Any], width: int) -> Any:
 
     from flashblocks.tracing import reader
 
-    zero, last = min(span.start for span in spans), max(span.end for span in spans)
+    zero = min(span.start for span in spans)
+    last = max(span.end for span in spans)
     depths = reader.span_depths(spans)
     labels = [_span_label(span, depths[span.span_id]) for span in spans]
     services = [f"{span.service} {span.instance}".strip() for span in spans]
@@ -317,14 +338,15 @@ def stage_table(spans: Sequence[Any]) -> Any:
     root = reader.root_span(spans)
     table = Table(title="where the time went", title_justify="left", box=None, padding=(0, 1, 0, 0))
     table.add_column("stage", header_style="dim")
-    for heading in ("total ms", "times", "longest ms", "of the whole"):
+    for heading in ("total ms", "count", "longest ms", "share"):
         table.add_column(heading, justify="right", header_style="dim", no_wrap=True)
 
     def percent(seconds: float) -> str:
         return f"{100 * seconds / root.seconds:.0f} %" if root is not None and root.seconds > 0 else ""
 
     for share in reader.summarize_stages(spans):
-        took, longest = f"{_ms(share.seconds):.1f}", f"{_ms(share.seconds_max):.1f}"
+        took = f"{_ms(share.seconds):.1f}"
+        longest = f"{_ms(share.seconds_max):.1f}"
         table.add_row(share.stage, took, str(share.count), longest, percent(share.seconds))
     between = reader.uncovered_s(spans)
     table.add_row("between the stages", f"{_ms(between):.1f}", "", "", percent(between))

@@ -26,7 +26,7 @@ from flashblocks.actors.component.aliases import RAFT_ALWAYS_SYNCS, parse_durati
 from flashblocks.actors.component.chain_files import CHAIN_FILE, parse_chain_id, read_chain_id
 from flashblocks.actors.component.host_health import with_host_problems
 from flashblocks.actors.component.log_levels import LOG_LEVELS, parse_log_level
-from flashblocks.actors.hosts import start as joined_starter
+from flashblocks.actors.hosts import start as multi_host
 from flashblocks.actors.hosts.spec import SPEC_FILE, ClusterSpec
 from flashblocks.actors.hosts.start import MissingRayToken, MultiHostClusterHandle
 from flashblocks.cli import fork_options
@@ -44,12 +44,12 @@ STATUS_LINE_INTERVAL_S = 5.0
 LOG_TAIL_BYTES = 2000
 RAY_NOISE_PREFIX = "SIGTERM handler is not set"
 EXTERNAL_BINARY_HELP = {
-    "op-node": "your own op-node in the place of ours, or its address; 0,2=PROGRAM: in these groups",
-    "fallback-el": "your own op-geth or op-reth, likewise",
-    "conductor": "your own op-conductor, in all groups",
-    "rollup-boost": "your own rollup-boost",
-    "builder": "your own op-rbuilder",
-    "batcher": "your op-batcher, which posts the chain to L1; with your own op-nodes",
+    "op-node": "op-node binary or command to run, or the URL of a running op-node",
+    "fallback-el": "op-geth or op-reth binary or command to run as the fallback EL, or the URLs of a running one",
+    "conductor": "op-conductor binary or command to run; must cover all groups",
+    "rollup-boost": "rollup-boost binary or command to run",
+    "builder": "op-rbuilder binary or command to run as the builder",
+    "batcher": "op-batcher binary or command that posts the chain to L1; requires --op-node for all groups",
 }
 START_ERRORS = (OptionsError, AlreadyRunning, DirectoryInUse, NoFreePorts, MissingRayToken, ChainMismatch, OSError)
 """Exceptions that prevent a start and are reported as a one-line error."""
@@ -60,122 +60,191 @@ OTLP_VARIABLE = "OTEL_EXPORTER_OTLP_ENDPOINT"
 def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
     """Add the options of ``flashblocks up`` to *parser*, with the defaults of `ClusterOptions`."""
     defaults = ClusterOptions()
-    parser.add_argument("--name", default=defaults.name, help="name of the cluster; several can run side by side")
-    parser.add_argument("--groups", type=int, default=defaults.groups, help="sequencer groups")
-    parser.add_argument("--proxies", type=int, default=defaults.proxies, help="websocket-proxies")
-    parser.add_argument("--rpc-nodes", type=int, default=defaults.rpc_nodes, help="Flashblocks-aware RPC nodes")
-    parser.add_argument("--ingresses", type=int, default=defaults.ingresses, help="transaction ingresses")
-    parser.add_argument(
+    _add_general_options(parser.add_argument_group("cluster"), defaults)
+    _add_size_options(parser.add_argument_group("cluster size"), defaults)
+    _add_chain_options(parser.add_argument_group("chain"), defaults)
+    fork_options.configure(parser)
+    _add_external_options(
+        parser.add_argument_group(
+            "external binaries",
+            "Replace built-in components with upstream programs. Prefix a value with group numbers, as in "
+            "0,2=PROGRAM, to apply it to those groups only. Options that take a PROGRAM can be repeated.",
+        )
+    )
+    _add_network_options(parser.add_argument_group("network access"), defaults)
+    _add_multi_host_options(parser.add_argument_group("multiple hosts"), defaults)
+    _add_observability_options(parser.add_argument_group("logs, traces and live page"), defaults)
+    # Accepted for compatibility with earlier releases.
+    parser.add_argument("--raft-fsync", action="store_true", help=argparse.SUPPRESS)
+
+
+def _add_general_options(group: argparse._ArgumentGroup, defaults: ClusterOptions) -> None:
+    group.add_argument(
+        "--name", default=defaults.name, help="name of the cluster; clusters with different names can run side by side"
+    )
+    group.add_argument(
+        "--data-dir",
+        type=Path,
+        metavar="DIR",
+        help="directory that keeps the chain across restarts (default: a temporary one, deleted on exit)",
+    )
+    group.add_argument(
+        "--detach",
+        action="store_true",
+        help="return once the chain is running and leave it in the background; stop it with 'flashblocks down'",
+    )
+    group.add_argument(
+        "--json", action="store_true", help="print only endpoints.json to stdout, once the chain is running"
+    )
+
+
+def _add_size_options(group: argparse._ArgumentGroup, defaults: ClusterOptions) -> None:
+    counts = (
+        ("--groups", defaults.groups, "number of sequencer groups; one leads, and a majority must be running"),
+        ("--proxies", defaults.proxies, "number of websocket-proxies, which serve the flashblock stream"),
+        ("--rpc-nodes", defaults.rpc_nodes, "number of Flashblocks-aware JSON-RPC nodes"),
+        (
+            "--ingresses",
+            defaults.ingresses,
+            "number of ingresses, which validate transactions and forward them to pools",
+        ),
+    )
+    for flag, default, text in counts:
+        group.add_argument(flag, type=int, default=default, metavar="N", help=text)
+
+
+def _add_chain_options(group: argparse._ArgumentGroup, defaults: ClusterOptions) -> None:
+    group.add_argument(
         "--block-time",
         type=parse_block_time,
         default=defaults.block_time_s,
         metavar="S",
-        help="seconds per block; 0.2: whole blocks every 200 ms, without flashblocks",
+        help="time between blocks, in whole seconds; or 0.2 for a single-flashblock block every 200 ms",
     )
-    parser.add_argument(
-        "--flashblock-time", type=int, default=defaults.flashblock_time_ms, help="milliseconds per flashblock"
-    )
-    parser.add_argument(
-        "--round-trip",
+    group.add_argument(
+        "--flashblock-time",
         type=int,
-        default=defaults.round_trip_ms,
+        default=defaults.flashblock_time_ms,
         metavar="MS",
-        help="longest round trip between two sequencer hosts; Raft's time-outs grow with it",
+        help="time between flashblocks, in milliseconds",
     )
-    parser.add_argument(
-        "--chain-id", type=int, default=None, help=f"chain id of a new chain (default: {defaults.chain_id})"
+    group.add_argument(
+        "--chain-id",
+        type=int,
+        metavar="ID",
+        help=f"chain id of a new chain (default: that of the genesis or forked chain, else {defaults.chain_id})",
     )
-    parser.add_argument(
+    group.add_argument(
         "--genesis",
         type=Path,
-        default=None,
         metavar="FILE",
-        help="a genesis of your own: op-deployer's, geth's, reth's",
+        help="genesis file from op-deployer, geth or reth (default: a generated development genesis)",
     )
-    parser.add_argument(
+    group.add_argument(
         "--alloc",
         type=Path,
-        default=None,
         metavar="FILE",
-        help="accounts to begin with, contracts too: of vm.dumpState, anvil --dump-state or a genesis",
+        help="accounts and contracts to add to the genesis, from vm.dumpState, anvil --dump-state or another genesis "
+        "(default: none)",
     )
-    parser.add_argument(
+    group.add_argument(
         "--upgrade",
         type=_parse_upgrade,
         action="append",
         default=[],
         metavar="FORK@+60s",
-        help=f"change the chain's rules so long from now: {' or '.join(UPGRADES)}; can be repeated",
+        help=f"activate a network upgrade ({', '.join(UPGRADES)}) after a delay from now, in seconds or as a duration "
+        "such as 1m30s; can be repeated (default: none)",
     )
-    fork_options.configure(parser)
+    group.add_argument(
+        "--rewindable",
+        action="store_true",
+        help="enable evm_snapshot, evm_revert and anvil_reset, which rewind the chain; for development only",
+    )
+
+
+def _add_external_options(group: argparse._ArgumentGroup) -> None:
     for component, text in EXTERNAL_BINARY_HELP.items():
-        parser.add_argument(f"--{component}", metavar="PROGRAM", action="append", help=text)
-    parser.add_argument("--l1", metavar="URL", default="", help="L1 of your own op-nodes (default: a simulated one)")
-    parser.add_argument(
-        "--host", default=defaults.host, help="address for users: RPC, stream, ingress; everything else is on loopback"
+        default = "no batcher" if component == "batcher" else "built-in"
+        group.add_argument(f"--{component}", metavar="PROGRAM", action="append", help=f"{text} (default: {default})")
+    group.add_argument(
+        "--l1", metavar="URL", default="", help="L1 RPC URL for external op-nodes (default: a simulated L1)"
     )
-    parser.add_argument(
+
+
+def _add_network_options(group: argparse._ArgumentGroup, defaults: ClusterOptions) -> None:
+    group.add_argument(
+        "--host",
+        default=defaults.host,
+        help="address on which the RPC nodes, proxies and ingresses listen; all other servers stay on loopback",
+    )
+    group.add_argument(
         "--trusted-proxy-addresses",
         type=_parse_addresses,
         default=defaults.trusted_proxy_addresses,
         metavar="A,B",
-        help="load balancers whose X-Forwarded-For says who a user is: addresses or networks",
+        help="IP addresses or networks of load balancers trusted to set X-Forwarded-For (default: loopback only)",
     )
-    parser.add_argument(
+    group.add_argument(
         "--operator-addresses",
         type=_parse_addresses,
         default=defaults.operator_addresses,
         metavar="A,B",
-        help="who may command from other hosts without a token: addresses or networks",
+        help="remote IP addresses or networks that may call admin methods without a JWT (default: none)",
     )
-    parser.add_argument(
-        "--data-dir", type=Path, default=None, help="keep the chain here; without it the chain ends with the cluster"
-    )
-    parser.add_argument(
-        "--log-level",
-        type=_parse_log_level,
-        choices=LOG_LEVELS,
-        default=defaults.log_level,
-        help="how much the actors log",
-    )
-    parser.add_argument(
-        "--otlp", metavar="URL", default=None, help="send traces to this OTLP collector, http://127.0.0.1:4318 say"
-    )
-    parser.add_argument(
-        "--detach", action="store_true", help="return when the chain runs; end it with: flashblocks down"
-    )
-    parser.add_argument(
+
+
+def _add_multi_host_options(group: argparse._ArgumentGroup, defaults: ClusterOptions) -> None:
+    group.add_argument(
         "--address",
         metavar="RAY",
-        default=None,
-        help="start on the hosts of a running Ray cluster ('auto' on one of them), not on this machine alone",
+        help="deploy to the running Ray cluster at this address, or 'auto' on one of its hosts "
+        "(default: run on this machine only)",
     )
-    parser.add_argument(
-        "--port-offset", type=int, default=0, help="with --address: added to every port, for a second cluster"
-    )
-    parser.add_argument(
+    group.add_argument(
         "--wait",
         type=int,
         default=0,
         metavar="S",
-        help="with --address: wait so long for a host per group and one for the edge, then take what is there",
+        help="with --address: seconds to wait for one host per group plus an edge host, before using those available",
     )
-    parser.add_argument(
-        "--rewindable",
-        action="store_true",
-        help="for development: evm_snapshot, evm_revert and anvil_reset may take the chain back",
+    group.add_argument(
+        "--port-offset",
+        type=int,
+        default=0,
+        metavar="N",
+        help="with --address: number added to every port, so that a second cluster can share the hosts",
     )
-    # Accepted for compatibility with earlier releases.
-    parser.add_argument("--raft-fsync", action="store_true", help=argparse.SUPPRESS)
-    parser.add_argument("--no-page", action="store_true", help="without the live page")
-    parser.add_argument("--json", action="store_true", help="print endpoints.json when the chain runs, nothing else")
+    group.add_argument(
+        "--round-trip",
+        type=int,
+        default=defaults.round_trip_ms,
+        metavar="MS",
+        help="longest round-trip time between sequencer hosts, in milliseconds; Raft's timeouts scale with it",
+    )
+
+
+def _add_observability_options(group: argparse._ArgumentGroup, defaults: ClusterOptions) -> None:
+    group.add_argument(
+        "--log-level",
+        type=_parse_log_level,
+        choices=LOG_LEVELS,
+        default=defaults.log_level,
+        help="lowest level that the components log",
+    )
+    group.add_argument(
+        "--otlp",
+        metavar="URL",
+        help="export traces to this OTLP collector, such as http://127.0.0.1:4318 (default: write them to files)",
+    )
+    group.add_argument("--no-page", action="store_true", help="do not serve the live web page")
 
 
 def _parse_upgrade(text: str) -> tuple[str, int]:
     """Parse a value such as `karst@+1m30s` into the upgrade name and its Unix activation time."""
     fork, _, after = text.partition("@+")
     if fork not in UPGRADES:
-        raise argparse.ArgumentTypeError(f"expected {UPGRADES[0]}@+60s say, got {text!r}")
+        raise argparse.ArgumentTypeError(f"expected a value such as {UPGRADES[0]}@+60s, got {text!r}")
     try:
         return fork, round(time.time() + parse_duration_s(after, "s"))
     except ValueError as error:
@@ -241,7 +310,7 @@ def run(options: argparse.Namespace) -> int:
     try:
         return asyncio.run(cancel_on_signal(_run_cluster(cluster, options, command_at, resumed)))
     except (KeyboardInterrupt, asyncio.CancelledError):
-        print_notice("ending the cluster …")
+        print_notice("stopping the cluster …")
         return 0
     finally:
         if not cluster.detached:
@@ -258,8 +327,10 @@ def _start(
     if options.address is None:
         return start(wanted, options.data_dir, command_at, custom, None if fork is None else fork.install)
     if custom is not None:
-        raise OptionsError("--genesis and --alloc: with --address, put it as genesis.json into --data-dir on one host")
-    return joined_starter.start(
+        raise OptionsError(
+            "--genesis and --alloc cannot be used with --address; put genesis.json into --data-dir on one host"
+        )
+    return multi_host.start(
         wanted,
         options.data_dir,
         command_at,
@@ -317,7 +388,7 @@ async def _run_cluster(
     first_at = await _wait_for_first_flashblock(cluster, stream, show, options.wait, resumed)
     endpoints = read_endpoints(cluster.directory)
     if endpoints is None:
-        raise CommandError("the cluster serves but wrote no endpoints.json; see its supervisor.log")
+        raise CommandError("the cluster is serving but wrote no endpoints.json; see its supervisor.log")
     if options.json:
         print_json(endpoints)
     else:
@@ -333,7 +404,7 @@ async def _run_cluster(
     show(f"first flashblock {first_at - command_at:.1f} s after the command")
     if options.detach:
         cluster.detach()
-        show(f"detached; end it with: flashblocks down --name {options.name}")
+        show(f"detached; stop the cluster with: flashblocks down --name {options.name}")
         return 0
     following = asyncio.create_task(_feed_stream_view(follow_stream(endpoints["stream"]), stream))
     try:
@@ -371,7 +442,7 @@ async def _wait_for_first_flashblock(
                 if event["event"] == "failed":
                     if tail := _log_tail(directory):
                         print_notice(tail)
-                    raise CommandError(f"the start failed: {event['error']}")
+                    raise CommandError(f"the cluster failed to start: {event['error']}")
                 if event["event"] == "ready":
                     break
         is_ready = True
@@ -383,7 +454,7 @@ async def _wait_for_first_flashblock(
             # The cluster is healthy on its own hosts, so keep it running even though this host cannot reach it.
             cluster.detach()
             raise CommandError(format_unreachable_stream(directory.name, _stream_urls(directory))) from None
-        text = f"no flashblock in time; {progress.summary()}; logs: {_log_dir(directory)}"
+        text = f"timed out waiting for the first flashblock; {progress.summary()}; logs: {_log_dir(directory)}"
         raise CommandError(with_host_problems(text, _log_dir(directory))) from None
     finally:
         if first is not None:
@@ -415,9 +486,9 @@ def _log_tail(directory: RunDirectory) -> str:
 def format_unreachable_stream(name: str, urls: list[str]) -> str:
     """Return the error message for a serving multi-host cluster whose stream this host cannot reach."""
     return (
-        f"every component serves, but within {FIRST_FLASHBLOCK_S_MAX:.0f} s no flashblock came to this host from "
-        f"{' or '.join(urls)}: does a firewall hold them back? The system goes on; look at it on one of its hosts: "
-        f"flashblocks status --name {name}; end it with: flashblocks down --name {name}"
+        f"all components are serving, but this host received no flashblock within {FIRST_FLASHBLOCK_S_MAX:.0f} s from "
+        f"{' or '.join(urls)}: check the firewall. The cluster is still running; inspect it on one of its hosts "
+        f"with: flashblocks status --name {name}; stop it with: flashblocks down --name {name}"
     )
 
 
@@ -426,8 +497,8 @@ def format_hosts(endpoints: Mapping[str, Any]) -> list[str]:
     lines = []
     for host in endpoints.get("hosts", ()):
         reached = sorted({str(each["port"]) for each in endpoints["listens"] if each["address"] == host["address"]})
-        instances = ", ".join(host["instances"]) or "the keeper"
-        lines.append(f"{host['address']:<16} {instances}; beyond loopback: {' '.join(reached)}")
+        instances = ", ".join(host["instances"]) or "controller"
+        lines.append(f"{host['address']:<16} {instances}; exposed ports: {' '.join(reached)}")
     return lines
 
 
@@ -442,8 +513,8 @@ def format_exposed_ports(host: str, endpoints: Mapping[str, Any]) -> list[str]:
         if found
     )
     return [
-        f"open to everybody who reaches {host}: {', '.join(opened)}; everything else is on loopback",
-        "everybody knows the keys of the funded accounts above: let nothing of value depend on them",
+        f"ports open to anyone who can reach {host}: {', '.join(opened)}; all others are on loopback",
+        "the keys of the funded accounts above are publicly known; do not use them for anything of value",
     ]
 
 
@@ -476,7 +547,8 @@ async def _show_until_exit(
                 failures.append(event["error"])
 
     failures: list[str] = []
-    polling, reading = asyncio.create_task(poll_snapshots()), asyncio.create_task(read_failures())
+    polling = asyncio.create_task(poll_snapshots())
+    reading = asyncio.create_task(read_failures())
     try:
         if plain_output or not sys.stdout.isatty():
             next_line_at = time.monotonic() + STATUS_LINE_INTERVAL_S
@@ -502,5 +574,5 @@ async def _show_until_exit(
         await target.close()
     if failures:
         raise CommandError(f"the cluster failed: {failures[0]}")
-    print_notice("the cluster was ended from elsewhere")
+    print_notice("the cluster was stopped by another process")
     return 0

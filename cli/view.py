@@ -64,7 +64,7 @@ def live_panel(
         parts += ["", others_table(snapshot, fixed_widths=True, narrow=narrow)]
     up_s = int(now - started_at)
     page = (snapshot or {}).get("page")
-    title = " · ".join(filter(None, ("flashblocks", page, "Ctrl-C ends the cluster")))
+    title = " · ".join(filter(None, ("flashblocks", page, "Ctrl-C stops the cluster")))
     footer = f"up {up_s // 3600:d}:{up_s // 60 % 60:02d}:{up_s % 60:02d}"
     return Panel(Group(*parts), title=title, subtitle=footer, border_style="blue")
 
@@ -77,7 +77,7 @@ def _headline(snapshot: Mapping[str, Any] | None, stream: StreamView, now: float
         ("leader", leader["group"] if leader else "–"),
         ("epoch", str(last.epoch if last else leader["epoch"] if leader else "–")),
         ("block", f"{last.number:,}" if last else "–"),
-        ("index", "whole" if last and last.whole else str(last.index) if last else "–"),
+        ("index", "single" if last and last.whole else str(last.index) if last else "–"),
         (
             "last flashblock",
             f"{age_s * 1000:.0f} ms ago" if age_s is not None and age_s < STALE_AFTER_S else _format_silence(age_s),
@@ -109,7 +109,7 @@ def status_line(snapshot: Mapping[str, Any] | None, stream: StreamView, now: flo
     return (
         f"leader {leader['group'] if leader else '–'}  {at}  flashblocks {stream.flashblocks}  "
         f"transactions {stream.transactions} ({stream.rate_tps(now):.0f}/s)  gaps {stream.gaps}  "
-        f"silent components {silent}  restarts {restarts}"
+        f"unresponsive components {silent}  restarts {restarts}"
     )
 
 
@@ -159,7 +159,7 @@ def _cell(entry: Mapping[str, Any] | None, *, short: bool = False) -> Text:
     status = entry.get("status")
     restarted = f" ↻{entry['restarts']}" if entry.get("restarts") else ""
     if status is None:
-        return Text("no answer" + restarted, style="bold red")
+        return Text("no response" + restarted, style="bold red")
     is_healthy = health_grade(status) == GOOD
     words = [] if short else [role(status)]
     words += [_height(status)] if short and is_healthy and _height(status) else [health(status), _height(status)]

@@ -19,9 +19,15 @@ KINDS = {SeenFlashblock: "flashblock", SeenGap: "gap", SeenRewind: "rewind"}
 def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
     """Add the options of ``flashblocks watch`` to *parser*."""
     add_name_option(parser)
-    parser.add_argument("--url", action="append", help="a stream to watch instead of the running cluster's")
-    parser.add_argument("--count", type=int, default=0, help="end after this many flashblocks (0: never)")
-    parser.add_argument("--json", action="store_true", help="one JSON object per line")
+    parser.add_argument(
+        "--url",
+        action="append",
+        help="WebSocket URL of a stream to watch; repeat to add fallbacks (default: the running cluster's proxies)",
+    )
+    parser.add_argument(
+        "--count", type=int, default=0, metavar="N", help="exit after this many flashblocks; 0 means never"
+    )
+    parser.add_argument("--json", action="store_true", help="print one JSON object per flashblock, gap or rewind")
 
 
 def run(options: argparse.Namespace) -> int:
@@ -58,11 +64,11 @@ def format_event(event: SeenEvent, last_at: float | None) -> str:
     if isinstance(event, SeenGap):
         return f"{clock}  block {event.number:>7}  GAP: {event.index_from}…{event.index_to} cannot be provided"
     if isinstance(event, SeenRewind):
-        return f"{clock}  block {event.number:>7}  REWIND: what came after it is withdrawn: {event.reason}"
+        return f"{clock}  block {event.number:>7}  REWIND: later blocks were discarded: {event.reason}"
     since = f"+{(event.at - last_at) * 1000:.0f} ms" if last_at is not None else ""
-    place = "whole   " if event.whole else f"index {event.index:>2}"
+    place = "single  " if event.whole else f"index {event.index:>2}"
     return (
         f"{clock}  block {event.number:>7}  {place}  epoch {event.epoch or '–':>3}  "
         f"{event.transactions:>4} tx  {event.gas_used / 1e6:>7.2f} Mgas  {event.size_bytes / 1000:>7.1f} kB  "
-        f"{event.block_hash[:12] + '…' if event.block_hash else 'hash untold':<13}  {since:>9}"
+        f"{event.block_hash[:12] + '…' if event.block_hash else 'no hash':<13}  {since:>9}"
     )

@@ -235,8 +235,8 @@ def _with_rescheduled_upgrades(
     for fork, wanted in upgrades.items():
         existing = activation_time(genesis, fork)
         if existing is not None and existing != wanted and existing <= now:
-            since = f"{now - existing} s ago" if existing else "with its first block"
-            raise ChainMismatch(f"--upgrade {fork}: {data_dir} holds a chain that changed to {fork} {since}")
+            since = f"{now - existing} s ago" if existing else "at genesis"
+            raise ChainMismatch(f"--upgrade {fork}: the chain in {data_dir} already activated {fork} {since}")
     return _with_upgrades(genesis, upgrades)
 
 
@@ -267,13 +267,13 @@ def _load_genesis(genesis: dict[str, Any]) -> Any:
     try:
         return load_genesis(genesis)
     except (KeyError, TypeError, ValueError) as error:
-        raise OptionsError(f"the genesis: {error}") from None
+        raise OptionsError(f"invalid genesis: {error}") from None
 
 
 def _check_same_genesis(data_dir: Path, existing: dict[str, Any], wanted: dict[str, Any]) -> None:
     found, expected = (_load_genesis(genesis)[1].header.hash.hex() for genesis in (existing, wanted))
     if found != expected:
-        raise ChainMismatch(f"{data_dir} holds a chain of genesis 0x{found}, not 0x{expected}")
+        raise ChainMismatch(f"{data_dir} holds a chain with genesis hash 0x{found}, not 0x{expected}")
 
 
 def _external_config_files(genesis: dict[str, Any], block_time_s: int) -> dict[str, Any]:

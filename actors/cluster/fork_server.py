@@ -125,12 +125,12 @@ def _receive_request(client: socket.socket) -> tuple[ForkRequest, list[int]]:
             descriptors.frombytes(content)
     length = int.from_bytes(head, "big")
     if len(head) != LENGTH_BYTES or len(descriptors) != DESCRIPTORS or length > REQUEST_BYTES_MAX:
-        raise ValueError("not a request")
+        raise ValueError("malformed fork request")
     content = b""
     while len(content) < length:
         part = client.recv(length - len(content))
         if not part:
-            raise ValueError("cut off")
+            raise ValueError("truncated fork request")
         content += part
     return _parse_request(content), list(descriptors)
 
@@ -206,7 +206,8 @@ def _fill_heap_gaps() -> None:
 
 def main(arguments: Sequence[str]) -> None:
     """Preload modules, serve fork requests, and run the worker program in each child."""
-    path, modules = Path(arguments[0]), arguments[1:]
+    path = Path(arguments[0])
+    modules = arguments[1:]
     skip_unneeded_imports()
     server = ForkServer(path)  # listen first: clients that connect during the imports wait in the backlog
     for name in modules:

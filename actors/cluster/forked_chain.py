@@ -54,5 +54,7 @@ def set_fork_endpoints(data_dir: Path, urls: tuple[str, ...], calls_per_s: float
     try:
         file = msgspec.json.decode(path.read_bytes(), type=ForkFile)
     except FileNotFoundError:
-        raise ChainMismatch(f"{data_dir} holds a chain of its own, not a fork") from None
+        raise ChainMismatch(
+            f"the chain in {data_dir} is not a fork; start it without --fork or use another --data-dir"
+        ) from None
     write_private(path, msgspec.json.encode(msgspec.structs.replace(file, urls=urls, calls_per_s=calls_per_s)))

@@ -68,9 +68,9 @@ class Placement(msgspec.Struct, frozen=True, kw_only=True):
             PlacementError: If *old* is not in the cluster, or *new* already is.
         """
         if old not in self.hosts():
-            raise PlacementError(f"{old} has nothing of this cluster; its hosts: {', '.join(self.hosts())}")
+            raise PlacementError(f"{old} is not a host of this cluster; its hosts are: {', '.join(self.hosts())}")
         if new in self.hosts():
-            raise PlacementError(f"{new} is a host of this cluster already")
+            raise PlacementError(f"{new} is already a host of this cluster")
 
         def move(addresses: tuple[str, ...]) -> tuple[str, ...]:
             return tuple(new if address == old else address for address in addresses)
@@ -118,7 +118,7 @@ def place_components(hosts: Sequence[Host], *, groups: int, proxies: int, rpc_no
     edges = [host.address for host in hosts if host.edge]
     if not sequencers:
         raise PlacementError(
-            f"none of the {len(hosts)} hosts of this Ray cluster is for sequencers; start Ray on them with: "
+            f"none of the {len(hosts)} hosts of this Ray cluster is a sequencer host; start Ray on them with: "
             "flashblocks ray start --head-address HEAD  (or ray start --resources '{\"sequencer\": 1}')"
         )
     # Without an edge host, user-facing services go to the hosts with the fewest groups, which are the last ones.
@@ -157,12 +157,12 @@ def _placement_warnings(placed: Placement, hosts: Sequence[Host], edges: Sequenc
     fatal = [address for address, count in load.items() if count > spare]
     if fatal:
         lost = " or ".join(fatal)
-        yield f"the loss of {lost} alone takes the majority of the groups: the chain stops until it is back"
+        yield f"losing {lost} alone would lose the quorum of groups and halt the chain until that host returns"
     if not edges:
-        yield "no host is for the edge: proxies, rpc-nodes and ingresses share the sequencer hosts"
+        yield "no edge host: proxies, rpc-nodes and ingresses run on the sequencer hosts"
     for host in hosts:
         if host.head and host.address in placed.hosts():
-            yield f"Ray's head {host.address} has components of ours: its loss is theirs too"
+            yield f"the Ray head {host.address} also runs components, which fail if the head's host does"
 
 
 def port_slots(addresses: Sequence[str]) -> tuple[int, ...]:

@@ -116,9 +116,13 @@ class ClusterOptions(msgspec.Struct, frozen=True, kw_only=True):
                 "--ingresses 0: an rpc-node needs an ingress to send transactions to; use --rpc-nodes 0 too"
             )
         if self.seats.get("batcher") and not self._is_external_in_all_groups("op-node"):
-            raise OptionsError("--batcher: also say --op-node, for every group: ours read no batches from L1")
+            raise OptionsError(
+                "--batcher requires --op-node for every group: the built-in op-node does not read batches from L1"
+            )
         if self.seats.get("conductor") and not self._is_external_in_all_groups("conductor"):
-            raise OptionsError("--conductor: say one for every group: ours and others share no Raft log")
+            raise OptionsError(
+                "--conductor must cover every group: built-in and external conductors cannot share a Raft log"
+            )
         for component, choices in self.seats.items():
             for choice in choices:
                 self._check_external_groups(component, choice)
@@ -418,7 +422,8 @@ class _PlanBuilder:
         return {"engine_host": self.placement.inner} if self.is_placed else {}
 
     def proxy(self, index: int) -> ComponentPlan:
-        host, port = self.placement.proxies[index], self.ports.proxies[index]
+        host = self.placement.proxies[index]
+        port = self.ports.proxies[index]
         upstream = [
             ws_url(address, group.conductor_ws, "/ws")
             for address, group in zip(self.placement.groups, self.ports.groups, strict=True)
@@ -435,7 +440,8 @@ class _PlanBuilder:
         return self._plan("websocket-proxy", f"proxy-{index}", index, host, addresses, settings)
 
     def rpc_node(self, index: int) -> ComponentPlan:
-        host, port = self.placement.rpc_nodes[index], self.ports.rpc_nodes[index]
+        host = self.placement.rpc_nodes[index]
+        port = self.ports.rpc_nodes[index]
         settings = {
             **self._genesis_settings(),
             **self._jwt_settings(),
@@ -458,7 +464,8 @@ class _PlanBuilder:
         return self._plan("rpc-node", f"rpc-{index}", index, host, addresses, settings)
 
     def ingress(self, index: int) -> ComponentPlan:
-        host, port = self.placement.ingresses[index], self.ports.ingresses[index]
+        host = self.placement.ingresses[index]
+        port = self.ports.ingresses[index]
         settings = {
             **self._jwt_settings(),
             **self._rewind_settings(),
@@ -472,13 +479,15 @@ class _PlanBuilder:
         return self._plan("ingress", f"ingress-{index}", index, host, {"http": http_url(host, port)}, settings)
 
     def l1(self) -> ComponentPlan:
-        host, port = self.placement.proxies[0], self.ports.l1
+        host = self.placement.proxies[0]
+        port = self.ports.l1
         settings = {**self._genesis_settings(), "port": port}
         return self._plan("l1", "l1", 0, host, {"http": http_url(host, port)}, settings)
 
     def batcher(self) -> ComponentPlan:
         """Plan the batcher, which is always external: built-in components assume that the chain is on L1."""
-        host, port = self.placement.proxies[0], self.ports.batcher
+        host = self.placement.proxies[0]
+        port = self.ports.batcher
         groups = list(zip(self.placement.groups, self.ports.groups, strict=True))
         settings = {
             "rpc_port": port,
@@ -515,6 +524,7 @@ class _PlanBuilder:
         return msgspec.structs.replace(plan, settings=settings)
 
     def page(self) -> ComponentPlan:
-        host, port = LOOPBACK, self.ports.page
+        host = LOOPBACK
+        port = self.ports.page
         settings = {**self._jwt_settings(), "port": port, "endpoints_path": str(self.data_dir / ENDPOINTS_FILE)}
         return self._plan("page", "page-0", 0, host, {"http": http_url(host, port)}, settings)

@@ -47,7 +47,7 @@ def lock_data_directory(data_dir: Path) -> int | None:
         pass
     if not os.access(data_dir, os.W_OK | os.X_OK):
         os.close(descriptor)
-        raise OptionsError(f"--data-dir {data_dir}: may not be written to")
+        raise OptionsError(f"--data-dir {data_dir}: the directory is not writable")
     return descriptor
 
 
@@ -55,8 +55,8 @@ def _describe_lock_holder(data_dir: Path) -> str:
     for name, run in running_clusters().items():
         state = run.read_state()
         if state is not None and os.path.realpath(state.data_dir) == os.path.realpath(data_dir):
-            return f"the cluster {name}: flashblocks down --name {name} ends it"
-    return "a cluster of somebody else's"
+            return f"the cluster {name}; stop it with: flashblocks down --name {name}"
+    return "a cluster of another user or run root"
 
 
 def check_disk_space(*directories: Path) -> None:
@@ -66,7 +66,7 @@ def check_disk_space(*directories: Path) -> None:
         free = shutil.disk_usage(existing).free
         if free < FREE_BYTES_MIN:
             megabytes = f"{free / 1e6:.0f} MB are free, {FREE_BYTES_MIN / 1e6:.0f} MB are needed"
-            raise OptionsError(f"no room on the disk of {directory}: {megabytes}")
+            raise OptionsError(f"not enough disk space for {directory}: {megabytes}")
 
 
 def check_external_binaries(options: ClusterOptions) -> None:
@@ -74,7 +74,7 @@ def check_external_binaries(options: ClusterOptions) -> None:
     for component, choices in options.seats.items():
         for program in map(executable_in_spec, choices):
             if program and shutil.which(program) is None:
-                raise OptionsError(f"--{component} {program}: there is no such program here, or it may not be run")
+                raise OptionsError(f"--{component} {program}: program not found or not executable")
 
 
 def check_host(host: str) -> None:

@@ -22,7 +22,10 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from flashblocks.tracing.logs import Logger
 
 PROGRAM = "program"  # the settings key that marks an external binary
 STATUS_S_MAX = 1.0
@@ -130,21 +133,21 @@ class ComponentActor:
         except BaseException as error:
             if not self._started.is_set():
                 self._write_atomically(start_error_path(self._pid_file), str(error) if str(error) else repr(error))
-            log.error("the component failed; its process ends and is started again", exc_info=True, pid=os.getpid())
+            log.error("component failed; exiting so that Ray restarts it", exc_info=True, pid=os.getpid())
             if not self._started.is_set():
                 time.sleep(RESTART_PAUSE_S)
             os._exit(1)
         log.info("ended", pid=os.getpid())
         self._stopped.set()
 
-    def _create_component(self, log: Any) -> tuple[Any, asyncio.Event]:
+    def _create_component(self, log: Logger) -> tuple[Any, asyncio.Event]:
         from flashblocks.actors.component.process import create_component
 
         self._loop, self._stopping = asyncio.get_running_loop(), asyncio.Event()
         self._component = create_component(self._component_name, self._settings, log)
         return self._component, self._stopping
 
-    def _on_started(self, log: Any) -> None:
+    def _on_started(self, log: Logger) -> None:
         # Modules and Ray's objects live forever. Freezing them keeps every full collection from scanning them.
         gc.collect()
         gc.freeze()

@@ -117,7 +117,9 @@ def _patch_ray_startup() -> Iterator[None]:
 
     The autoscaler, dashboard and log monitor each cost 2 s of CPU time.
     """
-    node, services, state = ray._private.node.Node, ray._private.services, ray._private.state.GlobalState
+    node = ray._private.node.Node
+    services = ray._private.services
+    state = ray._private.state.GlobalState
     get_node = state.get_node
 
     def get_node_when_registered(self: Any, node_id: str) -> Any:

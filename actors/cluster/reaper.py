@@ -31,9 +31,11 @@ def main(arguments: list[str]) -> int:
     """Run the supervisor's command, clean up after it, and return its exit status."""
     split = arguments.index("--")
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--lock", type=int, required=True, help="descriptor of the locked file")
-    parser.add_argument("--alive", type=int, required=True, help="descriptor of the starter's life line")
-    parser.add_argument("--remove", action="append", default=[], help="a file or directory to remove at the end")
+    parser.add_argument("--lock", type=int, required=True, help="file descriptor of the run directory's lock")
+    parser.add_argument("--alive", type=int, required=True, help="file descriptor of the starter's liveness pipe")
+    parser.add_argument(
+        "--remove", action="append", default=[], help="file or directory to remove on exit (repeatable)"
+    )
     options = parser.parse_args(arguments[:split])
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.SIG_IGN)

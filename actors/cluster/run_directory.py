@@ -229,13 +229,13 @@ def _make_private(path: Path) -> None:
     path.mkdir(mode=0o700, exist_ok=True)
     info = path.lstat()
     if not stat.S_ISDIR(info.st_mode) or info.st_uid != os.getuid() or info.st_mode & 0o077:
-        raise PermissionError(f"{path} must be a directory of your own with mode 0700")
+        raise PermissionError(f"{path} must be a directory that you own, with mode 0700")
 
 
 def _check_socket_paths(directory: RunDirectory) -> None:
     length = len(os.fsencode(directory.ray)) + RAY_SOCKET_SUFFIX_BYTES
     if length > RAY_SOCKET_PATH_BYTES_MAX:
         raise PermissionError(
-            f"{directory.ray} is too long by {length - RAY_SOCKET_PATH_BYTES_MAX} bytes for the sockets in it; "
+            f"{directory.ray} is {length - RAY_SOCKET_PATH_BYTES_MAX} bytes too long for Ray's socket paths; "
             f"set {ROOT_VARIABLE} to a shorter directory or use a shorter --name"
         )

@@ -97,7 +97,7 @@ class Supervisor:
         if not isinstance(error, TimeoutError):
             return str(error) or type(error).__name__
         silent = [each.actor_name for each in self._spec.plan if each.actor_name not in self._serving]
-        what = f"no sign of life from {', '.join(silent)}" if self._is_ray_up else "Ray did not come up"
+        what = f"{', '.join(silent)} did not start serving" if self._is_ray_up else "Ray did not start"
         return with_host_problems(f"{what} within {START_S_MAX:.0f} s", self._data_dir, self._directory.path)
 
     def _record_own_pid(self) -> None:
@@ -117,7 +117,7 @@ class Supervisor:
         message = os.read(self._liveness_pipe, len(DETACH_MESSAGE))
         asyncio.get_running_loop().remove_reader(self._liveness_pipe)
         if message != DETACH_MESSAGE:
-            self._stop("the starter ended")
+            self._stop("the launching process exited")
 
     def _stop(self, reason: str) -> None:
         self._stop_reason = self._stop_reason or reason
@@ -202,7 +202,8 @@ class Supervisor:
 
     async def _watch_actor(self, plan: ComponentPlan, serving: asyncio.Event) -> None:
         """Track one actor's pid across restarts: wait for the process to exit, then for a new pid file."""
-        name, pid_file = plan.actor_name, self._directory.pid_dir / plan.pid_file_name
+        name = plan.actor_name
+        pid_file = self._directory.pid_dir / plan.pid_file_name
         while True:
             pid = await self._wait_for_new_pid(pid_file, self._pids.get(name))
             self._pids[name] = pid
@@ -241,9 +242,11 @@ class Supervisor:
         """
         await wait_for_exit(pid)
         if process != GCS or self._cluster is None:
-            raise RuntimeError(f"Ray's {process} (pid {pid}) ended")
+            raise RuntimeError(f"Ray's {process} (pid {pid}) exited")
         self._cluster.stop_polling_gcs()
-        self._progress.emit("ray-lost", process=process, pid=pid, remark="nothing that dies is started again")
+        self._progress.emit(
+            "ray-lost", process=process, pid=pid, remark="components that crash will no longer be restarted"
+        )
 
     def _start_watcher(self, watcher: Coroutine[Any, Any, None]) -> None:
         task = asyncio.create_task(watcher)
@@ -341,7 +344,9 @@ def _is_alive(pid: int) -> bool:
 
 def main(arguments: list[str]) -> int:
     """Run the supervisor. *arguments* are NAME, LOCK_FD and ALIVE_FD."""
-    name, lock, alive = arguments[0], int(arguments[1]), int(arguments[2])
+    name = arguments[0]
+    lock = int(arguments[1])
+    alive = int(arguments[2])
     for descriptor in (lock, alive):
         os.set_inheritable(descriptor, False)
     directory = RunDirectory(name)

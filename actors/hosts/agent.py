@@ -53,14 +53,16 @@ class HostAgent:
         try:
             state = self._read_state()
             if state is not None and not state.ray_address and state.marker != self._marker:
-                return f"a cluster named {state.name!r} runs on this host by itself; end it there: flashblocks down"
+                return (
+                    f"a single-machine cluster named {state.name!r} runs on this host; stop it there: flashblocks down"
+                )
             if state is not None and state.marker != self._marker:
                 remove_path(str(self._run_dir))
             directories = (self._run_dir.parent, self._run_dir, self._run_dir / PID_FILES_DIRECTORY, self._data_dir)
             for path in directories:
                 path.mkdir(parents=True, exist_ok=True)
                 if path.lstat().st_uid != os.getuid() or not stat.S_ISDIR(path.lstat().st_mode):
-                    return f"{path} must be a directory of user {os.getuid()}"
+                    return f"{path} must be a directory owned by uid {os.getuid()}"
                 # A logger may have created the directory first, with wider permissions.
                 path.chmod(PRIVATE_DIRECTORY_MODE)
             (self._data_dir / LOG_DIRECTORY).mkdir(exist_ok=True)
@@ -158,7 +160,7 @@ class HostAgent:
     def _chain_conflict(self, files: Mapping[str, bytes]) -> str:
         path = self._data_dir / CHAIN_FILE
         if CHAIN_FILE in files and path.exists() and path.read_bytes() != files[CHAIN_FILE]:
-            return f"{path} is of another chain"
+            return f"{path} belongs to another chain"
         return ""
 
     def _restore(self) -> None:

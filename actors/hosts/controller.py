@@ -16,20 +16,23 @@ import tempfile
 import time
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from pathlib import Path
-from typing import Any
+from typing import Annotated, Any
 
 import msgspec
 import orjson
 from aiohttp import web
+from msgspec import Meta
 
 from flashblocks.actors.cluster import data_directory
 from flashblocks.actors.cluster.plan import GENESIS_FILE, RAFT_PASSWORD_FILE, ComponentPlan
 from flashblocks.actors.cluster.ports import CONTROLLER_PORT
 from flashblocks.actors.cluster.ray_actor import settings_digest
 from flashblocks.actors.cluster.run_directory import STATE_FILE
+from flashblocks.actors.component.options import DataDir, Group, LogLevel, Name
 from flashblocks.actors.hosts.endpoints import describe_hosts, listen_addresses
 from flashblocks.actors.hosts.registry import HostReport, ProcessRegistry, ProgressEvent
 from flashblocks.actors.hosts.spec import (
+    CONTROLLER_NAME,
     DATA_FILES,
     FORK_FILES,
     SPEC_FILE,
@@ -38,6 +41,7 @@ from flashblocks.actors.hosts.spec import (
     newest_spec_on_hosts,
 )
 from flashblocks.actors.links.jsonrpc.server import RpcServer
+from flashblocks.tracing.logs import Logger
 
 ENDPOINTS_PATH = "/endpoints.json"
 START_S_MAX = 240.0
@@ -57,12 +61,15 @@ EVENTS_MAX = 2_000
 class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """The controller's settings, passed by `actors/hosts/join.py`."""
 
-    name: str = "keeper"
-    group: int = 0
-    data_dir: str = ""
-    log_level: str = "info"
-    order: ClusterSpec
-    brought: dict[str, str] = {}
+    name: Name = CONTROLLER_NAME
+    group: Group = 0
+    data_dir: DataDir = ""
+    log_level: LogLevel = "info"
+    order: Annotated[ClusterSpec, Meta(description="First version of the cluster spec; hosts may store a newer one")]
+    brought: Annotated[
+        dict[str, str],
+        Meta(description="Files of a prebuilt chain, by name, used if no host has a chain; empty generates a new one"),
+    ] = {}
 
 
 class CannotStart(Exception):
@@ -74,16 +81,16 @@ class NewerSpecFound(Exception):
 
 
 def endpoints_server(
-    host: str, port: int, handler: Callable[[web.Request], Awaitable[web.StreamResponse]], log: Any
+    host: str, port: int, handler: Callable[[web.Request], Awaitable[web.StreamResponse]], log: Logger
 ) -> RpcServer:
     """Create the controller's HTTP server, which serves ``endpoints.json`` and no RPC methods."""
-    return RpcServer(host, port, {}, name="keeper", log=log, routes=[("GET", ENDPOINTS_PATH, handler)])
+    return RpcServer(host, port, {}, name=CONTROLLER_NAME, log=log, routes=[("GET", ENDPOINTS_PATH, handler)])
 
 
 class Controller:
     """Deploys a multi-host cluster, monitors its hosts and rolls out new versions of its spec."""
 
-    def __init__(self, settings: Settings, log: Any) -> None:
+    def __init__(self, settings: Settings, log: Logger) -> None:
         from flashblocks.actors.hosts import ray_cluster
 
         self._ray = ray_cluster
@@ -117,7 +124,7 @@ class Controller:
             async with asyncio.timeout(START_S_MAX):
                 await self._bootstrap()
         except (CannotStart, data_directory.ChainMismatch, TimeoutError) as error:
-            text = str(error) or f"not all hosts answered within {START_S_MAX:.0f} s: {self._unresponsive_hosts()}"
+            text = str(error) or f"hosts did not respond within {START_S_MAX:.0f} s: {self._unresponsive_hosts()}"
             self._emit("failed", error=text)
             await asyncio.sleep(FAILED_PAUSE_S)  # give the CLI time to read the failure and tear the cluster down
             raise  # otherwise Ray restarts the controller, which tries again
@@ -135,7 +142,7 @@ class Controller:
     def status(self) -> dict[str, Any]:
         """Return the controller's current state and recent progress events."""
         return {
-            "component": "keeper",
+            "component": CONTROLLER_NAME,
             "pid": os.getpid(),
             "address": self._address,
             "order_version": self._spec.version,
@@ -192,7 +199,7 @@ class Controller:
                     files_by_host[address] = await _await_result(self._agents[address].fetch.remote())
                 # retry, for example if the agent died: a skipped host might have the secrets
                 except Exception as error:
-                    self._log.warning("a host did not say what it holds", host=address, error=repr(error))
+                    self._log.warning("fetching files from host failed", host=address, error=repr(error))
                     await asyncio.sleep(RETRY_S)
             self._emit("host-up", address=address)
 
@@ -220,12 +227,12 @@ class Controller:
             agent = self._agents[address]
             reason = await _await_result(agent.prepare.remote())
             busy = await _await_result(agent.busy_addresses.remote(wanted[address]))
-            return [*([f"{address}: {reason}"] if reason else []), *(f"{each} is taken" for each in busy)]
+            return [*([f"{address}: {reason}"] if reason else []), *(f"{each} is in use" for each in busy)]
 
         found = await asyncio.gather(*(check(address) for address in wanted))
         problems = [problem for each in found for problem in each]
         if problems:
-            raise CannotStart("; ".join(problems) + " (other ports: --port-offset)")
+            raise CannotStart("; ".join(problems) + " (to use other ports, pass --port-offset)")
 
     async def _deliver(self, address: str) -> None:
         """Send a host its files. Only hosts that run Raft get the Raft password."""
@@ -239,7 +246,8 @@ class Controller:
 
     async def _watch_host(self, address: str) -> None:
         """Monitor one host until cancelled: track its processes and reachability, and redeliver missing files."""
-        agent, known = self._agents[address], ""
+        agent = self._agents[address]
+        known = ""
         pending: asyncio.Future[Any] | None = None
         while True:
             pending = pending or asyncio.wrap_future(agent.poll_report.remote(known, REPORT_POLL_S).future())
@@ -247,12 +255,13 @@ class Controller:
             try:
                 if not pending.done():
                     raise TimeoutError("silent")  # keep the call pending: the host responds to it when it is back
-                answered, pending = pending, None
+                answered = pending
+                pending = None
                 known, content = answered.result()
                 report = msgspec.json.decode(content, type=HostReport)
                 if report.order_version > self._spec.version:
                     raise NewerSpecFound(
-                        f"{address} holds version {report.order_version}, this is {self._spec.version}"
+                        f"{address} has spec version {report.order_version}, the controller has {self._spec.version}"
                     )
                 if not report.delivered or report.order_version < self._spec.version:
                     await self._deliver(address)
@@ -371,6 +380,10 @@ class Controller:
         return ", ".join(address for address in self._agents if address not in self._files_by_host) or "none"
 
 
+Keeper = Controller
+"""The name under which the actor loads the controller. It determines the name of the log file, ``Keeper-0.jsonl``."""
+
+
 async def _await_result(reference: Any) -> Any:
     """Await the result of a Ray call to an agent, for at most `START_S_MAX`."""
     return await asyncio.wait_for(asyncio.wrap_future(reference.future()), START_S_MAX)
@@ -396,7 +409,7 @@ def complete_files(
         for file in (*DATA_FILES, *FORK_FILES):
             contents = {files[file] for files in files_by_host if file in files}
             if len(contents) > 1:
-                raise data_directory.ChainMismatch(f"the hosts hold different versions of {file} in {spec.data_dir}")
+                raise data_directory.ChainMismatch(f"the hosts have different versions of {file} in {spec.data_dir}")
             for content in contents:
                 (directory / file).write_bytes(content)
         chain = data_directory.prepare_data_directory(directory, spec.options, int(time.time()))

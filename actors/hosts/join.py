@@ -81,8 +81,8 @@ def join(request: JoinRequest, directory: RunDirectory, progress: ProgressWriter
     """Deploy the cluster and return whether all components are serving."""
     if ray_cluster.named_actors(request.options.name):
         raise AlreadyDeployed(
-            f"this Ray cluster holds actors of a cluster named {request.options.name!r} already; "
-            f"end it with: flashblocks down --name {request.options.name} --address {request.address}"
+            f"this Ray cluster already has actors of a cluster named {request.options.name!r}; "
+            f"stop it with: flashblocks down --name {request.options.name} --address {request.address}"
         )
     spec = build_spec(request, directory, wait_for_hosts(request, progress))
     placement = spec.placement
@@ -126,7 +126,7 @@ def forward_controller_events(
             progress.forward(event)
             if event["event"] in ("ready", "failed"):
                 return bool(event["event"] == "ready")
-    raise TimeoutError(f"the keeper does not answer for {CONTROLLER_SILENT_S_MAX:.0f} s")
+    raise TimeoutError(f"the cluster controller did not respond for {CONTROLLER_SILENT_S_MAX:.0f} s")
 
 
 def main(arguments: list[str]) -> int:

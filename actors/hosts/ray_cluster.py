@@ -29,7 +29,7 @@ from flashblocks.actors.hosts.spec import CONTROLLER_NAME, ClusterSpec, namespac
 PIN_AMOUNT = 0.001  # resource amount that pins an actor to a node, small enough never to run out
 ACTOR_CONCURRENCY = 2  # lets an actor respond to `info` while `stop` is waiting
 AGENT_PREFIX = "host/"
-CONTROLLER_COMPONENT = "flashblocks.actors.hosts.controller:Controller"
+CONTROLLER_COMPONENT = "flashblocks.actors.hosts.controller:Keeper"
 STATUS_POLL_S = 0.2
 STATUS_RESPONSE_S_MAX = 6.0
 GONE_S_MAX = 20.0
@@ -225,14 +225,18 @@ def poll_controller(
     After the controller restarts, all events of the new process are yielded. Iteration stops when there has been no
     matching status for *silent_s_max* seconds.
     """
-    seen, controller_pid, last_status_at = 0, 0, time.monotonic()
+    seen = 0
+    controller_pid = 0
+    last_status_at = time.monotonic()
     while time.monotonic() - last_status_at < silent_s_max:
         results = call_all({CONTROLLER_NAME: controller}, "info", timeout_s=STATUS_RESPONSE_S_MAX)
         status = results[CONTROLLER_NAME]["status"] if results else None
         if status and status["order_version"] == version:
             seen = seen if status["pid"] == controller_pid else 0
             yield status, status["events"][seen:]
-            seen, controller_pid, last_status_at = len(status["events"]), status["pid"], time.monotonic()
+            seen = len(status["events"])
+            controller_pid = status["pid"]
+            last_status_at = time.monotonic()
         time.sleep(STATUS_POLL_S)
 
 

@@ -63,9 +63,9 @@ class RayOptions(msgspec.Struct, frozen=True, kw_only=True):
     def check(self) -> None:
         """Raise `RayOptionsError` if the options conflict."""
         if self.head == bool(self.head_address):
-            raise RayOptionsError("say either --head or --head-address HOST")
+            raise RayOptionsError("specify either --head or --head-address HOST")
         if self.gcs_storage and not self.head:
-            raise RayOptionsError("--gcs-storage is the head's")
+            raise RayOptionsError("--gcs-storage requires --head")
         if self.gcs_storage and not self.gcs_storage.startswith(("rocksdb:/", "redis://", "rediss://")):
             raise RayOptionsError(f"--gcs-storage {self.gcs_storage}: use rocksdb:/ABSOLUTE/PATH or redis://HOST:PORT")
 
@@ -85,21 +85,24 @@ def ray_ports(offset: int = 0) -> list[RayPort]:
     def one(port: int, flag: str, where: str, what: str) -> RayPort:
         return RayPort(str(port + offset), flag, where, what)
 
-    autoscaler = RayPort(str(AUTOSCALER_METRICS_PORT), "", "head", "the launcher's metrics; nobody needs it")
+    autoscaler = RayPort(str(AUTOSCALER_METRICS_PORT), "", "head", "autoscaler metrics; unused")
     workers = f"{WORKER_PORT_FIRST + offset}-{WORKER_PORT_LAST + offset}"
     return [
-        one(GCS_PORT, "port", "head", "GCS: the cluster's directory, for all hosts"),
-        one(CLIENT_PORT, "ray-client-server-port", "head", "Ray Client; nobody needs it"),
+        one(GCS_PORT, "port", "head", "GCS (cluster metadata), used by all hosts"),
+        one(CLIENT_PORT, "ray-client-server-port", "head", "Ray Client; unused"),
         autoscaler,
-        one(NODE_MANAGER_PORT, "node-manager-port", "every host", "raylet, for all hosts"),
-        one(OBJECT_MANAGER_PORT, "object-manager-port", "every host", "object transfer, for all hosts"),
-        one(RUNTIME_ENV_AGENT_PORT, "runtime-env-agent-port", "every host", "runtime environments, used on the host"),
+        one(NODE_MANAGER_PORT, "node-manager-port", "every host", "raylet, used by all hosts"),
+        one(OBJECT_MANAGER_PORT, "object-manager-port", "every host", "object transfer, used by all hosts"),
+        one(RUNTIME_ENV_AGENT_PORT, "runtime-env-agent-port", "every host", "runtime environment agent, used locally"),
         one(
-            AGENT_GRPC_PORT, "dashboard-agent-grpc-port", "every host", "Ray's agent, used on the host and by the head"
+            AGENT_GRPC_PORT,
+            "dashboard-agent-grpc-port",
+            "every host",
+            "dashboard agent (gRPC), used locally and by the head",
         ),
-        one(AGENT_HTTP_PORT, "dashboard-agent-listen-port", "every host", "Ray's agent, used on the host"),
-        one(METRICS_PORT, "metrics-export-port", "every host", "Ray's own metrics, for Prometheus"),
-        RayPort(workers, "min-worker-port/max-worker-port", "every host", "actor processes, for all hosts"),
+        one(AGENT_HTTP_PORT, "dashboard-agent-listen-port", "every host", "dashboard agent (HTTP), used locally"),
+        one(METRICS_PORT, "metrics-export-port", "every host", "Ray's metrics, used by Prometheus"),
+        RayPort(workers, "min-worker-port/max-worker-port", "every host", "actor processes, used by all hosts"),
     ]
 
 

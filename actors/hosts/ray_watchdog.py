@@ -40,7 +40,8 @@ STOP_S_MAX = 15.0
 POLL_S = 0.2
 PRIVATE_MODE = 0o600
 PRIVATE_DIRECTORY_MODE = 0o700
-STARTING, RUNNING = "starting", "running"
+STARTING = "starting"
+RUNNING = "running"
 
 
 class WatchdogConfig(msgspec.Struct, frozen=True, kw_only=True):
@@ -127,9 +128,11 @@ class Watchdog:
             if self._start_ray() and self._wait_for_exit():
                 break
             if not self._config.again:
-                _log("Ray's head has lost the cluster's directory: one without it would end the actors of every host")
+                _log(
+                    "not restarting the Ray head: without --gcs-storage, a new head would kill the actors on every host"
+                )
                 break
-            _log("Ray is not running; starting it again")
+            _log("Ray is not running; restarting it")
             time.sleep(RESTART_PAUSE_S)
         self._stop_ray()
 
@@ -165,7 +168,7 @@ class Watchdog:
             for pid, status in _reap_children():
                 if pid in watched:
                     code = os.waitstatus_to_exitcode(status)
-                    _log(f"{watched[pid]} (pid {pid}) ended with status {code}")
+                    _log(f"{watched[pid]} (pid {pid}) exited with status {code}")
                     self._write_state(STARTING)
                     return code in GRACEFUL_EXIT_STATUSES
             time.sleep(POLL_S)
@@ -182,7 +185,7 @@ class Watchdog:
                 pass
             time.sleep(POLL_S)
         kill_descendants()
-        _log("Ray was ended")
+        _log("Ray stopped")
 
 
 def essential_children() -> dict[int, str]:
@@ -239,7 +242,7 @@ def run_in_foreground(files: WatchdogFiles, config: WatchdogConfig) -> int:
     """
     while True:
         if files.read_status() is not None:
-            _log("another guard keeps Ray running here; waiting for its end")
+            _log("another watchdog is running on this host; waiting for it to exit")
             while files.read_status() is not None:
                 time.sleep(POLL_S)
             if not files.config.exists():

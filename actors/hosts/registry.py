@@ -64,7 +64,8 @@ class ProcessRegistry:
 
     def _update_component(self, each: ComponentPlan, pid: int, serving: bool) -> list[ProgressEvent]:
         events = []
-        name, before = each.actor_name, self.pids.get(each.actor_name, 0)
+        name = each.actor_name
+        before = self.pids.get(each.actor_name, 0)
         if pid != before and name in self.serving:
             self.serving.discard(name)
             events.append(ProgressEvent("component-ended", {"component": name, "pid": before, "host": each.host}))

@@ -40,15 +40,17 @@ def next_spec(agents: Mapping[str, Any], old: str, new: str) -> ClusterSpec:
     files_by_host = ray_cluster.call_all(agents, "fetch", timeout_s=FETCH_S_MAX)
     specs = decode_specs(files_by_host)
     if not specs:
-        raise CannotReplace("no host has said what the cluster is made of")
+        raise CannotReplace("could not fetch the cluster spec from any host")
     current = max(specs, key=lambda spec: spec.version)
     spec = current.with_host_replaced(old, new)
     host = next((host for host in read_hosts(ray_cluster.nodes()) if host.address == new), None)
     if host is None:
-        raise CannotReplace(f"{new} is no living node of this Ray; start Ray there first: flashblocks ray start …")
+        raise CannotReplace(
+            f"{new} is not a live node of this Ray cluster; start Ray there first: flashblocks ray start …"
+        )
     needed = "sequencer" if new in spec.placement.groups else "edge"
     if not getattr(host, needed):
-        raise CannotReplace(f"{new} is not for that: its Ray must be started with the resource {needed!r}")
+        raise CannotReplace(f"{new} has the wrong role: start Ray there with the resource {needed!r}")
     return spec
 
 
@@ -56,7 +58,7 @@ def replace_host(name: str, old: str, new: str) -> None:
     """Replace host *old* with *new* in the cluster *name*, printing the controller's events."""
     controller, agents, _ = ray_cluster.actors_by_role(name)
     if controller is None:
-        raise CannotReplace(f"no cluster named {name!r} runs in this Ray")
+        raise CannotReplace(f"no cluster named {name!r} is running in this Ray cluster")
     spec = next_spec(agents, old, new)
     files = {SPEC_FILE: msgspec.json.encode(spec), STATE_FILE: msgspec.json.encode(spec.run_state())}
     delivered = ray_cluster.call_all(agents, "deliver", files, timeout_s=DELIVER_S_MAX)
@@ -78,7 +80,7 @@ def print_rollout_events(controller: Any, version: int) -> None:
             return
         if time.monotonic() > deadline:
             break
-    raise CannotReplace(f"not everything was renewed within {ROLLOUT_S_MAX:.0f} s; the keeper goes on")
+    raise CannotReplace(f"the rollout did not finish within {ROLLOUT_S_MAX:.0f} s; the controller continues it")
 
 
 def main(arguments: list[str]) -> int:

@@ -38,7 +38,7 @@ class RemoteHosts:
     def __init__(self, directory: RunDirectory) -> None:
         state = directory.read_state()
         if state is None or not state.ray_address:
-            raise ValueError(f"{directory.name} lives on this machine alone")
+            raise ValueError(f"{directory.name} is not a multi-host cluster")
         self.endpoints = directory.path / MIRROR_FILE
         self._urls = [f"{url}/endpoints.json" for url in state.keeper_urls]
         self._hosts: list[str] = []
@@ -63,7 +63,7 @@ class RemoteHosts:
         while (line := self._helper.stdout.readline()).strip() not in (READY, ""):
             pass
         if line.strip() != READY:
-            raise ConnectionError("Ray does not answer: the hosts' processes cannot be signalled")
+            raise ConnectionError("cannot connect to Ray, so processes on other hosts cannot be signalled")
         self._fetch_once()
         self._mirror.start()
         return self
@@ -89,7 +89,7 @@ class RemoteHosts:
             while (response := self._helper.stdout.readline().strip()) not in ("0", "1", ""):
                 pass  # skip Ray's own log lines
         if response != "1":
-            raise ProcessLookupError(f"no process {pid} of ours on {self._hosts[index - 1]}")
+            raise ProcessLookupError(f"no actor process with pid {pid} on {self._hosts[index - 1]}")
 
     def _mirror_endpoints(self) -> None:
         while not self._stopped.wait(MIRROR_PERIOD_S):

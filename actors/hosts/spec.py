@@ -35,6 +35,7 @@ DATA_FILES = (GENESIS_FILE, CHAIN_FILE, JWT_FILE, RAFT_PASSWORD_FILE)
 FORK_FILES = (FORK_FILE, ACCOUNTS_FILE)
 """Additional files that a forked chain may have."""
 CONTROLLER_NAME = "keeper"
+"""The controller's Ray actor name, also used in its status and in ``endpoints.json``."""
 NAMESPACE_PREFIX = "flashblocks/"
 SPEC_KNOWN_WAIT_S = 20.0
 SPEC_UNKNOWN_WAIT_S = 120.0  # long, because a slow host would be skipped without checking its chain and ports

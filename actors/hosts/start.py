@@ -151,7 +151,7 @@ def tear_down(directory: RunDirectory, address: str = "") -> TeardownResult:
         )
         result = _parse_teardown_result(done)
     except subprocess.TimeoutExpired:
-        result = TeardownResult(error=f"Ray at {address} did not answer within {TEARDOWN_S_MAX:.0f} s")
+        result = TeardownResult(error=f"Ray at {address} did not respond within {TEARDOWN_S_MAX:.0f} s")
     directory.remove()
     return result
 
@@ -174,7 +174,7 @@ def checked_driver_environment(environment: Mapping[str, str] = os.environ) -> d
         path = Path(found.get("RAY_AUTH_TOKEN_PATH") or TOKEN_PATH_DEFAULT).expanduser()
         if not path.is_file():
             raise MissingRayToken(
-                f"Ray's token is not at {path}; copy it from another host (flashblocks ray token makes one for a new "
-                "cluster), or set RAY_AUTH_MODE=disabled for a Ray without authentication"
+                f"no Ray token at {path}; copy it from another host (flashblocks ray token creates one for a new "
+                "cluster), or set RAY_AUTH_MODE=disabled if Ray runs without authentication"
             )
     return found

@@ -19,7 +19,8 @@ from flashblocks.wire.dialects import Dialect
 from tests.actors.op_node.single_sequencer import LOG, SingleSequencer
 from tests.waiting import until
 
-MISSING, TWICE = (3, 1), (3, 2)
+MISSING = (3, 1)
+TWICE = (3, 2)
 
 
 @pytest.mark.parametrize("dialect", ["flashblocks", "subblocks"])
@@ -28,14 +29,14 @@ async def test_violations_are_printed_and_written_to_report(tmp_path: Path, dial
     await sequencer.start()
     proxy = WebsocketProxy(Settings(port=0, upstream_ws=[sequencer.stream_url], stream_dialect=dialect), LOG)
     await proxy.start()
-    await until(lambda: proxy.status()["upstreams"][0]["connected"], "the proxy listens")
+    await until(lambda: proxy.status()["upstreams"][0]["connected"], "the proxy is connected upstream")
 
     async def relay(connection: ServerConnection) -> None:
         """Relay the stream with faults: drop one flashblock, duplicate another, then send garbage."""
         async with connect(f"ws://127.0.0.1:{proxy.port}/ws") as upstream:
             async for message in upstream:
-                told = orjson.loads(message)
-                place = told["metadata"]["block_number"], told["index"]
+                flashblock = orjson.loads(message)
+                place = flashblock["metadata"]["block_number"], flashblock["index"]
                 for _ in range({MISSING: 0, TWICE: 2}.get(place, 1)):
                     await connection.send(message)
                 if place == TWICE:
@@ -49,7 +50,7 @@ async def test_violations_are_printed_and_written_to_report(tmp_path: Path, dial
             sys.executable, "-m", "flashblocks.cli.main", *arguments, stdout=PIPE, stderr=PIPE
         )
         assert auditing.stdout is not None
-        await until(lambda: proxy.status()["subscribers"], "the audit listens")
+        await until(lambda: proxy.status()["subscribers"], "the audit has subscribed")
         sequencer.start_block()
         sequencer.publish_flashblock(sequencer.forge.transfer(0, 0))
         await sequencer.seal()
@@ -63,16 +64,16 @@ async def test_violations_are_printed_and_written_to_report(tmp_path: Path, dial
             sequencer.publish_flashblock()
         await sequencer.seal()
         sequencer.start_block()
-        told = []
+        records = []
         async with asyncio.timeout(20):
-            while not told or told[-1]["kind"] != "block" or told[-1]["number"] != 3:
-                told.append(orjson.loads(await auditing.stdout.readline()))
+            while not records or records[-1]["kind"] != "block" or records[-1]["number"] != 3:
+                records.append(orjson.loads(await auditing.stdout.readline()))
         auditing.send_signal(signal.SIGINT)
         rest, stderr = await auditing.communicate()
         await proxy.close()  # also stops the relay
     await sequencer.close()
     assert (auditing.returncode, stderr) == (1, b"")
-    rules = {each["rule"] for each in told if each["kind"] == "finding"}
+    rules = {each["rule"] for each in records if each["kind"] == "finding"}
     assert rules == {LOST_TRANSACTION, LOST_FLASHBLOCK, GAP, DUPLICATE, UNREADABLE}
     figures = orjson.loads(rest.splitlines()[-1])
     assert (figures["transactions"], figures["not_in_block"]) == (2, 1)
@@ -86,4 +87,4 @@ async def test_exits_with_2_when_no_flashblock_is_received() -> None:
         sys.executable, "-m", "flashblocks.cli.main", *arguments, stdout=PIPE, stderr=PIPE
     )
     stdout, stderr = await auditing.communicate()
-    assert (auditing.returncode, b"nothing was judged" in stderr) == (2, True), (stdout, stderr)
+    assert (auditing.returncode, b"nothing was checked" in stderr) == (2, True), (stdout, stderr)

@@ -83,7 +83,7 @@ def test_cloud_node_types_declare_host_roles() -> None:
     # Ray fills the first subnet of a node type
     places = [node_type["node_config"]["SubnetIds"] for node_type in sequencers]
     assert len({subnet for [subnet] in places}) == 3
-    assert max(node_type["min_workers"] for node_type in sequencers) < 3, "no zone takes the majority with it"
+    assert max(node_type["min_workers"] for node_type in sequencers) < 3, "no zone may hold a majority of the groups"
     assert types["edge"]["resources"] == {"edge": 1}
     assert types["head"]["resources"] == {}
 

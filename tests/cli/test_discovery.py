@@ -34,7 +34,7 @@ def test_selects_default_cluster_unless_named(claims: dict[str, NameClaim]) -> N
 
 def test_selects_only_running_cluster_without_name(claims: dict[str, NameClaim]) -> None:
     release(claims["default"])
-    with pytest.raises(CommandError, match="several clusters are running; say which with --name: one, two"):
+    with pytest.raises(CommandError, match="several clusters are running; choose one with --name: one, two"):
         find_cluster(None)
     release(claims["one"])
     assert find_cluster(None).name == "two"

@@ -18,7 +18,8 @@ from flashblocks.cli.main import main
 from flashblocks.wire.jsonrpc import RpcError
 
 SECRET = b"\x5a" * 32
-HASH, ACCOUNT = "0x" + "ab" * 32, "0x" + "cd" * 20
+HASH = "0x" + "ab" * 32
+ACCOUNT = "0x" + "cd" * 20
 
 Handler = Callable[..., Any]
 
@@ -98,7 +99,7 @@ def test_calls_ingresses_without_rpc_node(
 ) -> None:
     cluster["ingress"] = [servers.start("ingress-0", lambda *_: False)]
     assert main(["drop", HASH]) == 1
-    assert "nothing of that waits" in capsys.readouterr().out
+    assert "no matching pending transaction" in capsys.readouterr().out
 
 
 def test_error_names_node_that_failed(
@@ -121,7 +122,7 @@ def test_rejects_argument_that_is_not_hash_or_address(
     what: str, cluster: dict[str, Any], capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main(["drop", what]) == 1
-    assert "expected a transaction's hash, an account or: all" in capsys.readouterr().err
+    assert "expected a transaction hash, an address or 'all'" in capsys.readouterr().err
 
 
 def test_missing_secret_error_suggests_option(

@@ -24,22 +24,22 @@ def test_no_fork_without_option():
 
 
 @pytest.mark.parametrize(
-    ("arguments", "said"),
+    ("arguments", "message"),
     [
-        (["--fork-block", "7"], "of which chain"),
+        (["--fork-block", "7"], "requires --fork URL"),
         (["--fork", "http://127.0.0.1:1", "--genesis", "x.json"], "--genesis"),
         (["--fork", "http://127.0.0.1:1", "--upgrade", "denim@+60s"], "--block-time 0.2"),
         (["--fork", "http://127.0.0.1:1", "--fallback-el", "op-geth"], "whole state"),
         (["--fork-offline", "--fork-block", BLOCK], "fork it once with"),
     ],
 )
-def test_rejects_conflicting_options(arguments: list[str], said: str, tmp_path: Path):
-    with pytest.raises(CommandError, match=said):
+def test_rejects_conflicting_options(arguments: list[str], message: str, tmp_path: Path):
+    with pytest.raises(CommandError, match=message):
         prepare_fork(options(*arguments, "--fork-cache", str(tmp_path)))
 
 
 @pytest.mark.parametrize(
-    ("said", "meant"),
+    ("text", "expected"),
     [
         ("154_000_000", "154000000"),
         ("154,000,000", "154000000"),
@@ -49,19 +49,19 @@ def test_rejects_conflicting_options(arguments: list[str], said: str, tmp_path: 
         (BLOCK.upper().replace("X", "x"), BLOCK),
     ],
 )
-def test_accepts_common_block_formats(said: str, meant: str):
-    assert options("--fork", "http://127.0.0.1:1", "--fork-block", said).fork_block == meant
+def test_accepts_common_block_formats(text: str, expected: str):
+    assert options("--fork", "http://127.0.0.1:1", "--fork-block", text).fork_block == expected
 
 
 @pytest.mark.parametrize("block", ["newest", "-1", "12.5", BLOCK[:-2]])
 def test_rejects_invalid_block(block: str, capsys: Any):
     with pytest.raises(SystemExit):
         options("--fork", "http://127.0.0.1:1", "--fork-block", block)
-    assert "32 bytes of a hash" in capsys.readouterr().err
+    assert "32-byte hash" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(
-    ("said", "meant"),
+    ("text", "expected"),
     [
         ('"https://rpc.example/v2/key"', "https://rpc.example/v2/key"),  # quoted, as in an .env file
         (" http://127.0.0.1:8545 ", "http://127.0.0.1:8545"),
@@ -70,27 +70,27 @@ def test_rejects_invalid_block(block: str, capsys: Any):
         ("rpc.example/v2/key", "https://rpc.example/v2/key"),
     ],
 )
-def test_accepts_common_url_formats(said: str, meant: str):
-    assert options("--fork", said).fork == [meant]
+def test_accepts_common_url_formats(text: str, expected: str):
+    assert options("--fork", text).fork == [expected]
 
 
 @pytest.mark.parametrize(
-    ("url", "said"),
+    ("url", "message"),
     [
         ("", "is the variable set"),
-        ("wss://rpc.example/v2/key", "take the https://"),
-        ("ws://rpc.example/v2/key", "take the http://"),
+        ("wss://rpc.example/v2/key", "use the endpoint's https://"),
+        ("ws://rpc.example/v2/key", "use the endpoint's http://"),
         ("http://rpc.example:99999/v2/key", "expected http://"),
         ("https:///v2/key", "expected http://"),
         ("https://[::1/v2/key", "expected http://"),
         ("ftp://rpc.example/v2/key", "expected http://"),
     ],
 )
-def test_rejects_invalid_url_without_printing_its_key(url: str, said: str, capsys: Any):
+def test_rejects_invalid_url_without_printing_its_key(url: str, message: str, capsys: Any):
     with pytest.raises(SystemExit):
         options("--fork", url)
     printed = capsys.readouterr().err
-    assert said in printed
+    assert message in printed
     assert "v2/key" not in printed
 
 

@@ -7,7 +7,8 @@ import pytest
 from flashblocks.cli.main import main
 from flashblocks.execution.block.genesis import load_genesis
 
-JOVIAN, KARST = ("--jovian-time", "1_800_000_060"), ("--karst-time", "1_800_000_090")
+JOVIAN = ("--jovian-time", "1_800_000_060")
+KARST = ("--karst-time", "1_800_000_090")
 
 
 @pytest.mark.parametrize(

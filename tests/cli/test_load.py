@@ -11,11 +11,11 @@ from flashblocks.cli.main import main
 @pytest.mark.parametrize(
     ("words", "text"),
     [
-        ([], "give --tps and --duration, or --burst"),
-        (["--tps", "5"], "give --tps and --duration"),
-        (["--tps", "5", "--duration", "0"], "--duration must be more than 0"),
-        (["--burst", "0"], "--burst must be more than 0"),
-        (["--burst", "10", "--tps", "5"], "instead of"),
+        ([], "specify --tps and --duration, or --burst"),
+        (["--tps", "5"], "specify --tps and --duration"),
+        (["--tps", "5", "--duration", "0"], "--duration must be greater than 0"),
+        (["--burst", "0"], "--burst must be greater than 0"),
+        (["--burst", "10", "--tps", "5"], "cannot be combined"),
         (["--burst", "10"], "no cluster named 'default'"),
     ],
 )

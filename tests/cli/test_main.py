@@ -97,7 +97,7 @@ def test_reads_options_from_file(tmp_path: Path, capsys: pytest.CaptureFixture[s
         "--groups 3 --batcher ./op-batcher\n\n--op-node '0,1=./op-node'  # the third group keeps ours\n"
     )
     assert main(["up", f"@{option_file}"]) == 1
-    assert "--batcher: also say --op-node, for every group" in capsys.readouterr().err
+    assert "--batcher requires --op-node for every group" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(

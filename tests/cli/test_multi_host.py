@@ -65,7 +65,7 @@ def test_up_lists_instances_and_exposed_ports_per_host() -> None:
     lines = format_hosts(ENDPOINTS)
     assert lines[0].split("; ") == [
         "10.0.0.10        sequencer-0",
-        "beyond loopback: 5050 7300 8543 8544 8546 8547 9545",
+        "exposed ports: 5050 7300 8543 8544 8546 8547 9545",
     ]
     assert lines[5].startswith("10.0.0.21        proxy-0, proxy-1, ingress-0, rpc-0;")
     assert format_hosts({"groups": []}) == []
@@ -73,8 +73,8 @@ def test_up_lists_instances_and_exposed_ports_per_host() -> None:
 
 def test_down_names_the_hosts_it_could_not_clean(directory: RunDirectory) -> None:
     done, silent = format_teardown(directory, TeardownResult(actors=36, cleaned=["a", "b"], silent=["10.0.0.13"]))
-    assert "36 actors ended, files removed on 2 hosts; Ray goes on" in done
-    assert f"no answer from 10.0.0.13: remove {directory.path} there by hand" in silent
+    assert "36 actors stopped, files removed on 2 hosts; Ray is still running" in done
+    assert f"no response from 10.0.0.13: remove {directory.path} there manually" in silent
     (only,) = format_teardown(directory, TeardownResult(error="no route"))
     assert "only this host's files were removed" in only
 
@@ -92,11 +92,12 @@ async def test_serving_cluster_keeps_running_when_stream_is_unreachable(
     monkeypatch.setattr(flashblocks.cli.up, "FIRST_FLASHBLOCK_S_MAX", 0.1)
     process = subprocess.Popen(["true"])  # noqa: ASYNC220
     process.wait()
-    started, shown = MultiHostClusterHandle(directory, process), list[str]()
-    with pytest.raises(CommandError, match=r"ws://127\.0\.0\.9:8550/ws: does a firewall"):
+    started = MultiHostClusterHandle(directory, process)
+    shown = list[str]()
+    with pytest.raises(CommandError, match=r"ws://127\.0\.0\.9:8550/ws: check the firewall"):
         await flashblocks.cli.up._wait_for_first_flashblock(started, StreamView(), shown.append, 0, False)
     assert started.detached
-    assert shown == ["   0.1 s  no answer from 127.0.0.10: going on without"]
+    assert shown == ["   0.1 s  continuing without unresponsive hosts: 127.0.0.10"]
 
 
 def test_multi_host_cluster_counts_as_running_until_down(directory: RunDirectory) -> None:
@@ -138,6 +139,6 @@ async def test_fetch_first_returns_response_of_any_edge_host() -> None:
 
 
 def test_formats_replace_host_events() -> None:
-    assert format_event({"event": "ordered", "version": 2, "hosts": 5}) == "order 2 is with 5 hosts"
-    assert format_event({"event": "renewed", "host": "10.0.0.11"}) == "10.0.0.11: serves"
+    assert format_event({"event": "ordered", "version": 2, "hosts": 5}) == "cluster spec version 2 delivered to 5 hosts"
+    assert format_event({"event": "renewed", "host": "10.0.0.11"}) == "10.0.0.11: serving"
     assert format_event({"event": "component-up", "component": "x"}) == ""

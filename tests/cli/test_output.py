@@ -17,7 +17,10 @@ def run_without_reader(code: str) -> subprocess.CompletedProcess[str]:
 
 
 def test_print_or_discard_continues_after_pipe_closes() -> None:
-    code = "from flashblocks.cli.output import print_notice, print_or_discard; print_or_discard('a'); print_or_discard('b'); print_notice('done')"
+    code = (
+        "from flashblocks.cli.output import print_notice, print_or_discard\n"
+        "print_or_discard('a'); print_or_discard('b'); print_notice('done')"
+    )
     done = run_without_reader(code)
     assert (done.returncode, done.stderr) == (0, "done\n")
 

@@ -16,11 +16,11 @@ def started(monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, dict[str, Any]]]
     """The (component, settings values) that the command would have started."""
     calls: list[tuple[str, dict[str, Any]]] = []
 
-    def remember(component: str, values: dict[str, Any]) -> int:
+    def record_call(component: str, values: dict[str, Any]) -> int:
         calls.append((component, values))
         return 0
 
-    monkeypatch.setattr(process, "run_component", remember)
+    monkeypatch.setattr(process, "run_component", record_call)
     return calls
 
 

@@ -58,7 +58,7 @@ async def test_yields_last_events_before_reporting_exit(directory: RunDirectory)
     write(directory, orjson.dumps({"event": "failed"}) + b"\n")
     read = progress_events(started)
     assert (await anext(read))["event"] == "failed"
-    with pytest.raises(CommandError, match="ended while starting"):
+    with pytest.raises(CommandError, match="exited during startup"):
         await anext(read)
 
 
@@ -82,13 +82,13 @@ def test_formats_progress_events() -> None:
         "   0.0 s  starting Ray for 2 actors",
         "   1.0 s  Ray is up",
         "   2.0 s  chain 901, genesis 0xab",
-        "   3.0 s  b/op-node is yours; it fits in when started like this:\nop-node --l2=a",
+        "   3.0 s  waiting for external b/op-node; start it with:\nop-node --l2=a",
         "   4.0 s  [ 1/2] a/op-node",
-        "   5.0 s  b/builder ended (see its log); Ray starts it again",
+        "   5.0 s  b/builder exited (see its log); Ray is restarting it",
         "   6.0 s  [ 1/2] a/op-node",
-        "   7.0 s  Ray's gcs_server ended: nothing is started again",
+        "   7.0 s  Ray's gcs_server exited: nothing is started again",
     ]
-    assert progress.summary() == "1 of 2 components serve"
+    assert progress.summary() == "1 of 2 components are serving"
 
 
 def test_replayed_flashblocks_of_previous_run_are_ignored():

@@ -72,7 +72,7 @@ async def test_reads_third_party_json_stream() -> None:
         await events.aclose()
     assert isinstance(first, SeenFlashblock) and isinstance(second, SeenFlashblock)
     assert (first.number, first.epoch, first.transactions, first.gas_used, first.block_hash) == (9, 0, 2, 42_000, "")
-    assert "hash untold" in format_event(first, None)
+    assert "no hash" in format_event(first, None)
     assert isinstance(unreadable, SeenGap)
 
 

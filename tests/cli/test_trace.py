@@ -31,7 +31,8 @@ BLOCK_HASH = b"\x22" * 32
 @pytest.fixture
 def data_dir(tmp_path: Path) -> Path:
     conductor = StageRecorder(create_tracer("conductor", "sequencer-1", tmp_path / "sequencer-1", {}))
-    blocks, failover = BlockTrace(conductor, 901, "a"), FailoverTrace(conductor, 901)
+    blocks = BlockTrace(conductor, 901, "a")
+    failover = FailoverTrace(conductor, 901)
     blocks.on_seal_requested(22, None, 1.0, 2.9)
     blocks.on_sealed(22, "a", PAYLOAD, BLOCK_HASH, 4, 3.0)
     blocks.on_sealed(23, "a", None, b"\x23" * 32, 4, 5.0)
@@ -100,13 +101,13 @@ def test_reports_missing_root_span(data_dir):
     for part in render_trace(spans, "http://j/trace/1", console.width):
         console.print(part)
     text = console.file.getvalue()  # type: ignore[attr-defined]
-    assert "the root span is not there" in text
+    assert "the root span is missing" in text
     assert "http://j/trace/1" in text
 
 
 @pytest.mark.parametrize(
     ("what", "status", "text"),
-    [("23", 1, "no trace of 23"), ("0x" + "00" * 32, 1, "no trace"), ("yesterday", 2, "is no transaction hash")],
+    [("23", 1, "no trace of 23"), ("0x" + "00" * 32, 1, "no trace"), ("yesterday", 2, "is not a transaction hash")],
 )
 def test_missing_trace_is_a_one_line_error(data_dir, capsys, what, status, text):
     assert main(["trace", what, "--data-dir", str(data_dir)]) == status
@@ -117,7 +118,7 @@ def test_missing_trace_is_a_one_line_error(data_dir, capsys, what, status, text)
 
 def test_reports_unreachable_jaeger(capsys):
     assert main(["trace", "22", "--jaeger", "http://127.0.0.1:9"]) == 1
-    assert "does not answer" in capsys.readouterr().err
+    assert "did not respond" in capsys.readouterr().err
 
 
 def test_skips_corrupt_lines_in_trace_file(data_dir):
@@ -135,8 +136,10 @@ class _FakeJaeger(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         url = urlsplit(self.path)
         query = parse_qs(url.query)
-        spans, new = self.spans, self.version == "new"
-        found, path = url.path, "/api/v3/traces" if new else "/api/traces"
+        spans = self.spans
+        new = self.version == "new"
+        found = url.path
+        path = "/api/v3/traces" if new else "/api/traces"
         if self.version == "none" or not found.startswith(path):
             self.send_error(404)
             return

@@ -73,7 +73,7 @@ def test_leader_is_the_one_with_highest_epoch() -> None:
 def test_tables_show_leader_health_height_restarts_and_silence() -> None:
     shown = rendered(groups_table(snapshot()), others_table(snapshot()))
     rows = {row.split()[0]: row for row in shown.splitlines() if "sequencer" in row or "▶" in row}
-    assert "no answer ↻2" in rows["sequencer-0"]
+    assert "no response ↻2" in rows["sequencer-0"]
     assert "follower chain_stalled #9" in rows["sequencer-0"]
     assert "▶ sequencer-1" in shown
     assert "leader healthy #9" in rows["▶"]
@@ -94,7 +94,7 @@ def test_the_live_view_counts_user_transactions_and_gaps() -> None:
         assert text in shown
     assert status_line(snapshot(), stream, 100.3) == (
         "leader sequencer-1  block 9 index 1 epoch 3  flashblocks 2  transactions 20 (2/s)  gaps 1  "
-        "silent components 1  restarts 2"
+        "unresponsive components 1  restarts 2"
     )
 
 
@@ -123,7 +123,8 @@ def test_formats_one_line_per_event(event: SeenFlashblock | SeenGap, last_at: fl
 
 
 def test_small_terminal_shows_leader_page_url_and_exit_hint() -> None:
-    stream, cluster = StreamView(), snapshot()
+    stream = StreamView()
+    cluster = snapshot()
     stream.add(seen_flashblock(1_234_567, 9, at=99.9, transactions=5))
     healthy = {"number": 1_234_567, "index": 9, "health": "ok"}
     components = ("conductor", "op-node", "rollup-boost", "builder", "fallback-el")
@@ -139,6 +140,6 @@ def test_small_terminal_shows_leader_page_url_and_exit_hint() -> None:
     console.print(live_panel(cluster, stream, 0, 100, width=80))
     lines = console.export_text().splitlines()
     assert len(lines) <= 24
-    assert "http://127.0.0.1:8090 · Ctrl-C ends the cluster" in lines[0]
+    assert "http://127.0.0.1:8090 · Ctrl-C stops the cluster" in lines[0]
     assert "sequencer-4" in lines[2] and "1,234,567" in lines[2]
     assert sum("#1234567.9" in line for line in lines) == 7

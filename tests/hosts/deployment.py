@@ -25,7 +25,9 @@ EXAMPLE_EDGE_ADDRESS = "192.0.2.31"
 NAME = "hosts"
 RUN_DIRECTORY = f"/tmp/flashblocks-0/{NAME}"
 DATA_DIRECTORY = f"{HOME}/data"  # survives a reboot, as docs/many-hosts.md requires
-OPERATOR, HEAD, EDGE = "operator", "head", "edge"
+OPERATOR = "operator"
+HEAD = "head"
+EDGE = "edge"
 SPARE = "spare"  # unused until a test moves components to it
 SEQUENCERS = tuple(f"sequencer-{number}" for number in range(5))
 HOSTS = (OPERATOR, HEAD, *SEQUENCERS, EDGE, SPARE)
@@ -83,7 +85,8 @@ class Deployment:
         shutil.copy(self.machines.key, key)
         key.chmod(0o600)
         for name in SOURCE_PATHS:
-            source, target = REPOSITORY / name, operator.file(f"{SOURCES}/{name}")
+            source = REPOSITORY / name
+            target = operator.file(f"{SOURCES}/{name}")
             if source.is_dir():
                 shutil.copytree(source, target, ignore=shutil.ignore_patterns("__pycache__"))
             else:
@@ -111,7 +114,7 @@ class Deployment:
             if f"/{len(SEQUENCERS)}.0 sequencer" in done.stdout and "/1.0 edge" in done.stdout:
                 return
             if time.monotonic() > deadline:
-                raise MachineError(f"Ray has not all hosts:\n{done.stdout}{done.stderr}")
+                raise MachineError(f"not all hosts joined Ray:\n{done.stdout}{done.stderr}")
             time.sleep(POLL_S)
 
     def up(self, *options: str) -> None:
@@ -126,8 +129,8 @@ class Deployment:
     def down(self) -> None:
         """Run `flashblocks down` on the head, or on the edge host if a reboot cleared the head's run directory."""
         started_at = time.monotonic()
-        remembers = self.machines[HEAD].is_up and run_files(self.machines[HEAD])
-        self.machines[HEAD if remembers else self.edge].run("flashblocks", "down", "--name", NAME)
+        head_has_files = self.machines[HEAD].is_up and run_files(self.machines[HEAD])
+        self.machines[HEAD if head_has_files else self.edge].run("flashblocks", "down", "--name", NAME)
         self.took_s["flashblocks down"] = time.monotonic() - started_at
 
     def ray_down(self) -> None:

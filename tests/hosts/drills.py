@@ -48,7 +48,7 @@ async def run_drill(
     for run in result.runs:
         MEASUREMENTS.append(
             f"{name}: {result.verdict}, next flashblock {run.gap_ms:.0f} ms, longest silence {run.silence_ms:.0f} ms, "
-            f"back and level {run.restored_ms / 1000:.0f} s"
+            f"back in sync after {run.restored_ms / 1000:.0f} s"
         )
     return result
 

@@ -27,8 +27,11 @@ class HostKilled(Fault):
     def __init__(
         self, deployment: Deployment, scene: FaultContext, group: dict[str, Any], hold_s: float = HOLD_S
     ) -> None:
-        self.victims, self.hold_s = select_victims([group], ACTORS), hold_s
-        self._deployment, self._target, self._group = deployment, scene.target, group["name"]
+        self.victims = select_victims([group], ACTORS)
+        self.hold_s = hold_s
+        self._deployment = deployment
+        self._target = scene.target
+        self._group = group["name"]
         self._machine = deployment.host_of(self._group)
 
     async def inject(self) -> None:
@@ -60,7 +63,8 @@ class ActorsKilled(Fault):
         self, deployment: Deployment, scene: FaultContext, group: dict[str, Any], actors: Collection[str]
     ) -> None:
         self.victims = select_victims([group], list(actors))
-        self._target, self._machine = scene.target, deployment.host_of(group["name"])
+        self._target = scene.target
+        self._machine = deployment.host_of(group["name"])
 
     async def inject(self) -> None:
         """Kill the actors from inside the host, because the pids in endpoints.json are host-local."""
@@ -84,12 +88,22 @@ class Partitioned(Fault):
         drop_outbound: bool = True,
         hold_s: float = HOLD_S,
     ) -> None:
-        self.kind = "cut off" if drop_inbound and drop_outbound else "deaf" if drop_inbound else "mute"
-        self.victims, self.hold_s = select_victims([group], ["conductor"]), hold_s
-        self._network, self._target, self._group = deployment.machines.network, scene.target, group["name"]
+        self.kind = (
+            "partitioned"
+            if drop_inbound and drop_outbound
+            else "inbound blocked"
+            if drop_inbound
+            else "outbound blocked"
+        )
+        self.victims = select_victims([group], ["conductor"])
+        self.hold_s = hold_s
+        self._network = deployment.machines.network
+        self._target = scene.target
+        self._group = group["name"]
         self._host = deployment.host_of(self._group).name
         self._others = [name for name in deployment.machines.network.hosts if name != self._host]
-        self._drop_inbound, self._drop_outbound = drop_inbound, drop_outbound
+        self._drop_inbound = drop_inbound
+        self._drop_outbound = drop_outbound
 
     async def inject(self) -> None:
         """Partition the host."""
@@ -119,7 +133,9 @@ class DegradedNetwork(Fault):
         self.victims = [Victim("", "network", 0)]
         self.hold_s = hold_s
         self._network = deployment.machines.network
-        self._near, self._delay_s, self._loss = near, delay_s, loss
+        self._near = near
+        self._delay_s = delay_s
+        self._loss = loss
 
     async def inject(self) -> None:
         """Add the delay and loss."""
@@ -133,7 +149,7 @@ class DegradedNetwork(Fault):
 class HeadKilled(Fault):
     """The Ray head's host loses power for `hold_s`, then reboots."""
 
-    kind = "Ray's head killed"
+    kind = "Ray head killed"
 
     def __init__(self, deployment: Deployment, hold_s: float) -> None:
         self.victims = [Victim("", "ray", 0)]
@@ -155,7 +171,7 @@ class HeadKilled(Fault):
 class HeadPartitioned(Fault):
     """The Ray head's host is partitioned for `hold_s`, then observed for another `hold_s`."""
 
-    kind = "Ray's head cut off"
+    kind = "Ray head partitioned"
 
     def __init__(self, deployment: Deployment, hold_s: float) -> None:
         self.victims = [Victim("", "ray", 0)]

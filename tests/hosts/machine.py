@@ -60,7 +60,8 @@ class Machine:
     """A simulated host `name` at `address` (10.77.x.y), whose files are stored under `private`."""
 
     def __init__(self, name: str, address: str, device: str, private: Path, network: Network) -> None:
-        self.name, self.address = name, address
+        self.name = name
+        self.address = address
         self.private = private
         self._device = device
         self._network = network
@@ -129,7 +130,8 @@ class Machine:
             if pipe is not None:
                 _close(pipe)
         self._unshare_process.wait()
-        self._unshare_process, self._init_pid = None, 0
+        self._unshare_process = None
+        self._init_pid = 0
         self._network.unplug(self.name)
 
     def run(
@@ -171,7 +173,7 @@ class Machine:
         for directory in PRIVATE_DIRECTORIES:
             if path == directory or path.startswith(f"{directory}/"):
                 return self._private_path(directory) / path[len(directory) + 1 :]
-        raise MachineError(f"{path} is not {self.name}'s own")
+        raise MachineError(f"{path} is not in a private directory of {self.name}")
 
     def console(self) -> str:
         """Return the output of the host's init process."""
@@ -231,7 +233,7 @@ class Machine:
             except OSError:
                 pass
             if not self.is_up or time.monotonic() > deadline:
-                raise MachineError(f"{self.name}'s sshd does not answer: {self.console()}")
+                raise MachineError(f"{self.name}'s sshd did not respond: {self.console()}")
             time.sleep(POLL_S)
 
 

@@ -21,7 +21,8 @@ from tests.hosts.network import Network, free_subnet
 PREFIX = "fbh-"
 ROOT = Path("/tmp")  # short, because Ray's socket paths are limited to 107 bytes
 OUTSIDE = "outside"
-OUTSIDE_NUMBER, FIRST_NUMBER = 1, 11
+OUTSIDE_NUMBER = 1
+FIRST_NUMBER = 11
 REQUIRED_PROGRAMS = ("ip", "setpriv", "unshare", "nsenter", "mount", "ssh", "ssh-keygen", "/usr/sbin/sshd")
 KEEP_LOGS_VARIABLE = "FLASHBLOCKS_HOSTS_KEEP"  # names a directory to which the hosts' logs are copied before removal
 

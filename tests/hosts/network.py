@@ -138,7 +138,7 @@ class Network:
         self._control.send(msgspec.json.encode(command))
         message = self._control.recv(COMMAND_BYTES_MAX)
         if not message:
-            raise NetworkError(f"the switch has ended, status {self._process.poll()}")
+            raise NetworkError(f"the switch exited with status {self._process.poll()}")
         response = msgspec.json.decode(message, type=Response)
         if response.error:
             raise NetworkError(f"{command}: {response.error}")

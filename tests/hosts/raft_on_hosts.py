@@ -53,7 +53,7 @@ class HostedCluster(LocalCluster):
 
     async def kill(self, name: str) -> float:
         """SIGKILL a member from inside its host, where its pid is valid. Return the monotonic time of the kill."""
-        pid = next(fact["pid"] for fact in self.members[name].reports if "ready" in fact)
+        pid = next(report["pid"] for report in self.members[name].reports if "ready" in report)
         moment = time.monotonic()
         self._machines[name].run("kill", "-KILL", str(pid))
         await self.members[name].stop()

@@ -27,7 +27,7 @@ class Condition(msgspec.Struct, frozen=True):
 
     def __post_init__(self) -> None:
         if self.delay_s < 0 or not 0 <= self.loss <= 1:
-            raise ValueError(f"a delay is not negative and a loss lies between 0 and 1: {self}")
+            raise ValueError(f"the delay must not be negative and the loss must be between 0 and 1: {self}")
 
 
 CLEAR = Condition()

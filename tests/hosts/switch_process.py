@@ -21,7 +21,8 @@ import msgspec
 from tests.hosts.switch import Condition, Delivery, Switch
 
 TUNSETIFF = 0x400454CA
-IFF_TAP, IFF_NO_PI = 0x0002, 0x1000
+IFF_TAP = 0x0002
+IFF_NO_PI = 0x1000
 FRAME_BYTES_MAX = 1_600  # MTU 1500, Ethernet header, room for a VLAN tag
 FRAMES_PER_TURN_MAX = 64  # per port, so that a busy port does not starve the others
 COMMAND_BYTES_MAX = 64 * 1024

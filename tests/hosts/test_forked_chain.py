@@ -28,7 +28,8 @@ UP_S_MAX = 300.0
 def host() -> Iterator[Machine]:
     """A single host that acts as Ray head, sequencer and edge."""
     with Machines(("host",)) as machines:
-        machine, address = machines["host"], machines.address("host")
+        machine = machines["host"]
+        address = machines.address("host")
         machine.run("flashblocks", "ray", "token")
         roles = ("--node-address", address, "--resources", json.dumps({"sequencer": 1, "edge": 1}))
         machine.run("flashblocks", "ray", "start", "--head", *roles)

@@ -48,7 +48,7 @@ async def wait_for_endpoints_file(deployment: Deployment) -> None:
     """Wait until the controller has written endpoints.json again."""
     deadline = time.monotonic() + RECOVERY_S_MAX
     while not deployment.endpoints_path.exists():
-        assert time.monotonic() < deadline, "no keeper writes endpoints.json"
+        assert time.monotonic() < deadline, "the controller did not write endpoints.json"
         await asyncio.sleep(POLL_S)
 
 

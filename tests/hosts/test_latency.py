@@ -34,14 +34,14 @@ async def test_elects_leader_under_latency_and_loss(five_hosts: Machines, delay_
     five_hosts.network.heal()
     five_hosts.network.slow_everywhere(delay_s, loss)
     async with HostedCluster(five_hosts, leads=True) as cluster:
-        leader, fact = await cluster.acked_after(0.0, NEXT_COMMIT_S_MAX)
+        leader, ack = await cluster.acked_after(0.0, NEXT_COMMIT_S_MAX)
         for _ in range(KILLS):
             killed_at = await cluster.kill(leader)
-            successor, fact = await cluster.acked_after(killed_at + 2 * delay_s, NEXT_COMMIT_S_MAX, excluding=leader)
-            gap_ms = (fact["at"] - killed_at) * 1000
+            successor, ack = await cluster.acked_after(killed_at + 2 * delay_s, NEXT_COMMIT_S_MAX, excluding=leader)
+            gap_ms = (ack["at"] - killed_at) * 1000
             MEASUREMENTS.append(
                 f"members {delay_s * 1000:.0f} ms apart, loss {loss}: next commit after {gap_ms:.0f} ms"
             )
             await cluster.start(leader)
             leader = successor
-        assert fact["at"] < time.monotonic()
+        assert ack["at"] < time.monotonic()

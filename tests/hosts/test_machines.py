@@ -21,14 +21,14 @@ PORT = 5999
 LISTEN_S = 2.0
 LISTEN = f"""
 import socket, time
-door = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
-door.bind(("0.0.0.0", {PORT}))
+udp = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+udp.bind(("0.0.0.0", {PORT}))
 print("ready", flush=True)
 count, end = 0, time.monotonic() + {LISTEN_S}
 while (left := end - time.monotonic()) > 0:
-    door.settimeout(left)
+    udp.settimeout(left)
     try:
-        if door.recv(16) == b"end":
+        if udp.recv(16) == b"end":
             break
         count += 1
     except TimeoutError:
@@ -37,9 +37,9 @@ print(count)
 """
 SEND = """
 import socket, sys
-door = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+udp = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
 for _ in range(int(sys.argv[2])):
-    door.sendto(b"hello", (sys.argv[1], int(sys.argv[3])))
+    udp.sendto(b"hello", (sys.argv[1], int(sys.argv[3])))
 """
 
 
@@ -183,7 +183,7 @@ def leftovers(folder: Path, watched: set[int], until_s: float = 10.0) -> list[st
         left += [line for line in devices.splitlines() if folder.name[-8:] in line]
         names = subprocess.run(["lsns", "-o", "COMMAND"], capture_output=True, text=True, check=False)
         left += [line for line in names.stdout.splitlines() if folder.name in line]
-        left += ["unknown namespaces: a process ended under lsns' eyes"] if names.returncode else []
+        left += ["unknown namespaces: a process exited while lsns was running"] if names.returncode else []
         left += [line for line in Path("/proc/self/mounts").read_text().splitlines() if folder.name in line]
         if not left or time.monotonic() > deadline:
             return left

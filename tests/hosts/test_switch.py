@@ -54,7 +54,9 @@ def test_unplugged_port_neither_receives_nor_sends() -> None:
     switch = trained_switch()
     switch.unplug("b")
     assert switch.on_frame("b", frame(2, 1), 0.0) == []
-    assert switch.on_frame("a", frame(1, 2), 0.0) == [("c", frame(1, 2))], "its address is forgotten: looked for again"
+    assert switch.on_frame("a", frame(1, 2), 0.0) == [("c", frame(1, 2))], (
+        "the address is unknown again, so it is flooded"
+    )
 
 
 def test_cut_applies_to_one_direction() -> None:
@@ -138,5 +140,5 @@ def test_in_flight_frames_are_bounded() -> None:
 
 @pytest.mark.parametrize(("delay_s", "loss"), [(-1.0, 0.0), (0.0, 1.5), (0.0, -0.1)])
 def test_rejects_invalid_condition(delay_s: float, loss: float) -> None:
-    with pytest.raises(ValueError, match="a delay is not negative"):
+    with pytest.raises(ValueError, match="the delay must not be negative"):
         Condition(delay_s=delay_s, loss=loss)

@@ -16,19 +16,21 @@ LOSSY_S = 15.0
 
 
 @pytest.mark.parametrize(
-    ("name", "deaf", "mute", "hold_s"),
+    ("name", "drop_inbound", "drop_outbound", "hold_s"),
     [
-        ("cut off", True, True, SHORT_S),
-        ("deaf", True, False, SHORT_S),
-        ("mute", False, True, SHORT_S),
-        ("cut off", True, True, LONG_S),
+        ("partitioned", True, True, SHORT_S),
+        ("inbound blocked", True, False, SHORT_S),
+        ("outbound blocked", False, True, SHORT_S),
+        ("partitioned", True, True, LONG_S),
     ],
 )
 async def test_fails_over_when_leader_host_is_partitioned(
-    deployment: Deployment, name: str, deaf: bool, mute: bool, hold_s: float
+    deployment: Deployment, name: str, drop_inbound: bool, drop_outbound: bool, hold_s: float
 ) -> None:
     def fault(scene: FaultContext) -> Partitioned:
-        return Partitioned(deployment, scene, scene.leader, drop_inbound=deaf, drop_outbound=mute, hold_s=hold_s)
+        return Partitioned(
+            deployment, scene, scene.leader, drop_inbound=drop_inbound, drop_outbound=drop_outbound, hold_s=hold_s
+        )
 
     result = await run_drill(deployment, f"leader's host {name} for {hold_s:.0f} s", fault)
     assert result.verdict == "pass", result.violations

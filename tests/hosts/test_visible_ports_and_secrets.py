@@ -55,7 +55,7 @@ def test_host_listens_only_on_documented_ports(deployment: Deployment, name: str
     found = set(exposed_sockets(machine)) - {(machine.address, SSH_PORT)}
     undocumented = {(address, port) for address, port in found - ours if port not in for_ray}
     assert undocumented == set()
-    assert ours - found == set(), "documented, and nobody listens there"
+    assert ours - found == set(), "a documented port is not listening"
     assert list(exposed_sockets(machine, "--udp")) == []
 
 
@@ -97,7 +97,8 @@ def test_secrets_do_not_appear_in_command_lines_or_logs(deployment: Deployment) 
 
 
 def test_remote_admin_calls_require_secret(deployment: Deployment) -> None:
-    head, found = deployment.machines[HEAD], deployment.endpoints
+    head = deployment.machines[HEAD]
+    found = deployment.endpoints
     body = '{"jsonrpc":"2.0","id":1,"method":"%s","params":[]}'
     curl = (
         "curl",

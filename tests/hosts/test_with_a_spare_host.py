@@ -41,7 +41,8 @@ async def test_spare_host_replaces_lost_sequencer_host(deployment: Deployment) -
     try:
         leader, _ = await target.wait_for_leader(SYNC_S_MAX)
         group = next(each["name"] for each in target.groups() if each["name"] != leader["name"])
-        lost, spare = deployment.host_of(group), machines[SPARE]
+        lost = deployment.host_of(group)
+        spare = machines[SPARE]
         lost.kill()
         deployment.replace_address(
             lost.address, spare.address
@@ -62,7 +63,8 @@ async def test_spare_host_replaces_lost_sequencer_host(deployment: Deployment) -
 
 async def test_spare_host_replaces_lost_controller_host(deployment: Deployment) -> None:
     machines = deployment.machines
-    head, gone = machines[HEAD], machines[deployment.edge]
+    head = machines[HEAD]
+    gone = machines[deployment.edge]
     groups = {deployment.host_of(group["name"]).name for group in deployment.endpoints["groups"]}
     new = next(machines[name] for name in (*SEQUENCERS, SPARE) if name not in groups)  # freed by the previous test
     gone.kill()

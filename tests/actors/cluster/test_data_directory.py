@@ -45,7 +45,8 @@ def test_old_genesis_keeps_its_hash_and_starts_at_current_time(tmp_path: Path) -
     del document["config"]["isthmusTime"], document["config"]["pragueTime"]
     document["alloc"] = {address[2:]: account for address, account in document["alloc"].items()}
     official = "0x" + load_genesis(document)[1].header.hash.hex()
-    file, options = tmp_path / "official.json", ClusterOptions(chain_id=4242)
+    file = tmp_path / "official.json"
+    options = ClusterOptions(chain_id=4242)
     file.write_bytes(orjson.dumps(document))
     prepare_data_directory(tmp_path / "data", options, 1_800_000_000, read_custom_genesis(file, None))
     chain = prepare_data_directory(tmp_path / "data", options, 1_800_000_000)
@@ -67,7 +68,8 @@ def test_imports_alloc_from_foundry_and_anvil_dumps(tmp_path: Path) -> None:
         ("vm", {"0x" + "aB" * 20: account}),
         ("anvil", {"block": {}, "accounts": {"ab" * 20: account}}),
     ):
-        file, directory = tmp_path / f"{name}.json", tmp_path / name
+        file = tmp_path / f"{name}.json"
+        directory = tmp_path / name
         file.write_bytes(orjson.dumps(document))
         prepare_data_directory(directory, ClusterOptions(), 1_800_000_000, read_custom_genesis(None, file))
         assert len(prepare_data_directory(directory, ClusterOptions(), 1_800_000_001)["funded"]) == 10
@@ -129,7 +131,7 @@ def test_upgrade_can_be_rescheduled_until_it_activates(tmp_path: Path) -> None:
         "karst",
         "lagoon",
     ]
-    with pytest.raises(ChainMismatch, match="changed to karst 110 s ago"):
+    with pytest.raises(ChainMismatch, match="already activated karst 110 s ago"):
         prepare_data_directory(tmp_path, ClusterOptions(upgrades={"karst": 1_800_000_300}), 1_800_000_200)
     with pytest.raises(ChainMismatch, match="Lagoon cannot begin before Karst"):
         prepare_data_directory(tmp_path / "new", ClusterOptions(upgrades={"karst": 9, "lagoon": 8}), 1)

@@ -59,7 +59,8 @@ def run_worker(program: Path, socket_path: Path, **environment: str) -> dict[str
 
 
 def test_forked_worker_gets_its_own_arguments_and_environment(program: Path, socket_path: Path) -> None:
-    first, second = run_worker(program, socket_path, RAY_X="1"), run_worker(program, socket_path, RAY_X="1", SECRET="t")
+    first = run_worker(program, socket_path, RAY_X="1")
+    second = run_worker(program, socket_path, RAY_X="1", SECRET="t")
     assert first["warm"] is second["warm"] is True
     assert first["arguments"] == [str(program), "--id", "7"]
     assert first["directory"] == str(program.parent)
@@ -87,7 +88,7 @@ def test_restarted_worker_is_delayed_for_failover(tmp_path: Path) -> None:
 
 
 def test_workers_start_normally_without_fork_server(program: Path, tmp_path: Path) -> None:
-    assert run_worker(program, tmp_path / "nobody")["warm"] is False
+    assert run_worker(program, tmp_path / "no-server")["warm"] is False
 
 
 def start_ray_agent(path: str, tmp_path: Path, **environment: str) -> subprocess.Popen[bytes]:

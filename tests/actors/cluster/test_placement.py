@@ -44,20 +44,20 @@ def test_packs_groups_evenly_and_warns_when_hosts_are_few() -> None:
     assert Counter(placed.groups) == {"10.0.0.10": 3, "10.0.0.11": 2}
     packed, fatal = placed.remarks
     assert "5 groups on 2 sequencer hosts (3 on 10.0.0.10, 2 on 10.0.0.11)" in packed
-    assert "the loss of 10.0.0.10 alone" in fatal
+    assert "losing 10.0.0.10 alone" in fatal
 
 
 def test_services_use_least_loaded_sequencers_without_edge_host() -> None:
     placed = place_on(SEQUENCER_HOSTS[:3])
     assert placed.proxies == ("10.0.0.12", "10.0.0.11")
     assert placed.keeper_kind == "sequencer"
-    assert any("no host is for the edge" in remark for remark in placed.remarks)
+    assert any("no edge host" in remark for remark in placed.remarks)
 
 
 def test_warns_when_head_runs_components() -> None:
     placed = place_on([Host(address="10.0.0.1", sequencer=True, edge=True, head=True)], groups=3)
     assert set(placed.hosts()) == {"10.0.0.1"}
-    assert any("Ray's head 10.0.0.1" in remark for remark in placed.remarks)
+    assert any("the Ray head 10.0.0.1" in remark for remark in placed.remarks)
 
 
 def test_error_without_sequencer_host_explains_fix() -> None:
@@ -91,7 +91,7 @@ def test_replacing_host_keeps_other_placements() -> None:
     moved = placed.with_host_replaced("10.0.0.12", "10.0.0.99")
     assert moved.groups == ("10.0.0.10", "10.0.0.11", "10.0.0.99", "10.0.0.13", "10.0.0.14")
     assert moved.proxies == placed.proxies
-    with pytest.raises(PlacementError, match="has nothing of this cluster"):
+    with pytest.raises(PlacementError, match="is not a host of this cluster"):
         placed.with_host_replaced("10.0.0.1", "10.0.0.99")
     with pytest.raises(PlacementError, match="already"):
         placed.with_host_replaced("10.0.0.12", "10.0.0.13")

@@ -186,7 +186,7 @@ def test_host_option_exposes_only_user_facing_components() -> None:
     plan = build_plan(options, ports, DATA_DIR)
     opened = {each.component for each in plan if each.settings["host"] != "127.0.0.1"}
     assert opened == {"websocket-proxy", "rpc-node", "ingress"}
-    assert "0.0.0.0:" not in repr(plan), "nobody connects to that"
+    assert "0.0.0.0:" not in repr(plan), "a wildcard address cannot be connected to"
     trusted = [each.settings["trusted_proxy_addresses"] for each in plan if each.component in opened]
     assert trusted == [["10.0.0.0/8", "127.0.0.1", "::1"]] * 4
 

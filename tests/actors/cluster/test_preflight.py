@@ -38,10 +38,12 @@ def test_rejects_locked_data_directory_and_names_its_cluster(tmp_path: Path) -> 
     try:
         write_state(claim, tmp_path / "data", False, [])
         for path in (tmp_path / "data", tmp_path / "link"):
-            with pytest.raises(DirectoryInUse, match="is in use by the cluster first: flashblocks down --name first"):
+            with pytest.raises(
+                DirectoryInUse, match="is in use by the cluster first; stop it with: flashblocks down --name first"
+            ):
                 start_second_cluster(path)
         claim.directory.remove()  # the lock is still held, as by a cluster with a different run root
-        with pytest.raises(DirectoryInUse, match="is in use by a cluster of somebody else's"):
+        with pytest.raises(DirectoryInUse, match="is in use by a cluster of another user"):
             start_second_cluster(tmp_path / "data")
     finally:
         claim.release()
@@ -55,8 +57,8 @@ def test_rejects_locked_data_directory_and_names_its_cluster(tmp_path: Path) -> 
 @pytest.mark.parametrize(
     ("options", "text"),
     [
-        ({"seats": {"op-node": ["./no-op-node"]}}, "--op-node ./no-op-node: there is no such program"),
-        ({"seats": {"fallback-el": [f"0={__file__}"]}}, "or it may not be run"),
+        ({"seats": {"op-node": ["./no-op-node"]}}, "--op-node ./no-op-node: program not found"),
+        ({"seats": {"fallback-el": [f"0={__file__}"]}}, "or not executable"),
         ({"host": "192.0.2.1"}, "--host 192.0.2.1: this machine has no such address"),
         ({"upgrades": {"lagoon": 5, "karst": 9}}, "Lagoon cannot begin before Karst"),
     ],
@@ -70,10 +72,10 @@ def test_invalid_options_leave_no_files(options: dict[str, object], text: str, t
 @pytest.mark.parametrize(
     ("name", "value", "text"),
     [
-        ("gasLimit", "plenty", "gasLimit: a whole number is needed"),
+        ("gasLimit", "plenty", "gasLimit: expected a non-negative integer"),
         ("config", {**GENESIS["config"], "holoceneTime": None}, "Holocene or later"),
-        ("alloc", {"0x" + "ab" * 20: {"balance": -1}}, "alloc.0x(ab)+.balance: a whole number"),
-        ("extraData", "0xno", "extraData: hexadecimal digits are needed"),
+        ("alloc", {"0x" + "ab" * 20: {"balance": -1}}, "alloc.0x(ab)+.balance: expected a non-negative integer"),
+        ("extraData", "0xno", "extraData: expected hexadecimal digits"),
     ],
 )
 def test_rejected_genesis_leaves_no_files(name: str, value: object, text: str, tmp_path: Path) -> None:

@@ -17,10 +17,10 @@ HOST_SCRIPT = """
 import json, sys, time
 from flashblocks.actors.cluster.ray_actor import ComponentActor, read_pid_file
 from pathlib import Path
-note, port = sys.argv[1], int(sys.argv[2])
-actor = ComponentActor("tiny_component:Tiny", {"port": port}, sys.argv[3], "info", note)
+pid_file, port = sys.argv[1], int(sys.argv[2])
+actor = ComponentActor("tiny_component:Tiny", {"port": port}, sys.argv[3], "info", pid_file)
 deadline = time.monotonic() + 20
-while read_pid_file(Path(note))[1] is False and time.monotonic() < deadline:
+while read_pid_file(Path(pid_file))[1] is False and time.monotonic() < deadline:
     time.sleep(0.01)
 print(json.dumps(actor.info()))
 print(json.dumps(actor.stop()), flush=True)
@@ -31,18 +31,18 @@ BLOCKING_SCRIPT = """
 import sys, threading, time
 from flashblocks.actors.cluster.ray_actor import ComponentActor, ShutdownPipe, read_pid_file
 from pathlib import Path
-note = Path(sys.argv[1])
-pipe = ShutdownPipe(note.parent)
-actor = ComponentActor("tiny_component:Tiny", {"port": 0}, sys.argv[3], "info", str(note))
+pid_file = Path(sys.argv[1])
+pipe = ShutdownPipe(pid_file.parent)
+actor = ComponentActor("tiny_component:Tiny", {"port": 0}, sys.argv[3], "info", str(pid_file))
 
-def end():
+def close_pipe():
     deadline = time.monotonic() + 20
-    while read_pid_file(note)[1] is False and time.monotonic() < deadline:
+    while read_pid_file(pid_file)[1] is False and time.monotonic() < deadline:
         time.sleep(0.01)
     print("closed", flush=True)
     pipe.close()
 
-threading.Thread(target=end).start()
+threading.Thread(target=close_pipe).start()
 actor.block_until_stopped()
 print("left", flush=True)
 """
@@ -50,7 +50,7 @@ print("left", flush=True)
 
 def run_script(tmp_path: Path, port: int, program: str = HOST_SCRIPT) -> "subprocess.CompletedProcess[str]":
     environment = {**os.environ, "PYTHONPATH": str(Path(__file__).parents[1] / "component")}
-    command = [sys.executable, "-c", program, str(tmp_path / "note"), str(port), str(tmp_path / "logs")]
+    command = [sys.executable, "-c", program, str(tmp_path / "pid"), str(port), str(tmp_path / "logs")]
     return subprocess.run(command, env=environment, capture_output=True, text=True, check=False, timeout=40)
 
 
@@ -60,7 +60,7 @@ def test_hosts_component_writes_pid_file_and_stops(tmp_path: Path) -> None:
     assert info["serving"] is True
     assert info["status"] == {"component": "tiny", "pid": info["pid"]}
     assert stopped is True
-    assert read_pid_file(tmp_path / "note") == (info["pid"], True)
+    assert read_pid_file(tmp_path / "pid") == (info["pid"], True)
     events = [json.loads(line)["event"] for line in (tmp_path / "logs" / "Tiny-0.jsonl").read_text().splitlines()]
     assert events == ["serving", "ended"]
 
@@ -83,7 +83,7 @@ def test_start_failure_logs_error_and_exits_after_pause(tmp_path: Path) -> None:
     assert time.monotonic() - started_at >= 1.0  # without the pause, a broken component would restart in a tight loop
     (line,) = (tmp_path / "logs" / "Tiny-0.jsonl").read_text().splitlines()
     assert json.loads(line)["level"] == "error"
-    entry = read_pid_file(tmp_path / "note")
+    entry = read_pid_file(tmp_path / "pid")
     assert entry is not None
     assert entry[1] is False
 
@@ -93,7 +93,7 @@ def test_start_failure_logs_error_and_exits_after_pause(tmp_path: Path) -> None:
     [(format_pid_file(7, True), (7, True)), (format_pid_file(8, False), (8, False)), ("", None), ("7", None)],
 )
 def test_pid_file_round_trips(tmp_path: Path, text: str, expected: tuple[int, bool] | None) -> None:
-    path = tmp_path / "note"
+    path = tmp_path / "pid"
     path.write_text(text)
     assert read_pid_file(path) == expected
     assert read_pid_file(tmp_path / "none") is None
@@ -101,4 +101,4 @@ def test_pid_file_round_trips(tmp_path: Path, text: str, expected: tuple[int, bo
 
 def test_start_failure_writes_error_file(tmp_path: Path) -> None:
     run_script(tmp_path, -1)
-    assert "port must be 0-65535" in start_error_path(tmp_path / "note").read_text()
+    assert "port must be 0-65535" in start_error_path(tmp_path / "pid").read_text()

@@ -156,7 +156,8 @@ def test_cluster_starts_restarts_actors_and_stops() -> None:
 
 @pytest.mark.long
 def test_two_clusters_coexist_and_a_name_can_be_used_again() -> None:
-    one, two = start_tiny_cluster("one", 1), start_tiny_cluster("two", 1)
+    one = start_tiny_cluster("one", 1)
+    two = start_tiny_cluster("two", 1)
     wait_ready(one)
     wait_ready(two)
     assert len(ports_of_running_clusters()) == 2

@@ -110,7 +110,8 @@ def test_cleanup_removes_dead_cluster_and_ignores_unknown_one() -> None:
 
 
 def test_only_running_clusters_reserve_ports() -> None:
-    one, two = claim_name("one"), claim_name("two")
+    one = claim_name("one")
+    two = claim_name("two")
     write_state(one.directory, ports=(1, 2))
     write_state(two.directory, ports=(3,))
     assert ports_of_running_clusters() == {1, 2, 3}

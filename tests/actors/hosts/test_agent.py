@@ -73,8 +73,8 @@ def test_prepare_removes_files_of_previous_run(agent: HostAgent, tmp_path: Path)
 def test_does_not_touch_single_machine_cluster(agent: HostAgent, tmp_path: Path) -> None:
     (tmp_path / "run").mkdir(mode=0o700)
     (tmp_path / "run" / "state.json").write_bytes(encoded_state("0bad", ray_address=""))
-    assert "runs on this host by itself" in agent.prepare()
-    with pytest.raises(RuntimeError, match="by itself"):
+    assert "a single-machine cluster named 'x' runs on this host" in agent.prepare()
+    with pytest.raises(RuntimeError, match="single-machine cluster"):
         agent.deliver(FILES)
     agent.remove()
     assert (tmp_path / "run" / "state.json").exists()

@@ -20,7 +20,10 @@ from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.timeout(500)]
 
-HEAD, SEQUENCER, EDGE, SPARE = "127.0.0.1", "127.0.0.2", "127.0.0.3", "127.0.0.4"
+HEAD = "127.0.0.1"
+SEQUENCER = "127.0.0.2"
+EDGE = "127.0.0.3"
+SPARE = "127.0.0.4"
 NODES = ((SEQUENCER, "sequencer"), (EDGE, "edge"), (SPARE, "sequencer"))
 COMMAND_S_MAX = 240.0
 OFFSETS = range(300, 6000, 300)
@@ -124,7 +127,7 @@ def test_killed_component_restarts_and_controller_reports_it(endpoints: dict[str
 def test_replace_host_moves_group_to_spare_host(endpoints: dict[str, Any]) -> None:
     run_cli("ray", "stop", "--node-address", SEQUENCER)
     done = run_cli("replace-host", "--name", NAME, SEQUENCER, SPARE)
-    assert f"{SPARE}: serves" in done.stdout
+    assert f"{SPARE}: serving" in done.stdout
 
     def is_producing_blocks() -> bool:
         done = run_cli("status", "--name", NAME, "--json", check=False)
@@ -132,7 +135,7 @@ def test_replace_host_moves_group_to_spare_host(endpoints: dict[str, Any]) -> No
         addresses = [host["address"] for host in found["hosts"]]
         return done.returncode == 0 and addresses == [SPARE, EDGE] and found["leader"]["active"]
 
-    wait_until(is_producing_blocks, "the chain does not go on")
+    wait_until(is_producing_blocks, "the chain did not resume")
     conductor = orjson.loads(run_cli("status", "--name", NAME, "--json").stdout)["groups"][0]["actors"]["conductor"]
     assert conductor["rpc"] == f"http://{SPARE}:8547"
 
@@ -146,12 +149,12 @@ def test_rejects_second_cluster_with_same_name(endpoints: dict[str, Any], ray_ad
 def test_down_stops_actors_and_leaves_ray_running(endpoints: dict[str, Any], ray_address: str) -> None:
     before = orjson.loads(run_cli("status", "--name", NAME, "--json").stdout)
     done = run_cli("down", "--name", NAME)
-    assert "Ray goes on" in done.stdout
+    assert "Ray is still running" in done.stdout
     assert not RunDirectory(NAME).path.exists()
     pids = [entry["pid"] for group in before["groups"] for entry in group["actors"].values()]
     assert all(pids)
     wait_until(lambda: not any(Path(f"/proc/{pid}").exists() for pid in pids), "components are left")
     for node in (HEAD, SPARE, EDGE):
-        guard = WatchdogFiles(node).read_status()
-        assert guard is not None
-        assert guard[1], f"Ray does not run on {node}"
+        watchdog = WatchdogFiles(node).read_status()
+        assert watchdog is not None
+        assert watchdog[1], f"Ray does not run on {node}"

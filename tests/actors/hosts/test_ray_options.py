@@ -87,7 +87,7 @@ def test_gcs_storage_sets_environment(storage: str, wanted: dict[str, str]) -> N
     [
         ({"head": True}, "either --head or --head-address"),
         ({"head_address": ""}, "either --head or --head-address"),
-        ({"gcs_storage": "rocksdb:/x"}, "is the head's"),
+        ({"gcs_storage": "rocksdb:/x"}, "requires --head"),
         ({"head": True, "head_address": "", "gcs_storage": "rocksdb:relative"}, "ABSOLUTE"),
         ({"head": True, "head_address": "", "gcs_storage": "etcd://x"}, "redis://HOST"),
     ],

@@ -90,18 +90,18 @@ def test_second_watchdog_exits_without_affecting_first(watched: WatchedRay) -> N
     assert watched.is_running()
 
 
-def start_foreground_watchdog(guarded: WatchedRay) -> subprocess.Popen[bytes]:
+def start_foreground_watchdog(watched: WatchedRay) -> subprocess.Popen[bytes]:
     """Start a second watchdog in the foreground, as a systemd unit does, and wait until it detects the first."""
     script = f"""
 import sys
 from pathlib import Path
 from flashblocks.actors.hosts.ray_watchdog import WatchdogFiles, WatchdogConfig, run_in_foreground
-order = WatchdogConfig(command=[{str(guarded.starts.with_name("ray"))!r}], environment={{}})
-sys.exit(run_in_foreground(WatchdogFiles("10.0.0.11"), order))
+config = WatchdogConfig(command=[{str(watched.starts.with_name("ray"))!r}], environment={{}})
+sys.exit(run_in_foreground(WatchdogFiles("10.0.0.11"), config))
 """
     process = subprocess.Popen([sys.executable, "-c", script], stdout=subprocess.PIPE)
     assert process.stdout is not None
-    assert b"another guard" in process.stdout.readline()
+    assert b"another watchdog" in process.stdout.readline()
     return process
 
 
@@ -139,7 +139,7 @@ def test_restart_reruns_command_under_new_watchdog(watched: WatchedRay) -> None:
     assert found is not None
     assert found[1]
     subprocess.run(stop, check=True)
-    assert "no Ray is kept running" in subprocess.run(restart, capture_output=True, text=True, check=False).stderr
+    assert "no Ray watchdog is running" in subprocess.run(restart, capture_output=True, text=True, check=False).stderr
 
 
 def test_log_is_private_and_has_no_password(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -159,11 +159,11 @@ def test_log_is_private_and_has_no_password(tmp_path: Path, monkeypatch: pytest.
 
 def test_head_without_storage_is_not_restarted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
-    guarded = WatchedRay(tmp_path, again=False)
-    os.kill(guarded.raylet(), signal.SIGKILL)
-    assert guarded.process.wait(WAIT_S_MAX) == 0
-    assert guarded.starts.read_text().count("started") == 1
-    assert "directory" in guarded.files.log.read_text()
+    watched = WatchedRay(tmp_path, again=False)
+    os.kill(watched.raylet(), signal.SIGKILL)
+    assert watched.process.wait(WAIT_S_MAX) == 0
+    assert watched.starts.read_text().count("started") == 1
+    assert "not restarting the Ray head" in watched.files.log.read_text()
 
 
 def test_status_is_none_if_watchdog_exits_during_read(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
