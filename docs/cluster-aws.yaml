@@ -1,11 +1,15 @@
-# The same on AWS: `ray up -y docs/cluster-aws.yaml`, from the top directory. Ray's launcher makes the machines.
+# Ray cluster launcher config for AWS, where the launcher creates the instances. From the repository root, run:
 #
-# On your machine the launcher needs AWS' library and your credentials: .venv/bin/pip install 'boto3>=1.26,<2'
-# Choose region, subnets, image and sizes. Ray puts all machines of a node type into its first subnet that has room, so the
-# sequencers are of three types, each with a subnet in another zone: no zone takes the majority with it. The sizes below are where to begin, not what was measured. The launcher makes a
-# key pair. The security group is yours, made before: everything from the group itself, port 22 from where you are, and
-# on the edge host 8545 and 8550 from the load balancer with TLS in front of it. Let Ray make one, and it opens port 22 to
-# the whole internet, whatever rules stand here.
+#   .venv/bin/pip install 'boto3>=1.26,<2'     # the launcher needs boto3 and your AWS credentials
+#   ray up -y docs/cluster-aws.yaml
+#
+# Choose your region, subnets, image and instance types. The types below are a starting point and were not benchmarked.
+# Ray puts all instances of a node type into the first subnet with capacity. The sequencers therefore use three node
+# types, each in a different availability zone, so that losing one zone does not lose the quorum.
+#
+# The launcher creates a key pair. Create the security group yourself, and allow all traffic from the group itself,
+# port 22 from your address, and ports 8545 and 8550 on the edge host from a TLS-terminating load balancer. If Ray
+# creates the group, it opens port 22 to the whole internet regardless of any rules in this file.
 
 cluster_name: flashblocks
 
@@ -20,14 +24,14 @@ auth:
 
 max_workers: 6
 upscaling_speed: 10.0
-idle_timeout_minutes: 525600  # a sequencer never idles in Ray's eyes; never take one away
+idle_timeout_minutes: 525600  # one year: the autoscaler must never remove a sequencer as idle
 
 head_node_type: head
 available_node_types:
   head:
     node_config:
       InstanceType: m7i.large
-      ImageId: ami-0123456789abcdef0  # Ubuntu 24.04 (Python 3.12), x86_64; `auth.ssh_user` is the image's
+      ImageId: ami-0123456789abcdef0  # Ubuntu 24.04 (Python 3.12), x86_64; `auth.ssh_user` must match the image
       SecurityGroupIds: &group [sg-0123456789abcdef0]
       SubnetIds: &first [subnet-0123456789abcdefa]
     resources: {}
@@ -101,10 +105,10 @@ setup_commands:
   - ~/.flashblocks/venv/bin/pip install --quiet --disable-pip-version-check --no-deps --no-build-isolation ~/flashblocks
   - grep -qs flashblocks/venv ~/.bashrc || echo 'export PATH="$HOME/.flashblocks/venv/bin:$PATH"' >> ~/.bashrc
 head_setup_commands:
-  - ~/.flashblocks/venv/bin/pip install --quiet --disable-pip-version-check 'boto3>=1.26,<2'  # the head makes the workers
+  - ~/.flashblocks/venv/bin/pip install --quiet --disable-pip-version-check 'boto3>=1.26,<2'  # the head creates the workers
 worker_setup_commands: []
 
-# What a worker is for is its node type's `resources`, which Ray's launcher passes on.
+# A worker's role comes from its node type's `resources`, which the launcher passes to the host.
 head_start_ray_commands:
   - flashblocks ray start --head --gcs-storage rocksdb:~/.flashblocks/gcs --autoscaling-config=~/ray_bootstrap_config.yaml
 worker_start_ray_commands:

@@ -1,8 +1,8 @@
-# The same on Kubernetes, with the KubeRay operator (1.5.1 or newer): `kubectl apply -f docs/kuberay.yaml`.
+# RayCluster for Kubernetes with the KubeRay operator (1.5.1 or newer): `kubectl apply -f docs/kuberay.yaml`.
 #
-# One Ray pod for the head, one for each of five sequencer hosts, one for an edge host, each on a node of its own and with
-# that node's address: a group belongs to an address, and finds its data there again. Put in your image, your nodes' labels
-# and your Redis. Parameters and environment are those of `flashblocks ray start`; a test keeps them the same.
+# It runs one head pod, five sequencer pods and one edge pod. Each pod has its own node and uses that node's address,
+# because a group is pinned to an address and stores its data on that node. Enter your image, node labels and Redis
+# address. The parameters and environment match those of `flashblocks ray start`, which a test verifies.
 
 apiVersion: ray.io/v1
 kind: RayCluster
@@ -11,8 +11,8 @@ metadata:
 spec:
   rayVersion: "2.60.0"
   authOptions:
-    mode: token  # the operator makes the token and hands it to every pod
-  gcsFaultToleranceOptions:  # the head comes back to the same actors
+    mode: token  # the operator generates the token and passes it to every pod
+  gcsFaultToleranceOptions:  # a restarted head recovers the existing actors
     redisAddress: redis:6379
     redisPassword:
       valueFrom:
@@ -31,7 +31,7 @@ spec:
       metrics-export-port: "6385"
       min-worker-port: "20000"
       max-worker-port: "20999"
-      num-cpus: "0"  # nothing of ours runs on the head
+      num-cpus: "0"  # no components run on the head
       num-gpus: "0"
       object-store-memory: "83886080"
     template:
@@ -49,7 +49,7 @@ spec:
         containers:
           - &container
             name: ray
-            image: registry.example/flashblocks:0.1.0
+            image: registry.example/flashblocks:0.2.0
             env:
               - {name: RAY_USAGE_STATS_ENABLED, value: "0"}
               - {name: RAY_enable_autoscaler_v2, value: "0"}
@@ -66,7 +66,7 @@ spec:
             resources:
               requests: {cpu: "1", memory: 2Gi}
               limits: {memory: 4Gi}
-            # Probes of our own: the operator's ask Ray's dashboard, which is not there.
+            # Custom probes: the operator's defaults query the Ray dashboard, which is disabled.
             readinessProbe: {tcpSocket: {port: 6379}, periodSeconds: 5}
             livenessProbe: {tcpSocket: {port: 6379}, initialDelaySeconds: 30, periodSeconds: 10, failureThreshold: 12}
 
