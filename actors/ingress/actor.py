@@ -44,6 +44,7 @@ from flashblocks.ingress.outbox import (
 )
 from flashblocks.ingress.rejections import Rejection
 from flashblocks.tracing import names
+from flashblocks.tracing.logs import Logger
 from flashblocks.tracing.stages import create_stage_recorder
 from flashblocks.tracing.transaction_spans import SendTrace
 from flashblocks.wire import transactions as handover
@@ -59,8 +60,9 @@ TICK_S = 0.1
 class Ingress:
     """The ingress component. It is responsible for each accepted transaction until a sealed block includes it."""
 
-    def __init__(self, settings: Settings, log: Any) -> None:
-        self.settings, self._log = settings, log
+    def __init__(self, settings: Settings, log: Logger) -> None:
+        self.settings = settings
+        self._log = log
         self._outbox = Outbox(
             settings.target_urls,
             transactions_max=settings.transactions_max,
@@ -96,14 +98,21 @@ class Ingress:
             settings, self._chain, self._outbox, self._overload, self._enqueue, self._trace, self._tasks, registry, log
         )
         done = Counter(
-            "ingress_transactions_done", "Transactions the ingress is done with", ["reason"], registry=registry
+            "ingress_transactions_done",
+            "Transactions removed from the outbox, by reason",
+            ["reason"],
+            registry=registry,
         )
         self._removed_counter = cache(done.labels)
         self._forwarded_counter = Counter(
-            "ingress_sends", "Transactions sent to a target", ["target"], registry=registry
+            "ingress_sends", "Transactions forwarded, by target", ["target"], registry=registry
         )
-        self._journal_errors = Counter("ingress_journal_errors", "Transactions not written down", registry=registry)
-        queued = Gauge("ingress_transactions_held", "Transactions not yet sealed", registry=registry)
+        self._journal_errors = Counter(
+            "ingress_journal_errors", "Failed writes to the outbox journal", registry=registry
+        )
+        queued = Gauge(
+            "ingress_transactions_held", "Transactions in the outbox that are not yet sealed", registry=registry
+        )
         queued.set_function(lambda: len(self._outbox))
         self.server = RpcServer(
             settings.host,
@@ -177,7 +186,8 @@ class Ingress:
 
     async def send_raw_transaction(self, raw: str) -> str:
         """eth_sendRawTransaction: return the hash once a pool accepts it; else raise RpcError with geth's message."""
-        transaction, replies = to_bytes(raw), asyncio.Queue[Rejection | None]()
+        transaction = to_bytes(raw)
+        replies = asyncio.Queue[Rejection | None]()
         self._admission.receive(transaction, CALLER.get(), replies.put_nowait)
         rejection = await replies.get()
         if rejection is not None:
@@ -203,10 +213,8 @@ class Ingress:
 
         link = CALLER.get()
         for each in transactions:
-            caller, sender = (
-                Caller(link.address, each.client_address, link.traceparent),
-                each.sender if trusted else b"",
-            )
+            caller = Caller(link.address, each.client_address, link.traceparent)
+            sender = each.sender if trusted else b""
             self._admission.receive(each.raw, caller, partial(reply, each.number), traced=each.traced, sender=sender)
 
     def _enqueue(self, arrived_at: float, transaction: Transaction) -> None:
@@ -237,7 +245,7 @@ class Ingress:
 
     def _probes(self) -> Probes:
         if self._chain.block_parameters is None:
-            return Probes(ready=(503, "no execution client has answered yet"))
+            return Probes(ready=(503, "no execution client has responded yet"))
         up = sum(target.is_up for target in self._targets.values())
         if not up:
             return Probes(ready=(503, "no builder or execution client is up"))
@@ -282,7 +290,7 @@ class Ingress:
             try:
                 transaction = validation.decode_with_sender(raw)
             except InvalidTransaction as error:  # written by another version; skip it and restore the rest
-                self._log.warning("journal: not a transaction", error=str(error))
+                self._log.warning("skipping undecodable journal record", error=str(error))
                 continue
             if self._outbox.enqueue_rejection(transaction) is None:
                 self._execute_actions(
@@ -302,7 +310,7 @@ class Ingress:
             write(self._journal)
         except OSError as error:
             self._journal_errors.inc()
-            self._log.error("journal: not written", error=str(error))
+            self._log.error("journal write failed", error=str(error))
 
     def _compact_journal(self) -> bool:
         """Rewrite the journal from the outbox's current contents, and return whether that succeeded."""
@@ -315,7 +323,7 @@ class Ingress:
                 )
                 self._journal.compact(entries, self._outbox.drop_reasons())
         except OSError as error:
-            self._log.error("journal: not rewritten", error=str(error))
+            self._log.error("journal compaction failed", error=str(error))
             return False
         return True
 
@@ -349,15 +357,15 @@ class Ingress:
         for action in actions:
             match action:
                 case ForwardAction():
-                    self._tasks.spawn(self._forward_batch(action), "send")
+                    self._tasks.spawn(self._forward_batch(action), "forward")
                 case ReplyAction(tx_hash, rejection):
                     self._admission.resolve(tx_hash, rejection)
                 case LookUpReceiptAction(tx_hash):
-                    self._tasks.spawn(self._look_up_receipt(tx_hash), "look up")
+                    self._tasks.spawn(self._look_up_receipt(tx_hash), "look up receipt")
                 case ReportRemovalAction(tx_hash, reason, detail):
                     self._removed_counter(reason).inc()
                     if detail:
-                        self._log.info("transaction given up", tx=data(tx_hash), reason=reason, why=detail)
+                        self._log.info("transaction dropped", tx=data(tx_hash), reason=reason, why=detail)
                         self._trace.on_dropped(tx_hash, time.time(), detail)
                         self._write_journal(partial(_journal_drop, tx_hash, detail))
                         self._drop_notifier.on_dropped(action)

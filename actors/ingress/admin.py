@@ -33,12 +33,10 @@ class IngressAdmin(DropMethods):
         execute_actions: Callable[[list[Action]], None],
         compact_journal: Callable[[], bool],
     ) -> None:
-        self._outbox, self._targets, self._execute_actions, self._compact_journal = (
-            outbox,
-            targets,
-            execute_actions,
-            compact_journal,
-        )
+        self._outbox = outbox
+        self._targets = targets
+        self._execute_actions = execute_actions
+        self._compact_journal = compact_journal
 
     async def drop_transaction(self, tx_hash: str) -> bool:
         """Drop one transaction, and return whether the outbox or any pool had it."""
@@ -63,7 +61,9 @@ class IngressAdmin(DropMethods):
         self._execute_actions(actions)
         dropped = [data(action.hash) for action in actions if isinstance(action, ReportRemovalAction)]
         if dropped and not self._compact_journal():
-            text = "dropped, but the journal cannot be written: an ingress that starts again would send it again"
+            text = (
+                "dropped, but the journal cannot be written: a restarted ingress would forward the transactions again"
+            )
             raise RpcError(SERVER_ERROR, text)
         return dropped
 

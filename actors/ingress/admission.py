@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from typing import Any
 
 import msgspec
 from prometheus_client import CollectorRegistry, Counter
@@ -26,6 +25,7 @@ from flashblocks.ingress.outbox import Outbox
 from flashblocks.ingress.rate_limit import RateLimiter
 from flashblocks.ingress.rejections import OVERLOADED, Rejection
 from flashblocks.ingress.validation import AccountState, BlockParameters
+from flashblocks.tracing.logs import Logger
 from flashblocks.tracing.transaction_spans import CALLER_RECORDS_ROOT, SendTrace
 from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED, SERVER_ERROR, RpcError
 
@@ -60,18 +60,23 @@ class AdmissionController:
         trace: SendTrace,
         tasks: Tasks,
         registry: CollectorRegistry,
-        log: Any,
+        log: Logger,
     ) -> None:
-        self._settings, self._chain, self._outbox, self._overload = settings, chain, outbox, overload
-        self._enqueue, self._trace, self._tasks = enqueue, trace, tasks
+        self._settings = settings
+        self._chain = chain
+        self._outbox = outbox
+        self._overload = overload
+        self._enqueue = enqueue
+        self._trace = trace
+        self._tasks = tasks
         self._trusted_proxies = trusted_proxies(settings.trusted_proxy_addresses, log)
         self._per_ip = RateLimiter(settings.per_ip_rate, settings.per_ip_burst)
         self._per_sender = RateLimiter(settings.per_sender_rate, settings.per_sender_burst)
         self.in_progress = self._size_bytes = 0
         self._awaiting_pool: dict[bytes, _Request] = {}  # requests waiting for a pool's response
-        self._accepted_counter = Counter("ingress_transactions_accepted", "Transactions taken in", registry=registry)
+        self._accepted_counter = Counter("ingress_transactions_accepted", "Transactions accepted", registry=registry)
         self._rejected_counter = Counter(
-            "ingress_transactions_refused", "Transactions refused, by whom", ["by"], registry=registry
+            "ingress_transactions_refused", "Transactions rejected, by cause", ["by"], registry=registry
         )
 
     def receive(
@@ -86,12 +91,13 @@ class AdmissionController:
             traced: Whether an rpc-node records the root span of the transaction's trace.
             sender: The sender's address from a trusted peer; empty to recover it from the signature.
         """
-        started_at, settings = time.time(), self._settings
+        started_at = time.time()
+        settings = self._settings
         if (
             self._size_bytes + len(raw) > settings.admissions_size_bytes_max
             or self.in_progress >= settings.admissions_max
         ):
-            text = f"the ingress is busy: {self.in_progress} transactions are being taken in; try again"
+            text = f"the ingress is busy: {self.in_progress} transactions are being admitted; try again"
             return reply(self._count_rejection("busy", Rejection(LIMIT_EXCEEDED, text)))
         if not _is_within_rate(self._per_ip, caller.client_ip(self._trusted_proxies), raw):
             text = "rate limit exceeded: too many transactions from this address"
@@ -103,9 +109,10 @@ class AdmissionController:
         self.in_progress += 1
         self._size_bytes += len(raw)
         request = _Request(transaction, started_at, CALLER_RECORDS_ROOT if traced else caller.traceparent, reply)
-        parameters, account = self._chain.block_parameters, self._chain.cached_account(transaction.sender)
+        parameters = self._chain.block_parameters
+        account = self._chain.cached_account(transaction.sender)
         if parameters is None or account is None:
-            self._tasks.spawn(self._fetch_state_and_validate(request), "take")
+            self._tasks.spawn(self._fetch_state_and_validate(request), "validate")
         else:
             self._validate_and_enqueue(request, parameters, account)
 
@@ -130,7 +137,8 @@ class AdmissionController:
     def _validate_and_enqueue(
         self, request: _Request, parameters: BlockParameters, account: AccountState | None
     ) -> None:
-        tx, now = request.transaction, time.monotonic()
+        tx = request.transaction
+        now = time.monotonic()
         try:
             validation.validate_transaction(tx, parameters, account, self._outbox.queued_cost(tx.sender, tx.nonce))
         except InvalidTransaction as error:
@@ -145,9 +153,10 @@ class AdmissionController:
         self._enqueue(request.started_at, tx)
 
     def _throttle(self, now: float, tx: Transaction) -> Rejection | None:
-        sender, overload = tx.sender, self._overload
+        sender = tx.sender
+        overload = self._overload
         if not _is_within_rate(self._per_sender, sender, tx.raw):
-            return Rejection(LIMIT_EXCEEDED, "rate limit exceeded: too many transactions of this sender")
+            return Rejection(LIMIT_EXCEEDED, "rate limit exceeded: too many transactions from this sender")
         if overload.is_shedding(now) and not overload.try_admit(
             now, sender, tx.nonce, self._outbox.highest_nonce(sender)
         ):

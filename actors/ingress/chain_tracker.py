@@ -18,6 +18,7 @@ from flashblocks.actors.links.websocket.frame_client import FrameClient
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.ingress.accounts import AccountCache
 from flashblocks.ingress.validation import AccountState, BlockParameters
+from flashblocks.tracing.logs import Logger
 from flashblocks.wire.external_stream import decompress_message
 from flashblocks.wire.flashblock import Flashblock, decode_body
 from flashblocks.wire.flashblock_json import decode_json
@@ -55,13 +56,14 @@ class ChainTracker:
         stream_urls: Sequence[str],
         execution_urls: Sequence[str],
         listener: ChainListener,
-        log: Any,
+        log: Logger,
         own_secret: bytes | None = None,
     ) -> None:
         self.block_parameters: BlockParameters | None = None
         self.sealed_number: int | None = None
         self.stream_number = -1
-        self._listener, self._log = listener, log
+        self._listener = listener
+        self._log = log
         self._accounts = AccountCache()
         self._peers = ExecutionPeers(execution_urls)
         self._streams = [
@@ -123,7 +125,9 @@ class ChainTracker:
             )
             account = AccountState(to_int(nonce), to_int(balance))
         except (RpcNoResponse, RpcRejected, WireError) as error:
-            self._log.warning("account unknown, the pools will judge", address=address, error=str(error))
+            self._log.warning(
+                "account fetch failed; leaving nonce and balance checks to the pools", address=address, error=str(error)
+            )
             return None
         return self._accounts.update(sender, account, time.monotonic())
 
@@ -157,7 +161,7 @@ class ChainTracker:
             )
             self._set_block_parameters(to_int(chain_id), expect_object(block, "block"))
         except (RpcNoResponse, RpcRejected, WireError) as error:
-            raise RpcError(SERVER_ERROR, f"no execution client answers: {error}; try again") from None
+            raise RpcError(SERVER_ERROR, f"no execution client responds: {error}; try again") from None
         assert self.block_parameters is not None
         return self.block_parameters
 
@@ -178,7 +182,7 @@ class ChainTracker:
             try:
                 self._on_flashblock(decode_body(frame.body), frame.traceparent)
             except WireError as error:
-                self._log.warning("unreadable flashblock", error=str(error))
+                self._log.warning("malformed flashblock", error=str(error))
                 return
             self._seen_digests[frame.digest] = None
             if len(self._seen_digests) > SEEN_FLASHBLOCKS_MAX:
@@ -201,7 +205,8 @@ class ChainTracker:
             self._on_flashblock(decode_json(decompress_message(message)))
 
     def _on_flashblock(self, flashblock: Flashblock, context: str = "") -> None:
-        number, base = flashblock.number, flashblock.base
+        number = flashblock.number
+        base = flashblock.base
         if number > self.stream_number:
             self.stream_number = number
             self._new_block.set()

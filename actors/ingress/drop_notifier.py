@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Any
 
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.ingress.targets import PoolTarget
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.ingress.actions import ReportRemovalAction
+from flashblocks.tracing.logs import Logger
 from flashblocks.wire.hexadecimal import data
 
 RETRY_S = 1.0
@@ -26,9 +26,11 @@ class DropNotifier:
     """
 
     def __init__(
-        self, targets: Sequence[PoolTarget], notify_rpc_nodes: Callable[[bytes, str], None], tasks: Tasks, log: Any
+        self, targets: Sequence[PoolTarget], notify_rpc_nodes: Callable[[bytes, str], None], tasks: Tasks, log: Logger
     ) -> None:
-        self._notify_rpc_nodes, self._tasks, self._log = notify_rpc_nodes, tasks, log
+        self._notify_rpc_nodes = notify_rpc_nodes
+        self._tasks = tasks
+        self._log = log
         self._drop_queues: dict[PoolTarget, deque[str]] = {target: deque(maxlen=DROP_QUEUE_MAX) for target in targets}
         self._draining: set[PoolTarget] = set()
 
@@ -49,7 +51,7 @@ class DropNotifier:
             try:
                 await target.call_admin("admin_dropTransaction", to_drop[0])
             except RpcRejected as rejected:  # a third-party client lacks this method and evicts by its own rules
-                self._log.debug("not dropped", target=target.url, tx=to_drop[0], error=str(rejected))
+                self._log.debug("pool rejected the drop request", target=target.url, tx=to_drop[0], error=str(rejected))
             except RpcNoResponse:
                 tries += 1
                 if tries < TRIES_MAX:

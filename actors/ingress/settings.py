@@ -1,5 +1,10 @@
 """Settings of the ingress."""
 
+from typing import Annotated
+
+from msgspec import Meta
+
+from flashblocks.actors.component.options import Group, Host, LogLevel, Name
 from flashblocks.actors.links.jsonrpc.limits import ServerLimits
 from flashblocks.ingress.outbox import SIZE_BYTES_MAX, SIZE_BYTES_PER_SENDER_MAX
 
@@ -7,30 +12,83 @@ from flashblocks.ingress.outbox import SIZE_BYTES_MAX, SIZE_BYTES_PER_SENDER_MAX
 class Settings(ServerLimits, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Options of an ingress. Rates are per second; 0 means no limit."""
 
-    name: str
-    group: int = 0
-    host: str = "127.0.0.1"
-    port: int = 8080
-    data_dir: str = ""
-    log_level: str = "info"
-    target_urls: list[str]  # every builder's and execution client's RPC
-    jwt_secret_path: str = ""  # with it, builders of ours believe the senders recovered here
-    stream_urls: tuple[str, ...] = ()
-    execution_urls: tuple[str, ...] = ()
-    admissions_max: int = 4_096  # being taken in at the same time
-    admissions_size_bytes_max: int = 64 << 20
-    transactions_max: int = 20_000
-    per_sender_max: int = 1_024
-    size_bytes_max: int = SIZE_BYTES_MAX
-    """Of all transactions that wait; when it is reached, whoever has most of them gives way to the others."""
-    size_bytes_per_sender_max: int = SIZE_BYTES_PER_SENDER_MAX
-    resend_after_ms: int = 4_000
-    lifetime_s: float = 600.0
-    rewindable: bool = False
-    """A development chain that is taken back: what was withdrawn is not sent again."""
-    per_ip_rate: float = 2_000.0
-    per_ip_burst: int = 4_000
-    per_sender_rate: float = 1_000.0
-    per_sender_burst: int = 2_000
-    trusted_proxy_addresses: tuple[str, ...] = ("127.0.0.1", "::1")
-    """Whose X-Forwarded-For counts: addresses, networks, or `*`."""
+    name: Name
+    group: Group = 0
+    host: Host = "127.0.0.1"
+    port: Annotated[int, Meta(description="Port for JSON-RPC, health checks and metrics; 0 picks a free port")] = 8080
+    data_dir: Annotated[
+        str,
+        Meta(
+            description="Directory for the transaction journal and traces; if empty, queued transactions do not "
+            "survive a restart"
+        ),
+    ] = ""
+    log_level: LogLevel = "info"
+    target_urls: Annotated[
+        list[str], Meta(description="JSON-RPC URLs of the builders and execution clients to forward transactions to")
+    ]
+    jwt_secret_path: Annotated[
+        str,
+        Meta(
+            description="Path to the cluster's JWT secret, which authenticates admin calls and lets the pools trust "
+            "the senders recovered here; empty means no secret"
+        ),
+    ] = ""
+    stream_urls: Annotated[
+        tuple[str, ...],
+        Meta(
+            description="WebSocket URLs of flashblock streams that show which transactions are included; if empty, "
+            "only sealed blocks are used"
+        ),
+    ] = ()
+    execution_urls: Annotated[
+        tuple[str, ...],
+        Meta(
+            description="JSON-RPC URLs of execution clients to read blocks and accounts from; if empty, the targets "
+            "are used"
+        ),
+    ] = ()
+    admissions_max: Annotated[
+        int, Meta(description="Maximum number of transactions being validated or awaiting a pool's response at once")
+    ] = 4_096
+    admissions_size_bytes_max: Annotated[
+        int,
+        Meta(description="Maximum total size of transactions being validated or awaiting a pool's response, in bytes"),
+    ] = 64 << 20
+    transactions_max: Annotated[int, Meta(description="Maximum number of queued transactions")] = 20_000
+    per_sender_max: Annotated[int, Meta(description="Maximum number of queued transactions per sender")] = 1_024
+    size_bytes_max: Annotated[
+        int,
+        Meta(
+            description="Maximum total size of queued transactions, in bytes; at the limit, transactions of the "
+            "sender that uses the most are evicted"
+        ),
+    ] = SIZE_BYTES_MAX
+    size_bytes_per_sender_max: Annotated[
+        int, Meta(description="Maximum total size of one sender's queued transactions, in bytes")
+    ] = SIZE_BYTES_PER_SENDER_MAX
+    resend_after_ms: Annotated[
+        int, Meta(description="Time after which an unincluded transaction is forwarded again, in milliseconds")
+    ] = 4_000
+    lifetime_s: Annotated[
+        float, Meta(description="Time after which an unincluded transaction is dropped, in seconds")
+    ] = 600.0
+    rewindable: Annotated[
+        bool,
+        Meta(
+            description="On a rewind, clear the queue instead of forwarding the rewound transactions again; for "
+            "development chains"
+        ),
+    ] = False
+    per_ip_rate: Annotated[
+        float, Meta(description="Transactions per second allowed per client IP address; 0 means no limit")
+    ] = 2_000.0
+    per_ip_burst: Annotated[int, Meta(description="Transactions allowed in one burst per client IP address")] = 4_000
+    per_sender_rate: Annotated[
+        float, Meta(description="Transactions per second allowed per sender account; 0 means no limit")
+    ] = 1_000.0
+    per_sender_burst: Annotated[int, Meta(description="Transactions allowed in one burst per sender account")] = 2_000
+    trusted_proxy_addresses: Annotated[
+        tuple[str, ...],
+        Meta(description="IP addresses or networks of proxies trusted to set X-Forwarded-For; `*` trusts every peer"),
+    ] = ("127.0.0.1", "::1")

@@ -96,7 +96,7 @@ class PoolTarget:
             async with asyncio.timeout(LINK_RESPONSE_S_MAX), self._send_lock:
                 return await self._admin.call(method, *params)
         except TimeoutError:
-            raise RpcNoResponse("no answer") from None
+            raise RpcNoResponse("no response") from None
 
     def _on_link_change(self, up: bool) -> None:
         self.responded = self.responded and up
@@ -108,7 +108,7 @@ class PoolTarget:
             outcomes = await self._deadlines.wait(response, time.monotonic() + LINK_RESPONSE_S_MAX)
         except TimeoutError:
             await self._link.reconnect()
-            raise RpcNoResponse(f"{self.url}: no answer") from None
+            raise RpcNoResponse(f"{self.url}: no response") from None
         return {
             tx.hash: None if outcome.code == CODE_ACCEPTED else Rejection(outcome.code, outcome.message)
             for tx, outcome in zip(transactions, outcomes, strict=True)
@@ -128,4 +128,4 @@ class PoolTarget:
 
 def _parse_rejection(error: dict[str, Any]) -> Rejection:
     code = error.get("code")
-    return Rejection(code if isinstance(code, int) else SERVER_ERROR, str(error.get("message", "refused")))
+    return Rejection(code if isinstance(code, int) else SERVER_ERROR, str(error.get("message", "rejected")))

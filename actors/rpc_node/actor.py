@@ -12,11 +12,13 @@ import os
 import sys
 import time
 from pathlib import Path
-from typing import Any
+from typing import Annotated, Any
 
+from msgspec import Meta
 from prometheus_client import CollectorRegistry
 
 from flashblocks.actors.component.chain_files import read_jwt_secret
+from flashblocks.actors.component.options import FlashblockTimeMs, GenesisPath, Group, Host, LogLevel, Name
 from flashblocks.actors.component.trusted_proxies import trusted_proxies
 from flashblocks.actors.execution.call_executor import CallExecutor
 from flashblocks.actors.execution.calls import RpcCalls
@@ -52,6 +54,7 @@ from flashblocks.rpc_node.chain_updates import ChainUpdate
 from flashblocks.rpc_node.sent_transactions import SentTransactions
 from flashblocks.rpc_node.unsupported_methods import DEVELOPMENT_PREFIXES, FORK_HINT
 from flashblocks.tracing import names
+from flashblocks.tracing.logs import Logger
 from flashblocks.tracing.rpc_node_spans import PendingTrace
 from flashblocks.tracing.stages import create_stage_recorder
 from flashblocks.tracing.transaction_spans import SendTrace
@@ -75,43 +78,95 @@ FORWARDED_METHODS = frozenset(
 class Settings(CallLimits, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Options of an rpc-node. Rates are calls per second per IP address; 0 means no limit."""
 
-    name: str
-    group: int = 0
-    host: str = "127.0.0.1"
-    port: int = 8545
-    data_dir: str = ""  # empty: the chain is kept in memory only
-    archive: bool = True
-    """Answer the state after every block, not only after the last 128."""
-    log_level: str = "info"
-    genesis_path: str
-    stream_urls: list[str]
-    execution_urls: list[str]
-    ingress_urls: tuple[str, ...] = ()
-    conductor_urls: tuple[str, ...] = ()
-    """Those of a chain that may be taken back: with them `evm_snapshot`, `evm_revert` and `anvil_reset` work."""
-    op_node_urls: tuple[str, ...] = ()
-    """Those of a development chain: with them `anvil_impersonateAccount`, `anvil_setBalance` and their like work."""
-    jwt_secret_path: str = ""
-    """The cluster's: for a place at the proxies that no stranger can take. Conductors ask for it before they take a
-    chain back, and so does this node of callers on other machines."""
-    operator_addresses: tuple[str, ...] = ()
-    """Who else may call them from there: addresses or networks."""
-    flashblock_time_ms: int = 200
-    stale_after_ms: int = 0  # 0: three flashblock times
-    max_unconfirmed_blocks: int = 8
-    cors_origins: str = "*"
-    request_size_bytes_max: int = 5 * 1024 * 1024
-    per_ip_rate: float = 5_000.0
-    per_ip_burst: int = 10_000
-    trusted_proxy_addresses: tuple[str, ...] = ("127.0.0.1", "::1")
-    """Whose X-Forwarded-For counts: addresses, networks, or `*`."""
+    name: Name
+    group: Group = 0
+    host: Host = "127.0.0.1"
+    port: Annotated[
+        int, Meta(description="Port for JSON-RPC (HTTP and WebSocket), health checks and metrics; 0 picks a free port")
+    ] = 8545
+    data_dir: Annotated[
+        str, Meta(description="Directory for the chain and traces; if empty, the chain is kept in memory only")
+    ] = ""
+    archive: Annotated[bool, Meta(description="Serve the state of every block, not only of the last 128")] = True
+    log_level: LogLevel = "info"
+    genesis_path: GenesisPath
+    stream_urls: Annotated[
+        list[str], Meta(description="WebSocket URLs of the websocket-proxies to read flashblocks from")
+    ]
+    execution_urls: Annotated[
+        list[str], Meta(description="JSON-RPC URLs of the execution clients to fetch and confirm sealed blocks from")
+    ]
+    ingress_urls: Annotated[
+        tuple[str, ...],
+        Meta(
+            description="JSON-RPC URLs of the ingresses to forward transactions to, in order of preference; if empty, "
+            "transactions go directly to the execution clients"
+        ),
+    ] = ()
+    conductor_urls: Annotated[
+        tuple[str, ...],
+        Meta(
+            description="JSON-RPC URLs of a rewindable chain's conductors; if empty, evm_snapshot, evm_revert and "
+            "anvil_reset are disabled"
+        ),
+    ] = ()
+    op_node_urls: Annotated[
+        tuple[str, ...],
+        Meta(
+            description="JSON-RPC URLs of a development chain's op-nodes; if empty, anvil_impersonateAccount, "
+            "anvil_setBalance and similar methods are disabled"
+        ),
+    ] = ()
+    jwt_secret_path: Annotated[
+        str,
+        Meta(
+            description="Path to the cluster's JWT secret, which grants reserved proxy connections, authorizes "
+            "rewinds at the conductors and verifies operator calls from other machines; empty means no "
+            "secret"
+        ),
+    ] = ""
+    operator_addresses: Annotated[
+        tuple[str, ...],
+        Meta(
+            description="IP addresses or networks of other machines that may call the snapshot and state-changing "
+            "development methods without a JWT"
+        ),
+    ] = ()
+    flashblock_time_ms: FlashblockTimeMs = 200
+    stale_after_ms: Annotated[
+        int,
+        Meta(
+            description="Time without a flashblock after which the stream is stale and /readyz fails, in "
+            "milliseconds; 0 means three flashblock intervals"
+        ),
+    ] = 0
+    max_unconfirmed_blocks: Annotated[
+        int,
+        Meta(
+            description="Maximum number of 2 s blocks to follow from the stream before an execution client confirms "
+            "them"
+        ),
+    ] = 8
+    cors_origins: Annotated[
+        str, Meta(description="Comma-separated origins that browsers may call from; `*` allows all, empty allows none")
+    ] = "*"
+    request_size_bytes_max: Annotated[int, Meta(description="Maximum size of one request, in bytes")] = 5 * 1024 * 1024
+    per_ip_rate: Annotated[
+        float, Meta(description="Calls per second allowed per client IP address; 0 means no limit")
+    ] = 5_000.0
+    per_ip_burst: Annotated[int, Meta(description="Calls allowed in one burst per client IP address")] = 10_000
+    trusted_proxy_addresses: Annotated[
+        tuple[str, ...],
+        Meta(description="IP addresses or networks of proxies trusted to set X-Forwarded-For; `*` trusts every peer"),
+    ] = ("127.0.0.1", "::1")
 
 
 class RpcNode:
     """The rpc-node component."""
 
-    def __init__(self, settings: Settings, log: Any) -> None:
-        self.settings, self._log = settings, log
+    def __init__(self, settings: Settings, log: Logger) -> None:
+        self.settings = settings
+        self._log = log
         self._registry = CollectorRegistry()
         self._stages = create_stage_recorder("rpc-node", settings.name, settings.data_dir, self._registry)
         sends = SendTrace(self._stages, names.SEND)
@@ -238,7 +293,8 @@ class RpcNode:
 
     def status(self) -> dict[str, Any]:
         """Return the status that `flashblocks status` shows."""
-        follower, head = self.follower, self.follower.chain.head
+        follower = self.follower
+        head = self.follower.chain.head
         view = follower.machine.view(time.monotonic())
         age = follower.stream_age_s()
         return {
@@ -264,7 +320,7 @@ class RpcNode:
             return Probes(ready=(503, f"no flashblock yet; {self.follower.streams_up()} proxies connected"))
         text = f"stream age {age * 1000:.0f} ms"
         if age * 1000 > self._stale_after_ms:
-            return Probes(ready=(503, f"{text}, over {self._stale_after_ms} ms: pending does not grow"))
+            return Probes(ready=(503, f"{text}, over {self._stale_after_ms} ms: the pending block is stale"))
         return Probes(ready=(200, text))
 
     async def _client_version(self) -> str:
@@ -289,7 +345,7 @@ class RpcNode:
         except RpcRejected as rejected:
             raise RpcError(rejected.code, rejected.message, rejected.data) from None
         except RpcNoResponse as unknown:
-            raise RpcError(SERVER_ERROR, f"no execution client answers: {unknown}") from None
+            raise RpcError(SERVER_ERROR, f"no execution client responds: {unknown}") from None
 
     def _was_sent(self, tx_hash: str) -> bool:
         return self._sent.get(to_bytes(tx_hash, 32)) is not None

@@ -26,7 +26,8 @@ class RpcAdmin(DropMethods):
     """Forwards `admin_drop…` calls to `urls`: the ingresses, or the execution clients if there is no ingress."""
 
     def __init__(self, view: ChainView, sent: SentTransactions, urls: Sequence[str]) -> None:
-        self._view, self._sent = view, sent
+        self._view = view
+        self._sent = sent
         self._backends = [RpcClient(url, timeout_s=RESPONSE_S_MAX) for url in urls]
 
     async def close(self) -> None:
@@ -62,7 +63,7 @@ class RpcAdmin(DropMethods):
             if isinstance(outcome, RpcRejected):
                 raise RpcError(outcome.code, outcome.message, outcome.data)
             if isinstance(outcome, RpcNoResponse):
-                raise RpcError(SERVER_ERROR, f"not dropped everywhere: {outcome}")
+                raise RpcError(SERVER_ERROR, f"not dropped from every ingress and pool: {outcome}")
             if isinstance(outcome, BaseException):
                 raise outcome
         return responses

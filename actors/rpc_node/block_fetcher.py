@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Any, Protocol, TypeVar
+from typing import Protocol, TypeVar
 
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import EXECUTION_RESULT_METHOD, ExecutionPeers, call_batch
@@ -13,6 +13,7 @@ from flashblocks.execution.errors import ExecutionError
 from flashblocks.execution.pool.pool import LONG_RUNNING_GAS_MIN
 from flashblocks.execution.primitives.header import Block
 from flashblocks.rpc_node.actions import BackfillAction
+from flashblocks.tracing.logs import Logger
 from flashblocks.wire.flashblock import Flashblock
 from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes, to_int
 
@@ -41,10 +42,13 @@ class BlockFetcher:
         follower: PayloadFollower,
         run_in_evm_thread: EvmThreadRunner,
         on_imported: Callable[[Block], None],
-        log: Any,
+        log: Logger,
     ) -> None:
-        self._peers, self._follower, self._run_in_evm_thread = peers, follower, run_in_evm_thread
-        self._on_imported, self._log = on_imported, log
+        self._peers = peers
+        self._follower = follower
+        self._run_in_evm_thread = run_in_evm_thread
+        self._on_imported = on_imported
+        self._log = log
 
     async def fetch(self, request: BackfillAction) -> None:
         """Try the execution clients in turn until one has the block range, and import it, oldest first."""
@@ -55,7 +59,7 @@ class BlockFetcher:
             except (RpcNoResponse, RpcRejected):
                 self._peers.deprioritize(url)
             except (WireError, ExecutionError) as error:
-                self._log.warning("backfill refused", url=url, error=str(error))
+                self._log.warning("backfill returned invalid data", url=url, error=str(error))
                 self._peers.deprioritize(url)
 
     async def fetch_execution_result(self, flashblock: Flashblock) -> ExecutionResult:
@@ -67,12 +71,13 @@ class BlockFetcher:
         try:
             return EMPTY_RESULT if raw is None else ExecutionResult.from_bytes(to_bytes(raw))
         except (ExecutionError, WireError) as error:
-            self._log.warning("what was found elsewhere cannot be read", error=str(error))
+            self._log.warning("shared execution result is malformed", error=str(error))
             return EMPTY_RESULT
 
     async def _fetch_from(self, url: str, request: BackfillAction) -> bool:
         """Fetch and import the range from one execution client, and return whether that succeeded."""
-        client, last = self._peers.client(url), request.last
+        client = self._peers.client(url)
+        last = request.last
         if last is None:
             last = to_int(await client.call("eth_blockNumber"))
             if last < request.first:
@@ -111,7 +116,7 @@ class BlockFetcher:
         for each in reversed(branch):
             imported = await self._run_in_evm_thread(lambda each=each: self._follower.import_block(each))  # type: ignore[misc]
             if imported.status != "VALID":
-                self._log.warning("block refused", block=each.header.number, error=imported.error, url=url)
+                self._log.warning("fetched block is invalid", block=each.header.number, error=imported.error, url=url)
                 return False
             self._on_imported(each)
         return True

@@ -77,7 +77,7 @@ class DepositInjector:
                 raise RpcError(SERVER_ERROR, rejection)
             if await self._sender.wait_for_inclusion(hashes[-1], INCLUSION_S_MAX):
                 return [data(tx_hash) for tx_hash in hashes]
-        raise RpcError(SERVER_ERROR, "no block has taken it; see: flashblocks status")
+        raise RpcError(SERVER_ERROR, "no block included the deposit; check the cluster with: flashblocks status")
 
     async def _send_to_op_node(self, op_node: RpcClient, raws: list[bytes]) -> str:
         try:

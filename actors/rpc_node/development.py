@@ -55,7 +55,10 @@ class RpcDevelopment:
     def __init__(
         self, follower: PreconfFollower, reads: RpcReads, injector: DepositInjector, fork: ForkFile | None = None
     ) -> None:
-        self._follower, self._reads, self._injector, self._fork = follower, reads, injector, fork
+        self._follower = follower
+        self._reads = reads
+        self._injector = injector
+        self._fork = fork
         self._impersonated: dict[bytes, None] = {}
         self._auto_impersonate = False
         self._instance_id = "0x" + token_hex(32)
@@ -150,7 +153,7 @@ class RpcDevelopment:
 
     async def _mint(self, account: bytes, wei: int) -> None:
         if wei > MINTED_MAX_WEI:
-            raise RpcError(INVALID_PARAMS, "no deposit brings 2^128 wei or more")
+            raise RpcError(INVALID_PARAMS, "a deposit cannot mint 2^128 wei or more")
         await self._injector.inject(
             Deposit(sender=MINTER_ADDRESS, to=None, mint=wei, value=wei, gas=PAY_GAS, data=_payout_init_code(account))
         )
@@ -159,9 +162,11 @@ class RpcDevelopment:
         """Raise the account's nonce by injecting no-op deposits from it."""
         missing = _parse_quantity(nonce, "nonce") - to_int(await self._reads.nonce(account, "pending"))
         if missing < 0:
-            raise RpcError(SERVER_ERROR, f"a nonce never falls; {UNSUPPORTED_METHODS['anvil_setCode']}")
+            raise RpcError(SERVER_ERROR, f"a nonce cannot be lowered; {UNSUPPORTED_METHODS['anvil_setCode']}")
         if missing > NONCES_MAX:
-            raise RpcError(SERVER_ERROR, f"at most {NONCES_MAX} at a time: each is a transaction")
+            raise RpcError(
+                SERVER_ERROR, f"a nonce can be raised by at most {NONCES_MAX} per call: each step is a transaction"
+            )
         if missing:
             await self._injector.inject(*[Deposit(sender=parse_address(account), to=BURN_ADDRESS)] * missing)
 
@@ -184,7 +189,9 @@ class RpcDevelopment:
                 self._head_changed.clear()
                 await asyncio.wait_for(self._head_changed.wait(), BLOCK_S_MAX)
         except TimeoutError:
-            raise RpcError(SERVER_ERROR, "no block comes; see: flashblocks status") from None
+            raise RpcError(
+                SERVER_ERROR, "timed out waiting for a block; check the cluster with: flashblocks status"
+            ) from None
 
     async def evm_mine(self, options: Any = None) -> str:
         """Wait for one block, or for `options["blocks"]` blocks. A timestamp option is rejected."""
@@ -238,7 +245,8 @@ class RpcDevelopment:
 
     async def node_info(self) -> dict[str, Any]:
         """anvil_nodeInfo. Foundry reads `network` to enable support for deposit transactions."""
-        chain, fork = self._follower.chain, self._fork
+        chain = self._follower.chain
+        fork = self._fork
         head = chain.head
         return {
             "currentBlockNumber": head.number,

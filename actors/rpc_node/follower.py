@@ -36,11 +36,7 @@ from flashblocks.execution.primitives.transaction import Transaction, decode_tra
 from flashblocks.rpc_node.actions import (
     Action,
     BackfillAction,
-    BlockRef,
-    CanonicalBlockEvent,
     ExecuteAction,
-    ExecutionStatus,
-    FlashblockEvent,
     InvalidateAction,
     PublishAction,
     ReportDropAction,
@@ -56,8 +52,10 @@ from flashblocks.rpc_node.chain_updates import (
     HeadChanged,
 )
 from flashblocks.rpc_node.decoding import event_from_foreign, event_from_frame
+from flashblocks.rpc_node.events import BlockRef, CanonicalBlockEvent, ExecutionStatus, FlashblockEvent
 from flashblocks.rpc_node.pending import PendingStateMachine
 from flashblocks.rpc_node.pending_snapshot import PendingSnapshot
+from flashblocks.tracing.logs import Logger
 from flashblocks.tracing.rpc_node_spans import PendingTrace
 from flashblocks.wire.external_stream import ExternalStreamDecoder
 from flashblocks.wire.frames import AnnounceGapFrame, FlashblockFrame, Frame, RewindFrame, SealedFrame
@@ -101,12 +99,14 @@ class PreconfFollower:
         stale_after_s: float,
         max_unconfirmed_blocks: int,
         registry: CollectorRegistry,
-        log: Any,
+        log: Logger,
         trace: PendingTrace,
         known_transaction: Callable[[bytes], Transaction | None],
         own_secret: bytes | None = None,
     ) -> None:
-        self._log, self.trace, self._own_secret = log, trace, own_secret
+        self._log = log
+        self.trace = trace
+        self._own_secret = own_secret
         self._known_transaction = known_transaction
         self._persistence, self.chain = open_chain(genesis, data_dir, log, archive=archive)
         self.chain.decoded_transactions_max = CACHED_TRANSACTIONS_MAX
@@ -218,7 +218,8 @@ class PreconfFollower:
     # Inputs
 
     def _create_stream_client(self, url: str, start: Callable[[], tuple[int, int] | None]) -> FrameClient:
-        on_foreign, secret = self._on_foreign_message, self._own_secret
+        on_foreign = self._on_foreign_message
+        secret = self._own_secret
         return FrameClient(url, self._on_frame, on_foreign=on_foreign, start=start, tasks=self._tasks, secret=secret)
 
     def _on_frame(self, frame: Frame) -> None:
@@ -259,7 +260,7 @@ class PreconfFollower:
 
     def _on_malformed_flashblock(self, error: WireError) -> None:
         self.metrics.upstream.count("upstream_errors")
-        self._log.warning("flashblock refused", error=str(error))
+        self._log.warning("malformed flashblock", error=str(error))
 
     async def _tick_loop(self) -> None:
         while True:
@@ -327,7 +328,7 @@ class PreconfFollower:
                 self.metrics.upstream.observe("flashblocks_in_block", index + 1)
                 await self._set_head(block.hash)
             case RewindAction(block):
-                self._log.error("a majority went back", block=block.number, hash=block.hash)
+                self._log.error("chain rewound", block=block.number, hash=block.hash)
                 safe, finalized = (
                     label if label.number < block.number else block for label in self._safe_and_finalized
                 )
@@ -357,9 +358,11 @@ class PreconfFollower:
 
     async def _execute_flashblock(self, arrival: FlashblockEvent) -> None:
         assert arrival.flashblock is not None
-        flashblock, before = arrival.flashblock, self._snapshot
+        flashblock = arrival.flashblock
+        before = self._snapshot
         started_at = time.perf_counter()
-        raws, committed = flashblock.diff.transactions, arrival.epoch > 0
+        raws = flashblock.diff.transactions
+        committed = arrival.epoch > 0
         ours = [self._known_transaction(tx_hash) for tx_hash in arrival.transactions]
         shared_result = await self._block_fetcher.fetch_execution_result(flashblock) if committed else EMPTY_RESULT
 
@@ -427,8 +430,11 @@ class PreconfFollower:
         self._publish(FlashblockAppended(snapshot))
 
     def _trace_preconfirmed(self, arrival: FlashblockEvent) -> None:
-        number, index, hashes = arrival.number, arrival.index, arrival.transactions
-        payload_id, now = arrival.payload_id, time.time()
+        number = arrival.number
+        index = arrival.index
+        hashes = arrival.transactions
+        payload_id = arrival.payload_id
+        now = time.time()
         self.trace.on_applied(arrival.traceparent, arrival.digest, number, index, payload_id, hashes, now)
 
     def _invalidate(self, invalidation: InvalidateAction) -> None:

@@ -52,8 +52,11 @@ class RpcKeys:
         development: RpcDevelopment | None = None,
     ) -> None:
         self._keys = {account.address: account.private_key for account in accounts}
-        self._filler, self._sender, self._run = filler, sender, run
-        self._send_lock, self._development = asyncio.Lock(), development
+        self._filler = filler
+        self._sender = sender
+        self._run = run
+        self._send_lock = asyncio.Lock()
+        self._development = development
 
     def methods(self) -> dict[str, Method]:
         """Return the RPC handlers by method name, or none if no account is unlocked or can be impersonated."""
@@ -121,5 +124,5 @@ class RpcKeys:
     def _private_key(self, account: bytes) -> bytes:
         key = self._keys.get(account)
         if key is None:
-            raise RpcError(INVALID_PARAMS, f"No Signer available: this node has no key of {data(account)}")
+            raise RpcError(INVALID_PARAMS, f"No Signer available: this node has no key for {data(account)}")
         return key

@@ -60,23 +60,29 @@ class FollowerMetrics:
             registry=registry,
         )
         self.divergences = Counter(
-            "flashblocks_divergence", "Blocks sealed with other content than was streamed", registry=registry
+            "flashblocks_divergence", "Sealed blocks that differ from their streamed flashblocks", registry=registry
         )
         self.lost_preconfirmations = Counter(
-            "flashblocks_preconfirmations_lost", "Transactions shown that the sealed block lacks", registry=registry
+            "flashblocks_preconfirmations_lost",
+            "Preconfirmed transactions missing from the sealed block",
+            registry=registry,
         )
-        self.resends = Counter("flashblocks_resends", "Times missing flashblocks were asked for", registry=registry)
+        self.resends = Counter("flashblocks_resends", "Requests to resend missing flashblocks", registry=registry)
         age = Gauge("flashblocks_stream_age_seconds", "Seconds since the last flashblock", registry=registry)
         age.set_function(lambda: math.nan if (age_s := stream_age_s()) is None else age_s)
         index = Gauge(PREFIX + "pending_snapshot_fb_index", "Index of the pending flashblock", registry=registry)
         index.set_function(lambda: pending.index if (pending := snapshot()) else -1)
         height = Gauge(PREFIX + "pending_snapshot_height", "Height of the pending block", registry=registry)
         height.set_function(lambda: pending.number if (pending := snapshot()) else -1)
-        reconnect_attempts = Gauge(PREFIX + "reconnect_attempts", "Times a proxy was tried again", registry=registry)
+        reconnect_attempts = Gauge(PREFIX + "reconnect_attempts", "Attempts to reconnect to a proxy", registry=registry)
         reconnect_attempts.set_function(reconnects)
-        latest = Gauge("flashblocks_pending_is_latest", "1 while there is no fresh flashblock", registry=registry)
+        latest = Gauge(
+            "flashblocks_pending_is_latest", "1 if the stream is stale or there is no pending block", registry=registry
+        )
         latest.set_function(pending_is_latest)
-        unconfirmed = Gauge("flashblocks_unconfirmed_blocks", "Blocks no execution client confirmed", registry=registry)
+        unconfirmed = Gauge(
+            "flashblocks_unconfirmed_blocks", "Sealed blocks that no execution client has confirmed", registry=registry
+        )
         unconfirmed.set_function(unconfirmed_blocks)
 
     def count_call(self, method: str) -> None:

@@ -18,8 +18,8 @@ from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.actors.rpc_node.follower import PreconfFollower
 from flashblocks.actors.rpc_node.sender import RpcSender
 from flashblocks.execution.chain.block import ChainBlock
-from flashblocks.rpc_node.actions import BlockRef
 from flashblocks.rpc_node.chain_updates import BlockInvalidated, ChainUpdate, FlashblockAppended, HeadChanged
+from flashblocks.rpc_node.events import BlockRef
 from flashblocks.rpc_node.evm_snapshots import EvmSnapshot, EvmSnapshots
 from flashblocks.rpc_node.sent_transactions import SentTransactions
 from flashblocks.wire.hexadecimal import data, quantity, to_int
@@ -29,9 +29,7 @@ RESPONSE_S_MAX = 3.0
 REWIND_S_MAX = 30.0
 PROPAGATION_S_MAX = 10.0
 POLL_INTERVAL_S = 0.05
-NOT_REWINDABLE = (
-    "this chain keeps what it has shown; one that can be taken back is started with: flashblocks up --rewindable"
-)
+NOT_REWINDABLE = "this chain cannot be rewound; to use snapshots, start it with: flashblocks up --rewindable"
 
 
 class RpcRewind:
@@ -47,7 +45,9 @@ class RpcRewind:
         conductor_urls: Sequence[str],
         jwt_secret: bytes | None,
     ) -> None:
-        self._follower, self._sender, self._sent = follower, sender, sent
+        self._follower = follower
+        self._sender = sender
+        self._sent = sent
         self._genesis = BlockRef(genesis.number, genesis.hash)
         self._conductors = [RpcClient(url, jwt_secret=jwt_secret, timeout_s=RESPONSE_S_MAX) for url in conductor_urls]
         self._ingresses = [RpcClient(url, jwt_secret=jwt_secret, timeout_s=RESPONSE_S_MAX) for url in ingress_urls]
@@ -109,7 +109,9 @@ class RpcRewind:
         """anvil_reset: rewind to the genesis block."""
         forking = options.get("forking") if isinstance(options, dict) else None
         if isinstance(forking, dict) and forking.get("jsonRpcUrl"):
-            raise RpcError(INVALID_PARAMS, "this chain cannot become a fork of another; without forking it is reset")
+            raise RpcError(
+                INVALID_PARAMS, "a reset cannot fork another chain; omit `forking` to reset to the genesis block"
+            )
         async with self._lock:
             await self._rewind_to(self._genesis, "anvil_reset")
             self._snapshots.clear()
@@ -137,7 +139,8 @@ class RpcRewind:
 
     async def _wait_for_propagation(self, epoch: int, first_number: int) -> None:
         """Wait until no ingress or execution client serves nonces and balances of the rewound blocks any more."""
-        chain, peers = self._follower.chain, self._follower.peers
+        chain = self._follower.chain
+        peers = self._follower.peers
 
         async def ingress_rewound(ingress: RpcClient) -> bool:
             return int((await ingress.call("flashblocks_status")).get("rewound", epoch)) >= epoch
@@ -169,10 +172,10 @@ class RpcRewind:
                     )
                 except (RpcRejected, RpcNoResponse) as error:
                     if isinstance(error, RpcRejected) and "unknown_head" in error.message:
-                        raise RpcError(SERVER_ERROR, f"that is too long ago: {error.message}") from None
+                        raise RpcError(SERVER_ERROR, f"the block is too old to rewind to: {error.message}") from None
                     problem = str(error)
             await asyncio.sleep(POLL_INTERVAL_S)
-        raise RpcError(SERVER_ERROR, f"no leader takes the chain back: {problem}")
+        raise RpcError(SERVER_ERROR, f"no leader committed the rewind: {problem}")
 
     async def _wait_until(self, condition: Any) -> None:
         try:
@@ -181,7 +184,9 @@ class RpcRewind:
                     self._chain_changed.clear()
                     await self._chain_changed.wait()
         except TimeoutError:
-            raise RpcError(SERVER_ERROR, "the chain does not go on; see: flashblocks status") from None
+            raise RpcError(
+                SERVER_ERROR, "the chain is not advancing; check the cluster with: flashblocks status"
+            ) from None
 
     def _on_update(self, update: ChainUpdate) -> None:
         if isinstance(update, FlashblockAppended | HeadChanged | BlockInvalidated):
@@ -190,7 +195,8 @@ class RpcRewind:
 
 def _next_block_started(follower: PreconfFollower, block: BlockRef) -> bool:
     """Return whether the block after `block` is open or sealed, so that new transactions build on `block`."""
-    pending, chain = follower.pending(), follower.chain
+    pending = follower.pending()
+    chain = follower.chain
     if chain.canonical_hash(block.number) != block.hash:
         return False
     return chain.head.number > block.number or (pending is not None and pending.number == block.number + 1)

@@ -27,6 +27,7 @@ from flashblocks.execution.rpc.serialization import receipt_json
 from flashblocks.rpc_node.chain_updates import ChainUpdate, FlashblockAppended, HeadChanged, TransactionAccepted
 from flashblocks.rpc_node.sent_transactions import SentTransactions
 from flashblocks.tracing.context import transaction_root
+from flashblocks.tracing.logs import Logger
 from flashblocks.tracing.transaction_spans import SendTrace
 from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes, to_int
 from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED, SERVER_ERROR, RpcError
@@ -56,7 +57,9 @@ no User-Agent.
 """
 GAP_GRACE_S = 0.25  # for transactions sent concurrently, which may arrive out of order
 GAP_POLL_S = 0.05
-SYNC_TIMED_OUT, SYNC_NOT_READY, SYNC_NONCE_GAP = 4, 5, 6
+SYNC_TIMED_OUT = 4
+SYNC_NOT_READY = 5
+SYNC_NONCE_GAP = 6
 """EIP-7966 error codes: timed out while in the pool; not in the pool for any reason; not in the pool because of a nonce
 gap.
 """
@@ -77,14 +80,19 @@ class RpcSender:
         peers: ExecutionPeers,
         publish: Callable[[ChainUpdate], None],
         trace: SendTrace,
-        log: Any,
+        log: Logger,
         *,
         receipt_s_max: float,
         trusted_proxies: Container[str] = (),
         secret: bytes | None = None,
     ) -> None:
-        self._receipt_s_max, self._trusted_proxies = receipt_s_max, trusted_proxies
-        self._view, self._sent, self._peers, self._publish, self._log = view, sent, peers, publish, log
+        self._receipt_s_max = receipt_s_max
+        self._trusted_proxies = trusted_proxies
+        self._view = view
+        self._sent = sent
+        self._peers = peers
+        self._publish = publish
+        self._log = log
         self._trace = trace
         self._ingresses = [RpcClient(url, timeout_s=INGRESS_RESPONSE_S_MAX) for url in ingress_urls]
         self._links = {
@@ -95,14 +103,16 @@ class RpcSender:
         }
         # Sent directly to the clients because no ingress responded.
         self._bypassed_ingress = OrderedDict[bytes, Transaction]()
-        self._tasks, self._deadlines = Tasks(), Deadlines()
+        self._tasks = Tasks()
+        self._deadlines = Deadlines()
         self._in_flight_by_url = Counter[str]()  # execution client URL → transactions without a response
         self._waiters: dict[bytes, list[asyncio.Future[None]]] = {}
         self._waiter_count = 0
         self._waiters_by_client = Counter[str]()  # IP address → waiting calls
         self._nonce_queried_at = OrderedDict[bytes, float]()  # account → time of its last nonce query
         self._overload = LoadShedder()
-        self._in_flight, self._sampled_at = 0, 0.0
+        self._in_flight = 0
+        self._sampled_at = 0.0
         self._latencies_s: list[float] = []  # forwarding latencies since `_sampled_at`
         follower.listeners.append(self._on_update)
 
@@ -138,7 +148,7 @@ class RpcSender:
         transaction = _decode_transaction(raw)
         client = CALLER.get().client_ip(self._trusted_proxies)
         if not self._has_waiter_capacity(client):
-            text = "The transaction was not added to the mempool: the node is busy, too many are waited for."
+            text = "The transaction was not added to the mempool: the node is busy, too many calls await a receipt."
             raise RpcError(SYNC_NOT_READY, text, data(transaction.hash))
         await self._reject_nonce_gap(transaction)
         # Register the waiter before forwarding: the flashblock may arrive before the ingress responds.
@@ -149,7 +159,7 @@ class RpcSender:
                 await asyncio.wait((included,), timeout=timeout_s)
                 location = self._view.find_transaction_for_caller(transaction.hash)
         if location is None and (reason := self._sent.drop_reason(transaction.hash)) is not None:
-            raise RpcError(SYNC_NOT_READY, f"The transaction was given up: {reason}", data(transaction.hash))
+            raise RpcError(SYNC_NOT_READY, f"The transaction was dropped: {reason}", data(transaction.hash))
         if location is None:
             text = f"The transaction was added to the mempool but wasn't processed in {timeout_s:g}s."
             raise RpcError(SYNC_TIMED_OUT, text, data(transaction.hash))
@@ -226,7 +236,8 @@ class RpcSender:
     async def _forward_and_record(self, transaction: Transaction, raw: str) -> Transaction:
         self._sent.clear_drop_reason(transaction.hash)
         if not self._view.is_included(transaction):
-            started_at, caller = time.time(), CALLER.get().traceparent
+            started_at = time.time()
+            caller = CALLER.get().traceparent
             # Start the trace first: the flashblock may arrive before the ingress responds.
             self._trace.on_accepted(transaction.hash, started_at, started_at, caller)
             try:
@@ -244,7 +255,8 @@ class RpcSender:
 
         The rpc-node sheds load too, because an ingress sees only its own part of the latency.
         """
-        now, sender = time.monotonic(), transaction.sender
+        now = time.monotonic()
+        sender = transaction.sender
         if self._overload.is_shedding(now):
             highest = self._sent.highest_nonce(sender)
             if not self._overload.try_admit(now, sender, transaction.nonce, highest):
@@ -276,7 +288,7 @@ class RpcSender:
                 raise RpcError(rejected.code, rejected.message, rejected.data) from None
             except RpcNoResponse as unknown:
                 maybe_sent = True
-                self._log.warning("ingress does not answer", error=str(unknown))
+                self._log.warning("ingress did not respond", error=str(unknown))
         await self._forward_to_clients(raw, maybe_sent, transaction_root(transaction.hash).traceparent)
         if self._links:
             self._bypassed_ingress[transaction.hash] = transaction
@@ -286,9 +298,10 @@ class RpcSender:
     def _on_link_change(self, url: str, up: bool) -> None:
         """When an ingress reconnects, forward the transactions that bypassed it, so that it tracks them from now on."""
         if up and self._bypassed_ingress:
-            bypassed, self._bypassed_ingress = self._bypassed_ingress, OrderedDict()
+            bypassed = self._bypassed_ingress
+            self._bypassed_ingress = OrderedDict()
             waiting = [tx for tx_hash, tx in bypassed.items() if self._sent.get(tx_hash) is not None]
-            self._tasks.spawn(self._forward_bypassed(self._links[url], waiting), "hand again")
+            self._tasks.spawn(self._forward_bypassed(self._links[url], waiting), "forward bypassed transactions")
 
     async def _forward_bypassed(self, link: ForwardingClient, transactions: Sequence[Transaction]) -> None:
         for transaction in transactions:
@@ -299,7 +312,8 @@ class RpcSender:
 
     async def _forward_to_ingress(self, ingress: RpcClient, transaction: Transaction, raw: str) -> None:
         """Forward over the link, or over HTTP if the link is down. Raise RpcRejected or RpcNoResponse on failure."""
-        caller, link = CALLER.get(), self._links[ingress.url]
+        caller = CALLER.get()
+        link = self._links[ingress.url]
         origin = caller.client_ip(self._trusted_proxies)
         if not link.connected:
             traceparent = transaction_root(transaction.hash).traceparent
@@ -310,7 +324,7 @@ class RpcSender:
             response = link.forward([(transaction.raw, transaction.sender, origin, True)])
             (outcome,) = await self._deadlines.wait(response, time.monotonic() + LINK_RESPONSE_S_MAX)
         except TimeoutError:
-            raise RpcNoResponse(f"{ingress.url}: no answer") from None
+            raise RpcNoResponse(f"{ingress.url}: no response") from None
         if outcome.code != CODE_ACCEPTED:
             raise RpcRejected(outcome.code, outcome.message)
 
@@ -327,7 +341,7 @@ class RpcSender:
                 rejection = rejection or outcome
         if rejection is not None:
             raise RpcError(rejection.code, rejection.message, rejection.data)
-        text = "no ingress and no execution client answers"
+        text = "no ingress and no execution client responds"
         raise RpcError(SERVER_ERROR, f"{text}; the transaction may have been sent" if maybe_sent else text)
 
     async def _forward_to_client(self, url: str, raw: str, traceparent: str) -> RpcRejected | RpcNoResponse | None:
@@ -348,7 +362,8 @@ class RpcSender:
 
     async def _wait_for_receipt(self, tx_hash: bytes, sent_at: float) -> None:
         """Wait until the transaction is preconfirmed, or until it should have been."""
-        caller, transaction = CALLER.get(), self._sent.get(tx_hash)
+        caller = CALLER.get()
+        transaction = self._sent.get(tx_hash)
         client = caller.client_ip(self._trusted_proxies)
         queried_at = sent_at if transaction is None else self._nonce_queried_at.get(transaction.sender, sent_at)
         if not self._has_waiter_capacity(client):
@@ -416,7 +431,8 @@ class RpcSender:
 
     async def _reject_nonce_gap(self, transaction: Transaction) -> None:
         """Raise RpcError if the transaction's nonce leaves a gap, after a grace period for concurrent sends."""
-        sender, deadline = transaction.sender, time.monotonic() + GAP_GRACE_S
+        sender = transaction.sender
+        deadline = time.monotonic() + GAP_GRACE_S
         while True:
             _, state = await self._view.state("pending")
             if transaction.nonce <= state.nonce(sender):

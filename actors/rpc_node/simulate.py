@@ -16,7 +16,9 @@ class RpcSimulation:
     """Serves `eth_simulateV1` for one rpc-node."""
 
     def __init__(self, view: ChainView, background: CallExecutor, limits: CallLimits) -> None:
-        self._view, self._background, self._limits = view, background, limits
+        self._view = view
+        self._background = background
+        self._limits = limits
 
     def methods(self) -> dict[str, Method]:
         """Return the RPC handlers by method name."""

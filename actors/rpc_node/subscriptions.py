@@ -55,11 +55,14 @@ class RpcSubscriptions:
         wait_until_published: Callable[[], Awaitable[None]],
         trusted_proxies: Container[str] = (),
     ) -> None:
-        self._reads, self._wait_until_published, self._trusted_proxies = reads, wait_until_published, trusted_proxies
+        self._reads = reads
+        self._wait_until_published = wait_until_published
+        self._trusted_proxies = trusted_proxies
         self._filters = FilterRegistry(_new_id)
         self._sessions: dict[RpcSession, _SessionSubscriptions] = {}
         self._subscribers: dict[Subscription, dict[str, RpcSession]] = {}  # subscribed sessions by subscription id
-        self._memory_budget, self._counts = MemoryBudget(SUBSCRIPTIONS_BYTES_MAX), Counter[str]()
+        self._memory_budget = MemoryBudget(SUBSCRIPTIONS_BYTES_MAX)
+        self._counts = Counter[str]()
         self._first_seen = FirstSeenTracker()
         gauge = Gauge("flashblocks_rpc_subscriptions", "Open subscriptions", registry=registry)
         gauge.set_function(self._counts.total)

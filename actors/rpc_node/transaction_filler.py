@@ -39,7 +39,9 @@ class TransactionFiller:
     """Fills in gas, fees and nonce, for `eth_fillTransaction` and for signing with the node's keys."""
 
     def __init__(self, chain_id: int, reads: RpcReads, calls: RpcCalls) -> None:
-        self._chain_id, self._reads, self._calls = chain_id, reads, calls
+        self._chain_id = chain_id
+        self._reads = reads
+        self._calls = calls
 
     def methods(self) -> dict[str, Method]:
         """Return the RPC handlers by method name."""
@@ -68,7 +70,9 @@ class TransactionFiller:
             raise RpcError(
                 INVALID_PARAMS, f"chainId does not match node's (have={given['chainId']}, want={self._chain_id})"
             )
-        price, wanted_tip, kind = fields.pop("gas_price", None), fields.pop("tip", None), DYNAMIC_FEE_TYPE
+        price = fields.pop("gas_price", None)
+        wanted_tip = fields.pop("tip", None)
+        kind = DYNAMIC_FEE_TYPE
         if given.get("maxFeePerGas") is None and wanted_tip is not None:
             price = None
         if price is not None and wanted_tip is not None and wanted_tip > price:

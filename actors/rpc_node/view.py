@@ -50,7 +50,8 @@ class PreconfView(ChainView):
         trusted_proxies: Container[str],
     ) -> None:
         super().__init__(follower.chain, past, seen)
-        self._follower, self._trusted_proxies = follower, trusted_proxies
+        self._follower = follower
+        self._trusted_proxies = trusted_proxies
         self._watermarks = ReceiptWatermarks()
         self._head_changed: asyncio.Future[None] | None = None
         follower.listeners.append(self._on_update)
@@ -95,7 +96,8 @@ class PreconfView(ChainView):
     async def _resolve(self, name: BlockId, resolver: Resolver) -> RpcBlock | None:
         if name.hash is not None or name.tag in ("earliest", "safe", "finalized"):
             return await super().find_block(name)
-        client, loop = self._client_address(), asyncio.get_running_loop()
+        client = self._client_address()
+        loop = asyncio.get_running_loop()
         started_at = loop.time()
         while True:
             head = self.chain.head
@@ -119,7 +121,9 @@ class PreconfView(ChainView):
             self._head_changed = asyncio.get_running_loop().create_future()
         await asyncio.wait((self._head_changed,), timeout=max(0.0, seconds))
         if seconds <= 0:
-            text = f"block {number}, of which you have a receipt, is not sealed yet: no leader goes on with it"
+            text = (
+                f"block {number}, from which you have a receipt, is not sealed yet: no leader is building it; try again"
+            )
             raise RpcError(REQUEST_TIMED_OUT, text)
 
     def _on_update(self, update: ChainUpdate) -> None:

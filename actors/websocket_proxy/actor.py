@@ -33,21 +33,21 @@ from flashblocks.actors.websocket_proxy.subscribers import (
 from flashblocks.tracing import names
 from flashblocks.tracing.exposition import encoder_for
 from flashblocks.tracing.logs import Logger
-from flashblocks.websocket_proxy.backlog import Backlog
-from flashblocks.websocket_proxy.conversion import event_from_foreign, event_from_frame
-from flashblocks.websocket_proxy.core import Event, TickEvent, UpstreamDownEvent, UpstreamUpEvent, WebsocketProxyCore
-from flashblocks.websocket_proxy.handshake import Format
-from flashblocks.websocket_proxy.limits import ConnectionLimits, parse_api_keys
-from flashblocks.websocket_proxy.ordering import (
+from flashblocks.websocket_proxy.actions import (
     Action,
     AnnounceGapAction,
     DeliverAction,
-    FlashblockEvent,
-    OrderSettings,
     RequestReplayAction,
     RestartAction,
     RewindAction,
 )
+from flashblocks.websocket_proxy.backlog import Backlog
+from flashblocks.websocket_proxy.conversion import event_from_foreign, event_from_frame
+from flashblocks.websocket_proxy.core import WebsocketProxyCore
+from flashblocks.websocket_proxy.events import Event, FlashblockEvent, TickEvent, UpstreamDownEvent, UpstreamUpEvent
+from flashblocks.websocket_proxy.handshake import Format
+from flashblocks.websocket_proxy.limits import ConnectionLimits, parse_api_keys
+from flashblocks.websocket_proxy.ordering import OrderSettings
 from flashblocks.wire.base_time import BLOCKS_IN_TWO_SECONDS
 from flashblocks.wire.dialects import PredecessorTracker
 from flashblocks.wire.external_stream import ExternalStreamDecoder
@@ -80,7 +80,8 @@ class WebsocketProxy:
         platform: Platform = REAL_PLATFORM,
         subscribers: type[SubscriberServer] = SubscriberServer,
     ) -> None:
-        self._settings, self._frame_client = settings, platform.frame_client
+        self._settings = settings
+        self._frame_client = platform.frame_client
         self._log = log
         self._own_secret = derive_stream_secret(read_jwt_secret(settings.jwt_secret_path))
         self._tasks = Tasks()
@@ -140,7 +141,8 @@ class WebsocketProxy:
         self._stages = platform.stages("websocket-proxy", settings.name, settings.data_dir, self._registry)
         self._predecessors = PredecessorTracker()
         self._last_flashblock_at: float | None = None
-        self._fan_outs, self._fan_out_s = 0, 0.0
+        self._fan_outs = 0
+        self._fan_out_s = 0.0
         self._closing = False
         self._timer: asyncio.TimerHandle | None = None
 
@@ -304,13 +306,13 @@ class WebsocketProxy:
                 case RequestReplayAction(upstream=number, start=start):
                     self._start_replay(number, start)
                 case RewindAction(rewind):
-                    self._log.error("withdrawn", above=rewind.number, epoch=rewind.epoch, reason=rewind.reason)
+                    self._log.error("chain rewound", above=rewind.number, epoch=rewind.epoch, reason=rewind.reason)
                     self._backlog.truncate_after(rewind.number)
                     self._predecessors.rewind_to(rewind.number)
                     self._rewinds = merge_rewind(self._rewinds, rewind)
                     self._subscribers.announce(rewind)
                 case RestartAction(epoch=epoch, number=number):
-                    self._log.error("the chain of every upstream began anew", epoch=epoch, block=number)
+                    self._log.error("upstream chain restarted", epoch=epoch, block=number)
                     self._backlog.clear()
                     self._predecessors = PredecessorTracker()
         if not self.core.ordering.gap_open:
@@ -318,14 +320,19 @@ class WebsocketProxy:
         self._set_timer()
 
     def _deliver(self, arrival: FlashblockEvent) -> None:
-        outgoing, started_at = self._build_outgoing(arrival), time.perf_counter()
+        outgoing = self._build_outgoing(arrival)
+        started_at = time.perf_counter()
         if self._last_flashblock_at is None:
             self._history.start(arrival)
         self._last_flashblock_at = self._now()
         self._subscribers.publish(outgoing)
-        duration_s, more = time.perf_counter() - started_at, {names.SUBSCRIBERS: len(self._subscribers)}
-        self._fan_outs, self._fan_out_s = self._fan_outs + 1, self._fan_out_s + duration_s
-        number, index, now = arrival.number, arrival.index, time.time()
+        duration_s = time.perf_counter() - started_at
+        more = {names.SUBSCRIBERS: len(self._subscribers)}
+        self._fan_outs += 1
+        self._fan_out_s += duration_s
+        number = arrival.number
+        index = arrival.index
+        now = time.time()
         self._stages.record_flashblock(
             outgoing.traceparent,
             names.FAN_OUT,
@@ -346,7 +353,7 @@ class WebsocketProxy:
 
     def _start_replay(self, number: int, start: tuple[int, int]) -> None:
         upstream = self._upstreams[number]
-        self._log.info("gap", upstream=upstream.url, block=start[0], index=start[1])
+        self._log.info("requesting replay to fill gap", upstream=upstream.url, block=start[0], index=start[1])
         self._stop_replay(upstream)
         upstream.replay = self._create_link(number, upstream, start)
         self._tasks.spawn(upstream.replay.start())
@@ -356,7 +363,8 @@ class WebsocketProxy:
             self._stop_replay(upstream)
 
     def _stop_replay(self, upstream: _Upstream) -> None:
-        replay, upstream.replay = upstream.replay, None
+        replay = upstream.replay
+        upstream.replay = None
         if replay is not None:
             self._tasks.spawn(replay.close())
 
@@ -384,13 +392,14 @@ class WebsocketProxy:
     def _on_history(self, arrivals: list[FlashblockEvent]) -> None:
         older = [(arrival.key, self._build_outgoing(arrival)) for arrival in arrivals]
         self._backlog.prepend([(key, outgoing.size_bytes, outgoing) for key, outgoing in older])
-        self._log.info("history", flashblocks=len(older))
+        self._log.info("history fetched", flashblocks=len(older))
 
     # Subscriber side.
 
     async def _wait_until_resumable(self, query: Query) -> None:
         """Briefly delay a resuming subscriber until the history is fetched and the proxy has reached its position."""
-        start, oldest = query.start, self._backlog.oldest
+        start = query.start
+        oldest = self._backlog.oldest
         if start is None:
             return
         try:
@@ -403,7 +412,7 @@ class WebsocketProxy:
             pass
 
     def _is_behind(self, start: tuple[int, int]) -> bool:
-        """Return whether the proxy's next flashblock precedes `start`, so a subscriber resuming there already has it."""
+        """Return whether the proxy's next flashblock precedes `start`, so a resuming subscriber already has it."""
         wanted = self.core.ordering.next_position
         return wanted is not None and wanted < start
 
@@ -444,7 +453,7 @@ class WebsocketProxy:
     def _story(self) -> HttpReply:
         """Serve the core's recent events and actions. Requires a token signed with the cluster's secret."""
         if not has_valid_token(self._own_secret, AUTHORIZATION.get(), time.time()):
-            return json_reply(403, {"error": "a token of the JWT secret is needed"})
+            return json_reply(403, {"error": "a token signed with the cluster's JWT secret is required"})
         lines = self.core.story.encode_lines(time.time() - self._now())
         return HttpReply(200, b"\n".join(lines), "application/x-ndjson")
 
@@ -474,7 +483,7 @@ def _public_name(number: int) -> str:
     return f"upstream-{number}"
 
 
-def _serving_options(settings: Settings, own_secret: bytes | None, log: Any) -> ServingOptions:
+def _serving_options(settings: Settings, own_secret: bytes | None, log: Logger) -> ServingOptions:
     plain: Format = "binary" if settings.binary_messages else "text"
     pings = settings.client_ping_enabled
     return ServingOptions(

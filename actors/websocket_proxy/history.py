@@ -11,8 +11,8 @@ from functools import partial
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.links.websocket.frame_client import FrameClient
 from flashblocks.websocket_proxy.conversion import event_from_frame
+from flashblocks.websocket_proxy.events import FlashblockEvent
 from flashblocks.websocket_proxy.history import HistoryCollector
-from flashblocks.websocket_proxy.ordering import FlashblockEvent
 from flashblocks.wire.base_time import BLOCKS_IN_TWO_SECONDS
 from flashblocks.wire.flashblock import is_single_flashblock_body
 from flashblocks.wire.frames import FlashblockFrame, Frame
@@ -44,7 +44,8 @@ class HistoryFetcher:
         self._wait_s = wait_s
         self._timeout_s = timeout_s
         self._deadline = 0.0
-        self._tasks, self._frame_client = tasks, frame_client
+        self._tasks = tasks
+        self._frame_client = frame_client
         self._on_found = on_found
         self._first: FlashblockEvent | None = None
         self._upstreams = upstreams
@@ -84,7 +85,8 @@ class HistoryFetcher:
         self._request_counts[number] += 1
         history = HistoryCollector(self._first, self._blocks)
         start = history.start
-        on_frame, secret = partial(self._on_frame, number, history), self._own_secret
+        on_frame = partial(self._on_frame, number, history)
+        secret = self._own_secret
         self._link = self._frame_client(url, on_frame, start=lambda: start, tasks=self._tasks, secret=secret)
         self._tasks.spawn(self._link.start())
 
@@ -107,6 +109,8 @@ class HistoryFetcher:
     def _close_link(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        link, self._link, self._timer = self._link, None, None
+        link = self._link
+        self._link = None
+        self._timer = None
         if link is not None:
             self._tasks.spawn(link.close())

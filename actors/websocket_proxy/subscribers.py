@@ -30,6 +30,7 @@ from flashblocks.actors.links.websocket.connections import (
 )
 from flashblocks.actors.links.websocket.stream_server import StreamServer
 from flashblocks.tracing.context import frame_traceparent
+from flashblocks.websocket_proxy.events import FlashblockEvent
 from flashblocks.websocket_proxy.filters import FlashblockIndex
 from flashblocks.websocket_proxy.handshake import (
     Format,
@@ -39,7 +40,6 @@ from flashblocks.websocket_proxy.handshake import (
     subprotocols,
 )
 from flashblocks.websocket_proxy.limits import INSTANCE_LIMIT, PER_IP_LIMIT, ConnectionLimits, ConnectionSlot, Rejection
-from flashblocks.websocket_proxy.ordering import FlashblockEvent
 from flashblocks.wire.dialects import Dialect, FlashblockPosition, as_subblock
 from flashblocks.wire.external_stream import ExternalFlashblock
 from flashblocks.wire.flashblock import decode_body
@@ -67,7 +67,9 @@ class OutgoingFlashblock:
     ) -> None:
         self._arrival = arrival
         self._item: FlashblockFrame | ExternalFlashblock = arrival.item
-        self._dialect, self._previous, self._traced = dialect, previous, traced
+        self._dialect = dialect
+        self._previous = previous
+        self._traced = traced
         self._encoded: dict[Format, bytes] = {}
 
     @property
@@ -87,10 +89,12 @@ class OutgoingFlashblock:
         A third-party flashblock is passed on unchanged, unless the dialect requires removing its hashes.
         """
         if isinstance(self._item, ExternalFlashblock):
-            text, has_hashes = self._item.text, self._item.block_hash != b""
+            text = self._item.text
+            has_hashes = self._item.block_hash != b""
         else:
             traceparent = frame_traceparent(self._item.traceparent) if self._traced else ""
-            text, has_hashes = encode_json(decode_body(self._item.body), traceparent, self._previous), True
+            text = encode_json(decode_body(self._item.body), traceparent, self._previous)
+            has_hashes = True
         return as_subblock(text) if has_hashes and self._dialect == "subblocks" else text
 
     @cached_property
@@ -333,7 +337,9 @@ class SubscriberServer:
                 self.counters.per_ip_rate_limited_requests += slot.message == PER_IP_LIMIT
                 self.counters.global_rate_limited_requests += slot.message == INSTANCE_LIMIT
             return _rejection_response(slot)
-        connection.slot, connection.stream_request, connection.on_lost = slot, stream_request, self._on_connection_lost
+        connection.slot = slot
+        connection.stream_request = stream_request
+        connection.on_lost = self._on_connection_lost
         return None
 
     def _client_ip(self, connection: ProxyConnection, request: Request) -> str:
@@ -342,7 +348,8 @@ class SubscriberServer:
         return client_address(str(address[0]) if address else "", forwarded_for, self._options.trusted_proxies)
 
     def _on_connection_lost(self, connection: ProxyConnection) -> None:
-        slot, connection.slot = connection.slot, None
+        slot = connection.slot
+        connection.slot = None
         if slot is not None:
             self.limits.release(slot)
 

@@ -12,7 +12,8 @@ class AccountCache:
     """Nonce and balance of recently seen accounts. Flashblocks update an entry; a fetch replaces it."""
 
     def __init__(self, accounts_max: int = ACCOUNTS_MAX, age_s_max: float = CACHE_AGE_S_MAX) -> None:
-        self._accounts_max, self._age_s_max = accounts_max, age_s_max
+        self._accounts_max = accounts_max
+        self._age_s_max = age_s_max
         self._cached: OrderedDict[bytes, tuple[AccountState, float]] = OrderedDict()
         self._open_balances: dict[bytes, int] = {}
         self._open_number = -1
@@ -43,7 +44,8 @@ class AccountCache:
         if number < self._open_number:
             return
         if number != self._open_number:
-            self._open_number, self._open_balances = number, {}
+            self._open_number = number
+            self._open_balances = {}
         self._open_balances.update(balances)
         for address, balance in balances.items():
             cached = self._cached.get(address)

@@ -2,21 +2,20 @@
 
 from typing import Literal
 
-import msgspec
-
+from flashblocks.core_types import BaseAction
 from flashblocks.ingress.rejections import Rejection
 
 PoolResult = Rejection | None  # a pool's result for one transaction; None means accepted
 
 
-class ForwardAction(msgspec.Struct, frozen=True):
+class ForwardAction(BaseAction, frozen=True):
     """Forward these transactions to the target in order, then call `Outbox.on_response` or `on_no_response`."""
 
     target: str
     hashes: tuple[bytes, ...]
 
 
-class ReplyAction(msgspec.Struct, frozen=True):
+class ReplyAction(BaseAction, frozen=True):
     """Reply to the sender: a target accepted the transaction, or all that responded rejected it (`rejection`)."""
 
     hash: bytes
@@ -26,7 +25,7 @@ class ReplyAction(msgspec.Struct, frozen=True):
 RemovalReason = Literal["included", "expired", "refused", "replaced", "dropped", "crowded out"]
 
 
-class ReportRemovalAction(msgspec.Struct, frozen=True):
+class ReportRemovalAction(BaseAction, frozen=True):
     """Report that a transaction left the outbox. `detail` explains why an accepted one will not be included."""
 
     hash: bytes
@@ -34,7 +33,7 @@ class ReportRemovalAction(msgspec.Struct, frozen=True):
     detail: str = ""
 
 
-class LookUpReceiptAction(msgspec.Struct, frozen=True):
+class LookUpReceiptAction(BaseAction, frozen=True):
     """Look up whether this or another transaction used the nonce, then call `Outbox.on_receipt_lookup`."""
 
     hash: bytes

@@ -63,11 +63,15 @@ class Outbox:
         lifetime_s: float = LIFETIME_S,
         batch_interval_s: float = BATCH_INTERVAL_S,
     ) -> None:
-        self._transactions_max, self._per_sender_max = transactions_max, per_sender_max
-        self._size_bytes_max, self._size_bytes_per_sender_max = size_bytes_max, size_bytes_per_sender_max
+        self._transactions_max = transactions_max
+        self._per_sender_max = per_sender_max
+        self._size_bytes_max = size_bytes_max
+        self._size_bytes_per_sender_max = size_bytes_per_sender_max
         self._size_bytes = 0
         self._usage = UsageTracker(size_bytes_max // transactions_max)
-        self._resend_after_s, self._lifetime_s, self._batch_interval_s = resend_after_s, lifetime_s, batch_interval_s
+        self._resend_after_s = resend_after_s
+        self._lifetime_s = lifetime_s
+        self._batch_interval_s = batch_interval_s
         self._entries: OrderedDict[bytes, OutboxEntry] = OrderedDict()  # in order of arrival
         self._by_sender: dict[bytes, dict[int, bytes]] = {}
         self._target_queues: dict[str, OrderedDict[bytes, None]] = {target: OrderedDict() for target in targets}
@@ -96,10 +100,10 @@ class Outbox:
             size_bytes -= len(old.transaction.raw)
         elif len(queue) >= self._per_sender_max:
             return Rejection(
-                -32000, f"account limit exceeded: {len(queue)} transactions of one sender wait, at most this many"
+                -32000, f"account limit exceeded: {len(queue)} transactions of this sender are queued, the maximum"
             )
         if size_bytes > self._size_bytes_per_sender_max:
-            text = f"{size_bytes} bytes of one sender wait, limit {self._size_bytes_per_sender_max}"
+            text = f"{size_bytes} bytes queued for this sender, limit {self._size_bytes_per_sender_max}"
             return Rejection(-32000, f"account limit exceeded: {text}")
         if replaced is None and self._is_full_for(transaction) and not self._usage.should_evict_for(transaction):
             return POOL_FULL
@@ -482,7 +486,8 @@ class Outbox:
         if entry.replied:
             return []
         entry.replied = True
-        old, entry.replaces = entry.replaces, None
+        old = entry.replaces
+        entry.replaces = None
         actions: list[Action] = [ReplyAction(tx_hash, None)]
         if old is not None:
             detail = f"replaced by 0x{tx_hash.hex()}"
@@ -494,7 +499,8 @@ class Outbox:
         """Remove a rejected transaction. If the sender has no reply yet, restore the one it was to replace."""
         if entry.replied:
             return self._remove_and_report(tx_hash, "refused", rejection.message)
-        old, entry.replaces = entry.replaces, None
+        old = entry.replaces
+        entry.replaces = None
         actions = [ReplyAction(tx_hash, rejection), *self._remove_and_report(tx_hash, "refused")]
         if old is not None:
             actions += self.enqueue_and_flush(entry.arrived_at, old, replied=True)
@@ -522,7 +528,8 @@ class Outbox:
         if entry is None:
             return None
         self._size_bytes -= len(entry.transaction.raw)
-        sender, nonce = entry.transaction.sender, entry.transaction.nonce
+        sender = entry.transaction.sender
+        nonce = entry.transaction.nonce
         del self._by_sender[sender][nonce]
         if not self._by_sender[sender]:
             del self._by_sender[sender]

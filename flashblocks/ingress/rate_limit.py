@@ -11,7 +11,9 @@ class RateLimiter:
     """
 
     def __init__(self, per_second: float, burst: int, keys_max: int = 10_000) -> None:
-        self.per_second, self.burst, self.keys_max = per_second, burst, keys_max
+        self.per_second = per_second
+        self.burst = burst
+        self.keys_max = keys_max
         self._buckets: OrderedDict[str | bytes, tuple[float, float]] = OrderedDict()
 
     def try_acquire(self, key: str | bytes, now: float, amount: int = 1) -> bool:

@@ -36,7 +36,9 @@ class TargetRouter:
 
     def on_building(self, now: float, target: str) -> bool:
         """Record that the target builds the next block, and return whether the active builder changed."""
-        known, self._builder, self._builder_reported_at = self._builder, target, now
+        known = self._builder
+        self._builder = target
+        self._builder_reported_at = now
         return target != known
 
     def on_down(self, target: str) -> None:
@@ -46,7 +48,8 @@ class TargetRouter:
 
     def immediate_targets(self, targets: Iterable[str]) -> list[str]:
         """Return the targets that receive every transaction immediately."""
-        builder, linked = self._builder, self._linked
+        builder = self._builder
+        linked = self._linked
         return [target for target in targets if builder is None or target == builder or target not in linked]
 
     def defer_broadcast(self, now: float, tx_hash: bytes) -> None:

@@ -6,7 +6,7 @@ flashblock trusts only the body, so it checks the frame against the body and the
 
 import msgspec
 
-from flashblocks.rpc_node.actions import FlashblockEvent
+from flashblocks.rpc_node.events import FlashblockEvent
 from flashblocks.wire.assembly import attributes_from_flashblock
 from flashblocks.wire.external_stream import UNKNOWN_HASH, ExternalFlashblock
 from flashblocks.wire.flashblock import Flashblock, decode_body
@@ -27,7 +27,7 @@ def event_from_frame(frame: FlashblockFrame) -> FlashblockEvent:
     if flashblock.base is not None and frame.parent_hash != flashblock.base.parent_hash:
         raise WireError("frame: the parent hash differs from the body's")
     if flashblock.base is not None and not payload_id_matches_attributes(flashblock):
-        raise WireError("frame: the payload id is not that of the attributes")
+        raise WireError("frame: the payload id does not match the attributes")
     return _build_event(flashblock, frame.epoch, frame.parent_hash, frame.digest, frame.traceparent)
 
 

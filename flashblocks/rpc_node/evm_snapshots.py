@@ -6,7 +6,7 @@ from typing import Final
 
 import msgspec
 
-from flashblocks.rpc_node.actions import BlockRef
+from flashblocks.rpc_node.events import BlockRef
 
 SNAPSHOTS_MAX: Final = 10_000
 
@@ -27,7 +27,8 @@ class EvmSnapshots:
 
     def add(self, snapshot: EvmSnapshot) -> int:
         """Store a snapshot and return its id."""
-        snapshot_id, self._next_id = self._next_id, self._next_id + 1
+        snapshot_id = self._next_id
+        self._next_id = self._next_id + 1
         self._by_id[snapshot_id] = snapshot
         if len(self._by_id) > SNAPSHOTS_MAX:
             del self._by_id[next(iter(self._by_id))]

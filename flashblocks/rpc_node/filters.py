@@ -22,7 +22,10 @@ class _Filter:
     __slots__ = ("changes", "criteria", "emit", "owner", "polled_at", "size_bytes")
 
     def __init__(self, emit: Emitter, owner: str, criteria: Any, now: float) -> None:
-        self.emit, self.owner, self.criteria, self.polled_at = emit, owner, criteria, now
+        self.emit = emit
+        self.owner = owner
+        self.criteria = criteria
+        self.polled_at = now
         self.changes: deque[bytes] = deque()  # as JSON
         self.size_bytes = 0
 

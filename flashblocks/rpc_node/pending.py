@@ -9,22 +9,22 @@ state: it executes the next flashblock, seals a block when its child names it as
 missing. A preconfirmed flashblock is removed only when it has provably been replaced.
 """
 
+from typing import Literal
+
+import msgspec
+
 from flashblocks.rpc_node.actions import (
     Action,
     BackfillAction,
-    BlockRef,
-    CanonicalBlockEvent,
     ExecuteAction,
-    ExecutionStatus,
-    FlashblockEvent,
     InvalidateAction,
-    PendingView,
     PublishAction,
     ReportDropAction,
     RequestResendAction,
     RewindAction,
     SealAction,
 )
+from flashblocks.rpc_node.events import BlockRef, CanonicalBlockEvent, ExecutionStatus, FlashblockEvent
 from flashblocks.rpc_node.reorder_buffer import ReorderBuffer
 from flashblocks.wire.base_time import BLOCKS_IN_TWO_SECONDS
 from flashblocks.wire.frames import RewindFrame
@@ -42,14 +42,21 @@ MAX_REWOUND_HASHES = 1024
 # Stream silence after which rewound hashes are pruned, since the same blocks may have been rebuilt.
 REWOUND_HASHES_S_MAX = 10.0
 
-DUPLICATE, EQUIVOCATION, STALE_EPOCH, STALE_BLOCK, INVALID, AFTER_INVALID = (
-    "duplicate",
-    "equivocation",
-    "stale_epoch",
-    "stale_block",
-    "invalid",
-    "after_invalid",
-)
+DUPLICATE = "duplicate"
+EQUIVOCATION = "equivocation"
+STALE_EPOCH = "stale_epoch"
+STALE_BLOCK = "stale_block"
+INVALID = "invalid"
+AFTER_INVALID = "after_invalid"
+
+
+class PendingView(msgspec.Struct, frozen=True):
+    """The current meaning of the block tag `pending`: the open block, or `latest` with the reason."""
+
+    source: Literal["flashblocks", "latest"]
+    reason: str
+    payload_id: bytes | None = None
+    index: int = -1
 
 
 class PreconfirmedBlock:
@@ -84,7 +91,8 @@ class PreconfirmedBlock:
 
     def contains(self, arrival: FlashblockEvent) -> bool:
         """Return whether `arrival` is the flashblock executed at its index. Its digest differs in another dialect."""
-        begin, end = self.end_offsets[arrival.index - 1] if arrival.index else 0, self.end_offsets[arrival.index]
+        begin = self.end_offsets[arrival.index - 1] if arrival.index else 0
+        end = self.end_offsets[arrival.index]
         same = self.digests[arrival.index] == arrival.digest
         return same or tuple(self.transactions[begin:end]) == arrival.transactions
 
@@ -240,9 +248,11 @@ class PendingStateMachine:
             return []
         self._rewind_epoch = rewind.epoch
         if rewind.epoch > self.epoch:
-            self.epoch, self._epoch_first_number = rewind.epoch, rewind.number + 1
+            self.epoch = rewind.epoch
+            self._epoch_first_number = rewind.number + 1
         self._buffer.discard_older_epochs(rewind.epoch)
-        target, actions = BlockRef(rewind.number, rewind.block_hash), list[Action]()
+        target = BlockRef(rewind.number, rewind.block_hash)
+        actions = list[Action]()
         if self.open_block is not None and self.open_block.number > rewind.number:
             self._rewound_hashes[self.open_block.block_hash] = None  # an execution client may have sealed it
             actions += self._invalidate(self.open_block, sealed_hash=None, sealed_transactions=())
@@ -308,7 +318,7 @@ class PendingStateMachine:
         return None if self.last_appended_at is None else max(0.0, now - self.last_appended_at)
 
     def has_flashblock(self, number: int, index: int, digest: bytes) -> bool:
-        """Return whether exactly this flashblock is preconfirmed, buffered or executing, so a copy need not be decoded."""
+        """Return whether this exact flashblock is preconfirmed, buffered or executing, so a copy can be skipped."""
         preconfirmed = self._preconfirmed.get(number)
         if preconfirmed is not None and index < preconfirmed.next_index:
             return preconfirmed.digests[index] == digest
@@ -337,7 +347,7 @@ class PendingStateMachine:
         assert self._canonical[self.head.number] == self.head.hash
         assert max(self._canonical) == self.head.number
         if self.open_block is not None:
-            assert self.open_block.number == self.head.number + 1, "the open block lies on the head"
+            assert self.open_block.number == self.head.number + 1, "the open block must be the head's child"
             assert self.open_block.first.parent_hash == self.head.hash
         if self._executing is not None and self.open_block is not None and not self.open_block.failed:
             overtaken = self._executing.payload_id != self.open_block.first.payload_id
@@ -399,7 +409,9 @@ class PendingStateMachine:
             self._missing = None
             return []
         if missing != self._missing:
-            self._missing, self._missing_since, self._requested_at = missing, now, float("-inf")
+            self._missing = missing
+            self._missing_since = now
+            self._requested_at = float("-inf")
         if now - self._missing_since < GAP_GRACE_S or now - self._requested_at < REQUEST_RETRY_S:
             return []
         self._requested_at = now
@@ -410,7 +422,8 @@ class PendingStateMachine:
         numbers = self._buffer.numbers()
         if not numbers:
             return None
-        lowest, highest = numbers[0], numbers[-1]
+        lowest = numbers[0]
+        highest = numbers[-1]
         wanted: list[RequestResendAction | BackfillAction] = []
         if self.open_block is not None and self.open_block.next_index > 0 and not self.open_block.failed:
             start = (self.open_block.number, self.open_block.next_index)
@@ -432,7 +445,8 @@ class PendingStateMachine:
     def _drop_reason(self, arrival: FlashblockEvent, now: float) -> str | None:
         """Return the reason to drop this flashblock, or None to keep it. Also updates the current epoch."""
         if arrival.epoch > self.epoch:
-            self.epoch, self._epoch_first_number = arrival.epoch, arrival.number
+            self.epoch = arrival.epoch
+            self._epoch_first_number = arrival.number
         elif arrival.epoch == self.epoch:
             self._epoch_first_number = min(self._epoch_first_number, arrival.number)
         elif arrival.number >= self._epoch_first_number and not self._buffer.is_continued_by_newer_epoch(arrival):
@@ -441,7 +455,8 @@ class PendingStateMachine:
                 return STALE_EPOCH
             # The epoch counter restarted because the Raft log was wiped. Following it is safe: this node executes every
             # flashblock itself.
-            self.epoch, self._epoch_first_number = arrival.epoch, arrival.number
+            self.epoch = arrival.epoch
+            self._epoch_first_number = arrival.number
         executing = self._executing
         if executing is not None and (executing.digest, executing.index) == (arrival.digest, arrival.index):
             return DUPLICATE
@@ -522,7 +537,8 @@ class PendingStateMachine:
         self._preconfirmed.pop(preconfirmed.number, None)
         if preconfirmed.next_index == 0:
             return []
-        transactions, sealed_set = tuple(preconfirmed.transactions), set(sealed_transactions)
+        transactions = tuple(preconfirmed.transactions)
+        sealed_set = set(sealed_transactions)
         lost = tuple(transaction for transaction in transactions if transaction not in sealed_set)
         divergent = transactions != sealed_transactions[: len(transactions)]
         return [

@@ -1,6 +1,6 @@
 """Bounded buffer of flashblocks that cannot be executed yet, by block number and index."""
 
-from flashblocks.rpc_node.actions import FlashblockEvent
+from flashblocks.rpc_node.events import FlashblockEvent
 
 MAX_BUFFERED_BLOCKS = 160  # about half a minute of 200 ms blocks
 MAX_BUFFERED_PER_BLOCK = 64

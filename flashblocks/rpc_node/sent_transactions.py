@@ -20,7 +20,9 @@ class SentTransactions:
         seconds_max: float = SENT_S_MAX,
         size_bytes_max: int = SENT_BYTES_MAX,
     ) -> None:
-        self._transactions_max, self._seconds_max, self._size_bytes_max = transactions_max, seconds_max, size_bytes_max
+        self._transactions_max = transactions_max
+        self._seconds_max = seconds_max
+        self._size_bytes_max = size_bytes_max
         self._size_bytes = 0
         self._sent: OrderedDict[bytes, tuple[Transaction, float]] = OrderedDict()
         self._nonces: dict[bytes, dict[int, bytes]] = {}

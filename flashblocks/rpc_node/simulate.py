@@ -54,8 +54,12 @@ BLOCKS_MAX = 256
 CALLS_MAX = 1_000
 SLOW_BLOCK_TIME_MS = 2_000
 
-INSUFFICIENT_FUNDS, INTRINSIC_GAS, BLOCK_GAS_LIMIT = -38014, -38013, -38015
-NUMBERS_NOT_ASCENDING, TIMES_NOT_ASCENDING, TOO_MANY = -38020, -38021, -38026
+INSUFFICIENT_FUNDS = -38014
+INTRINSIC_GAS = -38013
+BLOCK_GAS_LIMIT = -38015
+NUMBERS_NOT_ASCENDING = -38020
+TIMES_NOT_ASCENDING = -38021
+TOO_MANY = -38026
 VM_ERROR = -32015
 VALIDATION_ERROR_CODES = {  # execution-apis error codes for calls that fail validation, by prefix of the error message
     "nonce too low": -38010,
@@ -149,7 +153,8 @@ def simulate(
     """
     known: dict[int, bytes] = {base.number: base.hash}
     blocks_json: list[dict[str, Any]] = []
-    parent, gas_left = base, gas_max
+    parent = base
+    gas_left = gas_max
     part_ms = state.storage(BASE_TIME_PREDEPLOY, 0) if spec.is_denim(base.timestamp) else 0
     for block in _fill_number_gaps(base.number, simulation.blocks):
         time_ms = _next_block_time_ms(
@@ -159,7 +164,8 @@ def simulate(
         changed = {**block.block_override.header, "timestamp": seconds}
         header = _next_header(parent, changed, spec, simulation.validation)
         working = BlockState(state, Environment.from_header(spec, header, lambda n: known.get(n) or block_hashes(n)))
-        working.deadline, working.clock = deadline, clock
+        working.deadline = deadline
+        working.clock = clock
         if block.block_override.blob_base_fee is not None:
             working.blob_base_fee = block.block_override.blob_base_fee
         run_system_calls(working, header.parent_hash, header.parent_beacon_root)
@@ -173,7 +179,8 @@ def simulate(
         working.logs_transfers = simulation.trace_transfers
         results = _run_calls(spec, working, header, block.calls, gas_left, simulation.validation)
         state = working.world_state()
-        transactions, receipts = [tx for tx, _, _ in results], [receipt for _, receipt, _ in results]
+        transactions = [tx for tx, _, _ in results]
+        receipts = [receipt for _, receipt, _ in results]
         header = _finalize_header(header, state, transactions, receipts)
         gas_left -= header.gas_used
         known[header.number] = header.hash
@@ -269,7 +276,8 @@ def _validation_error(error: InvalidTransaction) -> RpcError:
 
 
 def _run_unpaid(working: BlockState, warm: frozenset[bytes], tx: Transaction) -> TransactionOutcome:
-    need, have = tx.value, working.get_balance(tx.sender)
+    need = tx.value
+    have = working.get_balance(tx.sender)
     if have < need:
         text = f"insufficient funds for gas * price + value: address {data(tx.sender)} have {have} want {need}"
         raise RpcError(INSUFFICIENT_FUNDS, text)
@@ -304,7 +312,8 @@ def _call_as_transaction(spec: ChainSpec, working: BlockState, call: SimulatedCa
     tx = as_transaction(call.arguments, gas)
     tx.chain_id = spec.chain_id
     tx.nonce = working.get_nonce(tx.sender) if call.nonce is None else call.nonce
-    tx.max_fee_per_gas, tx.max_priority_fee_per_gas = call.max_fee, call.max_tip
+    tx.max_fee_per_gas = call.max_fee
+    tx.max_priority_fee_per_gas = call.max_tip
     access: list[RlpItem] = [
         [address, [slot.to_bytes(32, "big") for slot in slots]] for address, slots in tx.access_list
     ]

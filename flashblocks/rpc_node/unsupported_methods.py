@@ -3,25 +3,27 @@
 from typing import Final
 
 DEVELOPMENT_PREFIXES: Final = ("anvil_", "hardhat_", "evm_")
-FORK_HINT: Final = "; a fork of this chain may have it: anvil --fork-url"
+FORK_HINT: Final = "; a fork of this chain may support it: anvil --fork-url"
 """Appended to the "method not found" error of an unlisted method with one of the development prefixes."""
 
 _TIME_HINT = (
-    "the time of a block follows from the one before it; a later one is had for calls with block overrides (time) of "
-    "eth_call and eth_simulateV1, and for transactions on a fork of this chain: anvil --fork-url"
+    "a block's timestamp is fixed by its parent's; for calls, use block overrides (time) of eth_call or "
+    "eth_simulateV1; for transactions, use a fork of this chain: anvil --fork-url"
 )
 _STATE_HINT = (
-    "no transaction can do this to a running chain; begin with it (flashblocks up --alloc FILE), use state overrides "
-    "in calls, or a fork of this chain: anvil --fork-url"
+    "no transaction can make this change on a running chain; set it in the genesis (flashblocks up --alloc "
+    "FILE), use state overrides in calls, or use a fork of this chain: anvil --fork-url"
 )
-_MINING_HINT = "blocks come by the clock (flashblocks up --block-time), transactions within a flashblock, unasked"
-_FEES_HINT = "fees and limits are those of the genesis: flashblocks up --genesis FILE"
-_DROP_HINT = "what waits is dropped with: flashblocks drop HASH"
-_REWIND_HINT = "the chain goes back with evm_snapshot and evm_revert, started as: flashblocks up --rewindable"
+_MINING_HINT = (
+    "blocks are produced at a fixed interval (flashblocks up --block-time) and include transactions automatically"
+)
+_FEES_HINT = "fees and limits are set in the genesis: flashblocks up --genesis FILE"
+_DROP_HINT = "drop a queued transaction with: flashblocks drop HASH"
+_REWIND_HINT = "use evm_snapshot and evm_revert on a chain started with: flashblocks up --rewindable"
 
 _METERING_HINT = (
-    "nothing is metered here any more; eth_simulateV1 tells the gas of transactions, eth_maxPriorityFeePerGas the tip "
-    "that they need, flashblocks replay the time of a block"
+    "metering is not supported; use eth_simulateV1 for a transaction's gas, eth_maxPriorityFeePerGas for the "
+    "tip it needs, and flashblocks replay for a block's execution time"
 )
 
 UNSUPPORTED_METHODS: Final[dict[str, str]] = {

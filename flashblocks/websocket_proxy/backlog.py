@@ -83,7 +83,8 @@ class Backlog(Generic[Item]):
         """
         if not self._entries:
             return CatchUp([])
-        oldest, newest = self._entries[0][0], self._entries[-1][0]
+        oldest = self._entries[0][0]
+        newest = self._entries[-1][0]
         if start is None:
             start = (newest[0], 0)
         elif start < oldest:

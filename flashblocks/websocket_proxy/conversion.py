@@ -1,6 +1,6 @@
 """Conversion of native frames and third-party flashblocks to the `FlashblockEvent` that the merger takes."""
 
-from flashblocks.websocket_proxy.ordering import FlashblockEvent
+from flashblocks.websocket_proxy.events import FlashblockEvent
 from flashblocks.wire.external_stream import UNKNOWN_HASH, ExternalFlashblock
 from flashblocks.wire.frames import FlashblockFrame
 

@@ -3,32 +3,12 @@
 The `ordering` module merges the streams. The core dispatches to it and records recent events and actions in a story.
 """
 
-import msgspec
-
 from flashblocks.story import Story
-from flashblocks.websocket_proxy.ordering import Action, FlashblockEvent, OrderSettings, StreamMerger
+from flashblocks.websocket_proxy.actions import Action
+from flashblocks.websocket_proxy.events import Event, FlashblockEvent, TickEvent, UpstreamDownEvent, UpstreamUpEvent
+from flashblocks.websocket_proxy.ordering import OrderSettings, StreamMerger
 from flashblocks.wire.external_stream import ExternalFlashblock
 from flashblocks.wire.frames import FlashblockFrame, RewindFrame
-
-
-class UpstreamUpEvent(msgspec.Struct, frozen=True):
-    """An upstream connected. `resumable` is whether it supports `?from=`."""
-
-    upstream: int
-    resumable: bool
-
-
-class UpstreamDownEvent(msgspec.Struct, frozen=True):
-    """An upstream disconnected."""
-
-    upstream: int
-
-
-class TickEvent(msgspec.Struct, frozen=True):
-    """The time given by `StreamMerger.next_tick_at` has come."""
-
-
-Event = FlashblockEvent | RewindFrame | UpstreamUpEvent | UpstreamDownEvent | TickEvent
 
 
 class WebsocketProxyCore:

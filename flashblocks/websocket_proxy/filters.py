@@ -103,7 +103,7 @@ def parse_filter(parameters: Mapping[str, str]) -> Filter | None:
 def _parse_terms(parameters: Mapping[str, str], name: str, length: int) -> frozenset[bytes]:
     texts = [text.strip() for text in parameters.get(name, "").split(",") if text.strip()]
     if len(texts) > TERMS_MAX:
-        raise InvalidFilter(f"{name}: more than {TERMS_MAX}")
+        raise InvalidFilter(f"{name}: more than {TERMS_MAX} entries")
     try:
         return frozenset(to_bytes(text, length, name) for text in texts)
     except WireError as error:

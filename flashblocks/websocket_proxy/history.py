@@ -2,7 +2,9 @@
 
 import msgspec
 
-from flashblocks.websocket_proxy.ordering import AnnounceGapAction, DeliverAction, FlashblockEvent, StreamMerger
+from flashblocks.websocket_proxy.actions import AnnounceGapAction, DeliverAction
+from flashblocks.websocket_proxy.events import FlashblockEvent
+from flashblocks.websocket_proxy.ordering import StreamMerger
 
 
 class HistoryCollector:

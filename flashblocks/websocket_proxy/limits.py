@@ -8,10 +8,12 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import NamedTuple
 
-INSTANCE_LIMIT, PER_IP_LIMIT, APP_LIMIT = "Global limit", "IP limit exceeded", "App limit exceeded"
+INSTANCE_LIMIT = "Global limit"
+PER_IP_LIMIT = "IP limit exceeded"
+APP_LIMIT = "App limit exceeded"
 
 
-INTERNAL_CLIENT = "the cluster's own"
+INTERNAL_CLIENT = "cluster-internal"
 """Used in place of the IP address for connections from the cluster's own components."""
 INTERNAL_CONNECTIONS_MAX = 64
 

@@ -5,15 +5,19 @@ a gap or a rewind, request a replay, or restart the stream. The proxy may be con
 failover then appears as a new epoch that starts by repeating the open block, and only unseen frames are delivered.
 """
 
-from typing import Any
-
 import msgspec
 
+from flashblocks.websocket_proxy.actions import (
+    Action,
+    AnnounceGapAction,
+    DeliverAction,
+    RequestReplayAction,
+    RestartAction,
+    RewindAction,
+)
+from flashblocks.websocket_proxy.events import FlashblockEvent, Key
 from flashblocks.websocket_proxy.restart_detector import RestartDetector
 from flashblocks.wire.frames import RewindFrame
-
-Key = tuple[int, int]
-"""A flashblock's position in the stream: (block number, flashblock index)."""
 
 
 class OrderSettings(msgspec.Struct, frozen=True, kw_only=True):
@@ -29,79 +33,6 @@ class OrderSettings(msgspec.Struct, frozen=True, kw_only=True):
     """How long a stream with older epochs or lower blocks must advance, with the current one silent, to be followed."""
     buffered_max: int = 1024
     """The most flashblocks buffered behind a gap. With more, the gap is announced immediately."""
-
-
-class FlashblockEvent(msgspec.Struct, frozen=True):
-    """A flashblock arrived from an upstream.
-
-    `epoch` is the leader epoch, or None if the stream has none. `block_hash` is the hash of the block up to this
-    flashblock; it is empty if the upstream's hashes are meaningless (no state roots). `parent_hash` is empty if
-    unknown. `item` is passed through untouched.
-    """
-
-    upstream: int
-    epoch: int | None
-    number: int
-    index: int
-    payload_id: bytes
-    parent_hash: bytes
-    block_hash: bytes
-    digest: bytes
-    item: Any = None
-    replay: bool = False
-    """Whether it arrived on a link opened to fill a gap, where frames of older epochs are expected."""
-    foreign: bool = False
-    """Whether it comes from a third-party stream, whose digest covers only the transactions."""
-    previous: Key | None = None
-    """The position of the preceding flashblock, if the stream provides it.
-
-    A block in between may never be streamed: the first block of a fork, which holds only deposits.
-    """
-
-    @property
-    def key(self) -> Key:
-        """The flashblock's position in the stream."""
-        return self.number, self.index
-
-
-class DeliverAction(msgspec.Struct, frozen=True):
-    """Send this flashblock to all subscribers now, under the epoch in `arrival`."""
-
-    arrival: FlashblockEvent
-
-
-class AnnounceGapAction(msgspec.Struct, frozen=True):
-    """Notify subscribers that these indices of this block (both ends inclusive) will not be delivered.
-
-    If the number missing is unknown (the tail of a block, or entire blocks), only the first missing index is named.
-    """
-
-    number: int
-    index_from: int
-    index_to: int
-
-
-class RequestReplayAction(msgspec.Struct, frozen=True):
-    """Request the stream from `start` on from this upstream, on a second link next to the live one."""
-
-    upstream: int
-    start: Key
-
-
-class RestartAction(msgspec.Struct, frozen=True):
-    """Discard everything kept from the old chain, because the upstreams' chain has restarted."""
-
-    epoch: int
-    number: int
-
-
-class RewindAction(msgspec.Struct, frozen=True):
-    """Notify subscribers of a rewind, and discard the flashblocks after the block from which the chain continues."""
-
-    rewind: RewindFrame
-
-
-Action = DeliverAction | AnnounceGapAction | RequestReplayAction | RestartAction | RewindAction
 
 
 class OrderCounters(msgspec.Struct):
@@ -206,7 +137,8 @@ class StreamMerger:
         self._gap = None
         if self.last is not None and self.last.number > rewind.number:
             self._delivered = {key: seen for key, seen in self._delivered.items() if key[0] <= rewind.number}
-            self.last, self._start = self._delivered[max(self._delivered)] if self._delivered else None, None
+            self.last = self._delivered[max(self._delivered)] if self._delivered else None
+            self._start = None
         return [RewindAction(rewind), *self._advance(now)]
 
     def tick(self, now: float) -> list[Action]:
@@ -259,8 +191,9 @@ class StreamMerger:
         return True
 
     def _detect_restart(self, arrival: FlashblockEvent, now: float) -> bool:
-        """Return whether a dropped flashblock belongs to a restarted chain that should be followed (`RestartDetector`)."""
-        last, known = self.last, self._delivered.get(arrival.key)
+        """Return whether a dropped flashblock belongs to a restarted chain that should be followed."""
+        last = self.last
+        known = self._delivered.get(arrival.key)
         if last is None or arrival.replay or (known is not None and _is_same_flashblock(known, arrival)):
             return False
         confirmed = self._restart_detector.observe(arrival.epoch or 0, arrival.key, now)
@@ -272,10 +205,14 @@ class StreamMerger:
         """
         self._restart_detector.clear()
         self.counters.restarts += 1
-        self.epoch, self._buffered, self._gap = arrival.epoch or 0, {arrival.key: arrival}, None
+        self.epoch = arrival.epoch or 0
+        self._buffered = {arrival.key: arrival}
+        self._gap = None
         if self.last is not None and arrival.key > self.last.key:
             return self._advance(now)  # only the Raft log restarted; `_with_monotonic_epoch` keeps the delivered epoch
-        self.last, self._start, self._delivered = None, None, {}
+        self.last = None
+        self._start = None
+        self._delivered = {}
         return [RestartAction(self.epoch, arrival.number), *self._advance(now)]
 
     def _fills_gap(self, arrival: FlashblockEvent) -> bool:
@@ -335,7 +272,8 @@ class StreamMerger:
         Empty flashblocks leave the block hash unchanged, so the next block only appears to follow. The replay is
         ordered, so its next flashblock decides. The wait is bounded by the gap timeout.
         """
-        last, gap = self.last, self._gap
+        last = self.last
+        gap = self._gap
         if last is None or gap is None or first.number == last.number:
             return False
         return last.replay and not first.replay and not gap.exhausted
@@ -401,7 +339,8 @@ class StreamMerger:
             self.counters.gaps += 1
         self._gap = None
         self.counters.gaps_announced += 1
-        first, last = self._buffered[min(self._buffered)], self.last
+        first = self._buffered[min(self._buffered)]
+        last = self.last
         if last is not None and first.number == last.number:
             return [AnnounceGapAction(first.number, last.index + 1, first.index - 1)]
         missing: list[Action] = []

@@ -7,7 +7,7 @@ commits nothing and so publishes nothing. A replay either ends quickly or arrive
 
 import msgspec
 
-Key = tuple[int, int]
+from flashblocks.websocket_proxy.events import Key
 
 
 class CandidateStream(msgspec.Struct):
@@ -41,5 +41,7 @@ class RestartDetector:
             return False
         if key <= candidate.newest:
             return False  # a repeat from another upstream or after a reconnect
-        candidate.epoch, candidate.last_seen_at, candidate.newest = epoch, now, key
+        candidate.epoch = epoch
+        candidate.last_seen_at = now
+        candidate.newest = key
         return now - candidate.since >= self._confirm_after_s

@@ -87,7 +87,7 @@ class WalletSession:
         duration_s = time.perf_counter() - started_at
         assert receipt["status"] == 1, receipt
         assert eth.get_transaction_count(self.account.address, "pending") == nonce + 1, (
-            "the pending nonce agrees at once"
+            "the pending nonce is updated immediately"
         )
         self.sent.append((tx_hash.to_0x_hex(), receipt["blockNumber"], receipt["transactionIndex"]))
         return receipt, duration_s
@@ -98,7 +98,9 @@ class WalletSession:
         seconds = []
         for turn in range(1, count + 1):
             _, duration_s = self.send({"to": to, "value": 10**15})
-            assert self.web3.eth.get_balance(to, "pending") == turn * 10**15, "the pending balance agrees at once"
+            assert self.web3.eth.get_balance(to, "pending") == turn * 10**15, (
+                "the pending balance is updated immediately"
+            )
             seconds.append(duration_s)
         return seconds
 

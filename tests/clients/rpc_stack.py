@@ -38,12 +38,12 @@ class RpcStack:
         self._pause_at = float("inf")
         self._pause_s = 0.0
         self._pause_every_s: float | None = None
-        self._thread = threading.Thread(target=self._main, name="live edge")
+        self._thread = threading.Thread(target=self._main, name="rpc stack")
 
     def start(self) -> None:
         self._thread.start()
         if not self._ready.wait(START_S_MAX) or self._error is not None:
-            raise RuntimeError("the edge did not start") from self._error
+            raise RuntimeError("the RPC stack did not start") from self._error
 
     def stop(self) -> None:
         assert self._loop is not None and self._stop is not None
@@ -51,7 +51,7 @@ class RpcStack:
             self._loop.call_soon_threadsafe(self._stop.set)
         self._thread.join(START_S_MAX)
         if self._error is not None:
-            raise RuntimeError("the edge failed") from self._error
+            raise RuntimeError("the RPC stack failed") from self._error
 
     def run_on_loop(self, work: Callable[[], T]) -> T:
         """Run `work` on the stack's event loop and wait for its result."""
@@ -64,7 +64,8 @@ class RpcStack:
 
     def pause(self, seconds: float, every_s: float | None = None) -> None:
         """Simulate a leader failure in mid-block by pausing the stream for `seconds`, once or every `every_s`."""
-        self._pause_s, self._pause_every_s = seconds, every_s
+        self._pause_s = seconds
+        self._pause_every_s = every_s
         self._pause_at = time.monotonic() if seconds else float("inf")
 
     def _main(self) -> None:
@@ -93,7 +94,8 @@ class RpcStack:
         tasks = [asyncio.create_task(ingress.run()), asyncio.create_task(self._produce_blocks())]
         try:
             async with following_rpc_node(self.sequencer, ingress_urls=[ingress.server.url]) as node:
-                self.node, self.url = node, node.server.url
+                self.node = node
+                self.url = node.server.url
                 self.ws_url = f"ws://127.0.0.1:{node.server.port}"
                 await until(lambda: node.follower.pending() is not None, "the node has a pending block")
                 self._ready.set()

@@ -48,7 +48,7 @@ class DeveloperSuite:
         )
         receipt = eth.get_transaction_receipt(tx_hash)
         assert (receipt["status"], receipt["from"], len(receipt["logs"])) == (1, WHALE, 1)
-        assert eth.get_balance(WHALE) == 9 * 10**17, "it paid no fee"
+        assert eth.get_balance(WHALE) == 9 * 10**17, "an impersonated transaction pays no fee"
         self.rpc("hardhat_stopImpersonatingAccount", WHALE)
         with pytest.raises(Web3RPCError, match="No Signer available"):
             self.rpc("eth_sendTransaction", {"from": WHALE, "to": WETH})

@@ -52,7 +52,7 @@ class ExampleProject:
             install, cwd=self.path, capture_output=True, timeout=INSTALL_S_MAX, check=False, text=True
         )
         if done.returncode:
-            pytest.skip(f"npm has not installed {' '.join(packages)}: {done.stderr[-300:]}")
+            pytest.skip(f"npm could not install {' '.join(packages)}: {done.stderr[-300:]}")
         solc = directory / "compilers" / "hardhat-nodejs" / "compilers-v2" / "linux-amd64" / "solc"
         solc.parent.mkdir(parents=True)
         solc.write_text(SOLC_PROGRAM.replace("MODULES", str(modules)))

@@ -57,11 +57,12 @@ class DeveloperSuite:
 
     def run(self) -> None:
         eth = self.web3.eth
-        logs, heads = eth.filter({"address": WETH}), eth.filter("latest")
+        logs = eth.filter({"address": WETH})
+        heads = eth.filter("latest")
         fixture = self.deposit()
         outer = self.rpc("evm_snapshot")
         before = self.state()
-        assert before[:2] == (1, 1), "what was preconfirmed belongs to the snapshot"
+        assert before[:2] == (1, 1), "the snapshot includes preconfirmed transactions"
         first = self.deposit()
         inner = self.rpc("evm_snapshot")
         self.deposit()
@@ -75,10 +76,10 @@ class DeveloperSuite:
         assert first not in [each.to_0x_hex() for each in eth.get_block("latest")["transactions"]]
         log_changes = [(each["transactionHash"].to_0x_hex(), each["removed"]) for each in logs.get_new_entries()]
         assert (first, False) in log_changes and (first, True) in log_changes and (fixture, True) not in log_changes
-        assert self.deposit() == first, "the very same transaction is good again"
+        assert self.deposit() == first, "the same transaction is valid again after the revert"
         self.wait_until(lambda: eth.get_block("latest")["number"] > newest["number"])
         assert eth.get_block("latest")["timestamp"] > newest["timestamp"]
-        assert len(heads.get_new_entries()) > eth.block_number, "heights came again"
+        assert len(heads.get_new_entries()) > eth.block_number, "block numbers repeat after the revert"
         assert self.rpc("anvil_reset") is None
         assert self.state() == (0, 0, 0)
         self.deposit()

@@ -84,7 +84,8 @@ async def test_subscriptions_over_a_websocket(stack: RpcStack) -> None:
 
 def test_client_reads_are_consistent_across_failovers(stack: RpcStack) -> None:
     """Random reads between transfers stay consistent during repeated failovers: each number maps to one block."""
-    web3, rng = Web3(Web3.HTTPProvider(stack.url)), Random(22)
+    web3 = Web3(Web3.HTTPProvider(stack.url))
+    rng = Random(22)
     session = WalletSession(stack.url, FOURTH_KEY)
     hashes: dict[int, Any] = {}
     newest, sent, receipt_number = 0, 0, 0  # newest block read, transactions sent, block of the last receipt
@@ -97,14 +98,15 @@ def test_client_reads_are_consistent_across_failovers(stack: RpcStack) -> None:
         match rng.choice(["send", "block", "number", "state", "above"]):
             case "send":
                 receipt, _ = session.send({"to": session.account.address, "value": 1, "gas": 21_000})
-                sent, receipt_number = sent + 1, receipt["blockNumber"]
+                sent = sent + 1
+                receipt_number = receipt["blockNumber"]
                 assert nonce("latest") >= sent
                 assert nonce("pending") >= sent
             case "block":
                 block = web3.eth.get_block("latest")
                 assert block["number"] >= max(newest, receipt_number)
                 assert hashes.setdefault(block["number"], block["hash"]) == block["hash"]
-                assert nonce(block["number"]) == sent, "it holds whatever this client was told"
+                assert nonce(block["number"]) == sent, "the block covers all of this client's receipts"
                 newest = block["number"]
             case "number":
                 number = web3.eth.block_number

@@ -3,7 +3,8 @@
 from flashblocks.ingress.accounts import AccountCache
 from flashblocks.ingress.validation import AccountState
 
-A, B = b"\xaa" * 20, b"\xbb" * 20
+A = b"\xaa" * 20
+B = b"\xbb" * 20
 
 
 def test_cached_account_expires() -> None:

@@ -46,7 +46,8 @@ def replies(actions: list[Action]) -> list[ReplyAction]:
 
 
 def test_forwards_to_every_target_and_replies_on_first_acceptance() -> None:
-    outbox, tx = Outbox(TARGETS, batch_interval_s=0.0), transaction(0, 0)
+    outbox = Outbox(TARGETS, batch_interval_s=0.0)
+    tx = transaction(0, 0)
     assert forwarded_batches(outbox.enqueue_and_flush(0.0, tx)) == dict.fromkeys(TARGETS, (tx.hash,))
     assert replies(outbox.on_response(0.1, "el-0", {tx.hash: None})) == [ReplyAction(tx.hash, None)]
     assert replies(outbox.on_response(0.1, "builder-0", {tx.hash: Rejection(-32000, "nonce too low")})) == []
@@ -54,7 +55,9 @@ def test_forwards_to_every_target_and_replies_on_first_acceptance() -> None:
 
 
 def test_forwards_to_active_builder_first_and_broadcasts_if_not_included() -> None:
-    outbox, preconfirmed, left = Outbox(TARGETS, batch_interval_s=0.0), transaction(0, 0), transaction(1, 0)
+    outbox = Outbox(TARGETS, batch_interval_s=0.0)
+    preconfirmed = transaction(0, 0)
+    left = transaction(1, 0)
     for target in TARGETS:
         outbox.on_target_up(0.0, target)
     assert outbox.on_target_building(0.0, "builder-0") == []
@@ -70,11 +73,9 @@ def test_forwards_to_active_builder_first_and_broadcasts_if_not_included() -> No
 
 
 def test_slow_inclusion_delays_broadcast_and_resend() -> None:
-    outbox, preconfirmed, left = (
-        Outbox(TARGETS, batch_interval_s=0.0, resend_after_s=4.0),
-        transaction(0, 0),
-        transaction(1, 0),
-    )
+    outbox = Outbox(TARGETS, batch_interval_s=0.0, resend_after_s=4.0)
+    preconfirmed = transaction(0, 0)
+    left = transaction(1, 0)
     for target in TARGETS:
         outbox.on_target_up(0.0, target)
     outbox.on_target_building(0.0, "builder-0")
@@ -92,7 +93,8 @@ def test_slow_inclusion_delays_broadcast_and_resend() -> None:
 
 
 def test_unlinked_target_receives_transactions_immediately() -> None:
-    outbox, tx = Outbox(TARGETS, batch_interval_s=0.0), transaction(0, 0)
+    outbox = Outbox(TARGETS, batch_interval_s=0.0)
+    tx = transaction(0, 0)
     for target in ("builder-0", "el-0"):
         outbox.on_target_up(0.0, target)
     outbox.on_target_building(0.0, "builder-0")
@@ -100,7 +102,8 @@ def test_unlinked_target_receives_transactions_immediately() -> None:
 
 
 def test_forwards_to_all_targets_when_builder_is_silent() -> None:
-    outbox, tx = Outbox(TARGETS, batch_interval_s=0.0), transaction(0, 0)
+    outbox = Outbox(TARGETS, batch_interval_s=0.0)
+    tx = transaction(0, 0)
     for target in TARGETS:
         outbox.on_target_up(0.0, target)
     outbox.on_target_building(0.0, "builder-0")
@@ -108,16 +111,17 @@ def test_forwards_to_all_targets_when_builder_is_silent() -> None:
     assert forwarded_batches(outbox.enqueue_and_flush(11.0, tx)) == dict.fromkeys(TARGETS, (tx.hash,))
 
 
-@pytest.mark.parametrize("how", ["it dies", "another begins", "it refuses"])
+@pytest.mark.parametrize("how", ["builder dies", "builder changes", "builder rejects"])
 def test_broadcasts_immediately_when_builder_fails_or_changes(how: str) -> None:
-    outbox, tx = Outbox(TARGETS, batch_interval_s=0.0), transaction(0, 0)
+    outbox = Outbox(TARGETS, batch_interval_s=0.0)
+    tx = transaction(0, 0)
     for target in TARGETS:
         outbox.on_target_up(0.0, target)
     outbox.on_target_building(0.0, "builder-0")
     outbox.enqueue_and_flush(0.0, tx)
-    if how == "it dies":
+    if how == "builder dies":
         assert forwarded_batches(outbox.on_target_down(0.1, "builder-0")) == {"el-0": (tx.hash,), "el-1": (tx.hash,)}
-    elif how == "another begins":
+    elif how == "builder changes":
         assert forwarded_batches(outbox.on_target_building(0.1, "el-0")) == {"el-0": (tx.hash,)}
     else:
         actions = outbox.on_response(0.1, "builder-0", {tx.hash: Rejection(-32000, "txpool is full")})
@@ -126,9 +130,11 @@ def test_broadcasts_immediately_when_builder_fails_or_changes(how: str) -> None:
 
 
 def test_rejection_by_all_targets_replies_with_first_error() -> None:
-    outbox, tx = Outbox(TARGETS, batch_interval_s=0.0), transaction(0, 0)
+    outbox = Outbox(TARGETS, batch_interval_s=0.0)
+    tx = transaction(0, 0)
     outbox.enqueue_and_flush(0.0, tx)
-    first, other = Rejection(-32000, "insufficient funds"), Rejection(-32000, "other")
+    first = Rejection(-32000, "insufficient funds")
+    other = Rejection(-32000, "other")
     assert outbox.on_response(0.1, "el-1", {tx.hash: first}) == []
     assert outbox.on_response(0.1, "el-0", {tx.hash: other}) == []
     assert outbox.on_response(0.1, "builder-0", {tx.hash: other}) == [
@@ -139,7 +145,8 @@ def test_rejection_by_all_targets_replies_with_first_error() -> None:
 
 
 def test_unincludable_transaction_is_dropped_with_its_reason() -> None:
-    outbox, tx = Outbox(TARGETS, batch_interval_s=0.0, resend_after_s=1.0), transaction(0, 0)
+    outbox = Outbox(TARGETS, batch_interval_s=0.0, resend_after_s=1.0)
+    tx = transaction(0, 0)
     outbox.enqueue_and_flush(0.0, tx)
     for target in TARGETS:
         outbox.on_response(0.1, target, {tx.hash: None})
@@ -153,7 +160,8 @@ def test_unincludable_transaction_is_dropped_with_its_reason() -> None:
 
 
 def test_already_known_counts_as_accepted() -> None:
-    outbox, tx = Outbox(TARGETS, batch_interval_s=0.0), transaction(0, 0)
+    outbox = Outbox(TARGETS, batch_interval_s=0.0)
+    tx = transaction(0, 0)
     outbox.enqueue_and_flush(0.0, tx)
     results = {tx.hash: Rejection(-32000, "already known")}
     assert replies(outbox.on_response(0.1, "el-0", results)) == [ReplyAction(tx.hash, None)]
@@ -161,7 +169,8 @@ def test_already_known_counts_as_accepted() -> None:
 
 def test_batch_without_response_is_resent_in_order() -> None:
     outbox = Outbox(TARGETS, batch_interval_s=0.0)
-    one, two = transaction(0, 0), transaction(0, 1)
+    one = transaction(0, 0)
+    two = transaction(0, 1)
     outbox.enqueue_and_flush(0.0, one)
     outbox.enqueue_and_flush(0.0, two)
     assert "el-0" not in forwarded_batches(outbox.on_no_response(0.1, "el-0"))
@@ -225,20 +234,21 @@ def test_accepted_transaction_survives_transient_but_not_permanent_rejection() -
     tx = transaction(0, 0)
     outbox = outbox_with_accepted(tx)
     assert reject_at_all_targets(outbox, tx, "insufficient funds for gas * price + value: balance 0") == []
-    assert forwarded_batches(outbox.tick(8.0)) == dict.fromkeys(TARGETS, (tx.hash,)), "it may have the money now"
+    assert forwarded_batches(outbox.tick(8.0)) == dict.fromkeys(TARGETS, (tx.hash,)), "the sender may be funded by now"
     assert reject_at_all_targets(outbox, tx, "exceeds block gas limit") == [
         ReportRemovalAction(tx.hash, "refused", "exceeds block gas limit")
     ]
     outbox.enqueue_and_flush(9.0, tx)
-    assert outbox.drop_reasons() == {}, "sent again, it is not gone"
+    assert outbox.drop_reasons() == {}, "resending clears the drop reason"
 
 
 def test_replaced_transaction_is_restored_when_replacement_is_rejected() -> None:
-    old, new = transaction(0, 0, tip=1), transaction(0, 0, tip=2 * 10**9)
+    old = transaction(0, 0, tip=1)
+    new = transaction(0, 0, tip=2 * 10**9)
     outbox = outbox_with_accepted(old)
     reject_at_all_targets(outbox, old, "already known")  # complete the in-flight batch
     assert not [each for each in outbox.enqueue_and_flush(5.0, new) if isinstance(each, ReportRemovalAction)], (
-        "nobody has the new one yet"
+        "no pool has accepted the replacement yet"
     )
     assert [
         each for each in reject_at_all_targets(outbox, new, "insufficient funds") if not isinstance(each, ForwardAction)
@@ -253,7 +263,8 @@ def test_replaced_transaction_is_restored_when_replacement_is_rejected() -> None
 
 def test_sealed_transaction_is_removed_and_unsealed_preconfirmation_is_resent() -> None:
     outbox = Outbox(TARGETS, batch_interval_s=0.0)
-    one, two = transaction(0, 0), transaction(1, 0)
+    one = transaction(0, 0)
+    two = transaction(1, 0)
     for tx in (one, two):
         outbox.enqueue_and_flush(0.0, tx)
     for target in TARGETS:
@@ -267,7 +278,8 @@ def test_sealed_transaction_is_removed_and_unsealed_preconfirmation_is_resent() 
 
 
 def test_reply_timeout_without_responses_accepts_transaction() -> None:
-    outbox, tx = Outbox(TARGETS, batch_interval_s=0.0), transaction(0, 0)
+    outbox = Outbox(TARGETS, batch_interval_s=0.0)
+    tx = transaction(0, 0)
     outbox.enqueue_and_flush(0.0, tx)
     assert outbox.on_reply_timeout(tx.hash) == [ReplyAction(tx.hash, None)]
     assert len(outbox) == 1
@@ -275,7 +287,8 @@ def test_reply_timeout_without_responses_accepts_transaction() -> None:
 
 
 def test_reply_timeout_with_only_rejections_rejects_transaction() -> None:
-    outbox, tx = Outbox(TARGETS, batch_interval_s=0.0), transaction(0, 0)
+    outbox = Outbox(TARGETS, batch_interval_s=0.0)
+    tx = transaction(0, 0)
     outbox.enqueue_and_flush(0.0, tx)
     rejection = Rejection(-32000, "exceeds block gas limit")
     outbox.on_response(0.1, "el-0", {tx.hash: rejection})
@@ -310,7 +323,8 @@ def test_batch_interval_grows_batches_under_load() -> None:
 
 def test_replacement_rules_and_capacity_limits() -> None:
     outbox = Outbox(TARGETS, batch_interval_s=0.0, per_sender_max=2, transactions_max=3)
-    cheap, expensive = transaction(0, 0, tip=1), transaction(0, 0, tip=2 * 10**9)
+    cheap = transaction(0, 0, tip=1)
+    expensive = transaction(0, 0, tip=2 * 10**9)
     outbox.enqueue_and_flush(0.0, cheap)
     assert outbox.enqueue_rejection(cheap) == Rejection(-32000, "already known")
     assert outbox.enqueue_rejection(transaction(0, 0, tip=2)) == Rejection(
@@ -348,7 +362,9 @@ def test_operator_drop_stops_forwarding_and_replies_to_waiting_sender() -> None:
     assert outbox.next_nonce(waiting.sender, 0) == 0
     assert forwarded_batches(outbox.on_no_response(5.0, "el-1")) == {}
     assert forwarded_batches(outbox.on_target_up(5.0, "builder-0")) == {}
-    assert forwarded_batches(outbox.on_sealed(6.0, 1, ())) == {"el-1": (preconfirmed.hash,)}, "it was promised"
+    assert forwarded_batches(outbox.on_sealed(6.0, 1, ())) == {"el-1": (preconfirmed.hash,)}, (
+        "a preconfirmed transaction is not dropped"
+    )
 
 
 def test_byte_limits_apply_and_heaviest_sender_is_evicted() -> None:
@@ -360,7 +376,7 @@ def test_byte_limits_apply_and_heaviest_sender_is_evicted() -> None:
     rejection = outbox.enqueue_rejection(transaction(0, 10, size_bytes=1_800))
     assert rejection is not None and rejection.message.startswith("account limit exceeded: 9")
     assert outbox.enqueue_rejection(transaction(0, 5, tip=2 * 10**9, size_bytes=1_800)) is None, (
-        "in the place of another"
+        "a replacement frees the old transaction's bytes"
     )
     outbox.on_response(0.1, "el-0", {flood[0].hash: None})
     outbox.on_response(0.1, "el-0", {each.hash: None for each in flood})
@@ -370,8 +386,8 @@ def test_byte_limits_apply_and_heaviest_sender_is_evicted() -> None:
     assert outbox.enqueue_rejection(honest) is None
     actions = outbox.enqueue_and_flush(0.3, honest)
     evicted = [each.hash for each in actions if isinstance(each, ReportRemovalAction) and each.reason == "crowded out"]
-    assert evicted == [flood[-1].hash], "the last one, so that no nonce is missing"
-    assert replies(actions) == [], "its sender was answered"
+    assert evicted == [flood[-1].hash], "evicting the highest nonce leaves no gap"
+    assert replies(actions) == [], "the evicted transaction's sender already has a reply"
     outbox.check()
 
 
@@ -485,7 +501,9 @@ TestOutboxMachine = OutboxMachine.TestCase
 
 def test_rewind_resends_transactions_unless_outbox_is_cleared() -> None:
     for clear in (False, True):
-        outbox, kept, rewound = Outbox(TARGETS, batch_interval_s=0.0), transaction(0, 0), transaction(0, 1)
+        outbox = Outbox(TARGETS, batch_interval_s=0.0)
+        kept = transaction(0, 0)
+        rewound = transaction(0, 1)
         for tx in (kept, rewound):
             outbox.enqueue_and_flush(0.0, tx)
         for target in (*TARGETS, *TARGETS):  # two rounds, one per batch

@@ -3,16 +3,8 @@
 from dataclasses import dataclass, field
 from hashlib import sha256
 
-from flashblocks.rpc_node.actions import (
-    Action,
-    BlockRef,
-    CanonicalBlockEvent,
-    ExecuteAction,
-    FlashblockEvent,
-    InvalidateAction,
-    PublishAction,
-    ReportDropAction,
-)
+from flashblocks.rpc_node.actions import Action, ExecuteAction, InvalidateAction, PublishAction, ReportDropAction
+from flashblocks.rpc_node.events import BlockRef, CanonicalBlockEvent, FlashblockEvent
 from flashblocks.rpc_node.pending import PendingStateMachine
 
 

@@ -6,7 +6,6 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
 from flashblocks.execution.rpc.arguments import LATEST, PENDING, BlockId
-from flashblocks.rpc_node.actions import BlockRef
 from flashblocks.rpc_node.block_resolution import (
     BlockPrefix,
     ReceiptWatermarks,
@@ -17,6 +16,7 @@ from flashblocks.rpc_node.block_resolution import (
     resolve_block,
     resolve_state,
 )
+from flashblocks.rpc_node.events import BlockRef
 from tests.rpc_node.harness import HEAD, PendingHarness, flashblock
 
 CLIENT_ADDRESS = "10.0.0.1"
@@ -27,7 +27,7 @@ def by_number(height: int) -> BlockId:
 
 
 @pytest.mark.parametrize(
-    ("name", "shown", "told", "block", "state"),
+    ("name", "preconfirmed", "watermark", "block", "state"),
     [
         # The client has no receipt: `latest` is the sealed block, and the open block cannot be read by number.
         (LATEST, None, None, UseSealedBlock(7), UseSealedBlock(7)),
@@ -51,10 +51,10 @@ def by_number(height: int) -> BlockId:
     ],
 )
 def test_resolves_block_and_state(
-    name: BlockId, shown: BlockPrefix | None, told: BlockPrefix | None, block: Resolution, state: Resolution
+    name: BlockId, preconfirmed: BlockPrefix | None, watermark: BlockPrefix | None, block: Resolution, state: Resolution
 ) -> None:
-    assert resolve_block(name, 7, shown, told) == block
-    assert resolve_state(name, 7, shown, told) == state
+    assert resolve_block(name, 7, preconfirmed, watermark) == block
+    assert resolve_state(name, 7, preconfirmed, watermark) == state
 
 
 def test_watermark_only_advances_and_is_cleared_by_seal() -> None:
@@ -77,9 +77,12 @@ class ClientModel(RuleBasedStateMachine):
 
     def __init__(self) -> None:
         super().__init__()
-        self.harness, self.watermarks = PendingHarness(), ReceiptWatermarks()
-        self.epoch, self.next = 7, (HEAD.number + 1, 0)
-        self.parent, self.last_hash = HEAD.hash, HEAD.hash
+        self.harness = PendingHarness()
+        self.watermarks = ReceiptWatermarks()
+        self.epoch = 7
+        self.next = (HEAD.number + 1, 0)
+        self.parent = HEAD.hash
+        self.last_hash = HEAD.hash
         self.hashes = {HEAD.number: HEAD.hash}  # block hash returned for each number
         self.latest = self.pending = BlockPrefix(HEAD.number, 0)  # newest prefixes returned so far
         self.waiting_requests: list[tuple[BlockId, BlockPrefix]] = []  # block requests that wait for a seal
@@ -91,7 +94,8 @@ class ClientModel(RuleBasedStateMachine):
         height, index = self.next
         arrival = flashblock(height, index, parent=self.parent, epoch=self.epoch)
         self.harness.stream(arrival)
-        self.next, self.last_hash = (height, index + 1), arrival.block_hash
+        self.next = (height, index + 1)
+        self.last_hash = arrival.block_hash
 
     @precondition(lambda self: self.next[1] > 0)
     @rule()
@@ -100,9 +104,11 @@ class ClientModel(RuleBasedStateMachine):
         block = BlockRef(height, self.last_hash)
         self.harness.execute_actions(self.harness.machine.on_sealed(self.harness.now, block))
         assert self.harness.machine.head == block
-        self.parent, self.next = self.last_hash, (height + 1, 0)
+        self.parent = self.last_hash
+        self.next = (height + 1, 0)
         self.watermarks.on_sealed(height)
-        waiting, self.waiting_requests = self.waiting_requests, []
+        waiting = self.waiting_requests
+        self.waiting_requests = []
         for name, before in waiting:
             self.request_block(name, before)
 
@@ -146,7 +152,8 @@ class ClientModel(RuleBasedStateMachine):
     @rule(name=st.sampled_from([LATEST, PENDING]))
     def request_state(self, name: BlockId) -> None:
         """Check that a state read never waits and is never older than anything the client has seen."""
-        known, head = self.newest_known(), self.harness.machine.head.number
+        known = self.newest_known()
+        head = self.harness.machine.head.number
         resolution = resolve_state(name, head, self.preconfirmed, self.watermarks.get(CLIENT_ADDRESS))
         assert not isinstance(resolution, WaitForSeal)
         assert resolution is not None
@@ -166,16 +173,17 @@ class ClientModel(RuleBasedStateMachine):
         return self.preconfirmed
 
     def request_block(self, name: BlockId, known: BlockPrefix) -> None:
-        head, watermark = self.harness.machine.head.number, self.watermarks.get(CLIENT_ADDRESS)
+        head = self.harness.machine.head.number
+        watermark = self.watermarks.get(CLIENT_ADDRESS)
         resolution = resolve_block(name, head, self.preconfirmed, watermark)
         if isinstance(resolution, WaitForSeal):
-            assert watermark is not None, "only who has a receipt waits"
-            assert resolution.number == watermark.number == head + 1, "for the next block, and no other"
+            assert watermark is not None, "only a client with a receipt waits"
+            assert resolution.number == watermark.number == head + 1, "a request waits only for the next block"
             self.waiting_requests.append((name, known))
         elif name == LATEST:
             assert resolution == UseSealedBlock(head)
             assert resolution == resolve_state(LATEST, head, self.preconfirmed, watermark), (
-                "its state is that of the same block"
+                "the state at latest belongs to the same block"
             )
             assert self.prefix_of(resolution) >= known
             self.latest = max(self.latest, self.prefix_of(resolution))
@@ -185,7 +193,7 @@ class ClientModel(RuleBasedStateMachine):
         if isinstance(resolution, UseSealedBlock):
             found = self.harness.machine.canonical_hash(resolution.number)
             if found is not None:
-                assert self.hashes.setdefault(resolution.number, found) == found, "a number names one block"
+                assert self.hashes.setdefault(resolution.number, found) == found, "a number maps to one block"
 
     @invariant()
     def no_request_waits_for_a_sealed_block(self) -> None:

@@ -6,8 +6,8 @@ import brotli
 import msgspec
 import pytest
 
-from flashblocks.rpc_node.actions import FlashblockEvent
 from flashblocks.rpc_node.decoding import event_from_foreign, event_from_frame, payload_id_matches_attributes
+from flashblocks.rpc_node.events import FlashblockEvent
 from flashblocks.wire.assembly import attributes_from_flashblock
 from flashblocks.wire.external_stream import ExternalStreamDecoder
 from flashblocks.wire.flashblock import (
@@ -77,7 +77,7 @@ def test_payload_id_matches_attributes(no_tx_pool: bool, zero_params: bool, vers
 
 def test_rejects_payload_id_of_other_attributes() -> None:
     built = msgspec.structs.replace(flashblock(0), payload_id=b"\x04" + b"\x99" * 7)
-    with pytest.raises(WireError, match="payload id is not that of the attributes"):
+    with pytest.raises(WireError, match="payload id does not match the attributes"):
         event_from_frame(build_frame(built, encode_body(built), PARENT))
 
 

@@ -1,6 +1,6 @@
 """Test that a snapshot id can be used once, and that using it discards the later snapshots."""
 
-from flashblocks.rpc_node.actions import BlockRef
+from flashblocks.rpc_node.events import BlockRef
 from flashblocks.rpc_node.evm_snapshots import EvmSnapshot, EvmSnapshots
 
 

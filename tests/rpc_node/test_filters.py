@@ -45,7 +45,8 @@ def test_an_unknown_filter_is_an_error(name: Any) -> None:
 
 def test_an_idle_filter_is_dropped_and_a_polled_one_stays() -> None:
     filters = new_registry()
-    polled, idle = filters.install(counting_emitter(), 0.0), filters.install(counting_emitter(), 0.0)
+    polled = filters.install(counting_emitter(), 0.0)
+    idle = filters.install(counting_emitter(), 0.0)
     filters.poll(polled, IDLE_S_MAX - 1)
     filters.poll(polled, IDLE_S_MAX + 1)
     with pytest.raises(RpcError):
@@ -87,7 +88,8 @@ def test_evicts_from_owner_with_most_filters() -> None:
 
 
 def test_shared_emitter_runs_once_per_update() -> None:
-    filters, calls = new_registry(), []
+    filters = new_registry()
+    calls = []
 
     def emit(update: ChainUpdate) -> list[Any]:
         calls.append(update)

@@ -7,13 +7,12 @@ from msgspec.structs import replace
 
 from flashblocks.rpc_node.actions import (
     BackfillAction,
-    BlockRef,
-    CanonicalBlockEvent,
     ExecuteAction,
     InvalidateAction,
     RequestResendAction,
     SealAction,
 )
+from flashblocks.rpc_node.events import BlockRef, CanonicalBlockEvent
 from flashblocks.rpc_node.pending import EPOCH_RESET_S
 from flashblocks.rpc_node.reorder_buffer import MAX_BUFFERED_PER_BLOCK
 from tests.rpc_node.harness import HEAD, PendingHarness, block_flashblocks, fake_hash, flashblock
@@ -157,7 +156,7 @@ def old_epoch_continued_by_newer_epoch(harness: PendingHarness) -> None:
     zero, one, two, three = block_flashblocks(4)
     other = flashblock(101, 1, parent=HEAD.hash, payload="other")
     harness.stream(zero, replace(three, epoch=8), other, one, two)
-    assert harness.dropped == ["stale_epoch"], "the other payload is nobody's beginning"
+    assert harness.dropped == ["stale_epoch"], "no newer epoch continues the other payload"
     assert harness.appended == [(101, 0), (101, 1), (101, 2), (101, 3)]
     assert harness.machine.epoch == 8
 
@@ -170,7 +169,7 @@ def block_larger_than_buffer(harness: PendingHarness) -> None:
     harness.stream(*reversed(block_flashblocks(MAX_BUFFERED_PER_BLOCK + 2, number=102, parent=many[-1].block_hash)))
     assert harness.dropped == []
     assert harness.appended[-1] == (102, MAX_BUFFERED_PER_BLOCK - 1)
-    assert harness.wait(0.05) == [], "nothing waits behind what is missing"
+    assert harness.wait(0.05) == [], "nothing is buffered behind the gap"
     harness.stream(flashblock(102, MAX_BUFFERED_PER_BLOCK + 2, parent=many[-1].block_hash))
     assert RequestResendAction(102, MAX_BUFFERED_PER_BLOCK) in harness.wait(0.05)
 
@@ -333,7 +332,8 @@ def before_first_flashblock(harness: PendingHarness) -> None:
 
 def unconfirmed_depth_limit(harness: PendingHarness) -> None:
     """The machine stops at the limit of unconfirmed blocks, and resumes when one execution client confirms the head."""
-    parent, numbers = HEAD.hash, range(101, 115)
+    parent = HEAD.hash
+    numbers = range(101, 115)
     for number in numbers:
         arrival = flashblock(number, 0, parent=parent)
         harness.stream(arrival)
@@ -377,7 +377,7 @@ def sealed_by_the_stream(harness: PendingHarness) -> None:
 
 
 def canonical_before_the_tail(harness: PendingHarness) -> None:
-    """If the sealed block arrives before its last flashblocks, those are dropped as stale and nothing is invalidated."""
+    """If the sealed block arrives before its last flashblocks, those are dropped as stale, with no invalidation."""
     zero, one, two = block_flashblocks(3)
     harness.stream(zero)
     harness.import_canonical_block(101, HEAD.hash, zero.transactions + one.transactions + two.transactions, "sealed")
@@ -431,7 +431,8 @@ def test_pending_scenario(case: Callable[[PendingHarness], None]) -> None:
 
 
 def test_single_flashblock_block_is_latest_once_executed() -> None:
-    harness, parent = PendingHarness(), HEAD.hash
+    harness = PendingHarness()
+    parent = HEAD.hash
     for number in range(101, 121):
         block = replace(flashblock(number, 0, parent=parent), is_single_flashblock=True)
         actions = harness.stream(block)
@@ -439,4 +440,4 @@ def test_single_flashblock_block_is_latest_once_executed() -> None:
         assert harness.machine.head == BlockRef(number, block.block_hash)
         assert harness.machine.view(harness.now).source == "latest"
         parent = block.block_hash
-    assert harness.dropped == [], "twenty of them are four seconds: no execution client need have confirmed any"
+    assert harness.dropped == [], "twenty such blocks take four seconds, within the unconfirmed limit"

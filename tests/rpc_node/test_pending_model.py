@@ -7,14 +7,12 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 from flashblocks.rpc_node.actions import (
     Action,
     BackfillAction,
-    BlockRef,
-    CanonicalBlockEvent,
     ExecuteAction,
-    FlashblockEvent,
     InvalidateAction,
     PublishAction,
     SealAction,
 )
+from flashblocks.rpc_node.events import BlockRef, CanonicalBlockEvent, FlashblockEvent
 from flashblocks.rpc_node.pending import PendingStateMachine
 from tests.rpc_node.harness import HEAD, fake_hash, flashblock
 
@@ -48,7 +46,7 @@ class PendingModel(RuleBasedStateMachine):
         for action in actions:
             match action:
                 case ExecuteAction(arrival):
-                    assert self.executing is None, "one at a time"
+                    assert self.executing is None, "only one execution is outstanding"
                     self.executing = arrival
                 case PublishAction(arrival):
                     self.append(arrival)
@@ -57,7 +55,7 @@ class PendingModel(RuleBasedStateMachine):
                     self.published = [position for position in self.published if position[0] != number]
                 case SealAction(sealed, _, index):
                     indices = [position[1] for position in self.published if position[0] == sealed.number]
-                    assert indices == list(range(index + 1)), "only what was shown is sealed"
+                    assert indices == list(range(index + 1)), "only published flashblocks are sealed"
 
     def append(self, arrival: FlashblockEvent) -> None:
         same_block = [position for position in self.published if position[0] == arrival.number]
@@ -73,7 +71,8 @@ class PendingModel(RuleBasedStateMachine):
     @precondition(lambda self: self.executing is not None)
     @rule(outcome=st.sampled_from(["VALID", "VALID", "VALID", "VALID", "INVALID", "GAP", "UNKNOWN_PARENT"]))
     def finish_execution(self, outcome: str) -> None:
-        arrival, self.executing = self.executing, None
+        arrival = self.executing
+        self.executing = None
         assert arrival is not None
         self.execute_actions(self.machine.on_executed(self.now, arrival, outcome))  # type: ignore[arg-type]
 

@@ -3,7 +3,8 @@
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from flashblocks.rpc_node.actions import FlashblockEvent, RequestResendAction
+from flashblocks.rpc_node.actions import RequestResendAction
+from flashblocks.rpc_node.events import FlashblockEvent
 from tests.rpc_node.harness import HEAD, PendingHarness, block_flashblocks
 
 
@@ -25,7 +26,7 @@ def valid_chain(blocks: int, indices: int) -> list[FlashblockEvent]:
 def test_any_delivery_order_publishes_each_flashblock_once_in_order(
     blocks: int, indices: int, disorder: list[tuple[int, str]]
 ) -> None:
-    """With loss, duplicates and reordering, each flashblock is published at most once, in order, and finally all are."""
+    """Despite loss, duplicates and reordering, every flashblock is eventually published, once and in order."""
     chain = valid_chain(blocks, indices)
     harness = PendingHarness()
     for position, what in disorder:

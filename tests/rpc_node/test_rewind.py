@@ -1,6 +1,7 @@
 """Tests that the pending state machine applies a rewind, reports lost transactions and ignores lagging clients."""
 
-from flashblocks.rpc_node.actions import BackfillAction, BlockRef, CanonicalBlockEvent, InvalidateAction, RewindAction
+from flashblocks.rpc_node.actions import BackfillAction, InvalidateAction, RewindAction
+from flashblocks.rpc_node.events import BlockRef, CanonicalBlockEvent
 from flashblocks.rpc_node.pending import REMEMBERED_BLOCKS, REWOUND_HASHES_S_MAX
 from flashblocks.wire.frames import RewindFrame
 from tests.rpc_node.harness import HEAD, PendingHarness, block_flashblocks, fake_hash, flashblock
@@ -28,9 +29,9 @@ def test_rewind_resets_head_and_reports_lost_transactions() -> None:
     ]
     assert harness.machine.on_rewind(harness.now, rewind) == []
     for client in "abc":
-        assert harness.machine.on_client_block(harness.now, client, rewound) == [], "a client that is late says nothing"
-    harness.import_canonical_block(103, rewound.hash, (), "sealed on what is gone")
-    harness.import_canonical_block(104, fake_hash("sealed on what is gone"), (), "and one more")
+        assert harness.machine.on_client_block(harness.now, client, rewound) == [], "a lagging client is ignored"
+    harness.import_canonical_block(103, rewound.hash, (), "child of a rewound block")
+    harness.import_canonical_block(104, fake_hash("child of a rewound block"), (), "grandchild")
     assert harness.machine.head == target
     again = flashblock(102, 0, parent=target.hash, payload="new era", epoch=8)
     harness.stream(again)

@@ -34,7 +34,8 @@ def test_next_nonce_stops_at_first_gap() -> None:
 
 def test_replacement_overwrites_and_seal_frees_nonce() -> None:
     sent = SentTransactions()
-    old, new = transaction(0), transaction(0, value=2)
+    old = transaction(0)
+    new = transaction(0, value=2)
     sent.add(old, 0.0)
     sent.add(new, 0.0)
     assert sent.get(old.hash) is None
@@ -56,7 +57,8 @@ def test_count_and_age_are_bounded() -> None:
 
 
 def test_size_in_bytes_is_bounded() -> None:
-    first, second = transaction(0), transaction(1)
+    first = transaction(0)
+    second = transaction(1)
     sent = SentTransactions(size_bytes_max=len(first.raw) + len(second.raw))
     for each in (first, second, transaction(2)):
         sent.add(each, 0.0)

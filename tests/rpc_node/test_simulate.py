@@ -14,7 +14,8 @@ from flashblocks.wire.hexadecimal import WireError, data, to_bytes
 from flashblocks.wire.jsonrpc import RpcError
 
 SPEC, GENESIS, STATE = load_genesis(default_genesis())
-ALICE, BOB = TEST_ACCOUNTS[0].address, TEST_ACCOUNTS[1].address
+ALICE = TEST_ACCOUNTS[0].address
+BOB = TEST_ACCOUNTS[1].address
 EMPTY_ACCOUNT = b"\x11" * 20
 TOKEN = bytes.fromhex("5fbdb2315678afecb367f032d93f642f64180aa3")  # Alice's first contract
 
@@ -194,7 +195,8 @@ def transfers(code: bytes) -> list[tuple[str, str, int]]:
 
 
 def test_trace_transfers_logs_ether_movements() -> None:
-    in_, out = (data(ALICE), data(CONTRACT), 7), (data(CONTRACT), data(EMPTY_ACCOUNT), 7)
+    in_ = (data(ALICE), data(CONTRACT), 7)
+    out = (data(CONTRACT), data(EMPTY_ACCOUNT), 7)
     assert transfers(b"") == [in_]
     assert transfers(FORWARDER) == [in_, out]
     assert transfers(SELF_DESTRUCTING) == [in_, out]

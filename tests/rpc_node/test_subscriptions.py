@@ -50,7 +50,7 @@ def test_first_seen_table_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     for event in (first, second):
         assert tracker.extract_new(event) is not None
         assert tracker.extract_new(event) is None
-    assert tracker.extract_new(first) is not None, "the oldest was forgotten"
+    assert tracker.extract_new(first) is not None, "the oldest hash was evicted"
 
 
 def test_pending_subscription_emits_hash_or_full_transaction() -> None:
@@ -58,7 +58,8 @@ def test_pending_subscription_emits_hash_or_full_transaction() -> None:
     first_seen = FirstSeenTracker().extract_new(first)
     assert first_seen is not None
     (tx,) = first_seen.transactions
-    hashes, full = parse_subscription("newPendingTransactions"), parse_subscription("newPendingTransactions", True)
+    hashes = parse_subscription("newPendingTransactions")
+    full = parse_subscription("newPendingTransactions", True)
     assert hashes(first_seen) == [data(tx.hash)]
     notifications: list[Any] = full(first_seen)
     assert (notifications[0]["hash"], notifications[0]["blockHash"]) == (data(tx.hash), None)

@@ -70,7 +70,9 @@ def test_prepend_respects_bounds():
 @given(st.lists(st.tuples(st.integers(0, 2), st.integers(0, 50)), max_size=60), st.integers(1, 4), st.integers(1, 120))
 def test_bounds_hold_for_everything_but_the_open_block(steps, blocks_max, bytes_max):
     backlog = Backlog(blocks_max=blocks_max, bytes_max=bytes_max)
-    number, index, log = 1, -1, []
+    number = 1
+    index = -1
+    log = []
     for jump, size in steps:
         number, index = (number + jump, 0) if jump else (number, index + 1)
         backlog.add(number, index, size, (number, index))

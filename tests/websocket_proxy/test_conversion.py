@@ -1,7 +1,8 @@
 import msgspec
 
+from flashblocks.websocket_proxy.actions import AnnounceGapAction, DeliverAction
 from flashblocks.websocket_proxy.conversion import event_from_foreign, event_from_frame
-from flashblocks.websocket_proxy.ordering import AnnounceGapAction, DeliverAction, StreamMerger
+from flashblocks.websocket_proxy.ordering import StreamMerger
 from flashblocks.wire.dialects import as_subblock
 from flashblocks.wire.external_stream import ExternalStreamDecoder
 from flashblocks.wire.flashblock import (
@@ -16,7 +17,9 @@ from flashblocks.wire.flashblock_json import encode_json
 from flashblocks.wire.frames import build_frame
 from flashblocks.wire.keccak import keccak256
 
-root, parent, address = b"\x05" * 32, b"\x06" * 32, b"\x01" * 20
+root = b"\x05" * 32
+parent = b"\x06" * 32
+address = b"\x01" * 20
 transactions = tuple(b"\x02%d" % n for n in range(5))
 
 
@@ -32,7 +35,8 @@ def arrival(built):
 
 
 def test_a_foreign_flashblock_has_no_epoch_and_perhaps_no_parent():
-    first, later = arrival(flashblock(0)), arrival(flashblock(1))
+    first = arrival(flashblock(0))
+    later = arrival(flashblock(1))
     assert (first.upstream, first.epoch, first.key, first.parent_hash) == (3, None, (7, 0), parent)
     assert later.parent_hash == b""
 
@@ -49,7 +53,8 @@ def test_an_uncommitted_frame_has_no_epoch_to_compare():
 
 
 def test_detects_duplicates_and_equivocations_across_dialects():
-    own, text = flashblock(0), encode_json(flashblock(0))
+    own = flashblock(0)
+    text = encode_json(flashblock(0))
     merger = StreamMerger()
     frame = event_from_frame(0, build_frame(own, encode_body(own), parent, epoch=1))
     same = [event_from_foreign(1, ExternalStreamDecoder().read(each)) for each in (text, as_subblock(text))]

@@ -5,7 +5,8 @@ from flashblocks.websocket_proxy.filters import TERMS_MAX, FlashblockIndex, Inva
 from flashblocks.wire.flashblock_json import decode_json
 
 receiver, sender, emitter, absent = (bytes([n]) * 20 for n in (0xA1, 0xB2, 0xC3, 0xD4))
-topic, other_topic = b"\x01" * 32, b"\x02" * 32
+topic = b"\x01" * 32
+other_topic = b"\x02" * 32
 
 
 def flashblock(receipt):

@@ -1,5 +1,5 @@
+from flashblocks.websocket_proxy.events import FlashblockEvent
 from flashblocks.websocket_proxy.history import HistoryCollector
-from flashblocks.websocket_proxy.ordering import FlashblockEvent
 
 
 def block_hash(number, index):

@@ -71,7 +71,7 @@ def test_internal_slots_are_reserved():
     assert all(isinstance(each, ConnectionSlot) for each in external + internal)
     assert limits.acquire_internal() == limits.acquire("c", None) == Rejection(429, "Global limit")
     limits.release(external[0])
-    assert isinstance(limits.acquire("c", None), ConnectionSlot), "and they take nobody's"
+    assert isinstance(limits.acquire("c", None), ConnectionSlot), "internal connections use no public slots"
     assert limits.active == 2 + INTERNAL_CONNECTIONS_MAX
     limits.check()
 

@@ -3,15 +3,9 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 from msgspec.structs import replace
 
-from flashblocks.websocket_proxy.ordering import (
-    AnnounceGapAction,
-    DeliverAction,
-    FlashblockEvent,
-    OrderSettings,
-    RequestReplayAction,
-    RewindAction,
-    StreamMerger,
-)
+from flashblocks.websocket_proxy.actions import AnnounceGapAction, DeliverAction, RequestReplayAction, RewindAction
+from flashblocks.websocket_proxy.events import FlashblockEvent
+from flashblocks.websocket_proxy.ordering import OrderSettings, StreamMerger
 from flashblocks.wire.frames import RewindFrame
 
 
@@ -315,7 +309,7 @@ class UpstreamsModel(RuleBasedStateMachine):
     def execute_actions(self, actions):
         for action in actions:
             if isinstance(action, RequestReplayAction):
-                assert action.upstream in self.links, "only a live upstream is asked"
+                assert action.upstream in self.links, "replays are requested only from live upstreams"
                 self.replays.append((action.upstream, self.committed_since(action.start)))
             else:
                 self.log.append(action)
@@ -407,7 +401,9 @@ class UpstreamsModel(RuleBasedStateMachine):
     @invariant()
     def the_subscriber_sees_every_index_once_in_order_or_an_announced_gap(self):
         position = {entry[:2]: i for i, entry in enumerate(self.committed)}
-        previous, announced, epoch = None, [], 0
+        previous = None
+        announced = []
+        epoch = 0
         for action in self.log:
             if isinstance(action, AnnounceGapAction):
                 announced.append((action.number, action.index_from))
@@ -421,8 +417,9 @@ class UpstreamsModel(RuleBasedStateMachine):
                 if position[key] != position[previous] + 1:
                     assert announced, f"silent gap {previous} -> {key}"
                 assert all(previous < gap < key for gap in announced)
-            previous, announced = key, []
-        assert not announced, "an announcement is followed by what comes after the gap"
+            previous = key
+            announced = []
+        assert not announced, "an announcement must be followed by a delivery"
 
     def teardown(self):
         for upstream in list(self.links):
@@ -441,7 +438,7 @@ class UpstreamsModel(RuleBasedStateMachine):
         self.the_subscriber_sees_every_index_once_in_order_or_an_announced_gap()
         if self.committed:
             assert self.merger.last is not None
-            assert self.merger.last.key == self.committed[-1][:2], "nothing committed is kept back for ever"
+            assert self.merger.last.key == self.committed[-1][:2], "all commits are eventually delivered"
 
 
 TestUpstreamsModel = UpstreamsModel.TestCase
@@ -457,7 +454,7 @@ class TestRewind:
         assert merger.on_rewind(rewind, 0.0) == []
         merger.check()
         assert merger.next_position == (7, 3)
-        assert feed(merger, arrival(9, 2, digest=b"late")) == [], "of the older epoch"
+        assert feed(merger, arrival(9, 2, digest=b"late")) == [], "its epoch is stale"
         again = [arrival(8, i, epoch=2, payload=b"another", digest=b"new %d" % i) for i in range(3)]
         assert feed(merger, arrival(7, 2, epoch=2), *again) == [(8, 0), (8, 1), (8, 2)]
 

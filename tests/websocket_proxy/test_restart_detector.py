@@ -2,13 +2,9 @@
 
 import pytest
 
-from flashblocks.websocket_proxy.ordering import (
-    DeliverAction,
-    FlashblockEvent,
-    OrderSettings,
-    RestartAction,
-    StreamMerger,
-)
+from flashblocks.websocket_proxy.actions import DeliverAction, RestartAction
+from flashblocks.websocket_proxy.events import FlashblockEvent
+from flashblocks.websocket_proxy.ordering import OrderSettings, StreamMerger
 from flashblocks.websocket_proxy.restart_detector import RestartDetector
 
 RESTART_WAIT_S = 5.0
@@ -67,7 +63,7 @@ def test_epoch_reset_on_same_chain_keeps_delivered_epochs_monotonic(merger: Stre
     merger.tick(60.0)
     assert merger.last is not None and merger.last.key == (110, 1)
     assert merger.epoch == 1
-    assert merger.last.epoch == 57, "downstream epochs never fall"
+    assert merger.last.epoch == 57, "delivered epochs never decrease"
 
 
 @pytest.mark.parametrize("epoch", [1, 57, 58])
@@ -110,10 +106,10 @@ def test_duplicates_are_not_a_restart(merger: StreamMerger) -> None:
 def test_detection_needs_progress_without_a_pause() -> None:
     detector = RestartDetector(5.0)
     assert not detector.observe(1, (1, 0), 0.0)
-    assert not detector.observe(1, (1, 0), 6.0), "a pause: counted from here"
+    assert not detector.observe(1, (1, 0), 6.0), "a pause restarts the observation"
     assert not detector.observe(1, (1, 1), 10.0)
     assert not detector.observe(1, (1, 1), 11.5), "no progress"
     assert detector.observe(2, (2, 0), 12.0), "a later epoch of the same stream"
-    assert not detector.observe(1, (3, 0), 12.5), "an older one is another stream"
+    assert not detector.observe(1, (3, 0), 12.5), "an older epoch is a different stream"
     detector.clear()
     assert not detector.observe(1, (9, 0), 13.0)

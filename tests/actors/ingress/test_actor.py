@@ -72,7 +72,7 @@ async def ingress(clients: list[FakeExecutionClient], stream: FrameServer, linke
     await until(lambda: stream.peers, "the ingress follows the stream")
     if linked:
         await until(
-            lambda: all(target["up"] for target in component.status()["targets"].values()), "the links are there"
+            lambda: all(target["up"] for target in component.status()["targets"].values()), "all targets are linked"
         )
     yield component
     running.cancel()
@@ -103,12 +103,13 @@ async def test_active_builder_receives_transaction_first(
     builder.forwarding.notify_building()
     if linked:
         await until(
-            lambda: not ingress._outbox._router.immediate_targets([other.server.url]), "the ingress has heard it"
+            lambda: not ingress._outbox._router.immediate_targets([other.server.url]),
+            "the ingress knows the active builder",
         )
     tx_hash = to_bytes(await wallet.call("eth_sendRawTransaction", signed_transfer_hex()))
     assert tx_hash in builder.pool or not linked
     assert tx_hash not in other.pool or not linked
-    await until(lambda: tx_hash in other.pool, "no flashblock has brought it")
+    await until(lambda: tx_hash in other.pool, "the unincluded transaction is broadcast")
 
 
 async def test_overload_rejects_senders_with_queued_transactions(ingress: Ingress, wallet: RpcClient) -> None:
@@ -179,7 +180,9 @@ async def test_restarted_pool_receives_all_transactions_again(
     hashes = [await wallet.call("eth_sendRawTransaction", signed_transfer_hex(nonce)) for nonce in range(5)]
     port = clients[0].server.port
     await clients[0].server.close()
-    await until(lambda: not ingress.status()["targets"][f"http://127.0.0.1:{port}"]["up"], "the death is noticed")
+    await until(
+        lambda: not ingress.status()["targets"][f"http://127.0.0.1:{port}"]["up"], "the target is reported down"
+    )
     clients[0] = FakeExecutionClient(port, linked=linked)
     await clients[0].server.start()
     await until(lambda: all(to_bytes(tx_hash) in clients[0].pool for tx_hash in hashes), "the new pool has all five")
@@ -204,7 +207,7 @@ async def test_flashblock_updates_account_and_sealed_block_removes_transaction(
         await wallet.call("eth_sendRawTransaction", signed_transfer_hex(1))
     for client in clients:
         client.blocks.append([tx_hash])
-    await until(lambda: ingress.status()["held"] == 0, "the sealed block ends it")
+    await until(lambda: ingress.status()["held"] == 0, "the sealed transaction leaves the outbox")
 
 
 async def test_unincluded_transaction_is_resent(
@@ -253,12 +256,12 @@ async def test_concurrent_admissions_are_bounded(clients: list[FakeExecutionClie
     running = asyncio.create_task(ingress.run())
     wallet = RpcClient(ingress.server.url, timeout_s=20)
     first = asyncio.create_task(wallet.call("eth_sendRawTransaction", signed_transfer_hex()))
-    await until(lambda: ingress._admission.in_progress == 1, "the first is being taken in")
-    with pytest.raises(RpcRejected, match="the ingress is busy: 1 transactions are being taken in") as rejected:
+    await until(lambda: ingress._admission.in_progress == 1, "the first transaction is being admitted")
+    with pytest.raises(RpcRejected, match="the ingress is busy: 1 transactions are being admitted") as rejected:
         await wallet.call("eth_sendRawTransaction", signed_transfer_hex(1))
     assert rejected.value.code == -32005
     unblock.set()
-    assert await first, "nothing is known of the account, so the pools judge"
+    assert await first, "with the account unknown, validation is left to the pools"
     running.cancel()
     await asyncio.gather(running, return_exceptions=True)
     await wallet.close()
@@ -326,7 +329,7 @@ async def test_claimed_sender_is_trusted_only_with_jwt_secret(
     running = asyncio.create_task(ingress.run())
     link = ForwardingClient(ingress.server.url, lambda _: None, secret=b"\x11" * 32 if believed else None)
     link.start()
-    await until(lambda: link.connected, "an rpc-node is there")
+    await until(lambda: link.connected, "the rpc-node link is connected")
     signer, claimed = (account.address for account in TEST_ACCOUNTS[:2])
     await asyncio.wait_for(link.forward([(to_bytes(signed_transfer_hex()), claimed, "", True)]), 20)
     assert ingress._outbox.next_nonce(claimed if believed else signer, 0) == 1
@@ -344,14 +347,14 @@ async def test_unincludable_transaction_is_dropped_everywhere_and_reported(
     drop_reasons: list[dict[bytes, str]] = [{}, {}]
     links = [ForwardingClient(ingress.server.url, lambda _: None, on_dropped=each.__setitem__) for each in drop_reasons]
     links[0].start()
-    await until(lambda: links[0].connected, "an rpc-node is there")
+    await until(lambda: links[0].connected, "the rpc-node link is connected")
     tx_hash = to_bytes(await wallet.call("eth_sendRawTransaction", signed_transfer_hex()))
     await until(lambda: all(tx_hash in client.pool for client in clients), "every pool has it")
     clients[1].pool.drop_permanently(tx_hash, "its result has 900000 bytes")
     await until(lambda: tx_hash not in clients[0].pool, "the other pool drops it")
-    await until(lambda: drop_reasons[0], "the rpc-node hears of it")
+    await until(lambda: drop_reasons[0], "the rpc-node is notified")
     links[1].start()
-    await until(lambda: drop_reasons[1], "and who comes later, too")
+    await until(lambda: drop_reasons[1], "an rpc-node that connects later is notified too")
     assert drop_reasons == [{tx_hash: "transaction dropped: its result has 900000 bytes"}] * 2
     assert await wallet.call("ingress_nextNonce", data(TEST_ACCOUNTS[0].address), "0x0") == "0x0"
     with pytest.raises(RpcRejected, match="transaction dropped: its result has 900000 bytes"):

@@ -73,7 +73,8 @@ def test_compaction_keeps_queued_transactions(tmp_path: Path) -> None:
 def test_full_disk_raises_os_error() -> None:
     journal = OutboxJournal.__new__(OutboxJournal)
     with Path("/dev/full").open("r+b", buffering=0) as full:
-        journal._file, journal._written_bytes = full.fileno(), 0
+        journal._file = full.fileno()
+        journal._written_bytes = 0
         with pytest.raises(OSError, match="No space left"):
             journal.add(1.0, b"raw")
 

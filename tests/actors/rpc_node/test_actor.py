@@ -27,7 +27,8 @@ from flashblocks.wire.hexadecimal import data
 from tests.actors.op_node.single_sequencer import SingleSequencer, following_rpc_node
 from tests.waiting import until
 
-ALICE, BOB = TEST_ACCOUNTS[0], TEST_ACCOUNTS[9]
+ALICE = TEST_ACCOUNTS[0]
+BOB = TEST_ACCOUNTS[9]
 ZERO_HASH = "0x" + "00" * 32
 
 
@@ -57,9 +58,11 @@ async def test_before_any_flashblock_pending_is_latest(wallet: RpcClient, sequen
 async def test_reuses_validator_result_for_long_transaction(
     node: RpcNode, wallet: RpcClient, sequencer: SingleSequencer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    reused, take = [], backend.apply_result
+    reused = []
+    take = backend.apply_result
     monkeypatch.setattr(backend, "apply_result", lambda *args, **how: reused.append(args) or take(*args, **how))
-    validator, frame = sequencer.el.client.live, sequencer.start_block()
+    validator = sequencer.el.client.live
+    frame = sequencer.start_block()
     await validator.apply(decode_body(frame.body), committed=False)
     await wait_for_pending(node, 1, 0)
     sequencer.withheld.add((1, 1))
@@ -85,7 +88,9 @@ async def test_all_methods_see_a_pending_flashblock(
     assert int(await wallet.call("eth_getBalance", data(BOB.address), "latest"), 16) == 10_000 * 10**18
     assert await wallet.call("eth_getTransactionCount", data(ALICE.address), "latest") == "0x0"
     assert await wallet.call("eth_blockNumber") == "0x0"
-    assert await wallet.call("eth_getBlockByHash", data(frame.block_hash), True) is None, "it has no hash yet"
+    assert await wallet.call("eth_getBlockByHash", data(frame.block_hash), True) is None, (
+        "the open block has no hash yet"
+    )
     tx_hash = pending["transactions"][1]
     receipt = await wallet.call("eth_getTransactionReceipt", tx_hash)
     assert (receipt["status"], receipt["blockNumber"], receipt["blockHash"]) == ("0x1", "0x1", ZERO_HASH)
@@ -188,7 +193,7 @@ async def test_follows_and_validates_stream_without_hashes(
         url = f"ws://127.0.0.1:{foreign.sockets[0].getsockname()[1]}/ws"
         async with following_rpc_node(sequencer, stale_after_ms=60_000, stream_urls=[url]) as node:
             counted = node.follower.metrics.upstream.value
-            await until(lambda: counted("block_processing_error") == 1, "the lie about the gas is refused")
+            await until(lambda: counted("block_processing_error") == 1, "the flashblock with the wrong gas is rejected")
             await wait_for_pending(node, 2, 0)
             assert node.follower.chain.head.hash == sealed.header.hash
             assert (counted("upstream_errors"), node.follower.metrics.divergences._value.get()) == (0, 0)
@@ -303,12 +308,13 @@ async def test_direct_forwards_to_slow_clients_are_bounded(sequencer: SingleSequ
     silent = await asyncio.start_server(lambda _, writer: connected.append(writer), "127.0.0.1")
     url = f"http://127.0.0.1:{silent.sockets[0].getsockname()[1]}"
     async with following_rpc_node(sequencer, ingress_urls=["http://127.0.0.1:1"], execution_urls=[url]) as node:
-        client, raws = RpcClient(node.server.url), [sequencer.forge.transfer(0, nonce) for nonce in range(40)]
+        client = RpcClient(node.server.url)
+        raws = [sequencer.forge.transfer(0, nonce) for nonce in range(40)]
         sent = [asyncio.create_task(client.call("eth_sendRawTransaction", data(raw))) for raw in raws]
         done, waiting = await asyncio.wait(sent, return_when=asyncio.FIRST_COMPLETED)
         assert waiting
-        assert "no execution client answers" in str(done.pop().exception())
-        assert len(connected) <= DIRECT_FORWARDS_MAX + 5, "besides them it asks for blocks"
+        assert "no execution client responds" in str(done.pop().exception())
+        assert len(connected) <= DIRECT_FORWARDS_MAX + 5, "the extra connections are for block requests"
         for task in sent:
             task.cancel()
         await asyncio.gather(*sent, return_exceptions=True)

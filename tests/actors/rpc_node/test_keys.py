@@ -61,7 +61,8 @@ async def test_transactions_are_filled_in_signed_and_sent(wallet: RpcClient, seq
 
 
 async def test_signs_messages_and_typed_data(wallet: RpcClient) -> None:
-    text, key = b"grueezi", TEST_ACCOUNTS[1].private_key
+    text = b"grueezi"
+    key = TEST_ACCOUNTS[1].private_key
     known = data(bytes(Account.sign_message(encode_defunct(text), key).signature))
     assert await wallet.call("eth_sign", BOB, data(text)) == known
     assert await wallet.call("personal_sign", data(text), BOB) == known

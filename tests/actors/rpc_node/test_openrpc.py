@@ -50,10 +50,11 @@ def assert_matches_schema(method: str, response: Any, schema: Any = None) -> Non
 
 
 class SampleChain:
-    """A chain with a deposit, a token deployment and a transfer in block 1, one preconfirmed transfer and one queued."""
+    """Block 1 has a deposit, a token deployment and a transfer; one more transfer is preconfirmed, one queued."""
 
     def __init__(self, sequencer: SingleSequencer, wallet: RpcClient) -> None:
-        self.sequencer, self.wallet = sequencer, wallet
+        self.sequencer = sequencer
+        self.wallet = wallet
         self.nonce = 0
 
     def signed(self, **fields: Any) -> bytes:
@@ -100,10 +101,8 @@ async def sample_chain(tmp_path: Path) -> AsyncIterator[SampleChain]:
 
 def sample_requests(token: str, hashes: list[str]) -> Iterator[tuple[str, list[Any]]]:
     """Yield (method, params) requests that cover each method, at sealed blocks and at the open block."""
-    call, unsigned = (
-        {"to": token, "data": data(erc20.balance_of_calldata(TEST_ACCOUNTS[0].address))},
-        {"from": ALICE, "to": BOB},
-    )
+    call = {"to": token, "data": data(erc20.balance_of_calldata(TEST_ACCOUNTS[0].address))}
+    unsigned = {"from": ALICE, "to": BOB}
     for name in [
         "accounts",
         "baseFee",

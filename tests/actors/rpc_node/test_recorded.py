@@ -12,7 +12,9 @@ from tests.execution.block_factory import BlockFactory
 from tests.waiting import until
 
 RECORDED = orjson.loads(Path(__file__).with_name("recorded.json").read_bytes())
-HEAD, HEAD_TIME_S, BLOCK_TIME_S = 54, 540, 2
+HEAD = 54
+HEAD_TIME_S = 540
+BLOCK_TIME_S = 2
 
 
 def genesis() -> dict[str, Any]:
@@ -51,7 +53,8 @@ async def test_responses_match_recorded_examples(tmp_path: Path) -> None:
             await sequencer.seal()
         sequencer.start_block()
         await until(lambda: node.follower.chain.head.number == HEAD, "all blocks are here")
-        wallet, differ = RpcClient(node.server.url, timeout_s=20), []
+        wallet = RpcClient(node.server.url, timeout_s=20)
+        differ = []
         for name, method, params, expected in RECORDED["examples"]:
             found = await call_in_recorded_format(wallet, method, params, next(iter(expected)))
             if found != expected:

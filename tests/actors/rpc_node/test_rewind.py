@@ -7,9 +7,10 @@ import structlog
 from flashblocks.actors.links.jsonrpc.execution_peers import ExecutionPeers
 from flashblocks.actors.links.jsonrpc.server import RpcServer
 from flashblocks.actors.rpc_node.rewind import RpcRewind
-from flashblocks.rpc_node.actions import BlockRef
+from flashblocks.rpc_node.events import BlockRef
 
-EPOCH, FIRST_REWOUND_NUMBER = 7, 5
+EPOCH = 7
+FIRST_REWOUND_NUMBER = 5
 
 
 async def test_rewind_waits_for_lagging_ingresses_and_clients():

@@ -59,19 +59,22 @@ async def ingress() -> AsyncIterator[FakeIngress]:
 
 async def test_ingress_drop_fails_sync_call_and_frees_nonce(sequencer: SingleSequencer, ingress: FakeIngress) -> None:
     async with following_rpc_node(sequencer, ingress_urls=[ingress.server.url], stale_after_ms=60_000) as node:
-        wallet, raw = RpcClient(node.server.url, timeout_s=30), data(sequencer.forge.transfer(0, 0))
-        await until(lambda: all(link.connected for link in node._sender._links.values()), "the link is there")
+        wallet = RpcClient(node.server.url, timeout_s=30)
+        raw = data(sequencer.forge.transfer(0, 0))
+        await until(lambda: all(link.connected for link in node._sender._links.values()), "the link is connected")
         waiting = asyncio.create_task(wallet.call("eth_sendRawTransactionSync", raw))
-        await until(lambda: ingress.received, "it is on its way")
+        await until(lambda: ingress.received, "the ingress receives the transaction")
         assert await wallet.call("eth_getTransactionCount", ALICE, "pending") == "0x1"
         ingress.drop_all("another transaction has used its nonce, 0")
-        with pytest.raises(RpcRejected, match="given up: another transaction has used its nonce") as rejected:
+        with pytest.raises(RpcRejected, match="dropped: another transaction has used its nonce") as rejected:
             await waiting
         assert rejected.value.code == SYNC_NOT_READY
         assert await wallet.call("eth_getTransactionCount", ALICE, "pending") == "0x0"
         assert await wallet.call("eth_getTransactionByHash", data(ingress.received[0])) is None
         await wallet.call("eth_sendRawTransaction", raw)
-        assert await wallet.call("eth_getTransactionCount", ALICE, "pending") == "0x1", "it may be sent again"
+        assert await wallet.call("eth_getTransactionCount", ALICE, "pending") == "0x1", (
+            "a dropped transaction can be resent"
+        )
         await wallet.close()
 
 
@@ -86,7 +89,7 @@ async def test_recovered_ingress_receives_bypassed_transactions(sequencer: Singl
         links = {PATH: late.port}
         server = RpcServer("127.0.0.1", port, {}, name="ingress", log=structlog.get_logger(), links=links)
         await server.start()
-        await until(lambda: late.received, "the ingress sees to it from now on")
+        await until(lambda: late.received, "the ingress receives the bypassed transaction")
         assert data(late.received[0]) == tx_hash
         await wallet.close()
         await server.close()
@@ -99,7 +102,7 @@ async def test_rejects_transactions_when_forwarding_is_overloaded(
         monkeypatch.setattr(load_shedding, bound, 0.0)
     async with following_rpc_node(sequencer, ingress_urls=[ingress.server.url]) as node:
         wallet = RpcClient(node.server.url, timeout_s=30)
-        await until(lambda: all(link.connected for link in node._sender._links.values()), "the link is there")
+        await until(lambda: all(link.connected for link in node._sender._links.values()), "the link is connected")
         rejected: list[RpcRejected] = []
 
         async def send(nonce: int) -> None:

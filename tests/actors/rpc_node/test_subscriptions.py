@@ -156,10 +156,10 @@ async def test_invalidated_preconfirmation_is_notified(
     empty = sequencer.forge.seal(header, state)
     sequencer.start_block()
     sequencer.publish_flashblock(deployment(), token_transfer(1, 10))
-    await until(lambda: socket.notifications[logs], "the log is shown")
+    await until(lambda: socket.notifications[logs], "the log is published")
     await sequencer.import_sealed(empty)
     sequencer.start_block()
-    await until(lambda: socket.notifications[invalidations], "the withdrawal is told")
+    await until(lambda: socket.notifications[invalidations], "the invalidation is published")
     (invalidation,) = socket.notifications[invalidations]
     assert (invalidation["blockNumber"], invalidation["divergent"], invalidation["sealedHash"]) == (
         "0x1",
@@ -291,7 +291,7 @@ async def test_early_receipt_request_waits_for_flashblock(node: RpcNode, sequenc
     assert (
         await client.call("eth_getTransactionReceipt", data(bytes(32))) is None
     )  # an unknown transaction returns null without waiting
-    await until(lambda: node._sender._waiter_count == 1, "it is held")
+    await until(lambda: node._sender._waiter_count == 1, "the receipt request is waiting")
     sequencer.publish_flashblock()
     assert (await request)["transactionHash"] == tx_hash
     await client.close()
@@ -299,10 +299,11 @@ async def test_early_receipt_request_waits_for_flashblock(node: RpcNode, sequenc
 
 async def test_receipt_wait_is_bounded_from_send_time(sequencer: SingleSequencer) -> None:
     async with following_rpc_node(sequencer, flashblock_time_ms=100, stale_after_ms=60_000) as node:
-        client, sender = RpcClient(node.server.url, timeout_s=10), node._sender
+        client = RpcClient(node.server.url, timeout_s=10)
+        sender = node._sender
         tx_hash = await client.call("eth_sendRawTransaction", data(sequencer.forge.transfer(0, 0)))
         request = asyncio.create_task(client.call("eth_getTransactionReceipt", tx_hash))
-        await until(lambda: sender._waiter_count, "it is held")
+        await until(lambda: sender._waiter_count, "the receipt request is waiting")
         assert await request is None
         # Sent an hour ago, with a one-hour wait: a wait counted from now instead would time the test out.
         transaction, sent_at = node._sent._sent[to_bytes(tx_hash)]
@@ -323,7 +324,7 @@ async def test_ethers_receipt_is_delayed_until_its_nonce_cache_expires(
     sequencer.publish_flashblock()
     ethers = asyncio.create_task(client.call("eth_getTransactionReceipt", tx_hash, headers={"User-Agent": ""}))
     receipt = await client.call("eth_getTransactionReceipt", tx_hash)
-    assert not ethers.done(), "the others have it first"
+    assert not ethers.done(), "other clients get the receipt first"
     assert await ethers == receipt
     await client.close()
 
@@ -335,12 +336,12 @@ async def test_disconnect_while_waiting_for_receipt_logs_no_error(
     sequencer.start_block()
     tx_hash = await client.call("eth_sendRawTransaction", data(sequencer.forge.transfer(0, 0)))
     request = asyncio.create_task(client.call("eth_getTransactionReceipt", tx_hash))
-    await until(lambda: node._sender._waiter_count == 1, "it is held")
+    await until(lambda: node._sender._waiter_count == 1, "the receipt request is waiting")
     request.cancel()
     await client.close()
     sequencer.publish_flashblock()
     await until(lambda: (s := node.follower.pending()) and s.index == 1, "pending")
-    await until(lambda: node._sender._waiter_count == 0, "nobody waits any more")
+    await until(lambda: node._sender._waiter_count == 0, "no receipt request is waiting")
     await node.server.close()  # waits for its request handlers to finish
     assert [record for record in caplog.records if record.name == "aiohttp.server"] == []
 

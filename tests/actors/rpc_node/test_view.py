@@ -51,10 +51,8 @@ def signed(nonce: int, to: str | None, code: bytes) -> bytes:
     )
 
 
-DEPLOY_TX, TRANSFER_TX = (
-    signed(0, None, deployment_code()),
-    signed(1, TOKEN, transfer_calldata(TEST_ACCOUNTS[9].address, 10)),
-)
+DEPLOY_TX = signed(0, None, deployment_code())
+TRANSFER_TX = signed(1, TOKEN, transfer_calldata(TEST_ACCOUNTS[9].address, 10))
 
 
 async def wait_for_pending(node: RpcNode, number: int, index: int) -> None:
@@ -158,7 +156,7 @@ async def test_receipt_in_a_batch_affects_only_later_calls(
     await wait_for_pending(node, 1, 1)
     has_receipt = ("eth_getTransactionReceipt", (data(keccak256(DEPLOY_TX)),))
     in_flight = asyncio.create_task(call_batch(client, [("eth_blockNumber", ()), has_receipt, ("eth_blockNumber", ())]))
-    await until(lambda: node.follower.metrics.upstream.value("rpc_get_transaction_receipt"), "the batch is there")
+    await until(lambda: node.follower.metrics.upstream.value("rpc_get_transaction_receipt"), "the batch has arrived")
     await sequencer.seal()
     sequencer.start_block()
     before, receipt, after = [response[0] for response in await in_flight if response is not None]
@@ -250,6 +248,6 @@ async def test_seal_timeout_is_an_error_not_an_older_block(
     client: RpcClient, receipt: dict[str, Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("flashblocks.actors.rpc_node.view.SEAL_WAIT_S_MAX", 0.2)
-    with pytest.raises(RpcRejected, match="block 1, of which you have a receipt, is not sealed yet"):
+    with pytest.raises(RpcRejected, match="block 1, from which you have a receipt, is not sealed yet"):
         await client.call("eth_blockNumber")
     assert await client.call("eth_getCode", TOKEN) != "0x"

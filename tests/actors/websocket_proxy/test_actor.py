@@ -377,7 +377,7 @@ async def test_health_probes_reflect_upstream_state():
         await cluster.conductors[0].server.close()
         while cluster.proxy.status()["upstreams"][0]["connected"]:
             assert (await cluster.get("/livez"))[0] == 200
-        assert await cluster.get("/healthz") == (200, b'{"upstreams":1,"connected":0}'), "as the original: it lives"
+        assert await cluster.get("/healthz") == (200, b'{"upstreams":1,"connected":0}'), "healthy without upstreams"
         assert orjson.loads((await cluster.get("/readyz"))[1])["reason"] == "no upstream is connected"
         assert (await cluster.get("/livez"))[0] == 200
 

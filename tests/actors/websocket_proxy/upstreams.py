@@ -23,7 +23,9 @@ from flashblocks.wire.flashblock_json import encode_json
 from flashblocks.wire.frames import FlashblockFrame, build_frame
 from flashblocks.wire.keccak import keccak256
 
-alice, token, topic = b"\xa1" * 20, b"\x70" * 20, b"\x01" * 32
+alice = b"\xa1" * 20
+token = b"\x70" * 20
+topic = b"\x01" * 32
 last_index = 2
 ZERO = "0x" + 64 * "0"
 ZEROED_FIELDS = ("state_root", "block_hash", "withdrawals_root")
@@ -36,7 +38,8 @@ def block_hash(number, index):
 def flashblock_frame(number, index, *, epoch=1, transaction=None, logs=(), size=0) -> FlashblockFrame:
     transaction = transaction or b"\x02" + bytes([number % 256, index]) + bytes(size)
     receipt = FlashblockReceipt(2, 1, 21_000, logs)
-    parent, root = block_hash(number - 1, last_index), b"\x05" * 32
+    parent = block_hash(number - 1, last_index)
+    root = b"\x05" * 32
     base = FlashblockBase(root, parent, alice, root, number, 30_000_000, number * 2, b"", 7) if index == 0 else None
     diff = FlashblockDiff(root, root, bytes(256), 21_000, block_hash(number, index), (transaction,), root)
     metadata = FlashblockMetadata(number, {}, {keccak256(transaction): receipt})

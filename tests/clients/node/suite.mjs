@@ -1,8 +1,8 @@
-// viem and ethers as their users write them: connect, send, wait at 200 ms polling, watch pending logs, subscribe.
+// Typical viem and ethers code: connect, send, wait at 200 ms polling, watch pending logs, subscribe.
 //
 //   node suite.mjs http://127.0.0.1:8545 ws://127.0.0.1:8545 <private key for viem> <private key for ethers> [rounds]
 //
-// Prints one JSON object of checks; exit status 0 only when none failed. `rounds` transfers keep each client busy long
+// Prints one JSON object of checks; the exit status is 0 only if none failed. `rounds` transfers keep each client busy long
 // enough for a leader to be killed meanwhile.
 import assert from 'node:assert/strict'
 import { ethers } from 'ethers'
@@ -18,21 +18,21 @@ const abi = parseAbi([
   'function balanceOf(address owner) view returns (uint256)',
   'event Transfer(address indexed from, address indexed to, uint256 amount)',
 ])
-// A token assembled by hand: transfer, balanceOf, totalSupply, decimals; the deployer owns all of it.
+// A token written in EVM assembly: transfer, balanceOf, totalSupply, decimals. The deployer owns the supply.
 const token =
   '0x6c0c9f2c9cd04674edea40000000335f5260405f20556100d46100235f396100d45ff35f3560e01c8063a9059cbb1461003557806370a082' +
   '311461009b57806318160ddd146100b1578063313ce567146100c5575b5f5ffd5b50602435335f5260405f2080548281106100315782900390' +
   '5560043560601b60601c5f5260405f208054820190555f5260043560601b60601c337fddf252ad1be2c89b69c2b068fc378daa952ba7f163c4' +
   'a11628f55a4df523b3ef60205fa360016100cd565b5060043560601b60601c5f5260405f20546100cd565b506c0c9f2c9cd04674edea400000' +
   '006100cd565b5060126100cd565b5f5260205ff3'
-const someone = () => ethers.Wallet.createRandom().address
+const randomAddress = () => ethers.Wallet.createRandom().address
 const results = {}
 
 async function check(name, work) {
-  const began = performance.now()
+  const startedAt = performance.now()
   try {
     const detail = await work()
-    results[name] = { ok: true, ms: Math.round(performance.now() - began), ...detail }
+    results[name] = { ok: true, ms: Math.round(performance.now() - startedAt), ...detail }
   } catch (error) {
     results[name] = { ok: false, error: String(error?.stack ?? error) }
   }
@@ -49,13 +49,13 @@ async function until(condition, what, timeoutMs = 15_000) {
 const median = (values) => [...values].sort((a, b) => a - b)[Math.floor(values.length / 2)]
 
 async function timed(work) {
-  const took = []
+  const durations = []
   for (let turn = 0; turn < rounds; turn++) {
-    let began = performance.now()
-    await work(() => { began = performance.now() })
-    took.push(performance.now() - began)
+    let startedAt = performance.now()
+    await work(() => { startedAt = performance.now() })
+    durations.push(performance.now() - startedAt)
   }
-  return { median_ms: Math.round(median(took)) }
+  return { median_ms: Math.round(median(durations)) }
 }
 
 async function withViem() {
@@ -73,29 +73,29 @@ async function withViem() {
   const socket = createPublicClient({ chain, transport: webSocket(wsUrl), pollingInterval })
 
   await check('viem transfers', async () => {
-    const to = someone()
-    const took = []
+    const to = randomAddress()
+    const durations = []
     for (let turn = 1; turn <= rounds; turn++) {
-      const began = performance.now()
+      const startedAt = performance.now()
       const hash = await wallet.sendTransaction({ to, value: 7n })
       let receipt = null
       await until(async () => (receipt = await client.getTransactionReceipt({ hash }).catch(() => null)), 'a receipt')
-      took.push(performance.now() - began)
+      durations.push(performance.now() - startedAt)
       assert.equal(receipt.status, 'success')
       assert.equal(await client.getBalance({ address: to, blockTag: 'pending' }), 7n * BigInt(turn))
     }
-    return { median_ms: Math.round(median(took)) }
+    return { median_ms: Math.round(median(durations)) }
   })
 
   await check('viem waits', async () => {
-    // With nothing set: it asks once, and again only at the next block number, for which it looks every four seconds.
+    // By default viem asks for a receipt once, then only at a new block number, which it polls every four seconds.
     const rpcUrls = { default: { http: [url] } }
     const plain = defineChain({ id: chain.id, name: 'plain', nativeCurrency: chain.nativeCurrency, rpcUrls })
     const waiting = createPublicClient({ chain: plain, transport: http() })
-    return timed(async (begin) => {
-      const to = someone()
-      const request = await wallet.prepareTransactionRequest({ to, value: 1n }) // it reads the newest block
-      begin()
+    return timed(async (startTimer) => {
+      const to = randomAddress()
+      const request = await wallet.prepareTransactionRequest({ to, value: 1n }) // reads the latest block, so it is not timed
+      startTimer()
       const hash = await wallet.sendTransaction(request)
       const receipt = await waiting.waitForTransactionReceipt({ hash, timeout: 15_000 })
       assert.equal(receipt.status, 'success')
@@ -120,7 +120,7 @@ async function withViem() {
     const unwatch = client.watchContractEvent({
       address, abi, eventName: 'Transfer', onLogs: (found) => watched.push(...found), onError: assert.ifError,
     })
-    const to = someone()
+    const to = randomAddress()
     const hash = await wallet.writeContract({ address, abi, functionName: 'transfer', args: [to, 123n] })
     const receipt = await client.waitForTransactionReceipt({ hash, pollingInterval })
     assert.equal(receipt.status, 'success')
@@ -137,36 +137,36 @@ async function withViem() {
 
   await check('viem sends and waits in one call', () =>
     timed(async () => {
-      const receipt = await wallet.sendTransactionSync({ to: someone(), value: 1n, timeout: 6_000 })
+      const receipt = await wallet.sendTransactionSync({ to: randomAddress(), value: 1n, timeout: 6_000 })
       assert.equal(receipt.status, 'success')
     }))
 
-  await check('viem asks what is on every OP chain', async () => {
+  await check('viem uses the OP Stack predeploys', async () => {
     const contracts = {
       multicall3: { address: '0xcA11bde05977b3631167028862bE2a173976CA11' },
       gasPriceOracle: { address: '0x420000000000000000000000000000000000000F' },
       l1Block: { address: '0x4200000000000000000000000000000000000015' },
     }
-    const known = { ...chain, contracts }
-    const asking = createPublicClient({ chain: known, transport: http() })
+    const opChain = { ...chain, contracts }
+    const opClient = createPublicClient({ chain: opChain, transport: http() })
     const weth = { address: '0x4200000000000000000000000000000000000006', abi }
     const balanceOf = { ...weth, functionName: 'balanceOf', args: [account.address] }
-    const broken = { ...weth, functionName: 'transfer', args: [someone(), 1n] }
-    const [balance, refused] = await asking.multicall({ contracts: [balanceOf, broken] })
-    assert.deepEqual([balance.result, refused.status], [0n, 'failure'])
-    const transfer = { account, to: someone(), value: 1n }
-    const told = await estimateL1Fee(asking, transfer)
+    const broken = { ...weth, functionName: 'transfer', args: [randomAddress(), 1n] }
+    const [balance, failed] = await opClient.multicall({ contracts: [balanceOf, broken] })
+    assert.deepEqual([balance.result, failed.status], [0n, 'failure'])
+    const transfer = { account, to: randomAddress(), value: 1n }
+    const estimate = await estimateL1Fee(opClient, transfer)
     const receipt = await wallet.sendTransactionSync({ ...transfer, timeout: 6_000 })
-    const { l1Fee } = await asking.request({ method: 'eth_getTransactionReceipt', params: [receipt.transactionHash] })
-    const [least, most] = [told, BigInt(l1Fee)].sort((a, b) => (a < b ? -1 : 1)) // L1's base fee moves a little
-    assert.ok(3n * (most - least) <= told, `${told} was told, ${BigInt(l1Fee)} paid`)
-    assert.ok((await estimateTotalFee(asking, transfer)) > told)
+    const { l1Fee } = await opClient.request({ method: 'eth_getTransactionReceipt', params: [receipt.transactionHash] })
+    const [least, most] = [estimate, BigInt(l1Fee)].sort((a, b) => (a < b ? -1 : 1)) // L1's base fee moves a little
+    assert.ok(3n * (most - least) <= estimate, `estimated ${estimate}, paid ${BigInt(l1Fee)}`)
+    assert.ok((await estimateTotalFee(opClient, transfer)) > estimate)
   })
 
   await check('viem reads a revert', async () => {
-    const data = encodeFunctionData({ abi, functionName: 'transfer', args: [someone(), 1n] })
+    const data = encodeFunctionData({ abi, functionName: 'transfer', args: [randomAddress(), 1n] })
     const code = '0x5f5ffd'
-    const to = someone()
+    const to = randomAddress()
     await assert.rejects(
       client.call({ to, data, stateOverride: [{ address: to, code }], blockTag: 'pending' }), /revert/i)
   })
@@ -179,29 +179,29 @@ async function withEthers() {
   const wallet = new ethers.Wallet(ethersKey, provider)
 
   await check('ethers transfers', async () => {
-    const to = someone()
-    const took = []
+    const to = randomAddress()
+    const durations = []
     for (let turn = 1; turn <= rounds; turn++) {
       const nonce = await provider.getTransactionCount(wallet.address, 'pending')
-      const began = performance.now()
+      const startedAt = performance.now()
       const sent = await wallet.sendTransaction({ to, value: 7n, nonce })
       let receipt = null
       await until(async () => (receipt = await provider.getTransactionReceipt(sent.hash)), 'a receipt')
-      took.push(performance.now() - began)
+      durations.push(performance.now() - startedAt)
       assert.equal(receipt.status, 1)
       assert.equal(await provider.getBalance(to, 'pending'), 7n * BigInt(turn))
       assert.equal(await provider.getTransactionCount(wallet.address, 'pending'), nonce + 1)
     }
-    return { median_ms: Math.round(median(took)) }
+    return { median_ms: Math.round(median(durations)) }
   })
 
   await check('ethers waits', async () => {
     const plain = new ethers.JsonRpcProvider(url)
     const waiting = new ethers.Wallet(ethersKey, plain)
-    const detail = await timed(async (begin) => {
-      const to = someone()
-      const request = await waiting.populateTransaction({ to, value: 1n }) // it reads the newest block
-      begin()
+    const detail = await timed(async (startTimer) => {
+      const to = randomAddress()
+      const request = await waiting.populateTransaction({ to, value: 1n }) // reads the latest block, so it is not timed
+      startTimer()
       const sent = await waiting.sendTransaction(request)
       assert.equal((await sent.wait(1, 15_000)).status, 1)
       assert.equal(await plain.getBalance(to), 1n)
@@ -220,9 +220,9 @@ async function withEthers() {
       token, wallet)
     const contract = await (await factory.deploy()).waitForDeployment()
     const events = []
-    const listening = new ethers.Contract(await contract.getAddress(), contract.interface, socket)
-    await listening.on('Transfer', (from, to, amount) => events.push(amount))
-    const to = someone()
+    const subscribed = new ethers.Contract(await contract.getAddress(), contract.interface, socket)
+    await subscribed.on('Transfer', (from, to, amount) => events.push(amount))
+    const to = randomAddress()
     const sent = await contract.transfer(to, 321n)
     let receipt = null
     await until(async () => (receipt = await provider.getTransactionReceipt(sent.hash)), 'a receipt')

@@ -1,4 +1,4 @@
-// Sends and waits as an app does, with nothing set, and prints the time whenever it has a receipt:
+// Sends transfers with a client library's default settings, and prints the Unix time at which each receipt arrives:
 //
 //   node waits.mjs viem|wagmi|ethers URL KEY COUNT
 import { createConfig, waitForTransactionReceipt } from '@wagmi/core'

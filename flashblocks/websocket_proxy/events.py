@@ -1,0 +1,62 @@
+"""Events that the websocket-proxy's core takes as input."""
+
+from typing import Any
+
+from flashblocks.core_types import BaseEvent
+from flashblocks.wire.frames import RewindFrame
+
+Key = tuple[int, int]
+"""A flashblock's position in the stream: (block number, flashblock index)."""
+
+
+class FlashblockEvent(BaseEvent, frozen=True):
+    """A flashblock arrived from an upstream.
+
+    `epoch` is the leader epoch, or None if the stream has none. `block_hash` is the hash of the block up to this
+    flashblock; it is empty if the upstream's hashes are meaningless (no state roots). `parent_hash` is empty if
+    unknown. `item` is passed through untouched.
+    """
+
+    upstream: int
+    epoch: int | None
+    number: int
+    index: int
+    payload_id: bytes
+    parent_hash: bytes
+    block_hash: bytes
+    digest: bytes
+    item: Any = None
+    replay: bool = False
+    """Whether it arrived on a link opened to fill a gap, where frames of older epochs are expected."""
+    foreign: bool = False
+    """Whether it comes from a third-party stream, whose digest covers only the transactions."""
+    previous: Key | None = None
+    """The position of the preceding flashblock, if the stream provides it.
+
+    A block in between may never be streamed: the first block of a fork, which holds only deposits.
+    """
+
+    @property
+    def key(self) -> Key:
+        """The flashblock's position in the stream."""
+        return self.number, self.index
+
+
+class UpstreamUpEvent(BaseEvent, frozen=True):
+    """An upstream connected. `resumable` is whether it supports `?from=`."""
+
+    upstream: int
+    resumable: bool
+
+
+class UpstreamDownEvent(BaseEvent, frozen=True):
+    """An upstream disconnected."""
+
+    upstream: int
+
+
+class TickEvent(BaseEvent, frozen=True):
+    """The time given by `StreamMerger.next_tick_at` has come."""
+
+
+Event = FlashblockEvent | RewindFrame | UpstreamUpEvent | UpstreamDownEvent | TickEvent
