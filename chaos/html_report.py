@@ -117,7 +117,8 @@ def _stats_row(result: DrillResult) -> str:
 
 def _guarantee_badges(result: DrillResult) -> str:
     chips = [
-        f'<span class="badge {"pass" if held else "fail"}">{"✓" if held else "✗"} {number} {GUARANTEE_LABELS[number]}</span>'
+        f'<span class="badge {"pass" if held else "fail"}">'
+        f"{'✓' if held else '✗'} {number} {GUARANTEE_LABELS[number]}</span>"
         for number, held in guarantees_held(result).items()
     ]
     return f'<div class="guarantees">{"".join(chips)}</div>'

@@ -152,8 +152,7 @@ def run(options: argparse.Namespace, print_progress: Callable[[str], None]) -> i
     with drill_cluster(options.name, print_progress) as directory:
         soak_result, runner = asyncio.run(soak(ClusterClient(directory.endpoints), drill_options, print_progress))
     if soak_result.result.verdict != "pass":
-        print_progress(
-            f"history: {ResultStore(Path(f'soak-{os.getpid()}').absolute()).save(SOAK.name, runner.history, soak_result.result)}"
-        )
+        store = ResultStore(Path(f"soak-{os.getpid()}").absolute())
+        print_progress(f"history: {store.save(SOAK.name, runner.history, soak_result.result)}")
     print(pretty_json(soak_result).decode() if options.json else format_soak_result(soak_result))
     return 0 if soak_result.result.verdict == "pass" else EXIT_FAILED

@@ -205,7 +205,8 @@ class TimelineChart:
         lines = []
         for name, counts in bins.items():
             points = " ".join(
-                f"{window.x(window.begin + (position + 0.5) * width)},{LANE_PX - 1 - count / maximum * (LANE_PX - 3):.1f}"
+                f"{window.x(window.begin + (position + 0.5) * width)},"
+                f"{LANE_PX - 1 - count / maximum * (LANE_PX - 3):.1f}"
                 for position, count in enumerate(counts)
             )
             lines.append(f'<polyline class="load {name}" points="{points}"><title>{name}</title></polyline>')

@@ -91,8 +91,8 @@ def _interval_chart(timeline: Timeline) -> str:
         text = f"{_format_time(timeline.started_at + position * timeline.width_s)}: {each.flashblocks} flashblocks, "
         text += f"longest wait {each.longest_ms:.0f} ms, {each.findings} findings"
         parts.append(
-            f'<rect class="bar{over}" x="{x:.1f}" y="{BARS_BASE_PX - bar_height:.1f}" width="{max(1.0, width * 0.85):.1f}" '
-            f'height="{bar_height:.1f}"><title>{text}</title></rect>'
+            f'<rect class="bar{over}" x="{x:.1f}" y="{BARS_BASE_PX - bar_height:.1f}" '
+            f'width="{max(1.0, width * 0.85):.1f}" height="{bar_height:.1f}"><title>{text}</title></rect>'
         )
     parts.append(f'<text class="name" x="{LABEL_PX - 8}" y="18">{longest_ms:.0f} ms</text>')
     parts.append(f'<text x="{LABEL_PX}" y="{BARS_BASE_PX + 15}">{_format_time(timeline.started_at)}</text>')

@@ -8,19 +8,21 @@ from __future__ import annotations
 
 import msgspec
 
-from flashblocks.builder.core import (
+from flashblocks.builder.actions import (
     BuildBaseFlashblockAction,
-    BuilderCore,
-    BuildFailedEvent,
     BuildFlashblockAction,
     CancelJobAction,
+    PublishAction,
+    ScheduleTickAction,
+)
+from flashblocks.builder.core import BuilderCore
+from flashblocks.builder.events import (
+    BuildFailedEvent,
     CandidateBuiltEvent,
     Event,
     FlashblockCommittedEvent,
     GetPayloadEvent,
     PayloadAttributesEvent,
-    PublishAction,
-    ScheduleTickAction,
     TickEvent,
 )
 from flashblocks.builder.schedule import FlashblockTiming

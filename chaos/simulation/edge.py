@@ -33,8 +33,6 @@ from flashblocks.chaos.simulation.network import Network, ReconnectingLink
 from flashblocks.rpc_node.actions import (
     Action,
     BackfillAction,
-    BlockRef,
-    CanonicalBlockEvent,
     ExecuteAction,
     InvalidateAction,
     PublishAction,
@@ -43,6 +41,7 @@ from flashblocks.rpc_node.actions import (
     SealAction,
 )
 from flashblocks.rpc_node.decoding import event_from_frame
+from flashblocks.rpc_node.events import BlockRef, CanonicalBlockEvent
 from flashblocks.rpc_node.pending import PendingStateMachine
 from flashblocks.wire.frames import AnnounceGapFrame, FlashblockFrame, RewindFrame
 from flashblocks.wire.hexadecimal import data

@@ -30,7 +30,7 @@ from flashblocks.chaos.simulation.builder import SimulatedBuilder
 from flashblocks.chaos.simulation.cluster import NO_RECOVERY, ClusterParts, SimulationOptions
 from flashblocks.chaos.simulation.consensus import RaftVariant
 from flashblocks.chaos.simulation.evaluation import STALLED
-from flashblocks.conductor.events import PublishAction
+from flashblocks.conductor.actions import PublishAction
 from flashblocks.conductor.flashblock_router import FlashblockRouter
 from flashblocks.conductor.proposals import COMMIT_S_MAX, NOT_LEADER, seal_with_payload_command
 from flashblocks.conductor.publishing import Publisher
@@ -39,7 +39,8 @@ from flashblocks.replicated_state.state_machine import ApplyResult, OpenBlock, S
 from flashblocks.rollup_boost.block_registry import BlockRegistry
 from flashblocks.rollup_boost.block_state import BlockState
 from flashblocks.rollup_boost.events import EngineTarget
-from flashblocks.websocket_proxy.ordering import FlashblockEvent, OrderSettings, StreamMerger
+from flashblocks.websocket_proxy.events import FlashblockEvent
+from flashblocks.websocket_proxy.ordering import OrderSettings, StreamMerger
 from flashblocks.wire.engine import Envelope, ForkchoiceState, PayloadAttributes
 from flashblocks.wire.frames import FlashblockFrame, LeadershipFrame
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
