@@ -36,7 +36,10 @@ class _Build:
     """A flashblock that is built but not yet published."""
 
     def __init__(self, start: float, end: float, span: TraceContext, traced: Sequence[bytes]) -> None:
-        self.start, self.end, self.span, self.traced = start, end, span, traced
+        self.start = start
+        self.end = end
+        self.span = span
+        self.traced = traced
 
 
 class _PooledTransaction:
@@ -45,7 +48,8 @@ class _PooledTransaction:
     __slots__ = ("since", "traced")
 
     def __init__(self, since: float) -> None:
-        self.since, self.traced = since, False
+        self.since = since
+        self.traced = False
 
 
 class BuildTrace:
@@ -56,7 +60,8 @@ class BuildTrace:
     """
 
     def __init__(self, stages: StageRecorder, chain_id: int) -> None:
-        self._stages, self._chain_id = stages, chain_id
+        self._stages = stages
+        self._chain_id = chain_id
         self._arrivals: OrderedDict[bytes, _PooledTransaction] = OrderedDict()
         self._builds: OrderedDict[tuple[bytes, int], _Build] = OrderedDict()
         self._failover_left = 0
@@ -105,7 +110,8 @@ class BuildTrace:
         attributes = flashblock_attributes(number, index, payload_id, "ok") | {names.TRANSACTIONS: len(hashes)}
         span = stages.tracer.new_span_context(root)
         flashblock_context = flashblock_span(span)
-        name, span_end = f"{names.FLASHBLOCK} {index}", end + PROPAGATION_S
+        name = f"{names.FLASHBLOCK} {index}"
+        span_end = end + PROPAGATION_S
         stages.tracer.record_derived_span(
             root, flashblock_context, name, start, span_end, attributes | {names.STAGE: names.FLASHBLOCK}
         )
@@ -128,7 +134,8 @@ class BuildTrace:
             waiting = self._arrivals.get(tx_hash)
             if waiting is None:
                 continue
-            since, waiting.since = waiting.since, now
+            since = waiting.since
+            waiting.since = now
             # A transaction that arrived during the build has no pool wait.
             started = max(since, build.start)
             waiting.traced |= tx_hash in traced

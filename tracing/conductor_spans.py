@@ -43,7 +43,9 @@ class BlockTrace:
     """
 
     def __init__(self, stages: StageRecorder, chain_id: int, node: str, block_time_s: float = 2.0) -> None:
-        self._stages, self._chain_id, self._node = stages, chain_id, node
+        self._stages = stages
+        self._chain_id = chain_id
+        self._node = node
         self._lag = max(1, math.ceil(SETTLE_S / block_time_s))
         self._start_times: OrderedDict[int, float] = OrderedDict()
         self._builder_sampled: OrderedDict[int, bool] = OrderedDict()
@@ -106,9 +108,9 @@ class BlockTrace:
         if len(self._unrecorded) > BLOCKS_TRACKED_MAX:
             self._unrecorded.popitem(last=False)
         if node == self._node:
-            seal_began = request[2] if request is not None else now
-            self._stages.observe(names.SEAL, now - seal_began, root)
-            self._stages.tracer.record_stage(root, names.SEAL, seal_began, now, attributes)
+            seal_started = request[2] if request is not None else now
+            self._stages.observe(names.SEAL, now - seal_started, root)
+            self._stages.tracer.record_stage(root, names.SEAL, seal_started, now, attributes)
             if payload_id is None:  # no other conductor knows the trace of a fallback block
                 self._record_root(number, True)
 
@@ -130,7 +132,8 @@ class FailoverTrace:
     """Records each failover as consecutive spans, from the viewpoint of the new leader's conductor."""
 
     def __init__(self, stages: StageRecorder, chain_id: int) -> None:
-        self._stages, self._chain_id = stages, chain_id
+        self._stages = stages
+        self._chain_id = chain_id
         self._last_commit: float | None = None
         self._detected: float | None = None
         self._elected: float | None = None
@@ -139,7 +142,8 @@ class FailoverTrace:
         self._resumed: float | None = None
         # Times of: last commit, transfer start, loss of leadership.
         self._transfer: tuple[float, float, float | None] | None = None
-        self._leader, self._previous_leader = "", ""
+        self._leader = ""
+        self._previous_leader = ""
         self.on_finished: Callable[[dict[str, Any]], None] = lambda summary: None
         """Called after each failover with its epoch, cause, trace id, total duration and step durations."""
 
@@ -149,8 +153,10 @@ class FailoverTrace:
 
     def on_remote_claim(self, epoch: int, now: float, node: str = "") -> None:
         """Record another node's claim, and add the spans of a preceding local transfer to that failover's trace."""
-        lost, self._leader = self._leader, node or self._leader
-        transfer, self._transfer = self._transfer, None
+        lost = self._leader
+        self._leader = node or self._leader
+        transfer = self._transfer
+        self._transfer = None
         if transfer is None:
             return
         last_commit, started, ended = transfer
@@ -182,7 +188,8 @@ class FailoverTrace:
 
     def on_local_claim(self, epoch: int, now: float, node: str = "") -> None:
         """Record that this node's claim was committed. `node` is this node's name."""
-        self._previous_leader, self._leader = self._leader, node
+        self._previous_leader = self._leader
+        self._leader = node
         if self._elected is not None:
             self._claimed = (epoch, now)
 

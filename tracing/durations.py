@@ -26,7 +26,8 @@ BUCKETS_S = (0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.4, 0.8, 
 class _StageHistogram:
     def __init__(self) -> None:
         self.counts = [0] * (len(BUCKETS_S) + 1)
-        self.sum_s, self.created = 0.0, time.time()
+        self.sum_s = 0.0
+        self.created = time.time()
         self.exemplars: dict[int, tuple[int, float, float]] = {}  # bucket → (latest trace id, its duration, its time)
 
 
@@ -41,7 +42,8 @@ class StageDurations:
         if not isfinite(seconds):
             return
         seconds = seconds if seconds > 0 else 0.0
-        stage, bucket = self._stages[name], bisect_left(BUCKETS_S, seconds)
+        stage = self._stages[name]
+        bucket = bisect_left(BUCKETS_S, seconds)
         stage.counts[bucket] += 1
         stage.sum_s += seconds
         if exemplar is not None:

@@ -46,7 +46,8 @@ class PayloadTraces:
 
 def payload_key(params: Sequence[Any], response: Any) -> bytes:
     """Return the payload id or block hash that an Engine API call refers to, or b"" if there is none."""
-    first, started_id = params[0] if params else None, response.get("payloadId") if isinstance(response, dict) else None
+    first = params[0] if params else None
+    started_id = response.get("payloadId") if isinstance(response, dict) else None
     try:
         if started_id is not None:
             return to_bytes(started_id, PAYLOAD_ID_BYTES)

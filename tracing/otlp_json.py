@@ -32,8 +32,10 @@ class FileExporter:
     """
 
     def __init__(self, path: Path, size_bytes_max: int = FILE_SIZE_BYTES_MAX, files_max: int = FILES_KEPT_MAX) -> None:
-        self.path, self.dropped = path, 0
-        self._size_bytes_max, self._files_max = size_bytes_max, files_max
+        self.path = path
+        self.dropped = 0
+        self._size_bytes_max = size_bytes_max
+        self._files_max = files_max
         path.parent.mkdir(parents=True, exist_ok=True)
 
     def export(self, resource: Resource, spans: Sequence[SpanRecord]) -> SpanExportResult:

@@ -231,11 +231,14 @@ def _stage_spans(spans: Sequence[Span]) -> list[Span]:
 
 def _covered_s(spans: Sequence[Span], start: float = 0.0, until: float = math.inf) -> float:
     """Return the seconds between `start` and `until` during which at least one span was open."""
-    covered, reached = 0.0, start
+    covered = 0.0
+    reached = start
     for span in sorted(spans, key=lambda span: span.start):
-        begin, end = max(span.start, reached), min(span.end, until)
+        begin = max(span.start, reached)
+        end = min(span.end, until)
         if end > begin:
-            covered, reached = covered + end - begin, end
+            covered = covered + end - begin
+            reached = end
     return covered
 
 

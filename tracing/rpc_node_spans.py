@@ -16,7 +16,8 @@ class PendingTrace:
     """Records one rpc-node's spans for the flashblock stream. `sends` tracks the transactions submitted through it."""
 
     def __init__(self, stages: StageRecorder, sends: SendTrace) -> None:
-        self._stages, self._sends = stages, sends
+        self._stages = stages
+        self._sends = sends
         self._arrived: OrderedDict[bytes, float] = OrderedDict()
 
     def on_received(self, digest: bytes, now: float) -> None:

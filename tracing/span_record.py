@@ -57,7 +57,8 @@ class ExporterAdapter(SpanExporter):
     """Adapts the batch processor's records to either an SDK exporter or a `RecordExporter`."""
 
     def __init__(self, resource: Resource, exporter: Exporter) -> None:
-        self._resource, self._exporter = resource, exporter
+        self._resource = resource
+        self._exporter = exporter
 
     def export(self, spans: Sequence[Any]) -> SpanExportResult:
         """Export a batch of records, converting them to SDK spans if the exporter requires it."""

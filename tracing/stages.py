@@ -26,8 +26,10 @@ if TYPE_CHECKING:
     from flashblocks.wire.frames import FlashblockFrame
 
 BLOCK_ONLY_STAGES = frozenset((names.PUBLISH, names.PENDING, names.APPLY))
-"""Stages omitted from transaction traces: PUBLISH is too short to see, PENDING is covered by PRECONFIRM, and APPLY runs
-in every group, mostly after the transaction is preconfirmed.
+"""Stages omitted from transaction traces.
+
+PUBLISH is too short to see, PENDING is covered by PRECONFIRM, and APPLY runs in every group, mostly after the
+transaction is preconfirmed.
 """
 
 MESSAGING: dict[str, tuple[SpanKind, dict[str, Attribute]]] = {

@@ -112,7 +112,8 @@ class Tracer:
 
         `instance` defaults to this component's. `span_context` is a context allocated earlier by `new_span_context`.
         """
-        attributes, name = {**attributes, names.STAGE: stage}, f"{stage} {instance or self._group}"
+        attributes = {**attributes, names.STAGE: stage}
+        name = f"{stage} {instance or self._group}"
         return self._record(parent, span_context, name, start, end, attributes, kind, error, links)
 
     def record_root(

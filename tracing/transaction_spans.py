@@ -104,7 +104,8 @@ class SendTrace:
                 self._stages.observe(self._span_name, sent.end - sent.start, trace)
             if not recorded:
                 continue
-            left, slow_left = left - 1, slow_left - slow
+            left = left - 1
+            slow_left = slow_left - slow
             attributes: dict[str, Attribute] = {
                 names.BLOCK_NUMBER: number,
                 names.OUTCOME: "ok" if index is not None else "sealed without a flashblock",

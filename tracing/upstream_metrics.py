@@ -46,7 +46,8 @@ class UpstreamMetrics(Collector):
 
     def count(self, name: str, amount: float = 1, **labels: str) -> None:
         """Add to a counter."""
-        row, key = self._values[name], tuple(sorted(labels.items()))
+        row = self._values[name]
+        key = tuple(sorted(labels.items()))
         row[key] = row.get(key, 0) + amount
 
     def set_count(self, name: str, amount: float, **labels: str) -> None:

@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 import os
 from pathlib import Path
-from typing import Any
+from typing import Annotated, Any
 
 import msgspec
 import orjson
+from msgspec import Meta
 
 from flashblocks.actors.component.clock import schedule_time
+from flashblocks.actors.component.options import Group, Host, LogLevel, Name
 from flashblocks.actors.links.jsonrpc.server import Method, RpcServer
 from flashblocks.execution.block.genesis_files import read_genesis
 from flashblocks.execution.rpc.arguments import parse_proof_keys
@@ -19,6 +21,7 @@ from flashblocks.execution.rpc.proofs import account_proof
 from flashblocks.execution.rpc.serialization import block_json, included_transaction_json, receipts_json
 from flashblocks.l1.chain import L1Block, L1Chain, L1TransactionRejected
 from flashblocks.l1.headers import BALANCE_WEI, BASE_FEE_WEI, BLOCK_TIME_S, CHAIN_ID, GAS_LIMIT, SEED
+from flashblocks.tracing.logs import Logger
 from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes, to_int
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 
@@ -29,23 +32,27 @@ TRANSACTIONS_FILE = "l1.jsonl"
 class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Options of the simulated L1."""
 
-    name: str = "l1"
-    group: int = 0
-    host: str = "127.0.0.1"
-    data_dir: str = ""
-    log_level: str = "info"
-    genesis_path: str
-    """The rollup's genesis: L1's first block has its time."""
-    port: int = 8500
-    block_time_s: int = BLOCK_TIME_S
-    seed: str = SEED
+    name: Name = "l1"
+    group: Group = 0
+    host: Host = "127.0.0.1"
+    data_dir: Annotated[
+        str, Meta(description="Directory for the stored L1 transactions and logs; empty stores nothing")
+    ] = ""
+    log_level: LogLevel = "info"
+    genesis_path: Annotated[
+        str, Meta(description="Path to the rollup's genesis file, whose timestamp L1's first block gets")
+    ]
+    port: Annotated[int, Meta(description="Port of the JSON-RPC API")] = 8500
+    block_time_s: Annotated[int, Meta(description="Time between L1 blocks, in seconds")] = BLOCK_TIME_S
+    seed: Annotated[str, Meta(description="Seed from which the L1 block hashes are derived")] = SEED
 
 
 class L1:
     """The only node of the simulated L1."""
 
-    def __init__(self, settings: Settings, log: Any) -> None:
-        self.settings, self._log = settings, log
+    def __init__(self, settings: Settings, log: Logger) -> None:
+        self.settings = settings
+        self._log = log
         genesis = read_genesis(settings.genesis_path, with_state=False)
         self._file = Path(settings.data_dir) / TRANSACTIONS_FILE if settings.data_dir else None
         genesis_time = to_int(genesis.get("timestamp"), "timestamp")

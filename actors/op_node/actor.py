@@ -28,6 +28,7 @@ from flashblocks.op_node.core import OpNodeCore
 from flashblocks.op_node.events import HeadInvalidatedEvent
 from flashblocks.op_node.l1 import SimulatedL1, read_origin
 from flashblocks.op_node.rollup import RollupConfig, read_rollup_json, rollup_config_from_genesis
+from flashblocks.tracing.logs import Logger
 from flashblocks.wire.files import parse_uint, read_json
 from flashblocks.wire.hexadecimal import to_int
 
@@ -38,11 +39,12 @@ class OpNode:
     def __init__(
         self,
         settings: Settings,
-        log: Any,
+        log: Logger,
         platform: Platform = REAL_PLATFORM,
         chain: tuple[RollupConfig, SimulatedL1] | None = None,
     ) -> None:
-        self.settings, self.log = settings, log
+        self.settings = settings
+        self.log = log
         config, l1 = chain or load_chain(settings)
         auto_start = not settings.sequencer_stopped and not settings.conductor_enabled
         self.core = OpNodeCore(config, l1, settings.sealing_duration_ms / 1000, auto_start)
@@ -110,7 +112,8 @@ class OpNode:
 
     def status(self) -> dict[str, Any]:
         """Return the role, the head and the sequencer phase, for `flashblocks status`."""
-        core, head = self.core, self.core.head
+        core = self.core
+        head = self.core.head
         return {
             "component": "op-node",
             "name": self.settings.name,

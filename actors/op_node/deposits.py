@@ -19,6 +19,7 @@ from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, Rp
 from flashblocks.op_node.deposits import DepositRejected, UserDeposit
 from flashblocks.op_node.events import DepositAddedEvent
 from flashblocks.op_node.l1 import SimulatedL1
+from flashblocks.tracing.logs import Logger
 from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes, to_int
 
 DEPOSITS_FILE = "deposits.jsonl"
@@ -39,9 +40,13 @@ class DepositRegistry:
         data_dir: str,
         beat_time: Callable[[], float],
         dispatch: Callable[[DepositAddedEvent], None],
-        log: Any,
+        log: Logger,
     ) -> None:
-        self._l1, self._peers, self._beat_time, self._dispatch, self._log = l1, peers, beat_time, dispatch, log
+        self._l1 = l1
+        self._peers = peers
+        self._beat_time = beat_time
+        self._dispatch = dispatch
+        self._log = log
         self._path = Path(data_dir) / DEPOSITS_FILE if data_dir else None
 
     def load(self) -> None:
@@ -74,7 +79,8 @@ class DepositRegistry:
 
     async def inject(self, deposit: UserDeposit) -> dict[str, Any]:
         """Add a new deposit to a future L1 block and send it to every peer. Raises DepositRejected."""
-        number, deposit_id = self._l1.next_deposit_block(self._beat_time()), token_bytes(DEPOSIT_ID_BYTES)
+        number = self._l1.next_deposit_block(self._beat_time())
+        deposit_id = token_bytes(DEPOSIT_ID_BYTES)
         self._store(number, deposit_id, deposit)
         obj = _to_json(number, deposit_id, deposit)
         notified = await asyncio.gather(*(self._send_to_peer(peer, obj) for peer in self._peers))

@@ -17,46 +17,54 @@ from flashblocks.actors.links.jsonrpc.execution_peers import PayloadBackfill
 from flashblocks.actors.links.platform import Platform
 from flashblocks.actors.op_node.gossip import Gossip
 from flashblocks.actors.op_node.trace import OpNodeTrace
-from flashblocks.op_node.core import OpNodeCore
-from flashblocks.op_node.driver import (
+from flashblocks.op_node.actions import (
+    Action,
+    CancelStepAction,
+    CheckLeaderAction,
     CommitPayloadAction,
+    FetchPayloadAction,
+    ImportPayloadAction,
     InsertPayloadAction,
-    NoOpenBlock,
-    OpenBlock,
+    LogUncommittedAction,
+    LookUpBlockHashAction,
     QueryOpenBlockAction,
+    RefreshHeadAction,
+    Request,
+    RespondAction,
+    ScheduleTickAction,
     SealBlockAction,
     SequencerStep,
     StartBuildAction,
 )
+from flashblocks.op_node.core import OpNodeCore
+from flashblocks.op_node.driver import NoOpenBlock, OpenBlock
 from flashblocks.op_node.events import (
-    Action,
-    CancelStepAction,
-    CheckLeaderAction,
     DepositsForcedEvent,
     Event,
-    FetchPayloadAction,
-    ImportPayloadAction,
-    LogUncommittedAction,
-    LookUpBlockHashAction,
     PayloadReceivedEvent,
-    RefreshHeadAction,
-    Request,
     RequestFailedEvent,
     RequestSucceededEvent,
-    RespondAction,
     RewindEvent,
-    ScheduleTickAction,
     StartRequestedEvent,
     StopRequestedEvent,
     TickEvent,
 )
 from flashblocks.op_node.references import L2BlockRef, block_ref_from_json, block_ref_from_payload
+from flashblocks.tracing.logs import Logger
 from flashblocks.wire.base_time import is_muted_empty_block
 from flashblocks.wire.engine import Envelope, PayloadAttributes
 from flashblocks.wire.hexadecimal import WireError, quantity, to_bytes, to_int
 
 CONDUCTOR_QUERY_S_MAX = 0.5
 NOT_FOUND_CODE = -32601
+STEP_LABELS: dict[type[SequencerStep], str] = {
+    QueryOpenBlockAction: "AskOpenBlock",
+    StartBuildAction: "StartBuild",
+    SealBlockAction: "SealBlock",
+    CommitPayloadAction: "Commit",
+    InsertPayloadAction: "Insert",
+}
+"""Values of the `step` label of `op_node_sequencer_steps`. Dashboards depend on them."""
 Headers = dict[str, str] | None
 
 
@@ -73,12 +81,18 @@ class OpNodeDriver:
         platform: Platform,
         trace: OpNodeTrace,
         registry: CollectorRegistry,
-        log: Any,
+        log: Logger,
     ) -> None:
-        self.core, self.engine, self.log = core, engine, log
+        self.core = core
+        self.engine = engine
+        self.log = log
         self.tasks = Tasks()
-        self._conductor, self._backfill, self._gossip, self._trace = conductor, backfill, gossip, trace
-        self._beat_time, self._reach_fault_point = platform.schedule_time, platform.fault_point
+        self._conductor = conductor
+        self._backfill = backfill
+        self._gossip = gossip
+        self._trace = trace
+        self._beat_time = platform.schedule_time
+        self._reach_fault_point = platform.fault_point
         self._tokens = itertools.count(1)
         self._pending_calls: dict[int, tuple[asyncio.Future[RespondAction], Headers]] = {}
         self._step: asyncio.Task[Any] | None = None
@@ -184,7 +198,7 @@ class OpNodeDriver:
         headers = self._trace.on_step_started(step)
         event = await self._try_request(step, headers)
         error = event.error if isinstance(event, RequestFailedEvent) else None
-        self._steps.labels(type(step).__name__, "done" if error is None else "failed").inc()
+        self._steps.labels(STEP_LABELS[type(step)], "done" if error is None else "failed").inc()
         self._trace.on_step_finished(step, time.perf_counter() - started, error)
         self.dispatch(event)
 

@@ -6,6 +6,7 @@ import asyncio
 from typing import Any
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
+from flashblocks.tracing.logs import Logger
 from flashblocks.wire.engine import Envelope
 
 PEER_CALL_S_MAX = 5.0
@@ -14,8 +15,9 @@ PEER_CALL_S_MAX = 5.0
 class Gossip:
     """Sends each block to each peer once. A peer that misses a block fetches it when the next one arrives."""
 
-    def __init__(self, peers: list[RpcClient], log: Any) -> None:
-        self._peers, self._log = peers, log
+    def __init__(self, peers: list[RpcClient], log: Logger) -> None:
+        self._peers = peers
+        self._log = log
 
     async def send(self, envelope: Envelope) -> None:
         """Send a committed block to all peers concurrently."""

@@ -44,9 +44,14 @@ class OpNodeRpc:
         beat_time: Callable[[], float],
         status: Callable[[], dict[str, Any]],
     ) -> None:
-        self._settings, self._driver, self._core = settings, driver, driver.core
+        self._settings = settings
+        self._driver = driver
+        self._core = driver.core
         self._config = driver.core.config.to_json()
-        self._engine, self._deposits, self._beat_time, self._status = engine, deposits, beat_time, status
+        self._engine = engine
+        self._deposits = deposits
+        self._beat_time = beat_time
+        self._status = status
 
     def methods(self) -> dict[str, Method]:
         """Return the handlers by method name, for `RpcServer`."""
@@ -146,10 +151,14 @@ class OpNodeRpc:
 
     async def sync_status(self) -> dict[str, Any]:
         """Return the L1 and L2 heads in upstream op-node's format."""
-        head, labels, chain = self._core.head, self._core.labels, self._core.l1
+        head = self._core.head
+        labels = self._core.labels
+        chain = self._core.l1
         if head is None:
             raise RpcError(SERVER_ERROR, "the engine's head is not known yet")
-        l1, unsafe, safe = _l1_ref(chain.head(self._beat_time())), head.to_json(), labels.safe.to_json()
+        l1 = _l1_ref(chain.head(self._beat_time()))
+        unsafe = head.to_json()
+        safe = labels.safe.to_json()
         finalized_l1 = _l1_ref(chain.block(labels.finalized.l1_origin.number))
         return {
             "current_l1": l1,

@@ -2,38 +2,85 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 import msgspec
+from msgspec import Meta
+
+from flashblocks.actors.component.options import Group, Host, LogLevel, Name
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Options of op-node."""
 
-    name: str
-    group: int = 0
-    host: str = "127.0.0.1"
-    data_dir: str = ""
-    log_level: str = "info"
-    jwt_secret_path: str = ""
-    operator_addresses: list[str] = []
-    """Who may command from other machines without a token of the JWT secret; `*`: everybody."""
-    genesis_path: str
-    genesis_hash: str = ""
-    """Hash of the genesis block; read from chain.json beside the genesis file where it is not given."""
-    rpc_port: int = 9545
-    engine_url: str
-    conductor_url: str = ""
-    peer_urls: list[str] = []
-    """RPC of other groups' execution clients, for blocks that no conductor has any more."""
-    peer_op_node_urls: list[str] = []
-    """RPC of the other groups' op-nodes: they are the peers of `opp2p_peerStats`, and told of injected deposits."""
-    gossip: bool = False
-    """Whether the peers are handed every block of ours: our conductors do that, upstream's leave it to the op-nodes."""
-    block_time_s: int = 2
-    sealing_duration_ms: int = 50
-    rewindable: bool = False
-    """A development chain that is taken back and goes on at today's time, instead of making up for what it lost."""
-    sequencer_stopped: bool = True
-    conductor_enabled: bool = True
-    conductor_rpc_timeout_ms: int = 1000
-    l1_seed: str = "flashblocks"
-    """What the simulated L1 is made of; the same on every op-node of a chain."""
+    name: Name
+    group: Group = 0
+    host: Host = "127.0.0.1"
+    data_dir: Annotated[
+        str, Meta(description="Directory for injected deposits, logs and traces; empty stores nothing")
+    ] = ""
+    log_level: LogLevel = "info"
+    jwt_secret_path: Annotated[
+        str,
+        Meta(
+            description="Path to the JWT secret for calls to the engine, the conductor and peers, and for remote "
+            "operator calls; empty sends no token"
+        ),
+    ] = ""
+    operator_addresses: Annotated[
+        list[str],
+        Meta(description="Remote IP addresses or networks that may call operator methods without a JWT; * allows all"),
+    ] = []
+    genesis_path: Annotated[str, Meta(description="Path to the chain's genesis file or rollup.json")]
+    genesis_hash: Annotated[
+        str, Meta(description="Hash of the genesis block; empty reads it from chain.json next to the genesis file")
+    ] = ""
+    rpc_port: Annotated[int, Meta(description="Port of the JSON-RPC API")] = 9545
+    engine_url: Annotated[str, Meta(description="Engine API URL of rollup-boost or of an execution client")]
+    conductor_url: Annotated[
+        str, Meta(description="JSON-RPC URL of this group's conductor; may be empty if the conductor is disabled")
+    ] = ""
+    peer_urls: Annotated[
+        list[str],
+        Meta(
+            description="JSON-RPC URLs of the other groups' execution clients, for fetching blocks that the "
+            "conductors no longer have"
+        ),
+    ] = []
+    peer_op_node_urls: Annotated[
+        list[str],
+        Meta(
+            description="JSON-RPC URLs of the other groups' op-nodes, which receive injected deposits and are counted "
+            "by opp2p_peerStats"
+        ),
+    ] = []
+    gossip: Annotated[
+        bool,
+        Meta(
+            description="Send every sequenced block to the peer op-nodes; needed only with upstream's op-conductor, "
+            "which does not distribute blocks"
+        ),
+    ] = False
+    block_time_s: Annotated[int, Meta(description="Time between blocks, in seconds; a rollup.json overrides it")] = 2
+    sealing_duration_ms: Annotated[
+        int, Meta(description="How long before its timestamp a block is sealed, in milliseconds")
+    ] = 50
+    rewindable: Annotated[
+        bool,
+        Meta(
+            description="Development chain: after a rewind or a pause, continue at the current time instead of "
+            "building the missed blocks"
+        ),
+    ] = False
+    sequencer_stopped: Annotated[
+        bool, Meta(description="Wait for admin_startSequencer before building blocks; always the case with a conductor")
+    ] = True
+    conductor_enabled: Annotated[
+        bool, Meta(description="Let the conductor control leadership and commit every block before it is inserted")
+    ] = True
+    conductor_rpc_timeout_ms: Annotated[
+        int, Meta(description="Timeout for calls to the conductor, in milliseconds")
+    ] = 1000
+    l1_seed: Annotated[
+        str, Meta(description="Seed of the simulated L1; must be the same on every op-node of a chain")
+    ] = "flashblocks"

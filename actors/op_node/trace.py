@@ -7,7 +7,7 @@ import time
 from opentelemetry.trace import SpanKind
 
 from flashblocks.actors.links.jsonrpc.caller import CALLER
-from flashblocks.op_node.driver import (
+from flashblocks.op_node.actions import (
     CommitPayloadAction,
     InsertPayloadAction,
     QueryOpenBlockAction,
@@ -40,7 +40,8 @@ class OpNodeTrace:
     """Records the spans of one op-node. Blocks are sequenced one at a time, so steps belong to the latest trace."""
 
     def __init__(self, chain_id: int, stages: StageRecorder) -> None:
-        self.stages, self._chain_id = stages, chain_id
+        self.stages = stages
+        self._chain_id = chain_id
         self._root: TraceContext | None = None
         self._is_muted = False
         """Whether the current block is untraced. Of the empty 200 ms blocks, only one every two seconds is traced."""

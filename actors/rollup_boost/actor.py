@@ -24,38 +24,41 @@ from flashblocks.actors.rollup_boost.clients import ClientCalls, UpstreamClient
 from flashblocks.actors.rollup_boost.engine import EngineProxy
 from flashblocks.actors.rollup_boost.metrics import METRICS_PREFIX, MissingFlashblocksMeter, create_metrics
 from flashblocks.actors.rollup_boost.settings import Settings, build_core_config, load_secrets
-from flashblocks.rollup_boost.core import RollupBoostCore
-from flashblocks.rollup_boost.events import (
+from flashblocks.rollup_boost.actions import (
     Action,
     ApplyFlashblockAction,
-    ApplyResultEvent,
-    BlockSealedEvent,
     BuildFallbackFlashblockAction,
-    ClientConnectionEvent,
-    ConductorDisconnectedEvent,
-    EngineTarget,
-    Event,
-    ExecutionModeSetEvent,
     FetchClientPayloadsAction,
-    FlashblockCommittedEvent,
-    FlashblockRejectedEvent,
     ForwardForkchoiceAction,
     IncrementCounterAction,
-    LeadershipEvent,
     PublishFlashblockAction,
     RequestResendAction,
     ResumeBuilderAction,
     ReturnClientPayloadAction,
     ReturnEnvelopeAction,
-    RewindEvent,
     ScheduleTickAction,
     SetHealthAction,
     StopBuilderJobAction,
     SubmitFlashblockAction,
+)
+from flashblocks.rollup_boost.core import RollupBoostCore
+from flashblocks.rollup_boost.events import (
+    ApplyResultEvent,
+    BlockSealedEvent,
+    ClientConnectionEvent,
+    ConductorDisconnectedEvent,
+    EngineTarget,
+    Event,
+    ExecutionModeSetEvent,
+    FlashblockCommittedEvent,
+    FlashblockRejectedEvent,
+    LeadershipEvent,
+    RewindEvent,
     TickEvent,
 )
 from flashblocks.rollup_boost.health import HEALTHY, STATUS_TEXTS
 from flashblocks.rollup_boost.selection import ExecutionMode
+from flashblocks.tracing.logs import Logger
 from flashblocks.tracing.upstream_metrics import version_info
 from flashblocks.wire.frames import (
     CommittedFrame,
@@ -90,8 +93,10 @@ UNAUTHENTICATED_METHODS = frozenset(
 class RollupBoost:
     """One rollup-boost process: its servers and clients, and the core that they drive."""
 
-    def __init__(self, settings: Settings, log: Any, platform: Platform = REAL_PLATFORM) -> None:
-        self.settings, self._log, self._beat_time = settings, log, platform.schedule_time
+    def __init__(self, settings: Settings, log: Logger, platform: Platform = REAL_PLATFORM) -> None:
+        self.settings = settings
+        self._log = log
+        self._beat_time = platform.schedule_time
         secrets = load_secrets(settings)
         self.core = RollupBoostCore(build_core_config(settings))
         self.metrics = create_metrics()
@@ -186,7 +191,8 @@ class RollupBoost:
         )
         self._timer: asyncio.TimerHandle | None = None
         self._missing_flashblocks = MissingFlashblocksMeter(self.metrics)
-        self._reported_health, self._health_sent_at = self.core.health, 0.0
+        self._reported_health = self.core.health
+        self._health_sent_at = 0.0
         self.metrics.gauge("execution_mode", self.core.mode.gauge_value)
 
     async def start(self) -> None:

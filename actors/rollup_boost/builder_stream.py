@@ -30,7 +30,7 @@ class ConnectionTimeouts(msgspec.Struct, frozen=True):
 
 
 class BuilderStream:
-    """Converts the builder's messages into events for `dispatch`, and calls `on_link(up)` when the connection changes."""
+    """Converts the builder's messages into events for `dispatch`. Calls `on_link(up)` on connection changes."""
 
     def __init__(
         self,
@@ -42,9 +42,13 @@ class BuilderStream:
         timeouts: ConnectionTimeouts,
         tasks: Tasks,
     ) -> None:
-        self._url, self._frame_client = url, frame_client
-        self._dispatch, self._on_link, self._metrics = dispatch, on_link, metrics
-        self._timeouts, self._tasks = timeouts, tasks
+        self._url = url
+        self._frame_client = frame_client
+        self._dispatch = dispatch
+        self._on_link = on_link
+        self._metrics = metrics
+        self._timeouts = timeouts
+        self._tasks = tasks
         self._json_decoder = ExternalStreamDecoder()
         self._malformed = 0
         self._resending = False
@@ -69,7 +73,8 @@ class BuilderStream:
             return
         self._resending = True
         try:
-            old, self._link = self._link, self._new_link()
+            old = self._link
+            self._link = self._new_link()
             await old.close()
             self._malformed = 0
             await self._link.start()

@@ -13,9 +13,9 @@ from typing import Any, NamedTuple
 import msgpack
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
+from flashblocks.rollup_boost.actions import ApplyFlashblockAction
 from flashblocks.rollup_boost.core import RollupBoostCore
 from flashblocks.rollup_boost.events import (
-    ApplyFlashblockAction,
     ApplyResultEvent,
     ApplyStatus,
     EngineTarget,
@@ -24,6 +24,7 @@ from flashblocks.rollup_boost.events import (
     HeadPolledEvent,
 )
 from flashblocks.tracing import names
+from flashblocks.tracing.logs import Logger
 from flashblocks.tracing.stages import StageRecorder
 from flashblocks.tracing.upstream_metrics import UpstreamMetrics
 from flashblocks.wire.assembly import assemble
@@ -60,7 +61,8 @@ class UpstreamClient:
     """RPC client for one execution client behind rollup-boost: the builder or the fallback EL."""
 
     def __init__(self, target: EngineTarget, rpc: RpcClient) -> None:
-        self.target, self.rpc = target, rpc
+        self.target = target
+        self.rpc = rpc
         self.is_external = False
 
     async def close(self) -> None:
@@ -149,7 +151,8 @@ class UpstreamClient:
 
     async def new_payload(self, envelope: Envelope) -> Any:
         """Call engine_newPayload in the version for the block's fork: V4 if it has a withdrawals root (Isthmus)."""
-        payload, root = envelope.payload.to_json(), data(envelope.parent_beacon_block_root)
+        payload = envelope.payload.to_json()
+        root = data(envelope.parent_beacon_block_root)
         if envelope.payload.withdrawals_root is None:
             return await self.rpc.call("engine_newPayloadV3", payload, [], root)
         return await self.rpc.call("engine_newPayloadV4", payload, [], root, [])
@@ -158,7 +161,8 @@ class UpstreamClient:
 def _decode_apply_result(raw: bytes) -> ApplyResult:
     try:
         response = msgpack.unpackb(raw)
-        expected_index, error = response.get("expected_index") or 0, response.get("error") or ""
+        expected_index = response.get("expected_index") or 0
+        error = response.get("error") or ""
         return ApplyResult(
             ApplyStatus(response["status"]), int(expected_index), str(error), bytes(response.get("found") or b"")
         )
@@ -176,19 +180,25 @@ class ClientCalls:
         dispatch: Callable[[Event], object],
         stages: StageRecorder,
         metrics: UpstreamMetrics,
-        log: Any,
+        log: Logger,
     ) -> None:
-        self._clients, self._core, self._dispatch = clients, core, dispatch
-        self._stages, self._metrics, self._log = stages, metrics, log
+        self._clients = clients
+        self._core = core
+        self._dispatch = dispatch
+        self._stages = stages
+        self._metrics = metrics
+        self._log = log
 
     async def apply(self, apply: ApplyFlashblockAction) -> None:
         """Have a client execute a flashblock, and dispatch the result."""
-        frame, client = apply.frame, self._clients[apply.target]
+        frame = apply.frame
+        client = self._clients[apply.target]
         started = time.perf_counter()
         result = await client.apply(
             frame, lambda: self._assemble_prefix(apply.payload_id, frame), apply.execution_result
         )
-        took_s, ended = time.perf_counter() - started, time.time()
+        took_s = time.perf_counter() - started
+        ended = time.time()
         self._metrics.observe("flashblocks_apply_duration_seconds", took_s, target=apply.target.value)
         self._dispatch(
             ApplyResultEvent(

@@ -14,23 +14,27 @@ from typing import Any
 from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.rollup_boost.clients import NO_RESPONSE_ERROR_CODE, UpstreamClient
+from flashblocks.rollup_boost.actions import (
+    FetchClientPayloadsAction,
+    ForwardForkchoiceAction,
+    ReturnClientPayloadAction,
+    ReturnEnvelopeAction,
+)
 from flashblocks.rollup_boost.events import (
     ApplyStatus,
     ClientPayloadsEvent,
     EngineCallFinishedEvent,
     EngineTarget,
     Event,
-    FetchClientPayloadsAction,
     ForkchoiceUpdatedEvent,
-    ForwardForkchoiceAction,
     GetPayloadEvent,
     PayloadIdReceivedEvent,
-    ReturnClientPayloadAction,
-    ReturnEnvelopeAction,
 )
 from flashblocks.rollup_boost.selection import PayloadCandidate, PayloadSource
 from flashblocks.tracing import names
 from flashblocks.tracing.engine_calls import payload_key
+from flashblocks.tracing.logs import Logger
+from flashblocks.tracing.upstream_metrics import UpstreamMetrics
 from flashblocks.wire.base_time import is_muted_empty_block
 from flashblocks.wire.engine import (
     INVALID_PAYLOAD_ATTRIBUTES,
@@ -82,7 +86,10 @@ class _Payload:
     """A getPayload result: an envelope assembled from flashblocks, or a client's raw JSON response."""
 
     def __init__(self, source: PayloadSource, envelope: Envelope | None, raw: Any, flashblocks: int) -> None:
-        self.source, self.envelope, self.raw, self.flashblocks = source, envelope, raw, flashblocks
+        self.source = source
+        self.envelope = envelope
+        self.raw = raw
+        self.flashblocks = flashblocks
 
 
 class EngineProxy:
@@ -105,12 +112,18 @@ class EngineProxy:
         dispatch: Dispatch,
         spawn: Spawn,
         on_served: OnServed,
-        log: Any,
-        metrics: Any,
+        log: Logger,
+        metrics: UpstreamMetrics,
         has_executed: Callable[[EngineTarget, bytes], bool | None] = lambda target, block_hash: None,
     ) -> None:
-        self._l2, self._builder, self._on_served, self._has_executed = l2, builder, on_served, has_executed
-        self._dispatch, self._spawn, self._log, self._metrics = dispatch, spawn, log, metrics
+        self._l2 = l2
+        self._builder = builder
+        self._on_served = on_served
+        self._has_executed = has_executed
+        self._dispatch = dispatch
+        self._spawn = spawn
+        self._log = log
+        self._metrics = metrics
         self._tokens = itertools.count(1)
         self._pending_payloads: dict[int, asyncio.Future[_Payload]] = {}
         self._forwards: dict[int, ForwardForkchoiceAction] = {}
@@ -138,7 +151,8 @@ class EngineProxy:
             raise RpcError(METHOD_NOT_FOUND, f"the method {method} does not exist/is not available")
         if method in MIRRORED_METHODS:
             self._spawn(self._call_builder_or_none(method, params))
-        started, labels = time.perf_counter(), {"span_kind": "client", "target": "l2", "status": "error"}
+        started = time.perf_counter()
+        labels = {"span_kind": "client", "target": "l2", "status": "error"}
         if method in MIRRORED_METHODS:
             labels["method"] = method  # other method names are caller-controlled, so they are not used as labels
         try:
@@ -194,7 +208,8 @@ class EngineProxy:
         async def timed(*params: Any) -> Any:
             if not least <= len(params) <= most:
                 raise RpcError(INVALID_PARAMS, f"wrong number of arguments for {span}")
-            started, labels = time.perf_counter(), {"span_kind": "server", "status": "error"}
+            started = time.perf_counter()
+            labels = {"span_kind": "server", "status": "error"}
             response = None
             try:
                 response = await method(*params)
@@ -204,7 +219,8 @@ class EngineProxy:
                 labels["code"] = str(error.code)
                 raise
             finally:
-                took_s, now = time.perf_counter() - started, time.time()
+                took_s = time.perf_counter() - started
+                now = time.time()
                 self._metrics.observe(f"{span}_duration", took_s, **labels)
                 error_text = None if labels["status"] == "ok" else "error"
                 if span in SPANS:
@@ -226,7 +242,8 @@ class EngineProxy:
         to_builder = forward.to_builder
         if forward.payload_id != identifier and forward.attributes is not None:
             self._log.info("resuming open block", payload_id=data(forward.payload_id), **_trace_headers())
-            identifier, attributes = forward.payload_id, forward.attributes.to_json()
+            identifier = forward.payload_id
+            attributes = forward.attributes.to_json()
         if to_builder and identifier:
             self._updates[identifier] = [state, attributes], CALLER.get().traceparent
             while len(self._updates) > UPDATES_KEPT_MAX:
@@ -298,7 +315,9 @@ class EngineProxy:
         client_id = to_bytes(identifier, 8, "payloadId")
         token = next(self._tokens)
         future: asyncio.Future[_Payload] = asyncio.get_running_loop().create_future()
-        self._pending_payloads[token], self._versions[token], self.payload_version = future, version, version
+        self._pending_payloads[token] = future
+        self._versions[token] = version
+        self.payload_version = version
         try:
             self._dispatch(GetPayloadEvent(token, client_id))
             async with asyncio.timeout(GET_PAYLOAD_S_MAX):

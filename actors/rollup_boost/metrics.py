@@ -62,7 +62,8 @@ class MissingFlashblocksMeter:
     """Upstream's missing-flashblocks metrics: how many fewer flashblocks a block has than the largest so far."""
 
     def __init__(self, metrics: UpstreamMetrics) -> None:
-        self._metrics, self._max_flashblocks = metrics, 0
+        self._metrics = metrics
+        self._max_flashblocks = 0
 
     def record(self, flashblocks: int) -> None:
         """Record the number of flashblocks in a block that getPayload returned."""

@@ -81,8 +81,10 @@ class L1Chain:
         seed: str = SEED,
         stored: Mapping[int, Sequence[bytes]] | None = None,
     ) -> None:
-        self.state, self._seed = genesis_state(), seed.encode()
-        self._block_time_s, self._stored = block_time_s, dict(stored or {})
+        self.state = genesis_state()
+        self._seed = seed.encode()
+        self._block_time_s = block_time_s
+        self._stored = dict(stored or {})
         self.blocks = [self._build_block(bytes(32), 0, genesis_time, ())]
         self.pending: list[Transaction] = []
         self.nonces: dict[bytes, int] = {}

@@ -26,10 +26,12 @@ WORD: Final = 32
 
 def deposit_log(transaction: Transaction, gas_left: int = DEPOSITS_GAS_MAX) -> Log | None:
     """Return the deposit event of a transaction to the portal, minting its value. Return None if it reverts."""
-    sender, minted = transaction.sender, transaction.value
+    sender = transaction.sender
+    minted = transaction.value
     if not transaction.data and gas_left >= RECEIVE_GAS:
         return encode_deposit_log(sender, sender, minted, minted, RECEIVE_GAS, b"")
-    words, selector = transaction.data[4:], transaction.data[:4]
+    words = transaction.data[4:]
+    selector = transaction.data[:4]
     if selector != DEPOSIT_SELECTOR or len(words) < 6 * WORD:
         return None
     to, value, gas, creates, offset = (int.from_bytes(words[at : at + WORD], "big") for at in range(0, 5 * WORD, WORD))

@@ -12,42 +12,40 @@ from __future__ import annotations
 from collections import deque
 from typing import Any, Final
 
-from flashblocks.op_node.deposits import DepositRejected
-from flashblocks.op_node.driver import (
-    PREFIX_MISMATCH,
-    CommitPayloadAction,
-    InsertPayloadAction,
-    Phase,
-    QueryOpenBlockAction,
-    SealBlockAction,
-    SequencerDriver,
-    SequencerStep,
-    StartBuildAction,
-    StartRejected,
-)
-from flashblocks.op_node.events import (
+from flashblocks.core_types import BaseAction
+from flashblocks.op_node.actions import (
     Action,
     CancelStepAction,
     CheckLeaderAction,
+    CommitPayloadAction,
+    FetchPayloadAction,
+    ImportPayloadAction,
+    InsertPayloadAction,
+    LogUncommittedAction,
+    LookUpBlockHashAction,
+    QueryOpenBlockAction,
+    RefreshHeadAction,
+    Request,
+    RespondAction,
+    ScheduleTickAction,
+    SealBlockAction,
+    SequencerStep,
+    StartBuildAction,
+)
+from flashblocks.op_node.deposits import DepositRejected
+from flashblocks.op_node.driver import PREFIX_MISMATCH, Phase, SequencerDriver, StartRejected
+from flashblocks.op_node.events import (
     DepositAddedEvent,
     DepositsForcedEvent,
     Event,
-    FetchPayloadAction,
     HeadInvalidatedEvent,
-    ImportPayloadAction,
     LeaderOverriddenEvent,
-    LogUncommittedAction,
-    LookUpBlockHashAction,
     MaxSafeLagSetEvent,
     PayloadReceivedEvent,
     RecoverModeSetEvent,
-    RefreshHeadAction,
-    Request,
     RequestFailedEvent,
     RequestSucceededEvent,
-    RespondAction,
     RewindEvent,
-    ScheduleTickAction,
     StartRequestedEvent,
     StopRequestedEvent,
     TickEvent,
@@ -79,7 +77,8 @@ class OpNodeCore:
         sealing_duration_s: float = SEALING_DURATION_S,
         auto_start: bool = False,
     ) -> None:
-        self.config, self.l1 = config, l1
+        self.config = config
+        self.l1 = l1
         self.driver = SequencerDriver(config, l1, sealing_duration_s)
         self.queue = PayloadQueue()
         self.labels = SafetyLabels(config.genesis)
@@ -112,7 +111,8 @@ class OpNodeCore:
         """Process one event at time `now` (Unix seconds) and return the actions to execute, in order."""
         if self.story.is_full:
             self.story.start_segment()
-        self._actions, self._now = [], now
+        self._actions = []
+        self._now = now
         match event:
             case StartRequestedEvent(token, block_hash):
                 self._on_start_requested(CheckLeaderAction(token, block_hash))
@@ -134,9 +134,9 @@ class OpNodeCore:
                 self.driver.recover_mode = on
             case MaxSafeLagSetEvent(blocks):
                 self.driver.max_safe_lag = blocks
-            case RequestSucceededEvent(request, answer):
+            case RequestSucceededEvent(request, result):
                 self._clear_in_flight(request)
-                self._on_request_succeeded(request, answer)
+                self._on_request_succeeded(request, result)
             case RequestFailedEvent(request):
                 self._clear_in_flight(request)
                 self._on_request_failed(request, event)
@@ -203,14 +203,15 @@ class OpNodeCore:
 
     # Request results
 
-    def _clear_in_flight(self, request: Request) -> None:
+    def _clear_in_flight(self, request: BaseAction) -> None:
         if request is self._engine_request:
             self._engine_request = None
         if request is self._step:
             self._step = None
 
-    def _on_request_succeeded(self, request: Request, result: Any) -> None:
-        driver, now = self.driver, self._now
+    def _on_request_succeeded(self, request: BaseAction, result: Any) -> None:
+        driver = self.driver
+        now = self._now
         match request:
             case CheckLeaderAction(token):
                 self._start(request) if result else self._respond(token, "sequencer is not the leader, aborting")
@@ -243,8 +244,9 @@ class OpNodeCore:
                 self._fetching = False
                 self._received_payloads.append(PayloadReceivedEvent(result))
 
-    def _on_request_failed(self, request: Request, failed: RequestFailedEvent) -> None:
-        driver, now = self.driver, self._now
+    def _on_request_failed(self, request: BaseAction, failed: RequestFailedEvent) -> None:
+        driver = self.driver
+        now = self._now
         if failed.syncing:
             self._refresh_head_at_s = now
         match request:
@@ -299,7 +301,8 @@ class OpNodeCore:
 
     def _process_payload(self, received: PayloadReceivedEvent) -> None:
         """Import a received payload, queue it for later, or acknowledge it as already known."""
-        number, first = received.envelope.payload.block_number, (*received.ancestors, received.envelope)[0].payload
+        number = received.envelope.payload.block_number
+        first = (*received.ancestors, received.envelope)[0].payload
         if self.head is not None and received.ancestors and first.parent_hash == self.head.hash:
             self._issue_engine_request(ImportPayloadAction(received, PayloadDisposition.NEXT))
         elif received.ancestors:

@@ -172,7 +172,8 @@ def read_user_deposit(raw: bytes) -> Transaction:
         raise DepositRejected(f"invalid deposit: {error}") from None
     if not transaction.is_deposit or transaction.is_system:
         raise DepositRejected("invalid deposit: not a user deposit transaction")
-    gas, least = transaction.gas_limit, max(transaction.intrinsic_gas, transaction.floor_gas)
+    gas = transaction.gas_limit
+    least = max(transaction.intrinsic_gas, transaction.floor_gas)
     if not least <= gas <= GAS_PER_DEPOSIT_MAX:
         raise DepositRejected(
             f"deposit gas limit {gas} is out of range: must be between {least} and {GAS_PER_DEPOSIT_MAX}"

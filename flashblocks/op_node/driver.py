@@ -14,6 +14,14 @@ from typing import Final
 
 import msgspec
 
+from flashblocks.op_node.actions import (
+    CommitPayloadAction,
+    InsertPayloadAction,
+    QueryOpenBlockAction,
+    SealBlockAction,
+    SequencerStep,
+    StartBuildAction,
+)
 from flashblocks.op_node.attributes import next_attributes
 from flashblocks.op_node.forced_deposits import ForcedDeposits
 from flashblocks.op_node.l1 import SimulatedL1
@@ -39,48 +47,6 @@ COMMIT_REJECTIONS_MAX: Final = 3
 
 class StartRejected(Exception):
     """admin_startSequencer was rejected. The message matches upstream op-node's."""
-
-
-class QueryOpenBlockAction(msgspec.Struct, frozen=True):
-    """Query the conductor for the open block, in order to resume it instead of building a new one.
-
-    The result is an `OpenBlock`, a `NoOpenBlock`, or None if the conductor reports neither.
-    """
-
-    job: int
-
-
-class StartBuildAction(msgspec.Struct, frozen=True):
-    """Call engine_forkchoiceUpdated with attributes. The result is the payload id."""
-
-    job: int
-    head: L2BlockRef
-    attributes: PayloadAttributes
-
-
-class SealBlockAction(msgspec.Struct, frozen=True):
-    """Call engine_getPayload in `version`. The result is the envelope."""
-
-    job: int
-    payload_id: bytes
-    version: int
-
-
-class CommitPayloadAction(msgspec.Struct, frozen=True):
-    """Commit the payload by calling conductor_commitUnsafePayload."""
-
-    job: int
-    envelope: Envelope
-
-
-class InsertPayloadAction(msgspec.Struct, frozen=True):
-    """Call engine_newPayload, then engine_forkchoiceUpdated without attributes. The result is the new head."""
-
-    job: int
-    envelope: Envelope
-
-
-SequencerStep = QueryOpenBlockAction | StartBuildAction | SealBlockAction | CommitPayloadAction | InsertPayloadAction
 
 
 class OpenBlock(msgspec.Struct, frozen=True):
@@ -210,8 +176,10 @@ class SequencerDriver:
         )
 
     def _start_build(self, now: float, head: L2BlockRef) -> StartBuildAction | None:
-        config, resumed = self._config, self._open_block
-        time_ms, step_s = config.next_time_ms(head), config.block_interval_ms(head) / 1000
+        config = self._config
+        resumed = self._open_block
+        time_ms = config.next_time_ms(head)
+        step_s = config.block_interval_ms(head) / 1000
         if self.skips_missed_slots:
             step_ms = config.block_interval_ms(head)
             time_ms += max(0, int((now * 1000 + step_ms - time_ms) // step_ms)) * step_ms

@@ -8,28 +8,25 @@ from __future__ import annotations
 
 from typing import Any
 
-import msgspec
-
+from flashblocks.core_types import BaseAction, BaseEvent
 from flashblocks.op_node.deposits import UserDeposit
-from flashblocks.op_node.driver import SequencerStep
-from flashblocks.op_node.payload_queue import PayloadDisposition
 from flashblocks.wire.engine import Envelope
 
 
-class StartRequestedEvent(msgspec.Struct, frozen=True):
+class StartRequestedEvent(BaseEvent, frozen=True):
     """admin_startSequencer was called."""
 
     token: int
     block_hash: bytes
 
 
-class StopRequestedEvent(msgspec.Struct, frozen=True):
+class StopRequestedEvent(BaseEvent, frozen=True):
     """admin_stopSequencer was called."""
 
     token: int
 
 
-class PayloadReceivedEvent(msgspec.Struct, frozen=True):
+class PayloadReceivedEvent(BaseEvent, frozen=True):
     """A committed payload was received through admin_postUnsafePayload or fetched from a peer.
 
     `ancestors` are the payloads directly below it. The engine has executed them as flashblocks, so only the last
@@ -41,10 +38,10 @@ class PayloadReceivedEvent(msgspec.Struct, frozen=True):
     ancestors: tuple[Envelope, ...] = ()
 
 
-class RewindEvent(msgspec.Struct, frozen=True):
+class RewindEvent(BaseEvent, BaseAction, frozen=True):
     """The chain was rewound: make this block the engine's head and drop the build in progress.
 
-    The core also emits this object as a request. Its result is the block's reference; it fails if the engine has a
+    The core also emits this object as an action. Its result is the block's reference; it fails if the engine has a
     different block at that height.
     """
 
@@ -53,7 +50,7 @@ class RewindEvent(msgspec.Struct, frozen=True):
     block_hash: bytes
 
 
-class DepositAddedEvent(msgspec.Struct, frozen=True):
+class DepositAddedEvent(BaseEvent, frozen=True):
     """A deposit was added to the simulated L1. It is already there, except when the event is replayed."""
 
     number: int
@@ -61,123 +58,51 @@ class DepositAddedEvent(msgspec.Struct, frozen=True):
     deposit: UserDeposit
 
 
-class DepositsForcedEvent(msgspec.Struct, frozen=True):
+class DepositsForcedEvent(BaseEvent, frozen=True):
     """flashblocks_forceDeposits was called with these raw transactions."""
 
     token: int
     transactions: tuple[bytes, ...]
 
 
-class HeadInvalidatedEvent(msgspec.Struct, frozen=True):
-    """The recorded head may be wrong and must be read again: the engine has connected, or an operator asked for a
-    reset.
-    """
+class HeadInvalidatedEvent(BaseEvent, frozen=True):
+    """The head must be read from the engine again, because the engine has connected or an operator asked for it."""
 
 
-class LeaderOverriddenEvent(msgspec.Struct, frozen=True):
+class LeaderOverriddenEvent(BaseEvent, frozen=True):
     """admin_overrideLeader was called for disaster recovery: sequence regardless of the conductor."""
 
 
-class RecoverModeSetEvent(msgspec.Struct, frozen=True):
+class RecoverModeSetEvent(BaseEvent, frozen=True):
     """Recover mode, in which blocks exclude pool transactions, was turned on or off."""
 
     on: bool
 
 
-class MaxSafeLagSetEvent(msgspec.Struct, frozen=True):
+class MaxSafeLagSetEvent(BaseEvent, frozen=True):
     """The maximum safe lag was set: building pauses this many blocks ahead of the safe head; 0 means no limit."""
 
     blocks: int
 
 
-class TickEvent(msgspec.Struct, frozen=True):
+class TickEvent(BaseEvent, frozen=True):
     """The time requested by a `ScheduleTickAction` has been reached."""
 
 
-class CheckLeaderAction(msgspec.Struct, frozen=True):
-    """Query the conductor for whether this group is the leader. The result is a bool."""
-
-    token: int
-    block_hash: bytes
-
-
-class RefreshHeadAction(msgspec.Struct, frozen=True):
-    """Read the engine's latest, safe and finalized blocks.
-
-    The result is their references; None for an unknown label.
-    """
-
-
-class LookUpBlockHashAction(msgspec.Struct, frozen=True):
-    """Read the engine's block hash at the height of a payload below the head. The result is the hash, or None."""
-
-    received: PayloadReceivedEvent
-
-
-class ImportPayloadAction(msgspec.Struct, frozen=True):
-    """Import a payload into the engine and make it the head. The result is its block reference."""
-
-    received: PayloadReceivedEvent
-    disposition: PayloadDisposition
-
-
-class FetchPayloadAction(msgspec.Struct, frozen=True):
-    """Fetch a missing block from the other groups' execution clients. The result is its envelope."""
-
-    number: int
-
-
-class CancelStepAction(msgspec.Struct, frozen=True):
-    """Cancel the sequencer step in flight. No result is reported for it."""
-
-
-class LogUncommittedAction(msgspec.Struct, frozen=True):
-    """Log that a payload is being inserted without a confirmed commit, and why."""
-
-    number: int
-    reason: str
-
-
-class RespondAction(msgspec.Struct, frozen=True):
-    """Respond to a waiting caller. `error` is empty on success; `disposition` says what happened to a payload."""
-
-    token: int
-    error: str = ""
-    disposition: PayloadDisposition | None = None
-
-
-class ScheduleTickAction(msgspec.Struct, frozen=True):
-    """Deliver a `TickEvent` at this time, replacing any previously scheduled tick."""
-
-    at_s: float
-
-
-Request = (
-    SequencerStep
-    | CheckLeaderAction
-    | RefreshHeadAction
-    | LookUpBlockHashAction
-    | ImportPayloadAction
-    | RewindEvent
-    | FetchPayloadAction
-)
-Action = Request | CancelStepAction | LogUncommittedAction | RespondAction | ScheduleTickAction
-
-
-class RequestSucceededEvent(msgspec.Struct, frozen=True):
+class RequestSucceededEvent(BaseEvent, frozen=True):
     """A request succeeded. `request` is the same object that the core emitted, and its class documents `result`."""
 
-    request: Request
+    request: BaseAction
     result: Any = None
 
 
-class RequestFailedEvent(msgspec.Struct, frozen=True):
+class RequestFailedEvent(BaseEvent, frozen=True):
     """A request failed.
 
     `rejected` means it definitely had no effect; `syncing` means the engine lacks a parent block.
     """
 
-    request: Request
+    request: BaseAction
     error: str
     rejected: bool = False
     syncing: bool = False

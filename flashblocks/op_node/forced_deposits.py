@@ -42,9 +42,12 @@ class ForcedDeposits:
 
     def for_next_block(self) -> tuple[bytes, ...]:
         """Return the oldest queued deposits that fit within one block's gas and size limits."""
-        selected, gas_left, bytes_left = [], GAS_PER_BLOCK_MAX, BYTES_PER_BLOCK_MAX
+        selected = []
+        gas_left = GAS_PER_BLOCK_MAX
+        bytes_left = BYTES_PER_BLOCK_MAX
         for transaction, gas in self._waiting.items():
-            gas_left, bytes_left = gas_left - gas, bytes_left - len(transaction)
+            gas_left = gas_left - gas
+            bytes_left = bytes_left - len(transaction)
             if gas_left < 0 or bytes_left < 0:
                 break
             selected.append(transaction)

@@ -81,9 +81,12 @@ class SimulatedL1:
         origin: L1Origin | None = None,
         late_s: float = 0.0,
     ) -> None:
-        self._seed, self._block_time_s, self._delay_s = seed, block_time_s, late_s
+        self._seed = seed
+        self._block_time_s = block_time_s
+        self._delay_s = late_s
         self.genesis_time = genesis_time
-        self._origin, self._first_number = origin, origin.number if origin else 0
+        self._origin = origin
+        self._first_number = origin.number if origin else 0
         self._hashes: list[bytes] = [to_bytes(origin.hash, 32, "l1.hash")] if origin else []
         self._block_cache: dict[int, L1Block] = {}
         self._deposits: dict[int, dict[bytes, UserDeposit]] = {}
@@ -161,7 +164,8 @@ class SimulatedL1:
             return False
         read_user_deposit(encode_user_deposit(deposit, bytes(32), 0))
         together = [*existing.values(), deposit]
-        gas, size_bytes = sum(each.gas for each in together), sum(len(each.data) for each in together)
+        gas = sum(each.gas for each in together)
+        size_bytes = sum(len(each.data) for each in together)
         total_bytes = self._deposits_bytes + DEPOSIT_OVERHEAD_BYTES + len(deposit.data)
         is_full = len(existing) >= DEPOSITS_PER_BLOCK_MAX or gas > GAS_PER_BLOCK_MAX or size_bytes > BYTES_PER_BLOCK_MAX
         if is_full or total_bytes > DEPOSITS_TOTAL_BYTES_MAX:
@@ -175,9 +179,7 @@ class SimulatedL1:
 
     def _hash(self, number: int) -> bytes:
         while number - self._first_number >= len(self._hashes):
-            height, parent_hash = (
-                self._first_number + len(self._hashes),
-                self._hashes[-1] if self._hashes else bytes(32),
-            )
+            height = self._first_number + len(self._hashes)
+            parent_hash = self._hashes[-1] if self._hashes else bytes(32)
             self._hashes.append(build_header(parent_hash, height, self._timestamp(height), self._seed).hash)
         return self._hashes[number - self._first_number]

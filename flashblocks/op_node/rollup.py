@@ -54,9 +54,7 @@ class SystemConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
         return self.eip1559_denominator.to_bytes(4, "big") + self.eip1559_elasticity.to_bytes(4, "big")
 
     def scaled_for_denim(self) -> SystemConfig:
-        """Return the configuration for 200 ms blocks: a tenth of the gas limit, and the same base fee change per
-        second.
-        """
+        """Return the config for 200 ms blocks: a tenth of the gas limit, and the same fee change per second."""
         return msgspec.structs.replace(
             self,
             gas_limit=self.gas_limit // GAS_LIMIT_DIVISOR,
@@ -197,8 +195,10 @@ def rollup_config_from_genesis(
     """
     config = genesis.get("config") or {}
     optimism = config.get("optimism") or {}
-    jovian, karst = config.get("jovianTime"), config.get("karstTime", config.get("osakaTime"))
-    lagoon, denim = config.get("lagoonTime"), (config.get("base") or {}).get("denim")
+    jovian = config.get("jovianTime")
+    karst = config.get("karstTime", config.get("osakaTime"))
+    lagoon = config.get("lagoonTime")
+    denim = (config.get("base") or {}).get("denim")
     chosen: dict[str, Any] = {
         "gas_limit": to_int(genesis.get("gasLimit"), "gasLimit"),
         "eip1559_denominator": int(optimism.get("eip1559DenominatorCanyon", EIP1559_DENOMINATOR)),
@@ -230,7 +230,8 @@ def read_rollup_json(obj: Mapping[str, Any], genesis_l1: BlockId, start_time: in
     `genesis_l1` is the first block of the L1 in use, and overrides the value in the file.
     """
     genesis = _object_field(obj, "genesis")
-    system, constants = _object_field(genesis, "system_config"), obj.get("chain_op_config") or {}
+    system = _object_field(genesis, "system_config")
+    constants = obj.get("chain_op_config") or {}
     scalar = to_bytes(system.get("scalar"), 32, "scalar")
     params = to_bytes(system.get("eip1559Params", "0x" + "0" * 16), 8, "eip1559Params")
     operator_fee = to_bytes(system.get("operatorFeeParams", "0x" + "0" * 64), 32, "operatorFeeParams")

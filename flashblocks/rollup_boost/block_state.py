@@ -80,7 +80,9 @@ class ExecutionCursor:
 
     def reset_backoff(self) -> None:
         """Clear the failure count and allow an immediate retry."""
-        self.failures, self.not_before_s, self.retries_exhausted = 0, 0.0, False
+        self.failures = 0
+        self.not_before_s = 0.0
+        self.retries_exhausted = False
 
 
 @dataclass(slots=True)
@@ -124,7 +126,8 @@ class BlockState:
         """
         if self.done and self.builder_cursor.next_index >= len(self.entries):
             for entry in self.entries:
-                entry.execution_result, entry._decoded = b"", None
+                entry.execution_result = b""
+                entry._decoded = None
 
     @property
     def is_single_flashblock(self) -> bool:
@@ -163,7 +166,8 @@ class BlockState:
         """Append the builder's next flashblock, which must have passed `validate_flashblock`."""
         assert frame.index == len(self.entries)
         self.entries.append(FlashblockEntry(frame, FlashblockStage.RECEIVED, Producer.BUILDER, _decoded=flashblock))
-        self.last_flashblock_s, self.fallback_active = now, False
+        self.last_flashblock_s = now
+        self.fallback_active = False
         if self.builder_cursor.next_index == frame.index:
             self.builder_cursor.next_index += 1
 
@@ -183,7 +187,8 @@ class BlockState:
             FlashblockEntry(frame, FlashblockStage.VALIDATED, Producer.FALLBACK_EL, _decoded=flashblock)
         )
         self.out_of_order.clear()
-        self.last_flashblock_s, self.fallback_active = now, True
+        self.last_flashblock_s = now
+        self.fallback_active = True
         if self.fallback_cursor.next_index == frame.index:
             self.fallback_cursor.next_index += 1
 
@@ -194,15 +199,17 @@ class BlockState:
             return False
         if index < len(self.entries) and self.entries[index].frame.digest == frame.digest:
             entry = self.entries[index]
-            entry.frame, entry.stage = frame, FlashblockStage.COMMITTED
+            entry.frame = frame
+            entry.stage = FlashblockStage.COMMITTED
             return True
         self.truncate_from(index)
         self.entries.append(FlashblockEntry(frame, FlashblockStage.COMMITTED, Producer.OTHER_GROUP))
-        self.last_flashblock_s, self.fallback_active = now, False
+        self.last_flashblock_s = now
+        self.fallback_active = False
         return True
 
     def truncate_from(self, index: int) -> None:
-        """Drop the flashblocks from `index` on, and move the cursors back so that the clients execute the replacements."""
+        """Drop the flashblocks from `index` on, and move the cursors back so that replacements are executed."""
         del self.entries[index:]
         self.out_of_order.clear()
         for cursor in (self.fallback_cursor, self.builder_cursor):

@@ -3,18 +3,16 @@
 The fallback EL executes every received flashblock to validate it. The builder receives only committed flashblocks.
 """
 
+from flashblocks.rollup_boost.actions import ApplyFlashblockAction, IncrementCounterAction, ResumeBuilderAction
 from flashblocks.rollup_boost.block_state import BlockState, ExecutionCursor, FlashblockStage
 from flashblocks.rollup_boost.context import CoreContext
 from flashblocks.rollup_boost.events import (
-    ApplyFlashblockAction,
     ApplyResultEvent,
     ApplyStatus,
     ClientConnectionEvent,
     EngineCallFinishedEvent,
     EngineTarget,
     HeadPolledEvent,
-    IncrementCounterAction,
-    ResumeBuilderAction,
 )
 from flashblocks.rollup_boost.selection import ExecutionMode
 from flashblocks.rollup_boost.slow_flashblocks import record_heartbeat
@@ -25,7 +23,8 @@ UNHEALTHY_AFTER_FAILURES = 2
 
 def apply_next(context: CoreContext, target: EngineTarget, block: BlockState) -> float | None:
     """Send a client the next flashblock that it has not executed. Return the next wake-up time, or None."""
-    is_fallback, now = target is EngineTarget.FALLBACK_EL, context.now
+    is_fallback = target is EngineTarget.FALLBACK_EL
+    now = context.now
     cursor = _cursor(block, target)
     if cursor.in_flight_digest or cursor.retries_exhausted or cursor.next_index >= len(block.entries):
         return None
@@ -64,7 +63,8 @@ def has_executed(context: CoreContext, target: EngineTarget, block: BlockState) 
     The result is also None for a builder that built the block itself: it may be a third-party builder, which expects
     engine_newPayload.
     """
-    cursor, last = _cursor(block, target), block.entries[-1]
+    cursor = _cursor(block, target)
+    last = block.entries[-1]
     if target is EngineTarget.BUILDER and last.from_local_builder and not last.frame.single_flashblock:
         return None
     if cursor.next_index >= block.committed_count:
@@ -94,7 +94,9 @@ def resume_builder(context: CoreContext, block: BlockState) -> None:
 
 def on_apply_result(context: CoreContext, event: ApplyResultEvent) -> None:
     """Handle a client's response to an `ApplyFlashblockAction`."""
-    peer, block, now = context.peer(event.target), context.blocks.get(event.payload_id), context.now
+    peer = context.peer(event.target)
+    block = context.blocks.get(event.payload_id)
+    now = context.now
     if block is None:
         return
     cursor = _cursor(block, event.target)
@@ -136,7 +138,8 @@ def on_peer_event(
                 _reset_cursors(context, target, from_start=True)
                 for block in context.blocks:
                     if target is EngineTarget.BUILDER:
-                        block.builder_reconnected, block.fallback_active = True, False
+                        block.builder_reconnected = True
+                        block.fallback_active = False
         case HeadPolledEvent():
             peer.on_poll_result(event.failure)
             if not event.failure and event.number:  # a chain that is still at genesis is not stale

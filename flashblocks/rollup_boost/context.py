@@ -2,10 +2,11 @@
 
 from dataclasses import dataclass, field
 
+from flashblocks.rollup_boost.actions import Action, IncrementCounterAction
 from flashblocks.rollup_boost.block_registry import BlockRegistry
 from flashblocks.rollup_boost.block_state import BlockState
 from flashblocks.rollup_boost.config import CoreConfig
-from flashblocks.rollup_boost.events import Action, EngineTarget, IncrementCounterAction
+from flashblocks.rollup_boost.events import EngineTarget
 from flashblocks.rollup_boost.health import PeerHealth
 from flashblocks.rollup_boost.selection import ExecutionMode, allows_streaming
 

@@ -11,13 +11,21 @@ Every event ends in `_advance`, which scans all blocks and emits the actions tha
 """
 
 from flashblocks.rollup_boost import client_sync, fallback_building
+from flashblocks.rollup_boost.actions import (
+    Action,
+    ForwardForkchoiceAction,
+    PublishFlashblockAction,
+    RequestResendAction,
+    ScheduleTickAction,
+    SetHealthAction,
+    SubmitFlashblockAction,
+)
 from flashblocks.rollup_boost.block_registry import BlockRegistry
 from flashblocks.rollup_boost.block_resumption import with_era, with_open_block_attributes
 from flashblocks.rollup_boost.block_state import BlockState, FlashblockStage
 from flashblocks.rollup_boost.config import CoreConfig
 from flashblocks.rollup_boost.context import CoreContext
 from flashblocks.rollup_boost.events import (
-    Action,
     ApplyResultEvent,
     BlockSealedEvent,
     BuilderBusyEvent,
@@ -33,18 +41,12 @@ from flashblocks.rollup_boost.events import (
     FlashblockReceivedEvent,
     FlashblockRejectedEvent,
     ForkchoiceUpdatedEvent,
-    ForwardForkchoiceAction,
     GetPayloadEvent,
     HeadPolledEvent,
     LeadershipEvent,
     MalformedMessageEvent,
     PayloadIdReceivedEvent,
-    PublishFlashblockAction,
-    RequestResendAction,
     RewindEvent,
-    ScheduleTickAction,
-    SetHealthAction,
-    SubmitFlashblockAction,
 )
 from flashblocks.rollup_boost.get_payload import GetPayloadHandler
 from flashblocks.rollup_boost.health import PeerHealth, compute_health
@@ -62,7 +64,7 @@ TARGETS = tuple(EngineTarget)
 
 
 class RollupBoostCore:
-    """Sans-I/O state machine of one rollup-boost: validates, submits and publishes flashblocks and serves getPayload."""
+    """Sans-I/O state machine of one rollup-boost: validates and submits flashblocks, and serves getPayload."""
 
     def __init__(self, config: CoreConfig) -> None:
         self.context = CoreContext(config, config.mode)
@@ -127,7 +129,8 @@ class RollupBoostCore:
         if self.story.is_full:
             self.story.start_segment()
         context = self.context
-        context.actions, context.now = [], now
+        context.actions = []
+        context.now = now
         if context.conductor_absent_since_s is None:
             context.conductor_absent_since_s = now
         match event:
@@ -178,7 +181,8 @@ class RollupBoostCore:
     # Forkchoice updates and payload ids
 
     def _on_forkchoice_updated(self, event: ForkchoiceUpdatedEvent) -> None:
-        context, blocks = self.context, self.blocks
+        context = self.context
+        blocks = self.blocks
         if event.attributes is None:
             # With 200 ms blocks, the leader's next update (with attributes) gives the builder this head anyway.
             next_update_imminent = self.leading and self.single_flashblock_block(event.head) is not None
@@ -187,7 +191,8 @@ class RollupBoostCore:
             return
         event = with_open_block_attributes(blocks, with_era(self._era, event))
         assert event.attributes is not None
-        builder_ok, ignore_unhealthy = not context.builder.unhealthy_reason, context.config.ignore_unhealthy_builders
+        builder_ok = not context.builder.unhealthy_reason
+        ignore_unhealthy = context.config.ignore_unhealthy_builders
         to_builder = should_send_to_builder(self.mode, event.attributes.no_tx_pool, builder_ok, ignore_unhealthy)
         previous = blocks.current_block
         if previous is not None and event.payload_id != blocks.current_id and not previous.committed_count:
@@ -196,7 +201,8 @@ class RollupBoostCore:
         block = blocks.open(event.payload_id, event.head, self.mode, context.now)
         if block.attributes is None:
             # A repeated update with the same attributes does not reset the block, unlike upstream.
-            block.attributes, block.mode = event.attributes, self.mode
+            block.attributes = event.attributes
+            block.mode = self.mode
             block.opened_s = block.last_flashblock_s = context.now
             block.decode()  # flashblocks that a previous leader committed
             self._early_flashblocks.clear()
@@ -213,7 +219,8 @@ class RollupBoostCore:
             return
         block.builder_confirmed = True
         self.blocks.set_builder_id(event.payload_id, event.client_id)
-        early, self._early_flashblocks = self._early_flashblocks, []
+        early = self._early_flashblocks
+        self._early_flashblocks = []
         for frame, flashblock in sorted(early, key=lambda pair: pair[0].index):
             if frame.payload_id == event.client_id:
                 self._on_flashblock(frame, flashblock)
@@ -263,7 +270,8 @@ class RollupBoostCore:
     # Events from the conductor
 
     def _on_committed(self, frame: FlashblockFrame) -> None:
-        context, blocks = self.context, self.blocks
+        context = self.context
+        blocks = self.blocks
         block = blocks.find(frame.payload_id)
         if block is None:
             block = blocks.open(frame.payload_id, frame.parent_hash, self.mode, context.now)
@@ -304,7 +312,8 @@ class RollupBoostCore:
         """Stop submitting and executing blocks of earlier eras, and allow publishing from the rewound height again."""
         if event.epoch <= self._rewind_epoch:
             return
-        self._rewind_epoch, self._era = event.epoch, event.era
+        self._rewind_epoch = event.epoch
+        self._era = event.era
         self.last_streamed = min(self.last_streamed, (event.number + 1, -1))
         for block in self.blocks:
             block.rewound = block.rewound or payload_era(block.payload_id) != event.era
@@ -318,7 +327,9 @@ class RollupBoostCore:
             context.conductor_absent_since_s = context.now
         if leading and not context.leading:
             context.builder_last_seen_s = context.now
-        context.epoch, context.leading, context.leadership_known = epoch, leading, known
+        context.epoch = epoch
+        context.leading = leading
+        context.leadership_known = known
         for block in self.blocks:
             block.submissions_paused = False
             block.reset_submissions()
@@ -344,7 +355,8 @@ class RollupBoostCore:
         stream_idle = no_tx_pool or (current is not None and is_slow_flashblock_pending(context, current))
         health = compute_health(self.mode, context.fallback_el, context.builder, stream_idle=stream_idle)
         if health != self.health or context.must_resend_health:
-            self.health, context.must_resend_health = health, False
+            self.health = health
+            context.must_resend_health = False
             context.actions.append(SetHealthAction(health))
         times = [at_s for at_s in wake if at_s is not None]
         if times:

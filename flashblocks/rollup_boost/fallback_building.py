@@ -8,9 +8,10 @@ takes over again as soon as one of its flashblocks is accepted.
 
 import math
 
+from flashblocks.rollup_boost.actions import BuildFallbackFlashblockAction
 from flashblocks.rollup_boost.block_state import BlockState, FlashblockStage
 from flashblocks.rollup_boost.context import CoreContext
-from flashblocks.rollup_boost.events import BuildFallbackFlashblockAction, FallbackBuildResultEvent
+from flashblocks.rollup_boost.events import FallbackBuildResultEvent
 from flashblocks.rollup_boost.slow_flashblocks import record_heartbeat
 
 BUILDER_TIMEOUT_INTERVALS = 3  # flashblock intervals by which a connected builder without violations may be late

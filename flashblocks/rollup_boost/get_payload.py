@@ -2,16 +2,15 @@
 
 import msgspec
 
-from flashblocks.rollup_boost.block_state import BlockState, FlashblockStage, Producer
-from flashblocks.rollup_boost.context import CoreContext
-from flashblocks.rollup_boost.events import (
-    ClientPayloadsEvent,
+from flashblocks.rollup_boost.actions import (
     FetchClientPayloadsAction,
-    GetPayloadEvent,
     ReturnClientPayloadAction,
     ReturnEnvelopeAction,
     StopBuilderJobAction,
 )
+from flashblocks.rollup_boost.block_state import BlockState, FlashblockStage, Producer
+from flashblocks.rollup_boost.context import CoreContext
+from flashblocks.rollup_boost.events import ClientPayloadsEvent, GetPayloadEvent
 from flashblocks.rollup_boost.selection import PayloadSource, allows_streaming, select_payload_source
 from flashblocks.rollup_boost.slow_flashblocks import get_payload_deadline_s
 
@@ -48,7 +47,8 @@ class GetPayloadHandler:
     def on_get_payload(self, event: GetPayloadEvent) -> None:
         """Handle a getPayload request: close the block, but first wait for a slow flashblock that is in progress."""
         context = self._context
-        block, now = context.blocks.find(event.client_id), context.now
+        block = context.blocks.find(event.client_id)
+        now = context.now
         if block is None:
             context.actions.append(FetchClientPayloadsAction(event.token, event.client_id, None))
             return
@@ -98,11 +98,14 @@ class GetPayloadHandler:
 
     def respond_to_ready(self) -> float | None:
         """Respond to every request that need not wait any longer. Return the next wake-up time, or None."""
-        postponed, self._postponed = self._postponed, []
+        postponed = self._postponed
+        self._postponed = []
         for event in postponed:
             self.on_get_payload(event)
-        waiting, self._waiting = self._waiting, []
-        now, blocks = self._context.now, self._context.blocks
+        waiting = self._waiting
+        self._waiting = []
+        now = self._context.now
+        blocks = self._context.blocks
         wake: list[float] = []
         for request in waiting:
             block = blocks.get(request.payload_id)

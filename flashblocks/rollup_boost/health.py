@@ -16,7 +16,9 @@ from flashblocks.rollup_boost.selection import ExecutionMode
 POLL_FAILURES_MAX = 2
 VIOLATION_TTL_S = 30.0
 
-HEALTHY, PARTIAL, UNAVAILABLE = 200, 206, 503
+HEALTHY = 200
+PARTIAL = 206
+UNAVAILABLE = 503
 STATUS_TEXTS = {HEALTHY: "OK", PARTIAL: "Partial Content", UNAVAILABLE: "Service Unavailable"}
 
 
@@ -60,7 +62,8 @@ class PeerHealth:
     def on_head_age(self, age_s: float, age_s_max: float) -> None:
         """Record the age of the client's head. A chain that never had a fresh head (an old genesis) is not stale."""
         if age_s <= age_s_max:
-            self.has_seen_fresh_head, self.stale_reason = True, ""
+            self.has_seen_fresh_head = True
+            self.stale_reason = ""
         elif self.has_seen_fresh_head and age_s_max > 0:
             self.stale_reason = f"head is {age_s:.0f} s old"
 
@@ -68,7 +71,8 @@ class PeerHealth:
         """Record a violation in this block. Only the first violation of a block is kept."""
         self.violation_expires_s = now + VIOLATION_TTL_S
         if self.violation_payload_id != payload_id or not self.violation:
-            self.violation, self.violation_payload_id = violation, payload_id
+            self.violation = violation
+            self.violation_payload_id = payload_id
 
     def record_clean_block(self, payload_id: bytes) -> None:
         """Record a block without violations, which clears a violation from a different block."""
@@ -82,7 +86,8 @@ class PeerHealth:
         return self.violation_expires_s if self.violation else None
 
     def _clear_violation(self) -> None:
-        self.violation, self.violation_payload_id = "", b""
+        self.violation = ""
+        self.violation_payload_id = b""
 
     @property
     def unhealthy_reason(self) -> str:

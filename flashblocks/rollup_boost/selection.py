@@ -33,7 +33,7 @@ class BlockSelectionPolicy(enum.Enum):
 
 
 class PayloadSource(enum.Enum):
-    """The origin of the payload that getPayload returns. The values label `rpc.blocks_created` and the log line."""
+    """The origin of the payload that getPayload returns. The values label `rpc_blocks_created` and the log line."""
 
     FLASHBLOCKS = "flashblocks"
     BUILDER = "builder"
@@ -41,7 +41,7 @@ class PayloadSource(enum.Enum):
 
 
 class PayloadCandidate(msgspec.Struct, frozen=True):
-    """Summary of a client's payload for selection: gas used, validity according to the fallback EL, transaction count."""
+    """Summary of a client's payload: gas used, validity according to the fallback EL, and transaction count."""
 
     gas_used: int
     valid: bool = True

@@ -20,8 +20,9 @@ A worst-case transaction takes seconds even on a busy machine, so this limit onl
 still sends heartbeats.
 """
 FIRST_POOL_FLASHBLOCK_WAIT_S_MAX = 0.3
-"""How long getPayload waits for the first flashblock with pool transactions in a block that started after its
-timestamp. Without this wait, the blocks that catch up after a delay would include no user transactions.
+"""How long getPayload waits for the first pool transactions in a block that started after its timestamp.
+
+Without this wait, the blocks that catch up after a delay would include no user transactions.
 """
 
 

@@ -25,8 +25,10 @@ def assemble(flashblocks: Sequence[Flashblock]) -> Envelope:
     """
     if not flashblocks or flashblocks[0].base is None:
         raise WireError("assembly: the flashblocks must start at index 0")
-    first, last = flashblocks[0], flashblocks[-1]
-    base, diff = flashblocks[0].base, last.diff
+    first = flashblocks[0]
+    last = flashblocks[-1]
+    base = flashblocks[0].base
+    diff = last.diff
     for position, flashblock in enumerate(flashblocks):
         if flashblock.index != position or flashblock.payload_id != first.payload_id:
             raise WireError(f"assembly: expected index {position} of one payload, got {flashblock.index}")

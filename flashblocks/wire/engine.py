@@ -19,7 +19,10 @@ ENVELOPE_VERSION = 1
 DEPOSIT_PREFIX = b"\x7e"
 TRANSACTIONS_PER_BLOCK_MAX = 1_048_576
 
-VALID, INVALID, SYNCING, ACCEPTED = "VALID", "INVALID", "SYNCING", "ACCEPTED"
+VALID = "VALID"
+INVALID = "INVALID"
+SYNCING = "SYNCING"
+ACCEPTED = "ACCEPTED"
 
 UNKNOWN_PAYLOAD = -38001
 INVALID_FORKCHOICE_STATE = -38002
@@ -283,7 +286,8 @@ class PayloadStatus(msgspec.Struct, frozen=True):
         status = _required_field(fields, "status")
         if status not in (VALID, INVALID, SYNCING, ACCEPTED, "INVALID_BLOCK_HASH"):
             raise WireError(f"status: unknown payload status {status!r}")
-        latest, error = fields.get("latestValidHash"), fields.get("validationError")
+        latest = fields.get("latestValidHash")
+        error = fields.get("validationError")
         return cls(
             status=status,
             latest_valid_hash=None if latest is None else to_bytes(latest, 32, "latestValidHash"),

@@ -66,10 +66,12 @@ class ExternalFlashblock:
 
     def __init__(self, text: bytes, partial: _PartialFlashblock, parent_hash: bytes) -> None:
         self.text = text
-        self.number, self.index = partial.metadata.block_number, partial.index
+        self.number = partial.metadata.block_number
+        self.index = partial.index
         self.payload_id = to_bytes(partial.payload_id, 8, "payload_id")
         self.parent_hash = parent_hash
-        state_root, block_hash = to_bytes(partial.diff.state_root, 32), to_bytes(partial.diff.block_hash, 32)
+        state_root = to_bytes(partial.diff.state_root, 32)
+        block_hash = to_bytes(partial.diff.block_hash, 32)
         self.block_hash = block_hash if has_hashes(state_root) else b""
         self.gas_used = to_int(partial.diff.gas_used, "gas_used")
         post_exec_tx = partial.diff.post_exec_tx

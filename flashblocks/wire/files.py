@@ -30,7 +30,8 @@ _WHITESPACE_OR_COMMENTS = r"(?:\s|//[^\n]*|/\*.*?\*/)*"
 _JSON_EXTENSIONS = re.compile(
     rf'("(?:[^"\\]|\\.)*")|//[^\n]*|/\*.*?\*/|,(?={_WHITESPACE_OR_COMMENTS}[}}\]])', re.DOTALL
 )
-_HEX, _DECIMAL = re.compile("0[xX][0-9a-fA-F]+"), re.compile("[0-9]+")
+_HEX = re.compile("0[xX][0-9a-fA-F]+")
+_DECIMAL = re.compile("[0-9]+")
 
 
 class FileError(ValueError):

@@ -112,7 +112,9 @@ def body_digest(body: bytes) -> bytes:
 
 def encode_body(flashblock: Flashblock) -> bytes:
     """Encode a flashblock as nested MessagePack arrays, version first, with u256 values as big-endian bytes."""
-    base, diff, metadata = flashblock.base, flashblock.diff, flashblock.metadata
+    base = flashblock.base
+    diff = flashblock.diff
+    metadata = flashblock.metadata
     return msgspec.msgpack.encode(
         (
             BODY_VERSION,
@@ -165,7 +167,8 @@ def is_single_flashblock_body(body: bytes) -> bool:
 
 def validate_shape(flashblock: Flashblock) -> None:
     """Raise WireError unless all fields have the right length and `base` is present exactly at index 0."""
-    diff, base = flashblock.diff, flashblock.base
+    diff = flashblock.diff
+    base = flashblock.base
     lengths: list[tuple[str, bytes, int]] = [
         ("payload_id", flashblock.payload_id, 8),
         ("state_root", diff.state_root, 32),

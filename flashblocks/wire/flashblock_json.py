@@ -35,7 +35,9 @@ def encode_json(flashblock: Flashblock, traceparent: str = "", previous: Flashbl
         traceparent: W3C trace context for the metadata (our extension). Omitted if empty.
         previous: Position of the preceding flashblock, as in Base's stream. Omitted if None.
     """
-    base, diff, metadata = flashblock.base, flashblock.diff, flashblock.metadata
+    base = flashblock.base
+    diff = flashblock.diff
+    metadata = flashblock.metadata
     obj: dict[str, Any] = {"payload_id": data(flashblock.payload_id), "index": flashblock.index}
     if base is not None:
         obj["base"] = {
@@ -121,7 +123,8 @@ def _parse_diff(obj: Mapping[str, Any]) -> FlashblockDiff:
     transactions = obj.get("transactions")
     if not isinstance(transactions, list):
         raise WireError("diff transactions: expected an array")
-    blob_gas_used, post_exec_tx = obj.get("blob_gas_used"), obj.get("post_exec_tx")
+    blob_gas_used = obj.get("blob_gas_used")
+    post_exec_tx = obj.get("post_exec_tx")
     return FlashblockDiff(
         to_bytes(obj.get("state_root"), 32, "state_root"),
         to_bytes(obj.get("receipts_root"), 32, "receipts_root"),
@@ -171,11 +174,13 @@ def _parse_receipt(obj: Mapping[str, Any]) -> FlashblockReceipt:
         tag, inner = next(iter(obj.items()))
         if tag not in RECEIPT_TYPES_BY_TAG:
             raise WireError(f"receipt: unknown type {tag!r}")
-        obj, kind = to_object(inner, "receipt"), RECEIPT_TYPES_BY_TAG[tag]
+        obj = to_object(inner, "receipt")
+        kind = RECEIPT_TYPES_BY_TAG[tag]
     logs = obj.get("logs", [])
     if not isinstance(logs, list):
         raise WireError("receipt logs: expected an array")
-    nonce, version = obj.get("depositNonce"), obj.get("depositReceiptVersion")
+    nonce = obj.get("depositNonce")
+    version = obj.get("depositReceiptVersion")
     return FlashblockReceipt(
         to_int(kind, "receipt type"),
         to_int(obj.get("status"), "receipt status"),

@@ -24,7 +24,8 @@ class AddressAllowlist(Container[str]):
     """
 
     def __init__(self, entries: Iterable[str], on_untrusted: Callable[[str], None] | None = None) -> None:
-        self._on_untrusted, self._reported = on_untrusted, set[str]()
+        self._on_untrusted = on_untrusted
+        self._reported = set[str]()
         names = set(entries)
         self._allows_any = ANY_ADDRESS in names
         self._networks = tuple(ip_network(name) for name in sorted(names - {ANY_ADDRESS}))

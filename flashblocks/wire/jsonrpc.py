@@ -23,7 +23,9 @@ class RpcError(Exception):
 
     def __init__(self, code: int, message: str, data: Any = None) -> None:
         super().__init__(message)
-        self.code, self.message, self.data = code, message, data
+        self.code = code
+        self.message = message
+        self.data = data
 
     def to_json(self) -> dict[str, Any]:
         """Return the `error` member of a response."""

@@ -58,7 +58,8 @@ def test_first_karst_block_skips_pool() -> None:
 
 def test_denim_at_genesis_gives_200_ms_attributes() -> None:
     config = msgspec.structs.replace(CONFIG, denim_time=0)
-    head, times_ms = GENESIS, []
+    head = GENESIS
+    times_ms = []
     for _ in range(6):
         origin = select_origin(config, L1, head, GENESIS_TIME + 100.0)
         attributes = next_attributes(config, L1, head, origin)
@@ -83,7 +84,8 @@ def test_denim_activation_divides_gas_limit() -> None:
         min_base_fee=5_000_000,
     )
     config = msgspec.structs.replace(CONFIG, denim_time=GENESIS_TIME + 3, system_config=system)
-    head, attributes = GENESIS, []
+    head = GENESIS
+    attributes = []
     for _ in range(4):
         attributes.append(next_attributes(config, L1, head, select_origin(config, L1, head, GENESIS_TIME + 2.0)))
         head = block_ref_from_payload(envelope(head, attributes[-1]).payload)

@@ -3,32 +3,32 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from flashblocks.op_node.attributes import next_attributes
-from flashblocks.op_node.core import HEAD_REFRESH_RETRY_S, STOP_S_MAX, OpNodeCore
-from flashblocks.op_node.driver import (
+from flashblocks.op_node.actions import (
+    CancelStepAction,
+    CheckLeaderAction,
     CommitPayloadAction,
+    FetchPayloadAction,
+    ImportPayloadAction,
     InsertPayloadAction,
-    NoOpenBlock,
+    LogUncommittedAction,
+    LookUpBlockHashAction,
     QueryOpenBlockAction,
+    RefreshHeadAction,
+    RespondAction,
+    ScheduleTickAction,
     SealBlockAction,
     StartBuildAction,
 )
+from flashblocks.op_node.attributes import next_attributes
+from flashblocks.op_node.core import HEAD_REFRESH_RETRY_S, STOP_S_MAX, OpNodeCore
+from flashblocks.op_node.driver import NoOpenBlock
 from flashblocks.op_node.events import (
-    CancelStepAction,
-    CheckLeaderAction,
-    FetchPayloadAction,
     HeadInvalidatedEvent,
-    ImportPayloadAction,
     LeaderOverriddenEvent,
-    LogUncommittedAction,
-    LookUpBlockHashAction,
     PayloadReceivedEvent,
-    RefreshHeadAction,
     RequestFailedEvent,
     RequestSucceededEvent,
-    RespondAction,
     RewindEvent,
-    ScheduleTickAction,
     StartRequestedEvent,
     StopRequestedEvent,
     TickEvent,
@@ -50,7 +50,8 @@ def payload_on(head, extra=b""):
 
 def blocks(count, extra=b""):
     """Return the envelopes of the first `count` blocks of a chain."""
-    built, head = [], GENESIS
+    built = []
+    head = GENESIS
     for _ in range(count):
         built.append(payload_on(head, extra))
         head = block_ref_from_payload(built[-1].payload)
@@ -61,7 +62,9 @@ class CoreHarness:
     """Dispatches events to a core. The scheduled tick is stored in `wake_at` instead of being returned."""
 
     def __init__(self, **options):
-        self.core, self.now, self.wake_at = OpNodeCore(CONFIG, L1, **options), NOW, None
+        self.core = OpNodeCore(CONFIG, L1, **options)
+        self.now = NOW
+        self.wake_at = None
 
     def dispatch(self, event):
         actions = self.core.step(event, self.now)
@@ -153,17 +156,17 @@ def test_failed_import_is_reported_and_head_is_refreshed():
     ]
 
 
-@pytest.mark.parametrize("ours", [True, False])
-def test_payload_below_restored_head_is_looked_up(ours):
+@pytest.mark.parametrize("is_canonical", [True, False])
+def test_payload_below_restored_head_is_looked_up(is_canonical):
     harness, (one, two) = CoreHarness(), blocks(2)
     (refresh,) = harness.dispatch(HeadInvalidatedEvent())
     harness.dispatch(RequestSucceededEvent(refresh, (block_ref_from_payload(two.payload), None, None)))
     (look_up,) = harness.dispatch(PayloadReceivedEvent(one, 1))
     assert isinstance(look_up, LookUpBlockHashAction)
-    (then,) = harness.dispatch(RequestSucceededEvent(look_up, one.payload.block_hash if ours else b"\7" * 32))
+    (then,) = harness.dispatch(RequestSucceededEvent(look_up, one.payload.block_hash if is_canonical else b"\7" * 32))
     assert then == (
         RespondAction(1, disposition=PayloadDisposition.KNOWN)
-        if ours
+        if is_canonical
         else ImportPayloadAction(look_up.received, PayloadDisposition.REPLACES)
     )
 
@@ -186,13 +189,15 @@ def test_syncing_engine_triggers_head_refresh_before_retry():
     assert harness.dispatch(RequestFailedEvent(build, "SYNCING", rejected=True, syncing=True)) == [RefreshHeadAction()]
 
 
-@pytest.mark.parametrize(("answer", "text"), [(False, "not the leader"), (None, "leader check failed: timeout")])
-def test_start_is_rejected_when_not_leader(answer, text):
+@pytest.mark.parametrize(("is_leader", "text"), [(False, "not the leader"), (None, "leader check failed: timeout")])
+def test_start_is_rejected_when_not_leader(is_leader, text):
     harness = following_harness()
     (leader_check,) = harness.dispatch(StartRequestedEvent(1, GENESIS.hash))
     assert isinstance(leader_check, CheckLeaderAction)
     (response,) = harness.dispatch(
-        RequestFailedEvent(leader_check, "timeout") if answer is None else RequestSucceededEvent(leader_check, answer)
+        RequestFailedEvent(leader_check, "timeout")
+        if is_leader is None
+        else RequestSucceededEvent(leader_check, is_leader)
     )
     assert text in response.error and not harness.core.driver.active
 
@@ -247,8 +252,12 @@ class OpNodeMachine(RuleBasedStateMachine):
 
     def __init__(self):
         super().__init__()
-        self.core, self.now, self.tokens = OpNodeCore(CONFIG, L1), NOW, 0
-        self.in_flight, self.waiting, self.wake_at = [], set(), None
+        self.core = OpNodeCore(CONFIG, L1)
+        self.now = NOW
+        self.tokens = 0
+        self.in_flight = []
+        self.waiting = set()
+        self.wake_at = None
         self.dispatch(HeadInvalidatedEvent())
 
     def dispatch(self, event):

@@ -4,17 +4,19 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
+from flashblocks.op_node.actions import (
+    CommitPayloadAction,
+    InsertPayloadAction,
+    QueryOpenBlockAction,
+    SealBlockAction,
+    StartBuildAction,
+)
 from flashblocks.op_node.attributes import next_attributes
 from flashblocks.op_node.driver import (
     COMMIT_REJECTIONS_MAX,
     PREFIX_RESEALS_MAX,
-    CommitPayloadAction,
-    InsertPayloadAction,
     OpenBlock,
-    QueryOpenBlockAction,
-    SealBlockAction,
     SequencerDriver,
-    StartBuildAction,
     StartRejected,
 )
 from flashblocks.op_node.l1 import SimulatedL1
@@ -185,7 +187,9 @@ def test_rejected_payload_is_abandoned_after_retries() -> None:
 
 
 def test_retry_backoff_grows_to_one_second() -> None:
-    driver, now, waits = started_driver(), NOW, []
+    driver = started_driver()
+    now = NOW
+    waits = []
     for _ in range(7):
         step = driver.next_step(now)
         assert isinstance(step, QueryOpenBlockAction)
@@ -246,12 +250,12 @@ def test_stop_waits_for_a_commit_and_returns_the_committed_head() -> None:
     assert driver.head == head
 
 
-@pytest.mark.parametrize("how", ["refused", "unknown"])
+@pytest.mark.parametrize("how", ["rejected", "unknown"])
 def test_stop_abandons_failed_commit(how: str) -> None:
     driver = started_driver()
     commit = advance_to_commit(driver)
     driver.stop()
-    if how == "refused":
+    if how == "rejected":
         driver.on_commit_rejected(NOW, commit.job, "prefix mismatch")
     else:
         driver.on_commit_unknown(NOW, commit.job)
@@ -358,8 +362,11 @@ class SequencerMachine(RuleBasedStateMachine):
     @precondition(lambda self: self.step is not None)
     @rule(outcome=st.sampled_from(["done", "done", "done", "failed", "unknown", "lost answer"]))
     def report(self, outcome: str) -> None:
-        step, self.step = self.step, None
-        job, driver, now = step.job, self.driver, self.now
+        step = self.step
+        self.step = None
+        job = step.job
+        driver = self.driver
+        now = self.now
         if isinstance(step, CommitPayloadAction):
             self._commit(step, outcome)
         elif outcome != "done":

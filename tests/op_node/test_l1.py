@@ -9,7 +9,8 @@ DEPOSIT = UserDeposit(sender=b"\1" * 20, to=b"\2" * 20, mint=7)
 
 
 def test_two_op_nodes_see_the_same_l1() -> None:
-    one, other = SimulatedL1(b"seed", GENESIS_TIME), SimulatedL1(b"seed", GENESIS_TIME)
+    one = SimulatedL1(b"seed", GENESIS_TIME)
+    other = SimulatedL1(b"seed", GENESIS_TIME)
     assert [one.block(n) for n in range(20)] == [other.block(n) for n in range(20)]
     assert SimulatedL1(b"another", GENESIS_TIME).block(3).hash != one.block(3).hash
 

@@ -9,7 +9,8 @@ from tests.op_node.chain import CONFIG, GENESIS, GENESIS_TIME, L1, envelope
 
 
 def chain(length: int, extra: bytes = b""):
-    head, envelopes = GENESIS, []
+    head = GENESIS
+    envelopes = []
     for _ in range(length):
         origin = select_origin(CONFIG, L1, head, GENESIS_TIME + 600)
         envelopes.append(envelope(head, next_attributes(CONFIG, L1, head, origin), extra))

@@ -3,10 +3,10 @@
 from types import SimpleNamespace
 from typing import Any, TypeVar
 
+from flashblocks.rollup_boost.actions import Action, IncrementCounterAction
 from flashblocks.rollup_boost.config import CoreConfig
 from flashblocks.rollup_boost.core import RollupBoostCore
 from flashblocks.rollup_boost.events import (
-    Action,
     ApplyResultEvent,
     ApplyStatus,
     EngineTarget,
@@ -15,7 +15,6 @@ from flashblocks.rollup_boost.events import (
     FlashblockReceivedEvent,
     ForkchoiceUpdatedEvent,
     GetPayloadEvent,
-    IncrementCounterAction,
     LeadershipEvent,
 )
 from flashblocks.wire.assembly import assemble
@@ -23,14 +22,17 @@ from flashblocks.wire.payload_id import payload_id
 
 ActionT = TypeVar("ActionT", bound=Action)
 T0 = 1_700_000_000.0
-EL, BUILDER = EngineTarget.FALLBACK_EL, EngineTarget.BUILDER
+EL = EngineTarget.FALLBACK_EL
+BUILDER = EngineTarget.BUILDER
 
 
 class CoreHarness:
     """A rollup-boost core with a manual clock and a record of all its actions."""
 
     def __init__(self, samples: SimpleNamespace, **config: Any) -> None:
-        self.core, self.samples, self.now = RollupBoostCore(CoreConfig(**config)), samples, T0
+        self.core = RollupBoostCore(CoreConfig(**config))
+        self.samples = samples
+        self.now = T0
         self.actions: list[Action] = []
 
     def dispatch(self, *events: Event, after: float = 0.0) -> list[Action]:

@@ -1,14 +1,16 @@
+from flashblocks.rollup_boost.actions import (
+    ApplyFlashblockAction,
+    ReturnEnvelopeAction,
+    StopBuilderJobAction,
+    SubmitFlashblockAction,
+)
 from flashblocks.rollup_boost.block_registry import BLOCKS_KEPT_MAX
 from flashblocks.rollup_boost.events import (
-    ApplyFlashblockAction,
     ApplyResultEvent,
     ApplyStatus,
     FlashblockCommittedEvent,
     GetPayloadEvent,
     PayloadIdReceivedEvent,
-    ReturnEnvelopeAction,
-    StopBuilderJobAction,
-    SubmitFlashblockAction,
 )
 from tests.rollup_boost.core_harness import BUILDER, EL, CoreHarness, counted_reasons, of_type
 

@@ -4,14 +4,13 @@ from types import SimpleNamespace
 
 import pytest
 
+from flashblocks.rollup_boost.actions import ForwardForkchoiceAction, ReturnEnvelopeAction
 from flashblocks.rollup_boost.events import (
     BlockSealedEvent,
     ForkchoiceUpdatedEvent,
-    ForwardForkchoiceAction,
     GetPayloadEvent,
     LeadershipEvent,
     PayloadIdReceivedEvent,
-    ReturnEnvelopeAction,
 )
 from flashblocks.wire.payload_id import payload_id
 from tests.rollup_boost.core_harness import EL, CoreHarness, of_type

@@ -1,8 +1,14 @@
 import pytest
 
+from flashblocks.rollup_boost.actions import (
+    ApplyFlashblockAction,
+    ResumeBuilderAction,
+    ReturnEnvelopeAction,
+    ScheduleTickAction,
+    SubmitFlashblockAction,
+)
 from flashblocks.rollup_boost.block_state import APPLY_FAILURES_MAX
 from flashblocks.rollup_boost.events import (
-    ApplyFlashblockAction,
     ApplyResultEvent,
     ApplyStatus,
     BlockSealedEvent,
@@ -10,10 +16,6 @@ from flashblocks.rollup_boost.events import (
     EngineCallFinishedEvent,
     HeadPolledEvent,
     LeadershipEvent,
-    ResumeBuilderAction,
-    ReturnEnvelopeAction,
-    ScheduleTickAction,
-    SubmitFlashblockAction,
     TickEvent,
 )
 from tests.rollup_boost.core_harness import BUILDER, EL, CoreHarness, counted_reasons, of_type

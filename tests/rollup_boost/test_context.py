@@ -2,13 +2,15 @@ from types import SimpleNamespace
 
 import pytest
 
+from flashblocks.rollup_boost.actions import IncrementCounterAction
 from flashblocks.rollup_boost.block_state import BlockState
 from flashblocks.rollup_boost.config import CoreConfig
 from flashblocks.rollup_boost.context import CoreContext
-from flashblocks.rollup_boost.events import EngineTarget, IncrementCounterAction
+from flashblocks.rollup_boost.events import EngineTarget
 from flashblocks.rollup_boost.selection import ExecutionMode
 
-ENABLED, DRY_RUN = ExecutionMode.ENABLED, ExecutionMode.DRY_RUN
+ENABLED = ExecutionMode.ENABLED
+DRY_RUN = ExecutionMode.DRY_RUN
 
 
 @pytest.mark.parametrize(
@@ -39,7 +41,8 @@ def test_conditions_for_submitting(
 
 
 def test_violation_is_counted_and_excludes_builder_from_block(samples: SimpleNamespace) -> None:
-    context, block = CoreContext(CoreConfig(), ENABLED, now=5.0), BlockState(samples.payload_id, samples.head)
+    context = CoreContext(CoreConfig(), ENABLED, now=5.0)
+    block = BlockState(samples.payload_id, samples.head)
     context.record_violation(block, "garbage", "not JSON")
     assert block.distrust_reason == "", "a malformed message does not exclude the builder from the block"
     context.record_violation(block, "invalid", "root")

@@ -1,8 +1,16 @@
 import pytest
 
+from flashblocks.rollup_boost.actions import (
+    ApplyFlashblockAction,
+    FetchClientPayloadsAction,
+    ForwardForkchoiceAction,
+    PublishFlashblockAction,
+    ReturnEnvelopeAction,
+    StopBuilderJobAction,
+    SubmitFlashblockAction,
+)
 from flashblocks.rollup_boost.block_state import FlashblockStage
 from flashblocks.rollup_boost.events import (
-    ApplyFlashblockAction,
     ApplyResultEvent,
     ApplyStatus,
     BlockSealedEvent,
@@ -10,16 +18,10 @@ from flashblocks.rollup_boost.events import (
     ConductorDisconnectedEvent,
     Event,
     ExecutionModeSetEvent,
-    FetchClientPayloadsAction,
     FlashblockRejectedEvent,
     ForkchoiceUpdatedEvent,
-    ForwardForkchoiceAction,
     LeadershipEvent,
-    PublishFlashblockAction,
-    ReturnEnvelopeAction,
     RewindEvent,
-    StopBuilderJobAction,
-    SubmitFlashblockAction,
 )
 from flashblocks.rollup_boost.selection import ExecutionMode
 from tests.rollup_boost.core_harness import BUILDER, EL, CoreHarness, of_type
@@ -93,7 +95,8 @@ def test_rejection_pauses_submissions_until_next_leadership_event(harness: CoreH
 
 
 def test_follower_validates_commits_and_shares_execution_result_with_builder(harness: CoreHarness) -> None:
-    identifier, frames = harness.samples.payload_id, [harness.frame(index, epoch=3) for index in range(3)]
+    identifier = harness.samples.payload_id
+    frames = [harness.frame(index, epoch=3) for index in range(3)]
     assert of_type(harness.commit(0, epoch=3), ApplyFlashblockAction) == [
         ApplyFlashblockAction(EL, identifier, frames[0])
     ]

@@ -8,14 +8,20 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule, run_state_machine_as_test
 
+from flashblocks.rollup_boost.actions import (
+    Action,
+    ApplyFlashblockAction,
+    BuildFallbackFlashblockAction,
+    FetchClientPayloadsAction,
+    PublishFlashblockAction,
+    ReturnEnvelopeAction,
+    SubmitFlashblockAction,
+)
 from flashblocks.rollup_boost.config import CoreConfig
 from flashblocks.rollup_boost.core import RollupBoostCore
 from flashblocks.rollup_boost.events import (
-    Action,
-    ApplyFlashblockAction,
     ApplyResultEvent,
     ApplyStatus,
-    BuildFallbackFlashblockAction,
     ClientConnectionEvent,
     ClientPayloadsEvent,
     ConductorDisconnectedEvent,
@@ -24,7 +30,6 @@ from flashblocks.rollup_boost.events import (
     Event,
     ExecutionModeSetEvent,
     FallbackBuildResultEvent,
-    FetchClientPayloadsAction,
     FlashblockCommittedEvent,
     FlashblockReceivedEvent,
     FlashblockRejectedEvent,
@@ -32,9 +37,6 @@ from flashblocks.rollup_boost.events import (
     GetPayloadEvent,
     LeadershipEvent,
     PayloadIdReceivedEvent,
-    PublishFlashblockAction,
-    ReturnEnvelopeAction,
-    SubmitFlashblockAction,
     TickEvent,
 )
 from flashblocks.rollup_boost.selection import ExecutionMode, PayloadCandidate
@@ -148,8 +150,8 @@ def build_state_machine(samples: SimpleNamespace, commit_required: bool) -> type
                 built = samples.flashblock(request.index, "fallback")
                 frame = samples.frame(built)
                 self.validated.add(frame.digest)
-                answer = (frame, built) if works else (None, None)
-                self.dispatch(FallbackBuildResultEvent(request.payload_id, request.index, *answer))
+                result = (frame, built) if works else (None, None)
+                self.dispatch(FallbackBuildResultEvent(request.payload_id, request.index, *result))
 
         @rule()
         def commit_submission(self) -> None:
@@ -188,9 +190,9 @@ def build_state_machine(samples: SimpleNamespace, commit_required: bool) -> type
         def peer_event(self, event: Event) -> None:
             self.dispatch(event)
 
-        @rule(who=st.sampled_from(list(EngineTarget)), up=st.booleans())
-        def link(self, who: EngineTarget, up: bool) -> None:
-            self.dispatch(ClientConnectionEvent(who, up))
+        @rule(target=st.sampled_from(list(EngineTarget)), up=st.booleans())
+        def link(self, target: EngineTarget, up: bool) -> None:
+            self.dispatch(ClientConnectionEvent(target, up))
 
         @rule(mode=st.sampled_from(list(ExecutionMode)))
         def mode(self, mode: ExecutionMode) -> None:

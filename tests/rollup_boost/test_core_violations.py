@@ -2,8 +2,14 @@ from typing import Any
 
 import pytest
 
-from flashblocks.rollup_boost.events import (
+from flashblocks.rollup_boost.actions import (
     ApplyFlashblockAction,
+    RequestResendAction,
+    ReturnEnvelopeAction,
+    SetHealthAction,
+    SubmitFlashblockAction,
+)
+from flashblocks.rollup_boost.events import (
     ApplyResultEvent,
     ApplyStatus,
     BlockSealedEvent,
@@ -13,10 +19,6 @@ from flashblocks.rollup_boost.events import (
     GetPayloadEvent,
     MalformedMessageEvent,
     PayloadIdReceivedEvent,
-    RequestResendAction,
-    ReturnEnvelopeAction,
-    SetHealthAction,
-    SubmitFlashblockAction,
     TickEvent,
 )
 from flashblocks.rollup_boost.health import VIOLATION_TTL_S

@@ -2,13 +2,20 @@ from typing import Any
 
 import pytest
 
+from flashblocks.rollup_boost.actions import (
+    Action,
+    ApplyFlashblockAction,
+    BuildFallbackFlashblockAction,
+    PublishFlashblockAction,
+    ReturnEnvelopeAction,
+    ScheduleTickAction,
+    SetHealthAction,
+    SubmitFlashblockAction,
+)
 from flashblocks.rollup_boost.block_state import Producer
 from flashblocks.rollup_boost.config import CoreConfig
 from flashblocks.rollup_boost.events import (
-    Action,
-    ApplyFlashblockAction,
     ApplyStatus,
-    BuildFallbackFlashblockAction,
     ClientConnectionEvent,
     ClientPayloadsEvent,
     EngineCallFinishedEvent,
@@ -18,11 +25,6 @@ from flashblocks.rollup_boost.events import (
     ForkchoiceUpdatedEvent,
     LeadershipEvent,
     PayloadIdReceivedEvent,
-    PublishFlashblockAction,
-    ReturnEnvelopeAction,
-    ScheduleTickAction,
-    SetHealthAction,
-    SubmitFlashblockAction,
     TickEvent,
 )
 from flashblocks.rollup_boost.fallback_building import BUILD_CUTOFF_S, BUILDER_TIMEOUT_INTERVALS, FAILURES_MAX, RETRY_S
@@ -245,7 +247,8 @@ def test_fallback_continues_previous_leaders_flashblocks(harness: CoreHarness) -
         harness.commit(index, epoch=1)
         harness.validate(index, ApplyStatus.VALID)
     harness.dispatch(LeadershipEvent(2, True))
-    attributes, identifier = harness.samples.attributes(), harness.samples.payload_id
+    attributes = harness.samples.attributes()
+    identifier = harness.samples.payload_id
     harness.dispatch(
         ForkchoiceUpdatedEvent(1, harness.samples.head, attributes, identifier),
         PayloadIdReceivedEvent(EL, identifier, identifier),

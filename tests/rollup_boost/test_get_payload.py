@@ -2,17 +2,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from flashblocks.rollup_boost.config import CoreConfig
-from flashblocks.rollup_boost.events import (
-    ClientPayloadsEvent,
-    ConductorDisconnectedEvent,
-    Event,
-    ExecutionModeSetEvent,
+from flashblocks.rollup_boost.actions import (
     FetchClientPayloadsAction,
-    FlashblockRejectedEvent,
-    GetPayloadEvent,
-    LeadershipEvent,
-    PayloadIdReceivedEvent,
     PublishFlashblockAction,
     ReturnClientPayloadAction,
     ReturnEnvelopeAction,
@@ -20,6 +11,17 @@ from flashblocks.rollup_boost.events import (
     SetHealthAction,
     StopBuilderJobAction,
     SubmitFlashblockAction,
+)
+from flashblocks.rollup_boost.config import CoreConfig
+from flashblocks.rollup_boost.events import (
+    ClientPayloadsEvent,
+    ConductorDisconnectedEvent,
+    Event,
+    ExecutionModeSetEvent,
+    FlashblockRejectedEvent,
+    GetPayloadEvent,
+    LeadershipEvent,
+    PayloadIdReceivedEvent,
     TickEvent,
 )
 from flashblocks.rollup_boost.get_payload import COMMIT_WAIT_S_MAX, CONDUCTOR_ABSENCE_S_MAX, CONDUCTOR_WAIT_S_MAX

@@ -3,7 +3,8 @@ import pytest
 from flashblocks.rollup_boost.health import VIOLATION_TTL_S, PeerHealth, compute_health
 from flashblocks.rollup_boost.selection import ExecutionMode
 
-A, B = b"a" * 8, b"b" * 8
+A = b"a" * 8
+B = b"b" * 8
 
 
 @pytest.mark.parametrize(

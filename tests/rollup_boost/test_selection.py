@@ -10,8 +10,11 @@ from flashblocks.rollup_boost.selection import (
     should_send_to_builder,
 )
 
-ENABLED, DRY_RUN, DISABLED = ExecutionMode.ENABLED, ExecutionMode.DRY_RUN, ExecutionMode.DISABLED
-GOOD, BAD = PayloadCandidate(100), PayloadCandidate(100, valid=False)
+ENABLED = ExecutionMode.ENABLED
+DRY_RUN = ExecutionMode.DRY_RUN
+DISABLED = ExecutionMode.DISABLED
+GOOD = PayloadCandidate(100)
+BAD = PayloadCandidate(100, valid=False)
 
 
 @pytest.mark.parametrize(

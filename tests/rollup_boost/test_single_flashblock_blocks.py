@@ -6,22 +6,24 @@ from typing import Any
 import msgspec
 import pytest
 
-from flashblocks.rollup_boost.events import (
+from flashblocks.rollup_boost.actions import (
     ApplyFlashblockAction,
-    ApplyResultEvent,
-    ApplyStatus,
     BuildFallbackFlashblockAction,
-    ClientConnectionEvent,
     FetchClientPayloadsAction,
-    FlashblockCommittedEvent,
-    FlashblockReceivedEvent,
-    GetPayloadEvent,
-    PayloadIdReceivedEvent,
     ReturnEnvelopeAction,
     ScheduleTickAction,
     SetHealthAction,
     StopBuilderJobAction,
     SubmitFlashblockAction,
+)
+from flashblocks.rollup_boost.events import (
+    ApplyResultEvent,
+    ApplyStatus,
+    ClientConnectionEvent,
+    FlashblockCommittedEvent,
+    FlashblockReceivedEvent,
+    GetPayloadEvent,
+    PayloadIdReceivedEvent,
     TickEvent,
 )
 from flashblocks.rollup_boost.fallback_building import BUILD_CUTOFF_S
@@ -93,7 +95,8 @@ def test_fallback_builds_at_end_of_slot_without_builder(denim_harness: CoreHarne
 def test_follower_applies_burst_of_blocks_in_order(samples: SimpleNamespace) -> None:
     harness = CoreHarness(samples)
     harness.dispatch(ClientConnectionEvent(BUILDER, True), ClientConnectionEvent(EL, True))
-    frames, parent = [], samples.head
+    frames = []
+    parent = samples.head
     for number in range(3):
         sample = samples.flashblock(0, "", 100 + number, bytes((4, *bytes(6), number)))
         frames.append(samples.frame(sample, 1, parent))

@@ -4,17 +4,19 @@ from types import SimpleNamespace
 
 import pytest
 
-from flashblocks.rollup_boost.events import (
+from flashblocks.rollup_boost.actions import (
     ApplyFlashblockAction,
-    ApplyStatus,
-    BuilderBusyEvent,
     BuildFallbackFlashblockAction,
-    ClientConnectionEvent,
-    FallbackBuildResultEvent,
-    PayloadIdReceivedEvent,
     ReturnEnvelopeAction,
     SetHealthAction,
     SubmitFlashblockAction,
+)
+from flashblocks.rollup_boost.events import (
+    ApplyStatus,
+    BuilderBusyEvent,
+    ClientConnectionEvent,
+    FallbackBuildResultEvent,
+    PayloadIdReceivedEvent,
     TickEvent,
 )
 from flashblocks.rollup_boost.slow_flashblocks import (

@@ -12,7 +12,8 @@ from typing import Any
 
 from tests.ports import free_ports
 
-ALL_IN_ONE, JAEGER = "jaeger-all-in-one", "jaeger"
+ALL_IN_ONE = "jaeger-all-in-one"
+JAEGER = "jaeger"
 START_S_MAX = 60.0
 QUERY_S_MAX = 10.0
 SKIP_REASON = f"no {ALL_IN_ONE} and no {JAEGER} on the PATH"
@@ -30,7 +31,8 @@ class Jaeger:
         path = find_binary()
         assert path is not None
         query, http, grpc, *others = (str(port) for port in free_ports(15))
-        self.url, self.otlp_url = f"http://127.0.0.1:{query}", f"http://127.0.0.1:{http}"
+        self.url = f"http://127.0.0.1:{query}"
+        self.otlp_url = f"http://127.0.0.1:{http}"
         self.grpc_url = f"http://127.0.0.1:{grpc}"
         options = (
             _v1_options(query, http, grpc, others)

@@ -162,7 +162,7 @@ def describe_spans(spans: list[Span]) -> str:
 
 
 def roots_named(traces: dict[str, list[Span]], name: str) -> list[list[Span]]:
-    return [spans for spans in traces.values() if (whole := root_span(spans)) is not None and whole.name == name]
+    return [spans for spans in traces.values() if (top := root_span(spans)) is not None and top.name == name]
 
 
 def check_tree(spans: list[Span]) -> None:
@@ -187,7 +187,7 @@ def test_every_transaction_has_one_complete_trace(cluster: Cluster, receiver: Re
         wanted = TRANSACTION_SERVICES - {"builder", "rollup-boost"} | made_by
         return wanted - services if streamed else set()
 
-    def whole(traces: dict[str, list[Span]]) -> list[list[Span]]:
+    def complete(traces: dict[str, list[Span]]) -> list[list[Span]]:
         found = roots_named(traces, names.SEND)
         return found if len(found) >= 20 and not any(map(missing, found)) else []
 
@@ -205,7 +205,7 @@ def test_every_transaction_has_one_complete_trace(cluster: Cluster, receiver: Re
         lines += [f"without a root: {describe_spans(spans)}" for spans in rootless]
         return "\n".join(lines)
 
-    trees = wait_for_traces(receiver, whole, "twenty traces of transactions", why)
+    trees = wait_for_traces(receiver, complete, "twenty traces of transactions", why)
     assert len(trees) == 20
     for spans in trees:
         check_tree(spans)
@@ -258,10 +258,10 @@ def test_leader_kill_keeps_traces_complete_and_adds_failover_trace(cluster: Clus
         names.RESUME,
         names.FIRST_FLASHBLOCK,
     }
-    whole = root_span(steps)
-    assert whole is not None
-    assert own[0].start == whole.start
-    assert own[-1].end == whole.end
+    top = root_span(steps)
+    assert top is not None
+    assert own[0].start == top.start
+    assert own[-1].end == top.end
     time.sleep(3.0)  # wait for spans that are still being exported
     for spans in roots_named(receiver.traces(), names.SEND):
         check_tree(spans)

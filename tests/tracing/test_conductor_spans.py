@@ -98,7 +98,8 @@ def test_leadership_lost_before_the_first_flashblock_is_no_failover():
 
 def test_old_leader_records_its_side_of_a_transfer():
     harness = TracerHarness()
-    old, new = FailoverTrace(harness.stages, 901), FailoverTrace(harness.stages, 901)
+    old = FailoverTrace(harness.stages, 901)
+    new = FailoverTrace(harness.stages, 901)
     for each in (old, new):
         each.on_committed(each is old, 7, 3, 10.0)
     old.on_transfer_started(10.1)

@@ -11,7 +11,9 @@ from flashblocks.tracing.exposition import encoder_for
 @pytest.mark.parametrize("accept", ["text/plain", "application/openmetrics-text"])
 def test_exposition_matches_prometheus_client_histogram(accept, monkeypatch):
     monkeypatch.setattr("time.time", lambda: 5.0)
-    actual, reference, durations = CollectorRegistry(), CollectorRegistry(), StageDurations()
+    actual = CollectorRegistry()
+    reference = CollectorRegistry()
+    durations = StageDurations()
     actual.register(durations)
     histogram = Histogram(
         METRIC, next(actual.collect()).documentation, ["stage"], buckets=BUCKETS_S, registry=reference

@@ -73,7 +73,9 @@ def wait_for_result(query: Callable[[], Any], what: str) -> Any:
 @pytest.mark.parametrize("protocol", ["http/protobuf", "grpc"])
 def test_jaeger_finds_traces_by_attributes(server, monkeypatch, capsys, protocol):
     url = server.grpc_url if protocol == "grpc" else server.otlp_url
-    payload, epoch, started = protocol.encode()[:4] * 2, len(protocol), time.time() - 10.0
+    payload = protocol.encode()[:4] * 2
+    epoch = len(protocol)
+    started = time.time() - 10.0
     monkeypatch.setenv("OTEL_EXPORTER_OTLP_ENDPOINT", url)
     variables = {"OTEL_EXPORTER_OTLP_ENDPOINT": url, "OTEL_EXPORTER_OTLP_PROTOCOL": protocol}
     record_block_and_failover(server, "sequencer-1", payload, epoch, started, variables)

@@ -39,7 +39,8 @@ def test_lower_levels_are_left_out(tmp_path: Path) -> None:
 
 
 def test_traceparent_is_logged_as_trace_id(tmp_path: Path) -> None:
-    log, root = get_logger("conductor", 0, log_dir=tmp_path), transaction_root(b"\1" * 32)
+    log = get_logger("conductor", 0, log_dir=tmp_path)
+    root = transaction_root(b"\1" * 32)
     log.info("one", traceparent=root.traceparent)
     log.info("two", traceparent=f"{root.traceparent} {'ab' * 32}")
     log.info("three", traceparent="")
@@ -49,7 +50,8 @@ def test_traceparent_is_logged_as_trace_id(tmp_path: Path) -> None:
 
 
 def test_the_level_of_a_running_component_can_be_changed(tmp_path: Path) -> None:
-    log, other = get_logger("builder", 0, log_dir=tmp_path), get_logger("op-node", 0, log_dir=tmp_path)
+    log = get_logger("builder", 0, log_dir=tmp_path)
+    other = get_logger("op-node", 0, log_dir=tmp_path)
     bound = log.bind(block=7)
     for level in ("info", "debug", "error", "info"):
         set_level(log, level)
@@ -101,7 +103,8 @@ def test_logs_to_stderr_when_requested(tmp_path: Path, capfdbinary: pytest.Captu
 
 def test_standard_library_warnings_are_forwarded(tmp_path: Path) -> None:
     root = logging.getLogger()
-    before, level = root.handlers, root.level
+    before = root.handlers
+    level = root.level
     try:
         forward_standard_library(get_logger("a", 0, log_dir=tmp_path))
         logging.getLogger("aiohttp.server").error("broken %s", "pipe")
@@ -134,7 +137,8 @@ def test_collector_warnings_are_limited_to_one_per_minute(tmp_path: Path) -> Non
 
 def forwarding_handlers(logger: Logger) -> list[logging.Handler]:
     root = logging.getLogger()
-    before, level = root.handlers, root.level
+    before = root.handlers
+    level = root.level
     try:
         forward_standard_library(logger)
         return root.handlers

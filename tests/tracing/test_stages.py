@@ -175,9 +175,11 @@ def test_builder_sampling_decision_overrides_sampler_for_block_root():
 
 def test_one_empty_200_ms_block_per_two_seconds_is_recorded():
     harness = TracerHarness()
-    builder, blocks = BuildTrace(harness.stages, 901), BlockTrace(harness.stages, 901, "a", 0.2)
+    builder = BuildTrace(harness.stages, 901)
+    blocks = BlockTrace(harness.stages, 901, "a", 0.2)
     for number in range(100, 130):
-        payload_id, hashes = bytes([number]) * 8, HASHES[:1] if number == 117 else []
+        payload_id = bytes([number]) * 8
+        hashes = HASHES[:1] if number == 117 else []
         text = builder.on_built(payload_id, number, 0, number / 5, number / 5, hashes, quiet=not hashes)
         blocks.on_builder_sampling(number, parse_frame_context(text).build.sampled)
         blocks.on_sealed(number, "a", payload_id, b"\5" * 32, 3, number / 5)
@@ -234,7 +236,8 @@ def test_the_ingress_records_the_root_only_when_no_rpc_node_did():
 
 def test_slow_unlisted_transaction_has_admit_span_under_its_root():
     harness = TracerHarness()
-    node, ingress = SendTrace(harness.stages, names.SEND), SendTrace(harness.stages, names.ADMIT)
+    node = SendTrace(harness.stages, names.SEND)
+    ingress = SendTrace(harness.stages, names.ADMIT)
     node.on_accepted(HASHES[0], 1.0, 1.0, "")
     ingress.on_accepted(HASHES[0], 1.1, 1.1, transaction_root(HASHES[0]).traceparent)
     ingress.on_responded(HASHES[0], 2.6)
@@ -249,7 +252,8 @@ def test_slow_unlisted_transaction_has_admit_span_under_its_root():
 def test_every_part_of_send_to_preconfirmed_is_a_histogram():
     harness = TracerHarness()
     builder = BuildTrace(harness.stages, 901)
-    node, ingress = SendTrace(harness.stages, names.SEND), SendTrace(harness.stages, names.ADMIT)
+    node = SendTrace(harness.stages, names.SEND)
+    ingress = SendTrace(harness.stages, names.ADMIT)
     builder.on_transaction_received(HASHES[0], 1.2)
     node.on_accepted(HASHES[0], 1.0, 1.0, "")
     ingress.on_accepted(HASHES[0], 1.1, 1.1, transaction_root(HASHES[0]).traceparent)
@@ -301,9 +305,11 @@ def test_expired_transaction_is_recorded_as_error():
 @settings(max_examples=25, deadline=None)
 def test_no_orphan_spans_for_any_delivery_path(seed):
     """The rpc-node and the ingress may receive a flashblock with or without its trace context, or only the block."""
-    harness, rng = TracerHarness(), random.Random(seed)
+    harness = TracerHarness()
+    rng = random.Random(seed)
     builder = BuildTrace(harness.stages, 901)
-    node, ingress = SendTrace(harness.stages, names.SEND), SendTrace(harness.stages, names.ADMIT)
+    node = SendTrace(harness.stages, names.SEND)
+    ingress = SendTrace(harness.stages, names.ADMIT)
     pending = PendingTrace(harness.stages, node)
     blocks = BlockTrace(harness.stages, 901, "a")
     hashes = HASHES[: rng.randrange(1, 40)]

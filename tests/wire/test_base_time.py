@@ -62,7 +62,8 @@ def test_block_time_is_read_from_transactions():
 
 
 def test_one_empty_block_per_two_seconds_is_not_muted():
-    first, of_a_user = b"\x7e" + bytes(100), b"\x02" + bytes(100)
+    first = b"\x7e" + bytes(100)
+    of_a_user = b"\x02" + bytes(100)
     empty = [first, encode_base_time(9, 200)]
     assert [number for number in range(25) if not is_muted_empty_block(number, empty)] == [0, 10, 20]
     assert not is_muted_empty_block(9, [*empty, of_a_user])

@@ -37,7 +37,7 @@ def test_omitted_hashes_are_filled_from_local_execution(claimed: FlashblockDiff)
 
 
 @pytest.mark.parametrize(
-    "lie",
+    "claimed",
     [
         diff_with(withdrawals_root=OMITTED_HASH),  # a stream with a state root must carry this root too
         diff_with(block_hash=OMITTED_HASH),
@@ -46,8 +46,8 @@ def test_omitted_hashes_are_filled_from_local_execution(claimed: FlashblockDiff)
         diff_with(state_root=OMITTED_HASH, gas_used=1),
     ],
 )
-def test_wrong_claimed_values_are_not_corrected(lie: FlashblockDiff) -> None:
-    assert fill_omitted_hashes(lie, COMPUTED) != COMPUTED
+def test_wrong_claimed_values_are_not_corrected(claimed: FlashblockDiff) -> None:
+    assert fill_omitted_hashes(claimed, COMPUTED) != COMPUTED
 
 
 def test_subblock_omits_only_the_hashes() -> None:

@@ -18,7 +18,9 @@ from flashblocks.wire.frames import build_frame
 from flashblocks.wire.hexadecimal import WireError
 from flashblocks.wire.keccak import keccak256
 
-root, parent, address = b"\x05" * 32, b"\x06" * 32, b"\x01" * 20
+root = b"\x05" * 32
+parent = b"\x06" * 32
+address = b"\x01" * 20
 transactions = tuple(b"\x02%d" % n for n in range(5))
 
 

@@ -190,7 +190,8 @@ def test_assemble_uses_base_last_roots_and_all_transactions(first_text, third_te
 
 
 def test_assemble_rejects_gaps_and_mixed_payloads(first_text, third_text):
-    first, third = decode_json(first_text), decode_json(third_text)
+    first = decode_json(first_text)
+    third = decode_json(third_text)
     other = msgspec.structs.replace(third, index=1, payload_id=b"\0" * 8)
     for sequence in ([], [third], [first, third], [first, other], [first, first]):
         with pytest.raises(WireError):

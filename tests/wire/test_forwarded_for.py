@@ -8,7 +8,7 @@ TRUSTED = AddressAllowlist(("127.0.0.1", "10.1.0.0/16", "2001:db8:1::/48"))
 
 
 @pytest.mark.parametrize(
-    ("socket", "said", "counted"),
+    ("socket", "header", "expected"),
     [
         ("127.0.0.1", "", "127.0.0.1"),
         ("127.0.0.1", "8.8.8.8", "8.8.8.8"),
@@ -24,8 +24,8 @@ TRUSTED = AddressAllowlist(("127.0.0.1", "10.1.0.0/16", "2001:db8:1::/48"))
         ("", "8.8.8.8", ""),
     ],
 )
-def test_client_address_is_last_untrusted_hop(socket: str, said: str, counted: str) -> None:
-    assert client_address(socket, said, TRUSTED) == counted
+def test_client_address_is_last_untrusted_hop(socket: str, header: str, expected: str) -> None:
+    assert client_address(socket, header, TRUSTED) == expected
 
 
 def test_wildcard_trusts_all_and_invalid_entry_is_rejected() -> None:

@@ -99,7 +99,7 @@ class SingleSequencer:
         return self.publish_flashblock(*attributes.transactions, from_pool=False)
 
     def publish_flashblock(self, *raws: bytes, from_pool: bool = True) -> FlashblockFrame:
-        """Publish the next flashblock with these transactions and, with `from_pool`, all executable pool transactions."""
+        """Publish a flashblock with these transactions and, with `from_pool`, all executable ones in the pool."""
         block = self._open_block
         assert block is not None
         before = block.transaction_count

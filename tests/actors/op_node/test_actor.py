@@ -73,7 +73,9 @@ class OpNodeHarness:
     """One op-node between a scripted engine and a scripted conductor."""
 
     def __init__(self, directory: Path, genesis_time: int, **overrides: Any) -> None:
-        self.directory, self.genesis_time, self.overrides = directory, genesis_time, overrides
+        self.directory = directory
+        self.genesis_time = genesis_time
+        self.overrides = overrides
         self.log = overrides.pop("log", None) or structlog.get_logger()
         self.engine = ScriptedBoost(GENESIS_HASH, genesis_time, log=self.log)
         self.conductor = ScriptedConductor()
@@ -104,7 +106,8 @@ class OpNodeHarness:
 
     async def stop(self) -> None:
         if self.running is not None:
-            running, self.running = self.running, None
+            running = self.running
+            self.running = None
             await running.stop()
 
     async def wait_until_ready(self) -> None:
@@ -230,7 +233,8 @@ async def test_an_unknown_commit_repeats_the_same_payload(tmp_path: Path) -> Non
 async def test_the_open_block_is_resumed(tmp_path: Path) -> None:
     async with running_harness(tmp_path) as harness:
         await harness.wait_until_ready()
-        node, head = harness.node, harness.node.core.head
+        node = harness.node
+        head = harness.node.core.head
         origin = select_origin(node.core.config, node.core.l1, head, time.time())
         harness.conductor.open_block = {
             "number": "0x1",

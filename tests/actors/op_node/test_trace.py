@@ -6,7 +6,7 @@ from prometheus_client import CollectorRegistry
 
 from flashblocks.actors.links.jsonrpc.caller import CALLER, Caller
 from flashblocks.actors.op_node.trace import OpNodeTrace
-from flashblocks.op_node.driver import CommitPayloadAction, InsertPayloadAction, QueryOpenBlockAction, SealBlockAction
+from flashblocks.op_node.actions import CommitPayloadAction, InsertPayloadAction, QueryOpenBlockAction, SealBlockAction
 from flashblocks.tracing import names
 from flashblocks.tracing.context import block_root, parse_traceparent
 from flashblocks.tracing.reader import Span, read_files

@@ -79,7 +79,9 @@ class FakeConductor:
     """A single-node stub of the conductor on rollup-boost's stream. Commits every flashblock that is in order."""
 
     def __init__(self, url: str, secret: bytes) -> None:
-        self.epoch, self.leading, self.auto_commit = 1, True, True
+        self.epoch = 1
+        self.leading = True
+        self.auto_commit = True
         self.committed: list[FlashblockFrame] = []
         self.submissions: list[FlashblockFrame] = []
         self.health: list[int] = []
@@ -135,7 +137,8 @@ class ScriptedSource:
     """Builds a block's real flashblocks at once, streams the script's version of them, and serves getPayload."""
 
     def __init__(self, live: LiveChain, stream: FrameServer) -> None:
-        self.live, self.stream = live, stream
+        self.live = live
+        self.stream = stream
         self.script: Script = list
         self.built: list[FlashblockFrame] = []
         self.requested_ids: list[bytes] = []
@@ -214,7 +217,8 @@ class ChainFiles:
     """Genesis file and JWT secret of a test chain whose first block is due about now."""
 
     def __init__(self, directory: Path, **forks: int) -> None:
-        self.genesis, self.jwt = str(directory / "genesis.json"), str(directory / "jwt.hex")
+        self.genesis = str(directory / "genesis.json")
+        self.jwt = str(directory / "jwt.hex")
         self.document = default_genesis(timestamp=int(time.time()) - 1, **forks)
         Path(self.genesis).write_bytes(orjson.dumps(self.document))
         self.secret = secrets.token_bytes(32)
@@ -257,8 +261,8 @@ class BoostHarness:
         self.engine = EngineClient(RpcClient(self.boost.engine_server.url, jwt_secret=self.files.secret))
         self.rpc = RpcClient(self.boost.engine_server.url, jwt_secret=self.files.secret)
         await until(lambda: len(self.boost.stream.peers) == 2, "the subscribers are connected")
-        foreign = {"l2_url": EngineTarget.FALLBACK_EL, "builder_ws_url": EngineTarget.BUILDER}
-        expected = [target for url, target in foreign.items() if url not in self._boost_settings]
+        targets_by_setting = {"l2_url": EngineTarget.FALLBACK_EL, "builder_ws_url": EngineTarget.BUILDER}
+        expected = [target for url, target in targets_by_setting.items() if url not in self._boost_settings]
         await until(lambda: all(self.boost.core.peer(each).connected for each in expected), "the links are up")
 
     def _new_builder(self, engine_port: int, ws_port: int) -> Builder:

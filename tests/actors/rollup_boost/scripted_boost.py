@@ -50,7 +50,9 @@ class Build:
     """The flashblocks committed so far for one payload id."""
 
     def __init__(self, number: int, parent_hash: bytes, attributes: PayloadAttributes) -> None:
-        self.number, self.parent_hash, self.attributes = number, parent_hash, attributes
+        self.number = number
+        self.parent_hash = parent_hash
+        self.attributes = attributes
         self.id = payload_id_of(parent_hash, attributes)
         self.committed: list[Flashblock] = []
 
@@ -104,7 +106,9 @@ class ScriptedBoost:
         self, genesis_hash: bytes, genesis_time: int, flashblock_time_s: float = 0.05, log: Any = None
     ) -> None:
         self.flashblock_time_s = flashblock_time_s
-        self.leading, self.epoch, self.health = False, 0, 200
+        self.leading = False
+        self.epoch = 0
+        self.health = 200
         self.builder = True
         self.blocks: dict[bytes, Envelope | None] = {genesis_hash: None}
         self.numbers = {genesis_hash: 0}
@@ -154,7 +158,8 @@ class ScriptedBoost:
         return f"ws://127.0.0.1:{self.stream.port}"
 
     def set_health(self, status: int) -> None:
-        self.health, self.builder = status, status == 200
+        self.health = status
+        self.builder = status == 200
         self.stream.publish(HealthFrame(status, ""))
 
     # Engine API
@@ -188,7 +193,8 @@ class ScriptedBoost:
     async def new_payload(self, payload: Any, hashes: list[Any], root: str, requests: list[Any]) -> Any:
         self.calls.append("newPayload")
         one = Envelope(to_bytes(root, 32), ExecutionPayload.from_json(payload))
-        parent, hash_ = one.payload.parent_hash, one.payload.block_hash
+        parent = one.payload.parent_hash
+        hash_ = one.payload.block_hash
         if self.fail_new_payload:
             raise RpcError(-32000, "execution client is gone")
         if parent not in self.blocks:
@@ -230,7 +236,8 @@ class ScriptedBoost:
 
     def chain(self) -> list[bytes]:
         """Return the block hashes from the head back to genesis."""
-        hashes, at = [], self.head
+        hashes = []
+        at = self.head
         while (envelope := self.blocks[at]) is not None:
             hashes.append(at)
             at = envelope.payload.parent_hash
@@ -262,7 +269,8 @@ class ScriptedBoost:
             self._apply(decode_body(frame.frame.body))
         elif isinstance(frame, LeadershipFrame):
             self.leaderships.append(frame)
-            self.leading, self.epoch = frame.leading, frame.epoch
+            self.leading = frame.leading
+            self.epoch = frame.epoch
         elif isinstance(frame, RejectedFrame):
             self.rejected.append(frame)
         elif isinstance(frame, SealedFrame):

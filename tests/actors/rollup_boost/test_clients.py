@@ -17,11 +17,12 @@ class RecordingClient:
         return msgpack.packb({"status": "VALID", "expected_index": 5})
 
 
-@pytest.mark.parametrize(("body_bytes", "is_told"), [(1_000, True), (FRAME_SIZE_BYTES_MAX - 100_000, False)])
-async def test_execution_result_is_omitted_when_frame_would_be_too_large(body_bytes, is_told):
-    body, execution_result = bytes(body_bytes), bytes(200_000)
+@pytest.mark.parametrize(("body_bytes", "is_included"), [(1_000, True), (FRAME_SIZE_BYTES_MAX - 100_000, False)])
+async def test_execution_result_is_omitted_when_frame_would_be_too_large(body_bytes, is_included):
+    body = bytes(body_bytes)
+    execution_result = bytes(200_000)
     frame = FlashblockFrame(3, 7, 4, bytes(8), bytes(32), bytes(32), body_digest(body), "", body)
     client = RecordingClient()
     result = await UpstreamClient(EngineTarget.BUILDER, client).apply(frame, lambda: None, execution_result)
     assert result == ApplyResult(ApplyStatus.VALID, 5)
-    assert client.frame == (CommittedFrame(frame, execution_result) if is_told else frame)
+    assert client.frame == (CommittedFrame(frame, execution_result) if is_included else frame)

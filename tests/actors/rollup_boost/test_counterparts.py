@@ -113,13 +113,13 @@ async def test_misbehaving_builder_is_rejected_and_counted(
         assert harness.boost.core.health.status == 200
 
 
-@pytest.mark.parametrize("lie", [tamper_script(2, change_diff(state_root=ZERO_ROOT)), list])
+@pytest.mark.parametrize("script", [tamper_script(2, change_diff(state_root=ZERO_ROOT)), list])
 async def test_fallback_el_continues_block_after_invalid_or_silent_builder(
-    tmp_path: Path, lie: Callable[[list[FlashblockFrame]], list[Frame]]
+    tmp_path: Path, script: Callable[[list[FlashblockFrame]], list[Frame]]
 ) -> None:
     """Transactions sent after the failure are in the same block, and each streamed hash is that of a valid block."""
     async with running_harness(tmp_path, scripted=True, block_time_s=6) as harness:
-        harness.builder.source.script = lie
+        harness.builder.source.script = script
         first = await harness.send(0, 0)
         payload_id = await harness.open_block()
         before = len(harness.streamed)
@@ -199,9 +199,9 @@ async def test_malformed_message_is_counted_and_tolerated(tmp_path: Path, messag
         await connection.send(message)
         await connection.wait_closed()
 
-    offered = [Subprotocol(SUBPROTOCOL)] if isinstance(message, bytes) else None
+    subprotocols = [Subprotocol(SUBPROTOCOL)] if isinstance(message, bytes) else None
     async with (
-        serve(send_garbage, "127.0.0.1", 0, subprotocols=offered) as server,
+        serve(send_garbage, "127.0.0.1", 0, subprotocols=subprotocols) as server,
         running_harness(tmp_path, builder_ws_url=f"ws://127.0.0.1:{server.sockets[0].getsockname()[1]}") as harness,
     ):
         await until(
@@ -261,7 +261,8 @@ async def test_builder_payload_is_returned_only_if_valid(
         tmp_path, scripted=True, commit_required=False, block_selection_policy=policy
     ) as harness:
         source = harness.builder.source
-        source.script, source.returns_payload = (lambda frames: []), True
+        source.script = lambda frames: []
+        source.returns_payload = True
         for account in range(3):
             await harness.builder.client.live.submit(harness.transfer(account, 0))
         payload_id = await harness.open_block()
@@ -299,7 +300,8 @@ async def json_rpc_only_proxy(files: ChainFiles, target: list[str]) -> AsyncIter
 
 @pytest.mark.parametrize(("index", "good"), [(9, FLASHBLOCKS_PER_BLOCK + 1), (2, 2)])
 async def test_external_client_validates_prefix_with_new_payload(tmp_path: Path, index: int, good: int) -> None:
-    files, target = ChainFiles(tmp_path), [""]
+    files = ChainFiles(tmp_path)
+    target = [""]
     async with (
         json_rpc_only_proxy(files, target) as url,
         running_harness(tmp_path, scripted=True, files=files, l2_url=url) as harness,

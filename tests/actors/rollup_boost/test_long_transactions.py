@@ -1,4 +1,4 @@
-"""A transaction that runs longer than a flashblock interval is built, validated and included; its block waits for it."""
+"""Tests that a transaction that runs longer than a flashblock interval is validated and included."""
 
 from pathlib import Path
 
@@ -46,7 +46,8 @@ async def test_long_transaction_is_included_along_with_others(tmp_path: Path) ->
     async with running_harness(tmp_path, block_time_s=2) as harness:
         long = long_transaction()
         await harness.rpc.call("eth_sendRawTransaction", "0x" + long.hex())
-        found, sent = set[bytes](), set[bytes]()
+        found = set[bytes]()
+        sent = set[bytes]()
         for nonce in range(BLOCKS_MAX):
             if long not in found:
                 sent.add(await harness.send(0, nonce))

@@ -16,7 +16,8 @@ def write_secret(directory: Path, name: str, secret: bytes) -> str:
 
 
 def test_shared_secret_is_default_and_can_be_overridden_per_client(tmp_path: Path) -> None:
-    common, builder = write_secret(tmp_path, "a", A), write_secret(tmp_path, "b", B)
+    common = write_secret(tmp_path, "a", A)
+    builder = write_secret(tmp_path, "b", B)
     cases = [
         (Settings(), (None, None, None)),
         (Settings(jwt_secret_path=common), (A, A, A)),
