@@ -29,8 +29,8 @@ STATE_SAMPLES = 20
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--blocks", type=int, default=3_000)
-    parser.add_argument("--transactions", type=int, default=0, help="per block")
+    parser.add_argument("--blocks", type=int, default=3_000, help="number of blocks to build (default: %(default)s)")
+    parser.add_argument("--transactions", type=int, default=0, help="transfers per block (default: %(default)s)")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as directory:
         measure(Path(directory), options.blocks, options.transactions)
@@ -58,7 +58,7 @@ def measure(directory: Path, blocks: int, transactions: int) -> None:
         started_at = time.process_time()
         run_to_completion(persistence.historical_states.rebuild_steps(chain, block))
         seconds.append(time.process_time() - started_at)
-    print(f"an old state: p50 {statistics.median(seconds):.2f} s, max {max(seconds):.2f} s of processor time")
+    print(f"historical state: p50 {statistics.median(seconds):.2f} s, max {max(seconds):.2f} s of CPU time")
     persistence.close()
 
 

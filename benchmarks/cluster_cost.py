@@ -39,8 +39,13 @@ NAME = "cost"
 STARTUP_SETTLE_S = 25  # after 20 s the rpc-node and a fallback EL load the interpreter, which takes a second
 SETTLE_S = 10  # long enough for every process to execute a transaction
 LATENCY_LIMITS_MS = {"p50": 300, "p99": 1_000}
-PHASES = {"starting": "the supervisor runs", "chain-prepared": "genesis", "ray-up": "Ray", "ready": "all serve"}
-RAY = "Ray and the rest"
+PHASES = {
+    "starting": "supervisor started",
+    "chain-prepared": "genesis",
+    "ray-up": "Ray",
+    "ready": "all components serving",
+}
+RAY = "Ray and other processes"
 
 
 class Cluster:
@@ -56,7 +61,8 @@ class Cluster:
         up = self._run("up", "--groups", str(self._groups), "--no-page", "--detach", "--json")
         if up.returncode:
             raise SystemExit(up.stderr)
-        self.stdout, self._stderr = up.stdout, up.stderr
+        self.stdout = up.stdout
+        self._stderr = up.stderr
         marker = json.loads((self._run_directory / "state.json").read_bytes())["marker"]
         self.kinds = dict.fromkeys(marked_processes(f"{MARKER_VARIABLE}={marker}"), RAY)
         self.kinds.update(_components(json.loads(self.stdout)))
@@ -119,8 +125,9 @@ class CpuSpeedProbe:
 
     def read(self) -> str:
         """Describe the mean time of one recovery since the last call."""
-        took_s, self._took_s = self._took_s, []
-        return f"a signature took {1e6 * statistics.mean(took_s or [self._time_recovery()]):.0f} µs"
+        took_s = self._took_s
+        self._took_s = []
+        return f"signature recovery took {1e6 * statistics.mean(took_s or [self._time_recovery()]):.0f} µs"
 
     def _run(self) -> None:
         while True:
@@ -130,7 +137,8 @@ class CpuSpeedProbe:
     @staticmethod
     def _time_recovery() -> float:
         digest = os.urandom(32)
-        signature, started_at = sign(digest, b"\1" * 32), time.thread_time()
+        signature = sign(digest, b"\1" * 32)
+        started_at = time.thread_time()
         for _ in range(20):
             recover(digest, signature)
         return (time.thread_time() - started_at) / 20
@@ -159,7 +167,8 @@ def format_breakdown(amounts: Counter[str], unit: str, digits: int = 2) -> str:
 
 def measure_idle(cluster: Cluster, seconds: float) -> Counter[str]:
     """Return the CPU cores used by each kind of process while the cluster is idle."""
-    before, started_at = cluster.cpu_seconds(), time.monotonic()
+    before = cluster.cpu_seconds()
+    started_at = time.monotonic()
     time.sleep(seconds)
     return Counter(
         {kind: used / (time.monotonic() - started_at) for kind, used in (cluster.cpu_seconds() - before).items()}
@@ -171,17 +180,20 @@ def measure(cluster: Cluster, speed: CpuSpeedProbe, tps: float, seconds: float, 
     print("start: " + ", ".join(f"{phase} {after_s:.1f} s" for after_s, phase in cluster.startup_phases()), flush=True)
     time.sleep(STARTUP_SETTLE_S)
     rest = measure_idle(cluster, seconds)
-    print(f"at rest: {format_breakdown(rest, 'of a core')}; {speed.read()}", flush=True)
+    print(f"idle: {format_breakdown(rest, 'of a core')}; {speed.read()}", flush=True)
     cluster.load(tps, SETTLE_S)
     for turn in range(turns):
         if turn:
             rest = measure_idle(cluster, seconds)
-        before, started_at = cluster.cpu_seconds(), time.monotonic()
+        before = cluster.cpu_seconds()
+        started_at = time.monotonic()
         report = cluster.load(tps, seconds)
-        took_s, used = time.monotonic() - started_at, cluster.cpu_seconds() - before
+        took_s = time.monotonic() - started_at
+        used = cluster.cpu_seconds() - before
         each = Counter({kind: 1000 * (used[kind] - rest[kind] * took_s) / report["sealed"] for kind in used})
         print(
-            f"per transaction at {tps:g} tx/s: {format_breakdown(each, 'ms')}, {_format_latency(report)}; {speed.read()}",
+            f"per transaction at {tps:g} tx/s: {format_breakdown(each, 'ms')}, "
+            f"{_format_latency(report)}; {speed.read()}",
             flush=True,
         )
     print("memory: " + format_breakdown(cluster.memory_mb(), "MB", 0), flush=True)
@@ -191,39 +203,64 @@ def highest_rate(cluster: Cluster, speed: CpuSpeedProbe, rates: list[float], sec
     """Try increasing transaction rates, printing each result, until one is not sustained."""
     highest = "none"
     for tps in sorted(rates):
-        epoch, before, started_at = cluster.epoch(), cluster.cpu_seconds(), time.monotonic()
+        epoch = cluster.epoch()
+        before = cluster.cpu_seconds()
+        started_at = time.monotonic()
         report = cluster.load(tps, seconds, "transfer,erc20")
         cores = (cluster.cpu_seconds() - before).total() / (time.monotonic() - started_at)
-        seen, all_seen = report["preconfirmed_ms"], report["sealed"] == report["due"]
+        seen = report["preconfirmed_ms"]
+        all_seen = report["sealed"] == report["due"]
         holds = all_seen and all(seen[rank] <= most for rank, most in LATENCY_LIMITS_MS.items())
         print(
-            f"{tps:g} tx/s {'holds' if holds else 'does not hold'}: {report['sealed']} of {report['due']} sealed, "
-            f"{report['refused']} refused, {_format_latency(report)}, {cores:.2f} cores, "
-            f"the leader {'stayed' if cluster.epoch() == epoch else 'changed'}; {speed.read()}",
+            f"{tps:g} tx/s {'sustained' if holds else 'not sustained'}: {report['sealed']} of {report['due']} sealed, "
+            f"{report['refused']} rejected, {_format_latency(report)}, {cores:.2f} cores, "
+            f"leader {'unchanged' if cluster.epoch() == epoch else 'changed'}; {speed.read()}",
             flush=True,
         )
         if not holds:
             break
         highest = f"{tps:g} tx/s"
-    print(f"highest rate that holds: {highest}\nmemory after it: {format_breakdown(cluster.memory_mb(), 'MB', 0)}")
+    print(f"highest sustained rate: {highest}\nmemory afterwards: {format_breakdown(cluster.memory_mb(), 'MB', 0)}")
 
 
 def _format_latency(report: dict[str, Any]) -> str:
     seen = report["preconfirmed_ms"]
-    return f"seen after p50 {seen['p50']:.0f}, p99 {seen['p99']:.0f} ms"
+    return f"preconfirmed after p50 {seen['p50']:.0f}, p99 {seen['p99']:.0f} ms"
 
 
 def main() -> None:
     """Run the benchmark and print the results."""
     parser = argparse.ArgumentParser(description=__doc__.partition("\n\n")[0])
-    parser.add_argument("--groups", type=int, default=5, help="groups of the cluster")
-    parser.add_argument("--tps", type=float, default=100, help="transactions a second for the cost of one")
-    parser.add_argument("--seconds", type=float, default=20, help="how long each is looked at")
-    parser.add_argument("--turns", type=int, default=1, help="of rest and load: what a transaction costs varies")
-    parser.add_argument("--rates", default="300,400,500,600,700", help="transactions a second to try, with commas")
-    parser.add_argument("--rate-seconds", type=float, help="how long each of them lasts (as --seconds)")
+    parser.add_argument("--groups", type=int, default=5, help="number of sequencer groups (default: %(default)s)")
+    parser.add_argument(
+        "--tps",
+        type=float,
+        default=100,
+        help="transactions per second while measuring the cost per transaction (default: %(default)s)",
+    )
+    parser.add_argument(
+        "--seconds",
+        type=float,
+        default=20,
+        help="duration of each idle and load measurement, in seconds (default: %(default)s)",
+    )
+    parser.add_argument(
+        "--turns",
+        type=int,
+        default=1,
+        help="number of idle and load cycles; the cost per transaction varies between them (default: %(default)s)",
+    )
+    parser.add_argument(
+        "--rates",
+        default="300,400,500,600,700",
+        help="comma-separated transactions per second to try; empty to skip (default: %(default)s)",
+    )
+    parser.add_argument(
+        "--rate-seconds", type=float, help="duration of each rate, in seconds (default: the value of --seconds)"
+    )
     options = parser.parse_args()
-    rates, speed = [float(each) for each in options.rates.split(",") if each], CpuSpeedProbe()
+    rates = [float(each) for each in options.rates.split(",") if each]
+    speed = CpuSpeedProbe()
     with Cluster(options.groups) as cluster:
         measure(cluster, speed, options.tps, options.seconds, options.turns)
         if rates:

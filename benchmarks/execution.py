@@ -45,7 +45,9 @@ from flashblocks.execution.state.world import Account, WorldState
 from tests.execution.stock_py_evm import StockBlock, build_stock
 
 STATE_ACCOUNTS = 100_000
-LONG_HASHES, LONG_HASH_BYTES, KECCAK_WORD_GAS = "keccak of 100 kB", 100_000, 6
+LONG_HASHES = "keccak of 100 kB"
+LONG_HASH_BYTES = 100_000
+KECCAK_WORD_GAS = 6
 TRIES = 3
 TRANSACTION_S = 0.15  # the part of a flashblock interval available to one transaction
 
@@ -62,7 +64,7 @@ def cpu_seconds(run: Callable[[], Any]) -> float:
 
 
 def real_blocks(repeats: int) -> dict[str, Any]:
-    """Measure the test vectors, each as ten flashblocks: cold, warm, interpreted, and on stock py-evm."""
+    """Measure the test vectors, each as ten flashblocks: first run, repeated, interpreted, and on stock py-evm."""
     default = Path(__file__).parents[2] / "shared" / "vectors"
     paths = sorted(Path(os.environ.get("FLASHBLOCKS_VECTORS", default)).glob("**/block-*.json.gz"))
     fixtures = [load_fixture(path) for path in paths]
@@ -214,7 +216,8 @@ def best_time(block: OpenBlock, tx: Transaction) -> float:
 
     A slow result is retried and the best of three is kept, because other work on the same core can inflate it.
     """
-    mark, times = block.checkpoint(), [math.inf]
+    mark = block.checkpoint()
+    times = [math.inf]
     while len(times) <= TRIES and min(times) > TRANSACTION_S:
         block.rollback(mark)
         times.append(cpu_seconds(lambda: block.append(tx)))
@@ -246,8 +249,8 @@ SECTIONS: dict[str, Callable[[], dict[str, Any]]] = {
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--json", action="store_true")
-    parser.add_argument("--only", choices=list(SECTIONS))
+    parser.add_argument("--json", action="store_true", help="print the results as JSON")
+    parser.add_argument("--only", choices=list(SECTIONS), help="run only this section (default: all)")
     arguments = parser.parse_args()
     found = {name: run() for name, run in SECTIONS.items() if arguments.only in (None, name)}
     if arguments.json:

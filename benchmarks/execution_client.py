@@ -63,9 +63,11 @@ class Wallets:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--accounts", type=int, default=100_000)
-    parser.add_argument("--transactions", type=int, default=40, help="per flashblock")
-    parser.add_argument("--blocks", type=int, default=6)
+    parser.add_argument(
+        "--accounts", type=int, default=100_000, help="number of accounts in the state (default: %(default)s)"
+    )
+    parser.add_argument("--transactions", type=int, default=40, help="transfers per flashblock (default: %(default)s)")
+    parser.add_argument("--blocks", type=int, default=6, help="number of blocks to build (default: %(default)s)")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as directory:
         measure(Path(directory), options.accounts, options.transactions, options.blocks)
@@ -77,7 +79,8 @@ def measure(directory: Path, accounts: int, transactions: int, blocks: int) -> N
     genesis = default_genesis(funded=funded)
     persistence = ChainPersistence(ChainStore(directory))
     chain = persistence.open(*load_genesis(genesis))
-    follower, wallets = PayloadFollower(chain), Wallets(accounts)
+    follower = PayloadFollower(chain)
+    wallets = Wallets(accounts)
     validation_s: list[float] = []
     import_s: list[float] = []
     reexecution_s: list[float] = []
@@ -96,11 +99,12 @@ def measure(directory: Path, accounts: int, transactions: int, blocks: int) -> N
         import_s.append(time.process_time() - started_at)
         chain.set_head(block.hash)
         follower.prune_below(chain.head.number + 1)
-    report("judge a flashblock", validation_s)
-    report("take and store a followed block", import_s)
-    report("execute that block again", reexecution_s)
+    report("validate a flashblock", validation_s)
+    report("import and store a followed block", import_s)
+    report("re-execute that block", reexecution_s)
     print(
-        f"ratio: taking a followed block is {statistics.median(reexecution_s) / statistics.median(import_s):.0f}× cheaper"
+        "ratio: importing a followed block is "
+        f"{statistics.median(reexecution_s) / statistics.median(import_s):.0f}× cheaper"
     )
     print(f"log: {(log_size_bytes(directory) - first_size) / wallets.sent:.0f} bytes/transaction")
     report_disk(persistence, chain, genesis)
@@ -145,7 +149,8 @@ def time_reexecution(chain: Chain, block: Block) -> float:
 
 
 def report_disk(persistence: ChainPersistence, chain: Chain, genesis: dict[str, Any]) -> None:
-    head, directory = chain.head, persistence.store.directory
+    head = chain.head
+    directory = persistence.store.directory
     assert head.state is not None
     writer = SnapshotWriter(directory, SnapshotMetadata(head.number, head.hash, head.header.state_root), head.state)
     slices: list[float] = []
@@ -190,7 +195,7 @@ def log_size_bytes(directory: Path) -> int:
 
 
 def report(what: str, seconds: Sequence[float]) -> None:
-    print(f"{what}: p50 {statistics.median(seconds) * 1e3:.2f} ms, max {max(seconds) * 1e3:.2f} ms of processor time")
+    print(f"{what}: p50 {statistics.median(seconds) * 1e3:.2f} ms, max {max(seconds) * 1e3:.2f} ms of CPU time")
 
 
 if __name__ == "__main__":

@@ -66,7 +66,8 @@ def measure_failovers(options: argparse.Namespace, conductor: Sequence[str]) -> 
 async def watch_heads(target: ClusterClient, drill_process: subprocess.Popen[bytes]) -> list[float]:
     """Return the times at which any execution client first had each new block, until the drill ends."""
     urls = [group["actors"]["fallback-el"]["rpc"] for group in target.groups()]
-    newest, times = 0, []
+    newest = 0
+    times = []
     while drill_process.poll() is None:
         found = await asyncio.gather(*(target.head(url) for url in urls))
         best = max((number for number in found if number is not None), default=0)
@@ -140,15 +141,23 @@ def format_median_and_max(values: Sequence[float]) -> str:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--op-node", default="op-node", help="upstream's (default: the one on the PATH)")
-    parser.add_argument("--op-conductor", default="op-conductor", help="likewise")
-    parser.add_argument("--fallback-el", help="op-geth, say (default: ours)")
-    parser.add_argument("--kills", type=int, default=10)
-    parser.add_argument("--json", action="store_true")
+    parser.add_argument(
+        "--op-node", default="op-node", help="path to the upstream op-node binary (default: %(default)s)"
+    )
+    parser.add_argument(
+        "--op-conductor", default="op-conductor", help="path to the upstream op-conductor binary (default: %(default)s)"
+    )
+    parser.add_argument(
+        "--fallback-el", help="path to an execution client such as op-geth (default: the built-in fallback EL)"
+    )
+    parser.add_argument(
+        "--kills", type=int, default=10, help="number of leader kills per conductor (default: %(default)s)"
+    )
+    parser.add_argument("--json", action="store_true", help="print the results as JSON")
     options = parser.parse_args()
     for program in (options.op_node, options.op_conductor):
         if shutil.which(program) is None:
-            print(f"the race is off: no {program} here")
+            print(f"skipped: {program} not found")
             return
     tuned = KNOWN_PROGRAMS["conductor"]["op-conductor"].command.replace("{program}", options.op_conductor) + TUNED
     table = {

@@ -66,14 +66,18 @@ def free_ports(count: int) -> list[int]:
 
 class Bench:
     def __init__(self, directory: Path, tps: float, fault: str) -> None:
-        self.tps, self.directory, self.fault = tps, directory, fault
+        self.tps = tps
+        self.directory = directory
+        self.fault = fault
         document = default_genesis(timestamp=int(time.time()))
-        self.genesis_path, self.jwt_path = directory / "genesis.json", directory / "jwt.hex"
+        self.genesis_path = directory / "genesis.json"
+        self.jwt_path = directory / "jwt.hex"
         self.genesis_path.write_bytes(orjson.dumps(document))
         self.secret = secrets.token_bytes(32)
         self.jwt_path.write_text(self.secret.hex())
         self.spec, block, _ = load_genesis(document)
-        self.head, self.gas_limit = block.hash, block.header.gas_limit
+        self.head = block.hash
+        self.gas_limit = block.header.gas_limit
         names = ("el_engine", "el_rpc", "builder_engine", "builder_rpc", "builder_ws", "boost", "debug", "boost_ws")
         self.ports = dict(zip(names, free_ports(len(names)), strict=True))
         self.processes: list[subprocess.Popen[bytes]] = []
@@ -88,7 +92,8 @@ class Bench:
         self.component_ms: dict[str, float] = {}
 
     def start(self) -> None:
-        ports, common = self.ports, {"data_dir": "", "jwt_secret_path": str(self.jwt_path), "log_level": "error"}
+        ports = self.ports
+        common = {"data_dir": "", "jwt_secret_path": str(self.jwt_path), "log_level": "error"}
         execution = {**common, "genesis_path": str(self.genesis_path)}
         url = "http://127.0.0.1:{}".format
         for component, settings in (
@@ -274,10 +279,15 @@ class Bench:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--tps", type=float, default=100)
-    parser.add_argument("--blocks", type=int, default=15)
     parser.add_argument(
-        "--fault", choices=("", "dead", "hung"), default="", help="what becomes of the builder half-way"
+        "--tps", type=float, default=100, help="transactions per second; 0 for no load (default: %(default)s)"
+    )
+    parser.add_argument("--blocks", type=int, default=15, help="number of blocks to measure (default: %(default)s)")
+    parser.add_argument(
+        "--fault",
+        choices=("", "dead", "hung"),
+        default="",
+        help="kill (dead) or suspend (hung) the builder half-way (default: no fault)",
     )
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as directory:

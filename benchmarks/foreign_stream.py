@@ -1,4 +1,4 @@
-"""Measure the websocket-proxy's cost per flashblock from a third-party stream, passed through or fully decoded.
+"""Measure the websocket-proxy's cost per flashblock from a third-party stream, passed on or opened (decoded).
 
     python benchmarks/foreign_stream.py
 
@@ -89,6 +89,8 @@ if __name__ == "__main__":
         asyncio.run(run_peer_process(int(sys.argv[2]), int(sys.argv[3]), sys.argv[4]))
     else:
         parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-        parser.add_argument("--rounds", type=int, default=220)
-        parser.add_argument("--turns", type=int, default=3)
+        parser.add_argument(
+            "--rounds", type=int, default=220, help="flashblocks per measurement (default: %(default)s)"
+        )
+        parser.add_argument("--turns", type=int, default=3, help="measurements per mode (default: %(default)s)")
         asyncio.run(main(parser.parse_args()))

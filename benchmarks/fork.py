@@ -72,7 +72,7 @@ async def swap(exchange: Exchange, rpc: RpcClient) -> str:
     finally:
         others.cancel()
         await asyncio.wait((others,))
-    return f"slowest transfer meanwhile {slowest_s:.2f} s" if slowest_s else ""
+    return f"slowest concurrent transfer {slowest_s:.2f} s" if slowest_s else ""
 
 
 class Meter:
@@ -82,7 +82,8 @@ class Meter:
         self._exchange = exchange
 
     async def __call__(self, who: str, what: str, work: Callable[[], Awaitable[T]]) -> T:
-        done, started_at = len(self._exchange.live.rounds), time.monotonic()
+        done = len(self._exchange.live.rounds)
+        started_at = time.monotonic()
         result = await work()
         seconds = time.monotonic() - started_at
         # anvil forwards receipt polls to the endpoint; they are not state reads, so they are not counted.
@@ -113,7 +114,7 @@ async def measure_flashblocks(exchange: Exchange, meter: Meter, directory: Path,
             rpc = RpcClient(endpoints["rpc"]["http"])
             await send(exchange, rpc, CAROL, data(TEST_ACCOUNTS[CAROL].address))
             await meter("flashblocks", f"swap, {how}", lambda rpc=rpc: swap(exchange, rpc))
-            await meter("flashblocks", "the next one", lambda rpc=rpc: swap(exchange, rpc))
+            await meter("flashblocks", "second swap", lambda rpc=rpc: swap(exchange, rpc))
             await rpc.close()
         finally:
             down = [str(FLASHBLOCKS), "down", "--name", NAME]
@@ -143,7 +144,7 @@ async def measure_anvil(exchange: Exchange, meter: Meter, directory: Path, anvil
             await meter("anvil", f"start, {how}", started)
             await send(exchange, rpc, CAROL, data(TEST_ACCOUNTS[CAROL].address))
             await meter("anvil", f"swap, {how}", lambda rpc=rpc: swap(exchange, rpc))
-            await meter("anvil", "the next one", lambda rpc=rpc: swap(exchange, rpc))
+            await meter("anvil", "second swap", lambda rpc=rpc: swap(exchange, rpc))
         finally:
             await rpc.close()
             process.terminate()
@@ -158,7 +159,7 @@ async def measure(delay_s: float, groups: int, anvil: str | None) -> None:
     with tempfile.TemporaryDirectory(prefix="fb-", dir="/tmp") as directory:
         async with exchange.live:
             if anvil is None:
-                print("no anvil on the path: its half is left out")
+                print("anvil not found on PATH; measuring flashblocks only")
             else:
                 await measure_anvil(exchange, meter, Path(directory), anvil)
             await measure_flashblocks(exchange, meter, Path(directory), groups)
@@ -167,9 +168,16 @@ async def measure(delay_s: float, groups: int, anvil: str | None) -> None:
 def main() -> None:
     """Run the benchmark and print the results."""
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
-    parser.add_argument("--delay-ms", type=float, default=50.0, help="of each answer of the endpoint")
-    parser.add_argument("--groups", type=int, default=5, help="groups of the cluster")
-    parser.add_argument("--anvil", default=shutil.which("anvil"), help="the program")
+    parser.add_argument(
+        "--delay-ms",
+        type=float,
+        default=50.0,
+        help="delay of each response from the forked endpoint, in milliseconds (default: %(default)s)",
+    )
+    parser.add_argument("--groups", type=int, default=5, help="number of sequencer groups (default: %(default)s)")
+    parser.add_argument(
+        "--anvil", default=shutil.which("anvil"), help="path to the anvil binary (default: found on PATH)"
+    )
     options = parser.parse_args()
     asyncio.run(measure(options.delay_ms / 1000, options.groups, options.anvil))
 

@@ -79,7 +79,8 @@ async def _send(urls: list[str], secret: bytes, chain_id: int, tps: float) -> No
         for url, queue in zip(urls, queues, strict=True):
             tasks.create_task(_forward(url, secret, queue))
         nonces = [0] * len(TEST_ACCOUNTS)
-        started_at, sent = time.perf_counter(), 0
+        started_at = time.perf_counter()
+        sent = 0
         while True:
             await asyncio.sleep(max(0.0, started_at + sent / tps - time.perf_counter()))
             account = sent % len(TEST_ACCOUNTS)

@@ -33,7 +33,7 @@ from flashblocks.chaos.evaluation import DrillResult, percentile
 from flashblocks.chaos.faults import Fault
 from flashblocks.chaos.load import LoadGenerator, LoadOptions
 from flashblocks.tracing import names
-from flashblocks.tracing.stages import METRIC
+from flashblocks.tracing.durations import METRIC
 from tests.hosts.deployment import EDGE, HEAD, SEQUENCERS, Deployment, deployed
 from tests.hosts.drills import run_drill
 from tests.hosts.host_faults import ActorsKilled, Partitioned
@@ -66,13 +66,15 @@ def bucket_quantile(before: dict[float, float], after: dict[float, float], share
     """Return a quantile in milliseconds, interpolated within its bucket like Prometheus's histogram_quantile."""
     grown = {bound: after[bound] - before.get(bound, 0.0) for bound in sorted(after)}
     count = max(grown.values(), default=0.0)
-    lower, below = 0.0, 0.0
+    lower = 0.0
+    below = 0.0
     for bound, upto in grown.items():
         if count and upto >= share * count:
             if bound == float("inf"):
                 return lower * 1000
             return (lower + (bound - lower) * (share * count - below) / max(upto - below, 1e-9)) * 1000
-        lower, below = bound, upto
+        lower = bound
+        below = upto
     return float("nan")
 
 
@@ -140,7 +142,7 @@ def measure(deployment: Deployment, delay_ms: float, options: argparse.Namespace
     if options.pulls:
         row["pulled"] = failover(
             deployment,
-            f"wire pulled, {delay_ms:.0f} ms",
+            f"host disconnected, {delay_ms:.0f} ms",
             options.pulls,
             lambda scene: Pulled(deployment, scene, scene.leader, hold_s=PULL_S),
         )
@@ -177,13 +179,11 @@ def members_table(rows: list[dict[str, Any]]) -> str:
     """Format the Raft-only rows as Markdown; times are p50 / p99 in milliseconds."""
     lines = ["| one-way delay | commit of 10 KB | leader killed |", "|---|---|---|"]
     for row in rows:
-        lines.append(
-            f"| {row['delay_ms']:.0f} ms | {format_quantiles(row['commit_ms'])} ms | {format_quantiles(row['killed'])} ms |"
-        )
+        lines.append(f"| {row['delay_ms']:.0f} ms | {p50_p99(row['commit_ms'])} ms | {p50_p99(row['killed'])} ms |")
     return "\n".join(lines)
 
 
-def format_quantiles(values: dict[str, Any] | None) -> str:
+def p50_p99(values: dict[str, Any] | None) -> str:
     """Format p50 / p99 in milliseconds, with one decimal below 10."""
     if values is None:
         return "–"
@@ -192,22 +192,21 @@ def format_quantiles(values: dict[str, Any] | None) -> str:
 
 def table(rows: list[dict[str, Any]]) -> str:
     """Format the rows as Markdown for docs/benchmarks.md; times are p50 / p99 in milliseconds."""
-
     heads = (
         "one-way delay",
         "commit",
-        "due → seen",
+        "send → preconfirmed",
         "conductor killed",
-        "wire pulled",
-        "elections of its own",
+        "host disconnected",
+        "spurious elections",
         "verdict",
     )
     lines = [f"| {' | '.join(heads)} |", "|---" * len(heads) + "|"]
     for row in rows:
         verdicts = {row[kind]["verdict"] for kind in ("killed", "pulled") if kind in row}
         lines.append(
-            f"| {row['delay_ms']:.0f} ms | {format_quantiles(row['commit_ms'])} ms | {format_quantiles(row['preconfirmed_ms'])} ms "
-            f"| {format_quantiles(row.get('killed'))} ms | {format_quantiles(row.get('pulled'))} ms | {row['epochs']} "
+            f"| {row['delay_ms']:.0f} ms | {p50_p99(row['commit_ms'])} ms | {p50_p99(row['preconfirmed_ms'])} ms "
+            f"| {p50_p99(row.get('killed'))} ms | {p50_p99(row.get('pulled'))} ms | {row['epochs']} "
             f"| {', '.join(sorted(verdicts)) or '–'} |"
         )
     return "\n".join(lines)
@@ -215,13 +214,33 @@ def table(rows: list[dict[str, Any]]) -> str:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--delays", type=float, nargs="+", default=DELAYS_MS, help="one-way, milliseconds")
-    parser.add_argument("--seconds", type=float, default=30.0, help="of load per delay")
-    parser.add_argument("--kills", type=int, default=10, help="of the leader's conductor per delay")
-    parser.add_argument("--pulls", type=int, default=5, help="of the leader's host's wire per delay")
-    parser.add_argument("--members-only", action="store_true", help="bare Raft members, no Ray")
-    parser.add_argument("--up", nargs="*", default=[], metavar="WORD", help="further words for `flashblocks up`")
-    parser.add_argument("--json", action="store_true", help="print the rows as JSON too")
+    parser.add_argument(
+        "--delays",
+        type=float,
+        nargs="+",
+        default=DELAYS_MS,
+        help="one-way network delays to measure, in milliseconds (default: 0 5 50)",
+    )
+    parser.add_argument(
+        "--seconds", type=float, default=30.0, help="duration of load per delay, in seconds (default: %(default)s)"
+    )
+    parser.add_argument(
+        "--kills",
+        type=int,
+        default=10,
+        help="number of times to kill the leader's conductor per delay (default: %(default)s)",
+    )
+    parser.add_argument(
+        "--pulls",
+        type=int,
+        default=5,
+        help="number of times to disconnect the leader's host per delay (default: %(default)s)",
+    )
+    parser.add_argument("--members-only", action="store_true", help="measure only bare Raft members, without Ray")
+    parser.add_argument(
+        "--up", nargs="*", default=[], metavar="WORD", help="extra arguments for `flashblocks up` (default: none)"
+    )
+    parser.add_argument("--json", action="store_true", help="also print the rows as JSON")
     options = parser.parse_args()
     if (reason := missing_requirement()) is not None:
         print(f"hosts: not measured: {reason}")

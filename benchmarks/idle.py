@@ -37,7 +37,7 @@ BytesWritten = dict[str, Counter[str]]
 _PLACE = r"sequencer-(?P<group>\d+)/(?P<component>[^/]+)/"
 KINDS = {
     "blocks": re.compile(_PLACE + r"chain/(blocks|snapshot)-"),
-    "index of transactions": re.compile(_PLACE + r"chain/transactions\.db$"),
+    "transaction index": re.compile(_PLACE + r"chain/transactions\.db$"),
     "traces": re.compile(_PLACE + "traces/"),
     "Raft": re.compile(_PLACE + "raft/log-"),
     "logs": re.compile(r"logs/(?P<component>.+)-(?P<group>\d+)\.jsonl"),
@@ -100,7 +100,9 @@ def measure(block_time: str, groups: int, seconds: int) -> float:
         try:
             endpoints = json.loads(run(directory, *up, "--block-time", block_time))
             time.sleep(WARM_UP_S)
-            kinds, sizes, started_at = processes(endpoints), file_sizes(data_dir), time.monotonic()
+            kinds = processes(endpoints)
+            sizes = file_sizes(data_dir)
+            started_at = time.monotonic()
             used = {pid: -cpu_s(pid) for pid in kinds}
             time.sleep(seconds)
             took = time.monotonic() - started_at
@@ -124,9 +126,13 @@ def measure(block_time: str, groups: int, seconds: int) -> float:
 def main() -> None:
     """Run the benchmark and print the results."""
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
-    parser.add_argument("--block-times", default="2,0.2", help="seconds, with commas")
-    parser.add_argument("--groups", type=int, default=5, help="groups of each cluster")
-    parser.add_argument("--seconds", type=int, default=30, help="how long each is looked at")
+    parser.add_argument(
+        "--block-times", default="2,0.2", help="comma-separated block times, in seconds (default: %(default)s)"
+    )
+    parser.add_argument("--groups", type=int, default=5, help="number of sequencer groups (default: %(default)s)")
+    parser.add_argument(
+        "--seconds", type=int, default=30, help="duration of each measurement, in seconds (default: %(default)s)"
+    )
     options = parser.parse_args()
     cores = [measure(each, options.groups, options.seconds) for each in options.block_times.split(",")]
     if len(cores) > 1:

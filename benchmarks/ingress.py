@@ -67,8 +67,10 @@ def sign_transactions(count: int) -> list[str]:
 
 class Bench:
     def __init__(self, directory: Path, pools: int, plain: bool, straight: bool) -> None:
-        self.directory, self.plain = directory, plain
-        self.genesis, self.jwt = directory / "genesis.json", directory / "jwt.hex"
+        self.directory = directory
+        self.plain = plain
+        self.genesis = directory / "genesis.json"
+        self.jwt = directory / "jwt.hex"
         self.genesis.write_bytes(orjson.dumps(default_genesis(timestamp=int(time.time()))))
         self.jwt.write_text(secrets.token_hex(32))
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
@@ -93,7 +95,9 @@ class Bench:
 
     def start_pool(self, index: int) -> str:
         builder = index % 2 == 0
-        engine, rpc, ws = next(self.ports), next(self.ports), next(self.ports)
+        engine = next(self.ports)
+        rpc = next(self.ports)
+        ws = next(self.ports)
         settings = {
             "name": f"pool-{index}",
             "engine_port": engine,
@@ -147,13 +151,13 @@ class Bench:
                     break
                 except (RpcNoResponse, RpcRejected):
                     if time.monotonic() > deadline:
-                        raise SystemExit(f"{url} does not answer") from None
+                        raise SystemExit(f"{url} is not responding") from None
                     await asyncio.sleep(0.05)
             await rpc.close()
         await asyncio.sleep(SETTLE_S)  # let links connect and caches fill
 
     async def wait_until_pooled(self, count: int) -> float:
-        """Wait until every pool has `count` transactions or time runs out, print the counts, and return monotonic time."""
+        """Wait until every pool has `count` transactions, print the counts, and return the monotonic time."""
         rpcs = [RpcClient(url, timeout_s=5) for url in self.pool_urls]
         deadline = time.monotonic() + ARRIVE_S_MAX
         pooled: list[int] = []
@@ -190,9 +194,11 @@ async def run(bench: Bench, tps: float, seconds: float) -> None:
     before = bench.cpu_s()
     one_request_us = await measure_http_baseline(bench.pool_urls[0])
     served = (bench.cpu_s()[next(iter(bench.processes))] - before[next(iter(bench.processes))]) / BASELINE_CALLS * 1e6
-    idle_from, idle_at = bench.cpu_s(), time.monotonic()
+    idle_from = bench.cpu_s()
+    idle_at = time.monotonic()
     await asyncio.sleep(IDLE_S)
-    idle_to, idle_s = bench.cpu_s(), time.monotonic() - idle_at
+    idle_to = bench.cpu_s()
+    idle_s = time.monotonic() - idle_at
     idle = {name: (idle_to[name] - idle_from[name]) / idle_s for name in idle_to}
 
     rpc = RpcClient(bench.entry_url, timeout_s=30, connections_max=CONNECTIONS)
@@ -206,7 +212,8 @@ async def run(bench: Bench, tps: float, seconds: float) -> None:
         except (RpcNoResponse, RpcRejected) as error:
             errors.append(str(error))
 
-    cpu_from, started_at = bench.cpu_s(), time.monotonic()
+    cpu_from = bench.cpu_s()
+    started_at = time.monotonic()
     async with asyncio.TaskGroup() as tasks:
         for number, raw in enumerate(raws):
             due = started_at + number / tps
@@ -220,31 +227,42 @@ async def run(bench: Bench, tps: float, seconds: float) -> None:
     print(
         f"accepted: {len(took_ms)} of {len(raws)} in {accepted_s:.2f} s = {len(took_ms) / accepted_s:.0f}/s, ", end=""
     )
-    print(f"everywhere after {arrived_s:.2f} s = {len(took_ms) / arrived_s:.0f}/s")
-    print(f"due → accepted, ms: {quantiles(took_ms)}")
+    print(f"in all pools after {arrived_s:.2f} s = {len(took_ms) / arrived_s:.0f}/s")
+    print(f"scheduled → accepted, ms: {quantiles(took_ms)}")
     for error in sorted(set(errors))[:5]:
         print(f"  {errors.count(error)} × {error}")
-    print(f"yardstick: an HTTP request costs its client {one_request_us:.0f} and its server {served:.0f} µs")
+    print(f"baseline: one HTTP request costs the client {one_request_us:.0f} and the server {served:.0f} µs")
     total = 0.0
     kinds: dict[str, list[float]] = {}
     for name in cpu_to:
         used_us = (cpu_to[name] - cpu_from[name] - idle[name] * arrived_s) / max(1, len(took_ms)) * 1e6
         kinds.setdefault(name.split()[0], []).append(used_us)
         total += used_us
-    print("processor time per transaction, µs:")
+    print("CPU time per transaction, µs:")
     for kind, values in kinds.items():
-        each = f" ({len(values)} of them, {sum(values) / len(values):.0f} each)" if len(values) > 1 else ""
+        each = f" ({len(values)} processes, {sum(values) / len(values):.0f} each)" if len(values) > 1 else ""
         print(f"  {kind:<12} {sum(values):6.0f}{each}")
-    print(f"  {'together':<12} {total:6.0f}")
+    print(f"  {'total':<12} {total:6.0f}")
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--tps", type=float, default=1_000.0, help="transactions per second")
-    parser.add_argument("--seconds", type=float, default=3.0)
-    parser.add_argument("--pools", type=int, default=10, help="half of them builders, half fallback ELs")
-    parser.add_argument("--straight", action="store_true", help="wallets call the ingress")
-    parser.add_argument("--plain", action="store_true", help="senders are not believed: the ingress has no JWT")
+    parser.add_argument("--tps", type=float, default=1_000.0, help="transactions per second (default: %(default)s)")
+    parser.add_argument(
+        "--seconds", type=float, default=3.0, help="duration of the load, in seconds (default: %(default)s)"
+    )
+    parser.add_argument(
+        "--pools",
+        type=int,
+        default=10,
+        help="number of transaction pools, half builders and half fallback ELs (default: %(default)s)",
+    )
+    parser.add_argument("--straight", action="store_true", help="send directly to the ingress, without an rpc-node")
+    parser.add_argument(
+        "--plain",
+        action="store_true",
+        help="run the ingress without a JWT, so that pools do not trust its recovered senders",
+    )
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="ingress-") as directory:
         bench = Bench(Path(directory), options.pools, options.plain, options.straight)

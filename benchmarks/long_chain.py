@@ -113,7 +113,8 @@ def write_chain(directory: Path, blocks: int) -> None:
     chain = persistence.open(*GENESIS)
     first = block = append_block(chain)
     assert first.state is not None
-    index, indexed = persistence.transaction_index, list[IndexEntry]()
+    index = persistence.transaction_index
+    indexed = list[IndexEntry]()
     blocks += first.number - blocks % len(
         MILLIS_PARTS
     )  # the next block must match the millisecond offset stored in the state
@@ -148,7 +149,8 @@ async def time_queries(times: int, query: Callable[[int], Awaitable[Any]]) -> st
 
 async def measure_queries(persistence: ChainPersistence, chain: Chain) -> None:
     """Print the latency of appending a block and of each kind of query."""
-    rng, last = random.Random(1), chain.head.number
+    rng = random.Random(1)
+    last = chain.head.number
 
     async def nonce(sender: bytes, first: int) -> int:
         return first
@@ -204,7 +206,7 @@ def measure(blocks: int) -> None:
         persistence = ChainPersistence(ChainStore(directory))
         chain = persistence.open(*GENESIS)
         memory = (resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - before) / 1024
-        print(f"  opened in {time.perf_counter() - started_at:.1f} s, {memory:.0f} MB of memory more")
+        print(f"  opened in {time.perf_counter() - started_at:.1f} s, using {memory:.0f} MB of extra memory")
         asyncio.run(measure_queries(persistence, chain))
         persistence.close()
         os._exit(0)
@@ -213,7 +215,9 @@ def measure(blocks: int) -> None:
 def main() -> None:
     """Run the benchmark and print the results."""
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
-    parser.add_argument("--blocks", default="10000,1000000", help="how many, with commas")
+    parser.add_argument(
+        "--blocks", default="10000,1000000", help="comma-separated chain lengths, in blocks (default: %(default)s)"
+    )
     for blocks in parser.parse_args().blocks.split(","):
         measure(int(blocks))
 

@@ -64,7 +64,7 @@ async def included_after_s(session: aiohttp.ClientSession, url: str, code: str, 
     while time.monotonic() < started_at + RECEIPT_S_MAX:
         receipt = await rpc_call(session, url, "eth_getTransactionReceipt", sent)
         if receipt is not None:
-            assert int(receipt["status"], 16) == 1, "it has gas enough"
+            assert int(receipt["status"], 16) == 1, "the long transaction ran out of gas"
             return time.monotonic() - started_at
         await asyncio.sleep(0.05)
     return None
@@ -105,7 +105,7 @@ def measure(endpoints: dict[str, Any], options: argparse.Namespace, environment:
     report = json.loads(stdout)
     seen = report["preconfirmed_ms"]
     counts = f"{report['sealed']} of {report['due']} included"
-    print(f"transfers: {counts}, seen after p50 {seen['p50']:.0f}, p99 {seen['p99']:.0f} ms")
+    print(f"transfers: {counts}, preconfirmed after p50 {seen['p50']:.0f}, p99 {seen['p99']:.0f} ms")
     included = sorted(each for each in took if each is not None)
     print(
         f"{options.code}: {len(included)} of {len(took)} included after {included[0]:.2f} to {included[-1]:.2f} s"
@@ -113,18 +113,27 @@ def measure(endpoints: dict[str, Any], options: argparse.Namespace, environment:
         else "none"
     )
     alone.append(asyncio.run(measure_execution_s(url, options.code)))
-    print(f"the code alone runs for {alone[0]:.2f} s before, {alone[1]:.2f} s afterwards")
+    print(f"on the idle cluster the code runs for {alone[0]:.2f} s before the load, {alone[1]:.2f} s after")
     return len(included) == len(took) and transfers.returncode == 0
 
 
 def main() -> int:
     """Run the benchmark and print the results."""
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
-    parser.add_argument("--groups", type=int, default=5, help="groups of the cluster")
-    parser.add_argument("--tps", type=int, default=100, help="transfers a second")
-    parser.add_argument("--every", type=float, default=5, help="seconds between two long transactions")
-    parser.add_argument("--duration", type=float, default=60, help="seconds")
-    parser.add_argument("--code", choices=sorted(CODES), default="hashes", help="what the long ones compute")
+    parser.add_argument("--groups", type=int, default=5, help="number of sequencer groups (default: %(default)s)")
+    parser.add_argument("--tps", type=int, default=100, help="transfers per second (default: %(default)s)")
+    parser.add_argument(
+        "--every", type=float, default=5, help="interval between long transactions, in seconds (default: %(default)s)"
+    )
+    parser.add_argument(
+        "--duration", type=float, default=60, help="duration of the load, in seconds (default: %(default)s)"
+    )
+    parser.add_argument(
+        "--code",
+        choices=sorted(CODES),
+        default="hashes",
+        help="the operation that long transactions repeat (default: %(default)s)",
+    )
     options = parser.parse_args()
     # short, because Ray's socket paths have a length limit
     with tempfile.TemporaryDirectory(prefix="fb-", dir="/tmp") as directory:

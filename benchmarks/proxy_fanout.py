@@ -52,7 +52,8 @@ handshake = (
 
 def make_frames(rounds: int, kilobytes: int):
     """Return frames of transfer flashblocks with about `kilobytes` of JSON each, eleven per block."""
-    root, frames = b"\x05" * 32, []
+    root = b"\x05" * 32
+    frames = []
     for number in range(rounds):
         block, index = divmod(number, indices_per_block)
         transactions: list[bytes] = []
@@ -141,7 +142,8 @@ class SubscriberProcess:
 
 async def publish_at_interval(rounds: int, interval_s: float, publish) -> tuple[list[int], float]:
     """Publish at a fixed interval; return each publication's start time and this process's CPU seconds."""
-    began_at, cpu = [], time.process_time()
+    began_at = []
+    cpu = time.process_time()
     for number in range(rounds):
         began_at.append(time.monotonic_ns())
         publish(number)
@@ -271,10 +273,27 @@ if __name__ == "__main__":
         run_subscribers(int(sys.argv[2]), int(sys.argv[3]), int(sys.argv[4]), sys.argv[5])
     else:
         parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-        parser.add_argument("--subscribers", type=int, default=1000)
-        parser.add_argument("--kilobytes", type=int, default=20)
-        parser.add_argument("--rounds", type=int, default=33)
-        parser.add_argument("--turns", type=int, default=2)
-        parser.add_argument("--interval-ms", type=int, default=200)
-        parser.add_argument("--format", choices=["text", "binary", "brotli"], default="text")
+        parser.add_argument(
+            "--subscribers", type=int, default=1000, help="number of subscribers (default: %(default)s)"
+        )
+        parser.add_argument(
+            "--kilobytes",
+            type=int,
+            default=20,
+            help="size of each flashblock's JSON, in kilobytes (default: %(default)s)",
+        )
+        parser.add_argument("--rounds", type=int, default=33, help="flashblocks per measurement (default: %(default)s)")
+        parser.add_argument("--turns", type=int, default=2, help="measurements per server (default: %(default)s)")
+        parser.add_argument(
+            "--interval-ms",
+            type=int,
+            default=200,
+            help="interval between flashblocks, in milliseconds (default: %(default)s)",
+        )
+        parser.add_argument(
+            "--format",
+            choices=["text", "binary", "brotli"],
+            default="text",
+            help="message format requested from the proxy (default: %(default)s)",
+        )
         asyncio.run(main(parser.parse_args()))

@@ -68,9 +68,9 @@ async def measure_once(command: list[str], subscribers: int, texts: list[bytes])
 async def main(options: argparse.Namespace) -> None:
     commands = {"ours": PROXY_COMMAND}
     if original := shutil.which(options.original):
-        commands["the original"] = [original]
+        commands["upstream"] = [original]
     else:
-        print(f"no {options.original} here (name it with --original): ours alone")
+        print(f"{options.original} not found (set its path with --original); measuring only this project's proxy")
     for case in options.cases.split(","):
         subscribers, kilobytes = map(int, case.split("x"))
         frames = make_frames(WARM_UP_ROUNDS + options.rounds + 1, kilobytes)
@@ -88,9 +88,17 @@ async def main(options: argparse.Namespace) -> None:
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--original", default="flashblocks-websocket-proxy", help="its program")
-    parser.add_argument("--cases", default="100x19,1000x19,5000x19,1000x189", help="subscribers x kilobytes")
-    parser.add_argument("--rounds", type=int, default=33, help="flashblocks in a turn")
-    parser.add_argument("--turns", type=int, default=3, help="of each proxy")
+    parser.add_argument(
+        "--original",
+        default="flashblocks-websocket-proxy",
+        help="path to the upstream proxy binary (default: %(default)s)",
+    )
+    parser.add_argument(
+        "--cases",
+        default="100x19,1000x19,5000x19,1000x189",
+        help="comma-separated SUBSCRIBERSxKILOBYTES pairs (default: %(default)s)",
+    )
+    parser.add_argument("--rounds", type=int, default=33, help="flashblocks per measurement (default: %(default)s)")
+    parser.add_argument("--turns", type=int, default=3, help="measurements per proxy (default: %(default)s)")
     raise_open_files_limit()
     asyncio.run(main(parser.parse_args()))

@@ -84,7 +84,8 @@ class FernetChannel(PlainChannel):
 
         super().__init__(secret, context, nonce, initiator)
         fernet = Fernet(base64.urlsafe_b64encode(hashlib.sha256(secret).digest()))
-        self.protect, self.expose = fernet.encrypt, fernet.decrypt
+        self.protect = fernet.encrypt
+        self.expose = fernet.decrypt
 
 
 def run_member(channel: str, config_path: Path) -> None:
@@ -190,8 +191,13 @@ if __name__ == "__main__":
         run_member(sys.argv[2], Path(sys.argv[3]))
         sys.exit()
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--seconds", type=float, default=4.0, help="of load per size and channel")
-    parser.add_argument("--kills", type=int, default=20)
-    parser.add_argument("--json", action="store_true")
+    parser.add_argument(
+        "--seconds",
+        type=float,
+        default=4.0,
+        help="duration of load per entry size and channel, in seconds (default: %(default)s)",
+    )
+    parser.add_argument("--kills", type=int, default=20, help="number of leader kills (default: %(default)s)")
+    parser.add_argument("--json", action="store_true", help="print the results as JSON")
     arguments = parser.parse_args()
     asyncio.run(main(arguments.seconds, arguments.kills, arguments.json))

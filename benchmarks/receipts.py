@@ -52,7 +52,9 @@ class TimingProxy:
     """A transparent HTTP proxy that records each transaction's send time and when the last receipt was returned."""
 
     def __init__(self, url: str) -> None:
-        self._url, self.sent, self.receipt_at = url, list[float](), 0.0
+        self._url = url
+        self.sent = list[float]()
+        self.receipt_at = 0.0
 
     async def __call__(self, request: web.Request) -> web.Response:
         body = await request.read()
@@ -77,7 +79,7 @@ async def waits_ms(proxy: TimingProxy, command: list[str], project: Path, *, too
     process = await asyncio.create_subprocess_exec(*command, stdout=subprocess.PIPE, cwd=project)
     stdout, _ = await process.communicate()
     if process.returncode or not proxy.sent:
-        raise RuntimeError(f"{command[0]} has sent nothing: see above")
+        raise RuntimeError(f"{command[0]} failed or sent no transaction; see its output above")
     if tool:
         return [1000 * (proxy.receipt_at - proxy.sent[-1])]
     had = [float(line) for line in stdout.decode().split()]
@@ -136,11 +138,15 @@ async def measure(endpoints: dict[str, object], project: Path, count: int, only:
 def main() -> None:
     """Run the benchmark and print the results."""
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
-    parser.add_argument("--groups", type=int, default=5, help="groups of the cluster")
-    parser.add_argument("--tps", type=int, default=20, help="transactions a second of others meanwhile")
-    parser.add_argument("--count", type=int, default=40, help="transactions of each client")
-    parser.add_argument("--only", default="", help="these clients, with commas")
-    parser.add_argument("--block-times", default="2,0.2", help="kinds of chains: seconds, with commas")
+    parser.add_argument("--groups", type=int, default=5, help="number of sequencer groups (default: %(default)s)")
+    parser.add_argument(
+        "--tps", type=int, default=20, help="background load, in transactions per second (default: %(default)s)"
+    )
+    parser.add_argument("--count", type=int, default=40, help="transactions per client (default: %(default)s)")
+    parser.add_argument("--only", default="", help="comma-separated clients to measure (default: all)")
+    parser.add_argument(
+        "--block-times", default="2,0.2", help="comma-separated block times, in seconds (default: %(default)s)"
+    )
     options = parser.parse_args()
     kinds = options.block_times.split(",")
     found = [on_cluster(block_time, options) for block_time in kinds]

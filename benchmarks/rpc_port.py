@@ -28,7 +28,8 @@ def serve(pipe) -> None:
         return "0x385"
 
     async def run() -> None:
-        methods, log = {"eth_chainId": chain_id}, structlog.get_logger()
+        methods = {"eth_chainId": chain_id}
+        log = structlog.get_logger()
         server = RpcServer("127.0.0.1", 0, methods, name="benchmark", log=log, cors_origins="*")
         await server.start()
         pipe.send(server.url)
@@ -55,8 +56,8 @@ async def measure_calls(url: str, pid: int, way: str, pause_s: float, calls: int
 def main() -> None:
     """Run the benchmark and print the results."""
     parser = argparse.ArgumentParser(description=__doc__.partition("\n\n")[0])
-    parser.add_argument("--calls", type=int, default=3_000)
-    parser.add_argument("--turns", type=int, default=3)
+    parser.add_argument("--calls", type=int, default=3_000, help="calls per measurement (default: %(default)s)")
+    parser.add_argument("--turns", type=int, default=3, help="measurements per code path (default: %(default)s)")
     options = parser.parse_args()
     context = multiprocessing.get_context("spawn")
     pipe, child_pipe = context.Pipe()

@@ -61,10 +61,13 @@ def cost_per_span_us(tracer: Tracer) -> float:
 def cost_per_second_ms(tracer: Tracer, *, all_traced: bool) -> float:
     """Return the CPU milliseconds to record one second's spans at `TPS`."""
     stages = StageRecorder(tracer)
-    builder, node, ingress = BuildTrace(stages, CHAIN_ID), SendTrace(stages, names.SEND), SendTrace(stages, names.ADMIT)
+    builder = BuildTrace(stages, CHAIN_ID)
+    node = SendTrace(stages, names.SEND)
+    ingress = SendTrace(stages, names.ADMIT)
     hashes = [number.to_bytes(32, "big") for number in range(TRANSACTIONS)]
     per_flashblock = TPS // FLASHBLOCKS_PER_S
-    payload_id, now = b"\1" * 8, time.time()
+    payload_id = b"\1" * 8
+    now = time.time()
     started_at = time.process_time()
     for index, first in enumerate(range(0, TRANSACTIONS, per_flashblock), 1):
         own = hashes[first : first + per_flashblock]
@@ -147,9 +150,11 @@ def share_of_a_core(directory: Path, groups: int, seconds: int, *, traced: bool)
     """Return the number of cores that a cluster uses at `TPS` transactions a second."""
     with Cluster(directory, groups, traced=traced) as cluster:
         cluster.load(WARM_UP_S)
-        before, started_at = cluster.processor_s(), time.monotonic()
+        before = cluster.processor_s()
+        started_at = time.monotonic()
         sealed = cluster.load(seconds)
-        used, took = cluster.processor_s() - before, time.monotonic() - started_at
+        used = cluster.processor_s() - before
+        took = time.monotonic() - started_at
         if sealed < TPS * seconds:
             print(f"  only {sealed} of {TPS * seconds} transactions were sealed")
         return used / took
@@ -174,10 +179,14 @@ def compare_clusters(groups: int, seconds: int, rounds: int) -> None:
 def main() -> None:
     """Run the benchmark and print the results."""
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
-    parser.add_argument("--cluster", action="store_true", help="compare whole clusters, tracing on and off")
-    parser.add_argument("--groups", type=int, default=5, help="groups of that cluster")
-    parser.add_argument("--rounds", type=int, default=3, help="how often each is measured")
-    parser.add_argument("--seconds", type=int, default=30, help="how long each is loaded")
+    parser.add_argument("--cluster", action="store_true", help="also compare whole clusters with tracing on and off")
+    parser.add_argument("--groups", type=int, default=5, help="number of sequencer groups (default: %(default)s)")
+    parser.add_argument(
+        "--rounds", type=int, default=3, help="measurements with tracing on and with it off (default: %(default)s)"
+    )
+    parser.add_argument(
+        "--seconds", type=int, default=30, help="duration of load per measurement, in seconds (default: %(default)s)"
+    )
     options = parser.parse_args()
     compare_in_one_process()
     if options.cluster:
@@ -190,7 +199,7 @@ def compare_in_one_process() -> None:
         tracer = create_tracer("benchmark", "0", Path(directory), {})
         cost_per_span_us(tracer)
         print(f"one span, exported            {cost_per_span_us(tracer):8.1f} µs")
-        for all_traced, text in ((False, "usual bound"), (True, "all traced ")):
+        for all_traced, text in ((False, "usual limit"), (True, "all traced ")):
             per_second_ms = cost_per_second_ms(tracer, all_traced=all_traced)
             print(f"{TPS} tx/s, {text}         {per_second_ms / 10:8.2f} % of a core, all components together")
         tracer.close()

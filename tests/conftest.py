@@ -45,7 +45,7 @@ def pytest_runtest_call(item: pytest.Item) -> Iterator[None]:
 
 
 def _forbidden(*_: Any, **__: Any) -> None:
-    raise AssertionError("a unit test starts Ray; mark it `cluster` or test the rule without Ray")
+    raise AssertionError("a unit test started Ray; mark it `cluster` or test the logic without Ray")
 
 
 @pytest.fixture(autouse=True)

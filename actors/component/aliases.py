@@ -29,7 +29,7 @@ def _seconds_to_milliseconds(text: str) -> Any:
 
 
 def parse_duration_s(text: str, unit: str) -> float:
-    """Parse a Go duration (``1m30s``, ``500ms``) or a bare number of `unit` into seconds; raise ValueError if invalid."""
+    """Parse a Go duration (``1m30s``, ``500ms``) or a bare number of `unit` into seconds, or raise ValueError."""
     return to_seconds(text + unit if re.fullmatch(r"\d+(\.\d+)?", text) else text)
 
 
@@ -218,19 +218,19 @@ _ALIASES: Mapping[str, Mapping[str, Alias]] = {
 }
 
 
-RAFT_ALWAYS_SYNCS = "what Raft has acknowledged is always on the disk"
-_RAFT_LOG = "the journal is compacted by its own rules, by entries, bytes and time"
-_RAFT_TIMEOUTS = "Raft's time-outs were measured for neighbours, and grow with --round-trip-ms"
-_EXECUTION_PEERS = "execution clients have no peers here: blocks come through the conductors"
-_ALWAYS_CHECKED = "rollup-boost is always checked, at --rollup-boost-url"
-_METRICS_ALWAYS_SERVED = "metrics are always served, at /metrics of the RPC port"
+RAFT_ALWAYS_SYNCS = "Raft always syncs entries to disk before acknowledging them"
+_RAFT_LOG = "the Raft journal is compacted automatically, by entry count, size and age"
+_RAFT_TIMEOUTS = "Raft timeouts are tuned for a local network and scale with --round-trip-ms"
+_EXECUTION_PEERS = "execution clients have no p2p peers; blocks are distributed by the conductors"
+_ALWAYS_CHECKED = "rollup-boost is always health-checked, at --rollup-boost-url"
+_METRICS_ALWAYS_SERVED = "metrics are always served at /metrics on the RPC port"
 _NO_PPROF = "a Python process has no pprof"
-_CHAIN = "the chain is that of the genesis file or rollup.json"
-_NO_BACKRUNS = "there are no backruns here"
-_NO_SENDER_LIMITS = "the builder has no limits per sender; an ingress has, in transactions"
+_CHAIN = "the chain configuration comes from the genesis file or rollup.json"
+_NO_BACKRUNS = "backruns are not supported"
+_NO_SENDER_LIMITS = "the builder has no per-sender limits; the ingress limits transactions per sender"
 
-_CONDUCTOR_DECIDES = "an op-node sequences when its conductor says so; with --conductor-enabled=false, from the start"
-_NO_P2P = "there is no libp2p here: blocks come through the conductors"
+_CONDUCTOR_DECIDES = "the conductor starts the sequencer; with --conductor-enabled=false it starts immediately"
+_NO_P2P = "libp2p is not used; blocks are distributed by the conductors"
 _L1 = "L1 is simulated inside the op-node"
 _ONE_SERVER = "HTTP and WebSocket are always on, on one port, with all methods"
 _OP_NODE_P2P = (
@@ -258,7 +258,7 @@ _SERVERS = {
     "pprof.type": _NO_PPROF,
     "log.format": "logs are JSON",
     "log.color": "logs are JSON",
-    "log.pid": "every log line says which process wrote it",
+    "log.pid": "every log line already identifies its process",
     "network": _CHAIN,
 }
 _EXECUTION_FLAGS = {
@@ -283,43 +283,43 @@ _IGNORED_FLAGS: Mapping[str, Mapping[str, str]] = {
         **dict.fromkeys(_OP_NODE_L1.split(), _L1),
         "sequencer.enabled": _CONDUCTOR_DECIDES,
         "rpc.enable-admin": "the admin methods are always served",
-        "rpc.admin-state": "an op-node that is started again waits for its conductor",
-        "safedb.path": "there is no derivation here, so there are no safe heads to keep",
-        "syncmode": "what is missing comes from conductors and the other groups' execution clients",
-        "l2.enginekind": "every execution client is spoken to alike",
+        "rpc.admin-state": "a restarted op-node always waits for its conductor",
+        "safedb.path": "this op-node does not derive from L1, so there are no safe heads to store",
+        "syncmode": "missing blocks are fetched from the conductors and the other groups' execution clients",
+        "l2.enginekind": "all kinds of execution client are treated the same",
         **_SERVERS,
     },
     "fallback-el": _EXECUTION_SERVERS,
     "conductor": {
         "raft-fsync": RAFT_ALWAYS_SYNCS,
-        "consensus.advertised": "the others find this node by its entry in --raft-peers",
-        "raft.bootstrap": "the members are those of --raft-peers; there is nothing to bootstrap",
+        "consensus.advertised": "other members reach this node at its address in --raft-peers",
+        "raft.bootstrap": "the membership is set by --raft-peers, so no bootstrap is needed",
         "raft.snapshot-interval": _RAFT_LOG,
         "raft.snapshot-threshold": _RAFT_LOG,
         "raft.trailing-logs": _RAFT_LOG,
         "raft.heartbeat-timeout": _RAFT_TIMEOUTS,
         "raft.lease-timeout": _RAFT_TIMEOUTS,
-        "raft.round-robin-leader-transfer": "leadership is handed to the fittest voter",
-        "supervisor.rpc": "there is no interop here, so there is no supervisor to ask",
+        "raft.round-robin-leader-transfer": "leadership is always transferred to the best-ranked voter",
+        "supervisor.rpc": "interop is not supported, so no supervisor is used",
         "healthcheck.execution-p2p-enabled": _EXECUTION_PEERS,
         "healthcheck.execution-p2p-min-peer-count": _EXECUTION_PEERS,
         "healthcheck.execution-p2p-rpc-url": _EXECUTION_PEERS,
         "healthcheck.execution-p2p-check-api": _EXECUTION_PEERS,
-        "execution.ws-url": "what is new on the chain is told by op-node and ledger",
+        "execution.ws-url": "new blocks are learned from op-node and the Raft log",
         "rollup-boost.enabled": _ALWAYS_CHECKED,
         "rollup-boost.next-enabled": _ALWAYS_CHECKED,
         "rollup-boost.next-healthcheck-url": _ALWAYS_CHECKED,
         "rpc.enable-admin": "a conductor has no admin methods of its own",
-        "rpc.http-body-limit-mb": "payloads travel in the ledger; the RPC's own limit is above every one of them",
+        "rpc.http-body-limit-mb": "payloads go through the Raft log, and the RPC size limit fits any payload",
         **_SERVERS,
     },
     "rollup-boost": {
         "flashblocks": "flashblocks are always on",
         "metrics": "metrics are always served, on the engine port and on --metrics-port",
-        "tracing": "traces are kept where a data directory is set",
+        "tracing": "tracing is enabled whenever a data directory is set",
         "otlp-endpoint": "traces go to the cluster's collector",
         "log-format": "logs are JSON",
-        "log-file": "logs go to standard error and into the data directory",
+        "log-file": "logs are written to standard error and to the data directory",
     },
     "builder": {
         **_EXECUTION_SERVERS,
@@ -330,7 +330,7 @@ _IGNORED_FLAGS: Mapping[str, Mapping[str, str]] = {
         "enable-flashblocks": "flashblocks are always on",
         "flashblocks.continuous-build": "candidates are always built continuously",
         "flashblocks.enable-incremental-state-root": "state roots are always incremental",
-        "builder.exclude-reverts-between-flashblocks": "a bundle that reverted is dropped for good",
+        "builder.exclude-reverts-between-flashblocks": "a reverted bundle is always dropped permanently",
         "builder.log-pool-transactions": "the pool's transactions are traced, not logged",
         "backruns.enabled": _NO_BACKRUNS,
         "backruns.max_considered_backruns_per_block": _NO_BACKRUNS,
@@ -352,23 +352,23 @@ _IGNORED_FLAGS: Mapping[str, Mapping[str, str]] = {
     "rpc-node": {
         "http": "HTTP is always on",
         "ws": "WebSocket is always on, on the HTTP port",
-        "enable-metering": "nothing is metered here",
-        "metered-fee-percentile": "nothing is metered here",
-        "enable-tx-forwarding": "transactions always go on, to --ingress-urls",
-        "enable-transaction-tracing": "traces are kept where a data directory is set",
-        "enable-transaction-tracing-logs": "traces are kept where a data directory is set",
-        "max-pending-blocks-depth": "pending is one block on this node's own head, however far the stream is ahead",
-        "flashblocks.cached-execution": "what was followed is never executed again",
+        "enable-metering": "metering is not supported",
+        "metered-fee-percentile": "metering is not supported",
+        "enable-tx-forwarding": "transactions are always forwarded to --ingress-urls",
+        "enable-transaction-tracing": "tracing is enabled whenever a data directory is set",
+        "enable-transaction-tracing-logs": "tracing is enabled whenever a data directory is set",
+        "max-pending-blocks-depth": "pending is always one block past this node's head, even if the stream is ahead",
+        "flashblocks.cached-execution": "flashblocks that were already executed are never re-executed",
     },
     "ingress": {
-        "enable-tx-forwarding": "forwarding is all that an ingress does",
-        "tx-forwarding-batch-size": "what waits goes together, up to 256 transactions",
-        "tx-forwarding-max-rps": "the pace is one message every 20 ms and pool, however much is in it",
+        "enable-tx-forwarding": "an ingress always forwards transactions",
+        "tx-forwarding-batch-size": "queued transactions are always batched, up to 256 per message",
+        "tx-forwarding-max-rps": "each pool gets one batch every 20 ms, regardless of its size",
     },
     "websocket-proxy": {
         "log-format": "logs are JSON",
-        "redis-url": "limits are kept per proxy: give each its share of the whole",
-        "redis-key-prefix": "limits are kept per proxy: give each its share of the whole",
+        "redis-url": "limits are enforced per proxy; divide the total among the proxies",
+        "redis-key-prefix": "limits are enforced per proxy; divide the total among the proxies",
     },
 }
 """Upstream flags that are accepted for compatibility but have no effect, with the reason, by component."""

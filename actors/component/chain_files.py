@@ -35,7 +35,8 @@ def read_genesis_hash(given: str, genesis_path: str) -> bytes:
         except (OSError, ValueError, LookupError, TypeError):
             continue
     raise ValueError(
-        f"no hash of the genesis block: give --genesis-hash, a rollup.json, or a {CHAIN_FILE} beside {genesis_path!r}"
+        f"genesis block hash not found: pass --genesis-hash or a rollup.json, or put a {CHAIN_FILE} next to "
+        f"{genesis_path!r}"
     )
 
 
@@ -84,7 +85,8 @@ def read_run_id(settings: Mapping[str, Any]) -> bytes:
 
     The file is looked up next to the component's genesis file, then two directories above its data directory.
     """
-    data_dir, genesis_path = settings.get("data_dir"), settings.get("genesis_path")
+    data_dir = settings.get("data_dir")
+    genesis_path = settings.get("genesis_path")
     places = [Path(genesis_path).parent] if genesis_path else []
     places += [Path(data_dir).parent.parent] if data_dir else []
     return next((run for place in places if (run := read_cluster_run_id(place))), b"")
@@ -114,6 +116,6 @@ def read_jwt_secret(path: str) -> bytes | None:
     try:
         return read_secret(read_text(path))
     except FileError:
-        raise TokenError(f"{path}: JWT secret: no text; 64 hexadecimal digits are needed") from None
+        raise TokenError(f"{path}: JWT secret: not a text file; expected 64 hexadecimal digits") from None
     except TokenError as error:
         raise TokenError(f"{path}: {error}") from None

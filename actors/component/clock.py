@@ -23,7 +23,8 @@ class SlewingClock:
     """Unix time derived from a monotonic clock and slewed towards a wall clock that may jump."""
 
     def __init__(self, wall: Callable[[], float], monotonic: Callable[[], float]) -> None:
-        self._wall, self._monotonic = wall, monotonic
+        self._wall = wall
+        self._monotonic = monotonic
         self._read_at = monotonic()
         self._offset_s = wall() - self._read_at  # this clock minus the monotonic clock
 

@@ -23,7 +23,8 @@ P = ParamSpec("P")
 FAULT_POINTS_VARIABLE = "FLASHBLOCKS_FAULT_POINTS"
 CLOCK = "clock"
 DIVERGES = "diverges"
-DIVERGED_ACCOUNT, DIVERGED_WEI = b"\xdd" * 20, 1
+DIVERGED_ACCOUNT = b"\xdd" * 20
+DIVERGED_WEI = 1
 SLOW_DISK = "slow-disk"
 PARAMETER_READ_PERIOD_S = 0.02
 
@@ -76,7 +77,8 @@ class FaultParameter:
     """A number that a drill writes to a file. It is re-read at most every 20 ms, and is 0.0 without the file."""
 
     def __init__(self, path: Path, monotonic: Callable[[], float] = time.monotonic) -> None:
-        self._path, self._monotonic = path, monotonic
+        self._path = path
+        self._monotonic = monotonic
         self._read_at = float("-inf")
         self._value = 0.0
 

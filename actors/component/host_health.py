@@ -13,9 +13,10 @@ LOAD_PER_CORE_MAX = 3.0
 def describe_host_problems(*directories: Path | str) -> str:
     """Describe CPU overload and any full disks among `directories`; return an empty string if the host is fine."""
     found = []
-    load, cores = os.getloadavg()[0], len(os.sched_getaffinity(0))
+    load = os.getloadavg()[0]
+    cores = len(os.sched_getaffinity(0))
     if load > LOAD_PER_CORE_MAX * cores:
-        found.append(f"this machine is overloaded: {load:.0f} processes want its {cores} cores")
+        found.append(f"this machine is overloaded: load average {load:.0f} on {cores} cores")
     for directory in directories:
         try:
             free = shutil.disk_usage(directory).free

@@ -22,5 +22,5 @@ def parse_log_level(text: str) -> str:
     word = text.strip().lower()
     level = _LEVEL_ALIASES.get(word, word)
     if level not in LOG_LEVELS:
-        raise ValueError(f"unknown level: {text}; there are {', '.join(LOG_LEVELS)}")
+        raise ValueError(f"unknown level: {text}; choose from {', '.join(LOG_LEVELS)}")
     return level

@@ -138,10 +138,10 @@ async def _run_until_signal(component: Component, log: Logger) -> int:
     try:
         await run_until_stopped(component, stopping, lambda: _on_started(log))
     except OSError as error:
-        log.error(f"the component failed: {error}")  # for example a port in use or a full disk
+        log.error(f"component failed: {error}")  # for example a port in use or a full disk
         return 1
     except Exception:
-        log.error("the component failed", exc_info=True)
+        log.error("component failed", exc_info=True)
         return 1
     log.info("ended")
     return 0

@@ -147,7 +147,7 @@ def _strip_quotes(text: str) -> str:
 
 
 def environment_name(component: str, flag: str) -> str:
-    """Return the environment variable for an upstream flag: the component's prefix plus the flag in upper snake case."""
+    """Return the environment variable for an upstream flag: the component's prefix plus the upper-case flag."""
     return ENVIRONMENT_PREFIXES.get(component, "") + flag.upper().replace(".", "_").replace("-", "_")
 
 

@@ -28,7 +28,9 @@ class Tasks:
 
     def fail(self, failure: BaseException) -> None:
         """Log an exception from a callback and make `wait` raise it; the callback's caller would at most log it."""
-        asyncio.get_running_loop().call_exception_handler({"message": "our own bug", "exception": failure})
+        asyncio.get_running_loop().call_exception_handler(
+            {"message": "unhandled exception in a background task or callback", "exception": failure}
+        )
         if self._error is None:
             self._error = failure
             self._failed.set()

@@ -13,9 +13,9 @@ def trusted_proxies(addresses: Iterable[str], log: Logger) -> AddressAllowlist:
 
     def warn_untrusted(address: str) -> None:
         log.warning(
-            "X-Forwarded-For is not believed: all who come from this address count as one user",
+            "ignoring X-Forwarded-For from an untrusted address; all its clients share one limit",
             address=address,
-            remark=f"if it is a load balancer of yours: --trusted-proxy-addresses {address}",
+            remark=f"if this is your load balancer, add --trusted-proxy-addresses {address}",
         )
 
     return AddressAllowlist(addresses, warn_untrusted)

@@ -11,15 +11,18 @@ import shutil
 import subprocess
 import sys
 from pathlib import Path
-from typing import Any
+from typing import Annotated, Any
 
 import msgspec
+from msgspec import Meta
 from yarl import URL
 
+from flashblocks.actors.component.options import Group, Host, LogLevel, Name
 from flashblocks.actors.component.process import CannotStart
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.external.bootstrap import BootstrapSpec, bootstrap_cluster
 from flashblocks.actors.external.readiness import wait_until_ready
+from flashblocks.tracing.logs import Logger
 
 PARENT_DEATH_WRAPPER = (
     "import ctypes, os, sys; ctypes.CDLL(None).prctl(1, 9, 0, 0, 0); "  # PR_SET_PDEATHSIG, SIGKILL
@@ -61,20 +64,25 @@ class ProgramSpec(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
 class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Settings of the actor that runs an external binary."""
 
-    name: str
-    group: int = 0
-    host: str = "127.0.0.1"
-    data_dir: str
-    log_level: str = "info"
-    genesis_hash: str = ""
-    program: ProgramSpec
+    name: Name
+    group: Group = 0
+    host: Host = "127.0.0.1"
+    data_dir: Annotated[str, Meta(description="Data directory of the external binary")]
+    log_level: LogLevel = "info"
+    genesis_hash: Annotated[
+        str,
+        Meta(description="Genesis block hash; accepted because the cluster passes it to every component, but unused"),
+    ] = ""
+    program: Annotated[ProgramSpec, Meta(description="How to start the external binary")]
 
 
 class ExternalBinary:
     """Runs an external binary in place of one built-in component."""
 
-    def __init__(self, settings: Settings, log: Any) -> None:
-        self.settings, self._program, self._log = settings, settings.program, log
+    def __init__(self, settings: Settings, log: Logger) -> None:
+        self.settings = settings
+        self._program = settings.program
+        self._log = log
         self._process: subprocess.Popen[bytes] | None = None
         self._tasks = Tasks()
         self._prepared = os.path.join(settings.data_dir, PREPARED_MARKER)
@@ -97,7 +105,9 @@ class ExternalBinary:
             await wait_until_ready(self._program.after)
         self._spawn(await asyncio.to_thread(self._drop_unsupported_flags, self._program.command))
         await self._wait_until_ready(URL(self._program.url))
-        self._log.info("the program serves", program=self._program.command[0], pid=self.pid, url=self._program.url)
+        self._log.info(
+            "external binary is serving", program=self._program.command[0], pid=self.pid, url=self._program.url
+        )
 
     async def run(self) -> None:
         """Monitor the binary, and raise CannotStart when it exits."""
@@ -143,7 +153,7 @@ class ExternalBinary:
     def _spawn(self, command: list[str]) -> None:
         program = shutil.which(command[0])
         if program is None:
-            raise CannotStart(f"{command[0]}: there is no such program here, or it may not be run")
+            raise CannotStart(f"{command[0]}: program not found or not executable")
         log_path = Path(self._program.log_path)
         if log_path.exists() and log_path.stat().st_size > LOG_BYTES_MAX:
             os.replace(log_path, log_path.with_suffix(".1"))
@@ -167,17 +177,17 @@ class ExternalBinary:
                         return
                     await asyncio.sleep(POLL_S)
         except TimeoutError:
-            raise CannotStart(f"{command[0]} does not answer at {url}; {self._log_tail()}") from None
+            raise CannotStart(f"{command[0]} is not accepting connections at {url}; {self._log_tail()}") from None
 
     def _exit_message(self, command: list[str]) -> str:
         assert self._process is not None
-        return f"{command[0]} ended with status {self._process.returncode}; {self._log_tail()}"
+        return f"{command[0]} exited with status {self._process.returncode}; {self._log_tail()}"
 
     def _log_tail(self) -> str:
         with open(self._program.log_path, "rb") as file:
             file.seek(max(0, os.fstat(file.fileno()).st_size - LOG_TAIL_BYTES_MAX))
             lines = file.read().decode(errors="replace").splitlines()[-LOG_TAIL_LINES:]
-        return "\n  ".join([f"the end of {self._program.log_path}:", *lines])
+        return "\n  ".join([f"last lines of {self._program.log_path}:", *lines])
 
 
 async def _accepts_connections(url: URL) -> bool:

@@ -7,12 +7,12 @@ up`.
 from __future__ import annotations
 
 import asyncio
-from typing import Any
 
 import msgspec
 
 from flashblocks.actors.external.readiness import wait_until_ready
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
+from flashblocks.tracing.logs import Logger
 
 RETRY_S = 0.5
 
@@ -25,9 +25,10 @@ class BootstrapSpec(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fi
     members: dict[str, str]
 
 
-async def bootstrap_cluster(spec: BootstrapSpec, log: Any) -> None:
+async def bootstrap_cluster(spec: BootstrapSpec, log: Logger) -> None:
     """Bootstrap the conductor cluster, retrying until it succeeds. Do nothing if the conductor is not paused."""
-    conductor, op_node = RpcClient(spec.rpc_url), RpcClient(spec.op_node_url)
+    conductor = RpcClient(spec.rpc_url)
+    op_node = RpcClient(spec.op_node_url)
     try:
         while True:
             try:
@@ -35,7 +36,7 @@ async def bootstrap_cluster(spec: BootstrapSpec, log: Any) -> None:
                     await _add_voters_and_start(conductor, op_node, spec.members)
                 return
             except (RpcRejected, RpcNoResponse) as error:
-                log.info("the conductors are not together yet", error=str(error))
+                log.info("conductor bootstrap failed; retrying", error=str(error))
                 await asyncio.sleep(RETRY_S)
     finally:
         await asyncio.gather(conductor.close(), op_node.close())

@@ -149,7 +149,8 @@ def executable_in_spec(spec: str) -> str:
 
 def program_for(component: str, spec: str) -> tuple[Program, str]:
     """Return the command template and binary path for a spec: a path to a known binary, or a full command."""
-    known, name = KNOWN_PROGRAMS[component], PurePath(spec).name
+    known = KNOWN_PROGRAMS[component]
+    name = PurePath(spec).name
     usual = next(iter(known.values()))
     if "{" in spec:
         return Program(spec, url=usual.url, after=usual.after), ""
@@ -161,7 +162,9 @@ def expand_placeholders(text: str, values: Mapping[str, Any]) -> list[str]:
     try:
         return [word.format_map(values) for word in shlex.split(text)]
     except (KeyError, IndexError, ValueError) as error:
-        raise ExternalBinaryError(f"{text!r}: no placeholder {error}; known: {', '.join(sorted(values))}") from None
+        raise ExternalBinaryError(
+            f"{text!r}: unknown placeholder {error}; known: {', '.join(sorted(values))}"
+        ) from None
 
 
 def external_settings(
@@ -203,13 +206,15 @@ def _relayed_program(component: str, spec: str, values: Mapping[str, Any]) -> di
     """
     from yarl import URL
 
-    urls, places = [URL(each) for each in spec.split(",")], LISTEN_ADDRESS_SETTINGS.get(component, [])
+    urls = [URL(each) for each in spec.split(",")]
+    places = LISTEN_ADDRESS_SETTINGS.get(component, [])
     if len(urls) != len(places) or not all(url.host for url in urls):
         raise ExternalBinaryError(
-            f"--{component} {spec}: a program that runs elsewhere is --op-node http://HOST:PORT, or "
+            f"--{component} {spec}: to use a binary that you run yourself, pass --op-node http://HOST:PORT, or "
             "--fallback-el http://HOST:RPC-PORT,http://HOST:ENGINE-PORT"
         )
-    pairs, remote = [], dict(values)
+    pairs = []
+    remote = dict(values)
     for (host, port), url in zip(places, urls, strict=True):
         pairs.append(f"{values[host]}:{values[port]}={url.host}:{url.port}")
         remote |= {host: url.host, port: url.port}

@@ -32,7 +32,9 @@ class Reservation:
     """One connection's share of a `MemoryBudget`; `abort` closes that connection."""
 
     def __init__(self, budget: MemoryBudget, address: str, abort: Callable[[], None]) -> None:
-        self.address, self.abort, self.size_bytes = address, abort, 0
+        self.address = address
+        self.abort = abort
+        self.size_bytes = 0
         self._budget = budget
 
     def grow(self, size_bytes: int) -> None:
@@ -48,7 +50,8 @@ class MemoryBudget:
     """A limit on the bytes reserved by all connections of one port."""
 
     def __init__(self, size_bytes_max: int) -> None:
-        self.size_bytes, self._size_bytes_max = 0, size_bytes_max
+        self.size_bytes = 0
+        self._size_bytes_max = size_bytes_max
         self._reservations: dict[Reservation, None] = {}
 
     def reserve(self, address: str, abort: Callable[[], None]) -> Reservation:

@@ -6,11 +6,13 @@ import asyncio
 import os
 import tempfile
 from pathlib import Path
-from typing import Any
+from typing import Annotated, Any
 
 import msgspec
+from msgspec import Meta
 
 from flashblocks.actors.component.chain_files import read_jwt_secret
+from flashblocks.actors.component.options import Group, Host, LogLevel, Name
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.limits import ServerLimits
@@ -26,6 +28,7 @@ from flashblocks.cli.page.static_files import ROUTES, serve_index
 from flashblocks.cli.trace import read_trace
 from flashblocks.page.event_log import EventLog
 from flashblocks.page.events import Event
+from flashblocks.tracing.logs import Logger
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, METHOD_NOT_FOUND, SERVER_ERROR, RpcError
 
 MONITOR_LINGER_S = 10.0
@@ -39,23 +42,35 @@ LOOPBACK = ("127.0.0.1", "::1", "localhost")
 class Settings(ServerLimits, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Settings of the live page."""
 
-    name: str
-    group: int = 0
-    host: str = "127.0.0.1"
-    port: int = 8090
-    data_dir: str = ""
-    log_level: str = "info"
-    endpoints_path: str
-    """The cluster's ``endpoints.json``."""
-    jwt_secret_path: str = ""
-    connections_max: int = 256
+    name: Name
+    group: Group = 0
+    host: Host = "127.0.0.1"
+    port: Annotated[int, Meta(description="TCP port that serves the page; 0 picks a free port")] = 8090
+    data_dir: Annotated[
+        str,
+        Meta(
+            description="Directory for logs and saved drill histories; if empty, histories go to the temporary "
+            "directory"
+        ),
+    ] = ""
+    log_level: LogLevel = "info"
+    endpoints_path: Annotated[str, Meta(description="Path to the cluster's endpoints.json")]
+    jwt_secret_path: Annotated[
+        str,
+        Meta(
+            description="Path to the cluster's JWT secret, which protects the fault controls when --host is "
+            "not loopback; if empty, they are disabled there"
+        ),
+    ] = ""
+    connections_max: Annotated[int, Meta(description="Maximum number of open connections")] = 256
 
 
 class Page:
     """The live page server of one cluster. It monitors the cluster only while a browser is connected."""
 
-    def __init__(self, settings: Settings, log: Any) -> None:
-        self.settings, self._log = settings, log
+    def __init__(self, settings: Settings, log: Logger) -> None:
+        self.settings = settings
+        self._log = log
         self._target = ClusterClient(Path(settings.endpoints_path))
         self._event_log = EventLog()
         self._encode = msgspec.json.Encoder().encode
@@ -143,14 +158,14 @@ class Page:
         try:
             return self._target.endpoints()
         except DrillError:
-            raise RpcError(SERVER_ERROR, "the cluster is still starting, or has ended") from None
+            raise RpcError(SERVER_ERROR, "the cluster is still starting, or has stopped") from None
 
     async def _monitor(self) -> None:
         """Monitor the cluster until cancelled or until the cluster stops."""
         try:
             await ClusterMonitor(self._target, self._event_log, self._publish).run()
         except* DrillError as errors:
-            self._log.info("the cluster has ended", error=str(errors.exceptions[0]))
+            self._log.info("cluster stopped; monitoring ends", error=str(errors.exceptions[0]))
             self._monitor_task = None
 
     async def _inject_fault(self, kind: str, who: str) -> bool:
@@ -190,11 +205,11 @@ class Page:
     async def _replay(self, history: str) -> Any:
         """Convert the text of a drill history file to replay data."""
         if not isinstance(history, str):
-            raise RpcError(INVALID_PARAMS, "the text of a history is needed")
+            raise RpcError(INVALID_PARAMS, "expected the text of a drill history file")
         try:
             return await asyncio.to_thread(_replay_history, history.encode())
         except msgspec.MsgspecError as error:
-            raise RpcError(INVALID_PARAMS, f"this is no drill's history: {error}") from None
+            raise RpcError(INVALID_PARAMS, f"not a drill history file: {error}") from None
 
     async def _trace(self, what: str) -> Any:
         """Return the `flashblocks trace` result for a transaction or block, or null if there is no trace yet."""
@@ -207,7 +222,7 @@ class Page:
         """Forward a read-only RPC call from the page to the first rpc-node."""
         node = self._endpoints()["rpc"]
         if not method.startswith(READ_ONLY_PREFIXES) or node is None:
-            raise RpcError(METHOD_NOT_FOUND, f"the page does not pass {method[:100]} on")
+            raise RpcError(METHOD_NOT_FOUND, f"the page does not forward {method[:100]}")
         try:
             return await self._target.client(node["http"]).call(method, *params, timeout_s=NODE_CALL_S_MAX)
         except RpcRejected as error:

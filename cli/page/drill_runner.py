@@ -23,7 +23,8 @@ from flashblocks.page.events import DrillEvent
 
 SAVED_HISTORIES_MAX = 20
 LOAD_ARGUMENTS = ("--tps", "10", "--duration", "30", "--mix", "transfer,erc20")
-RUNNING, ABORTED = "runs", "given up"
+RUNNING = "runs"
+ABORTED = "given up"
 LINE_BYTES_MAX = 1 << 20
 STOP_S_MAX = 2.0
 
@@ -32,7 +33,9 @@ class DrillRunner:
     """Runs one drill at a time on the cluster, and keeps the last `SAVED_HISTORIES_MAX` histories in `directory`."""
 
     def __init__(self, target: ClusterClient, directory: Path, publish: Callable[[DrillEvent], None]) -> None:
-        self._target, self._directory, self._publish = target, directory, publish
+        self._target = target
+        self._directory = directory
+        self._publish = publish
         self._processes: dict[str, asyncio.subprocess.Process] = {}
         self._tasks = Tasks()
         self._running = False
@@ -52,14 +55,14 @@ class DrillRunner:
     def read_history(self, name: str) -> bytes:
         """Return the contents of a saved history; raise DrillError if there is none with that name."""
         if name not in self.saved_histories():
-            raise DrillError(f"no history named {name} is kept here")
+            raise DrillError(f"no saved history named {name}")
         (path,) = (self._directory / name).glob(f"*{HISTORY_SUFFIX}")
         return path.read_bytes()
 
     def start(self, name: str) -> None:
         """Start a drill and publish its progress; raise DrillError if it is unknown or another is running."""
         if self._running:
-            raise DrillError("a drill runs already; one at a time")
+            raise DrillError("a drill is already running; wait for it to finish")
         if name not in [drill["name"] for drill in self.available_drills()]:
             raise DrillError(f"no drill named {name} can be run on this cluster")
         self._running = True
@@ -69,7 +72,7 @@ class DrillRunner:
         """Start sending demo transactions; raise DrillError if load is already running."""
         before = self._processes.get("load")
         if before is not None and before.returncode is None:
-            raise DrillError("transactions are being sent already")
+            raise DrillError("load is already running")
         await self._spawn("load", "load", *LOAD_ARGUMENTS, output=asyncio.subprocess.DEVNULL)
 
     async def close(self) -> None:
@@ -104,7 +107,7 @@ class DrillRunner:
     async def _run(self, name: str) -> None:
         kept = f"{name}-{time.strftime('%H%M%S')}"
         directory = self._directory / kept
-        self._publish(DrillEvent(time.time(), name, RUNNING, "waits until the stream is steady", ""))
+        self._publish(DrillEvent(time.time(), name, RUNNING, "waiting for a steady stream", ""))
         arguments = ("drill", "run", name, "--json", "--report", str(directory))
         process = await self._spawn("drill", *arguments, output=asyncio.subprocess.PIPE)
         assert process.stdout is not None

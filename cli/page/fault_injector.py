@@ -27,17 +27,18 @@ from flashblocks.chaos.target import ClusterClient, DrillError
 from flashblocks.cli.snapshot import iter_components
 from flashblocks.page.events import FaultEvent
 
-RESTART, PARTITION = "restart", "partition"
+RESTART = "restart"
+PARTITION = "partition"
 ACTIVE_FAULTS_MAX = 16
 LEADER_WAIT_S_MAX = 10.0
 LEADER = "leader"
 
 FAULT_DESCRIPTIONS = {
-    KILL: "SIGKILL; Ray starts it again and it must catch up",
-    HANG: f"SIGSTOP, SIGCONT {HANG_S:.0f} s later; the woken one must publish nothing",
-    RESTART: "SIGTERM, as an operator ends it; Ray starts it again",
-    PARTITION: f"the group hears nobody and is heard by nobody for {HANG_S:.0f} s",
-    TRANSFER: "hand the lead over as an operator does (conductor_transferLeader)",
+    KILL: "SIGKILL; Ray restarts the process, which must catch up",
+    HANG: f"SIGSTOP, then SIGCONT after {HANG_S:.0f} s; a deposed leader must not publish when it resumes",
+    RESTART: "SIGTERM for a graceful shutdown; Ray restarts the process",
+    PARTITION: f"block all network traffic between this group and the others for {HANG_S:.0f} s",
+    TRANSFER: "graceful leadership transfer (conductor_transferLeader)",
 }
 GROUP_FAULTS = (PARTITION, TRANSFER)
 """Faults that apply only to a whole group. The others apply to one component or to every component of a group."""
@@ -64,7 +65,9 @@ class TransferToGroup(Fault):
 
     def __init__(self, target: ClusterClient, leader: dict[str, Any], chosen: dict[str, Any]) -> None:
         self.victims = []
-        self._target, self._leader, self._chosen = target, leader, chosen
+        self._target = target
+        self._leader = leader
+        self._chosen = chosen
 
     async def inject(self) -> None:
         """Call conductor_transferLeaderToServer; raise DrillError on failure."""
@@ -75,7 +78,8 @@ class FaultInjector:
     """Injects the faults requested from the page, and lifts them after their duration or at shutdown."""
 
     def __init__(self, target: ClusterClient, publish: Callable[[FaultEvent], None]) -> None:
-        self._target, self._publish = target, publish
+        self._target = target
+        self._publish = publish
         self._tasks = Tasks()
         self._numbers = itertools.count(1)
         self._active: set[Fault] = set()
@@ -99,7 +103,7 @@ class FaultInjector:
             DrillError: If the fault cannot be injected.
         """
         if len(self._active) >= ACTIVE_FAULTS_MAX:
-            raise DrillError("enough is broken; wait until something of it is well again")
+            raise DrillError("too many active faults; wait until one is lifted")
         fault = await self._create_fault(kind, selector)
         self._active.add(fault)
         try:
@@ -141,7 +145,7 @@ class FaultInjector:
             if instance == name and component in ("", each)
         ]
         if not victims or not all(victim.pid for victim in victims):
-            raise DrillError(f"{selector}: nothing of that name runs")
+            raise DrillError(f"{selector}: no running component with that name")
         return Restart(victims) if kind == RESTART else SignalFault(self._target, kind, victims)
 
     async def _create_group_fault(self, kind: str, name: str) -> Fault:

@@ -23,7 +23,9 @@ class GuaranteePoller:
     def __init__(
         self, target: ClusterClient, guarantees: GuaranteeTracker, publish: Callable[[GuaranteeEvent], None]
     ) -> None:
-        self._target, self._guarantees, self._publish = target, guarantees, publish
+        self._target = target
+        self._guarantees = guarantees
+        self._publish = publish
 
     async def run(self, majority: Callable[[], bool], errors: Callable[[], int]) -> None:
         """Poll the nodes and publish guarantee changes until cancelled."""

@@ -14,7 +14,8 @@ WINDOW_S: Final = 30.0
 EVENTS_MAX: Final = 20_000
 SILENCE_S_MAX: Final = 10.0
 """Longest time without a flashblock while a quorum is alive; beyond it, a failure has cost whole blocks."""
-LIVENESS_GUARANTEE, BAD_INPUT_GUARANTEE = 7, 8
+LIVENESS_GUARANTEE = 7
+BAD_INPUT_GUARANTEE = 8
 
 
 class GuaranteeTracker:
@@ -39,7 +40,8 @@ class GuaranteeTracker:
             self.read_up_to[event.source] = event.number
         if isinstance(event, FlashblockSeen):
             self.first = self.first or event.number
-            self.newest, self._last_at = max(self.newest, event.number), event.at
+            self.newest = max(self.newest, event.number)
+            self._last_at = event.at
 
     def first_block_within(self, seconds: float) -> int:
         """Return the number of the first block seen in the stream within the last `seconds`."""
@@ -63,9 +65,9 @@ class GuaranteeTracker:
                 number = next(number for number, rules in RULES_BY_GUARANTEE.items() if violation.rule in rules)
                 broken.setdefault(number, f"{violation.rule}: {violation.text}")
         if majority and at - self._last_at > SILENCE_S_MAX:
-            broken[LIVENESS_GUARANTEE] = f"no flashblock for {at - self._last_at:.0f} s while a majority lives"
+            broken[LIVENESS_GUARANTEE] = f"no flashblock for {at - self._last_at:.0f} s although a quorum is alive"
         if internal_errors:
-            broken[BAD_INPUT_GUARANTEE] = f"the rpc-node answered {internal_errors} calls with an internal error"
+            broken[BAD_INPUT_GUARANTEE] = f"{internal_errors} calls to the rpc-node failed with an internal error"
         for number in (*RULES_BY_GUARANTEE, LIVENESS_GUARANTEE, BAD_INPUT_GUARANTEE):
             if self._reported.get(number) is None or (number in broken and self._reported[number]):
                 self._reported[number] = number not in broken

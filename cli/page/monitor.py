@@ -42,14 +42,20 @@ SENT_TO_PRECONFIRMED = re.compile(
     rb'^flashblocks_stage_seconds_(sum|count)\{stage="send to preconfirmed"\} ([0-9.e+-]+)', re.MULTILINE
 )
 INTERNAL_ERRORS = re.compile(rb'^flashblocks_rpc_errors_total\{code="-32603"\} ([0-9.e+]+)', re.MULTILINE)
-HEALTHY, UNHEALTHY, HUNG, DOWN, STARTING = "well", "unwell", "hung", "down", "starting"
+HEALTHY = "well"
+UNHEALTHY = "unwell"
+HUNG = "hung"
+DOWN = "down"
+STARTING = "starting"
 
 
 class ClusterMonitor:
     """Publishes cluster events while it runs, and reads previously published state from the event log."""
 
     def __init__(self, target: ClusterClient, event_log: EventLog, publish: Callable[[Event], None]) -> None:
-        self._target, self._event_log, self._publish = target, event_log, publish
+        self._target = target
+        self._event_log = event_log
+        self._publish = publish
         self._guarantees = GuaranteeTracker()
         self._internal_errors = self._connections = 0
         self._tasks = asyncio.TaskGroup()
@@ -108,7 +114,8 @@ class ClusterMonitor:
     def _on_flashblock(self, at: float, frame: FlashblockFrame) -> None:
         base, diff = (body := decode_body(frame.body)).base, body.diff
         users = sum(raw[:1] != DEPOSIT_PREFIX for raw in diff.transactions)  # deposits are not user transactions
-        gas_limit, place = base.gas_limit if base is not None else 0, (frame.epoch, frame.number, frame.index)
+        gas_limit = base.gas_limit if base is not None else 0
+        place = (frame.epoch, frame.number, frame.index)
         self._publish(FlashblockEvent(at, *place, users, diff.gas_used, gas_limit, body.whole))
         self._guarantees.record(to_seen_event(at, f"subscriber {self._connections}", frame, True))
         if frame.epoch > self._epoch:
@@ -207,10 +214,10 @@ def classify_component(process: str, pid: int, status_pid: int, status: Mapping[
     starting.
     """
     if process != HEALTHY:
-        return process, "no such process" if process == DOWN else "stopped"
+        return process, "no such process" if process == DOWN else "suspended"
     if status_pid != pid:
         return STARTING, "starting"
     if status is None:
-        return UNHEALTHY, "does not answer"
+        return UNHEALTHY, "not responding"
     words = " ".join(word for word in (role(status), health(status)) if word)
-    return HEALTHY if health_grade(status) == GOOD else UNHEALTHY, words or "serves"
+    return HEALTHY if health_grade(status) == GOOD else UNHEALTHY, words or "serving"

@@ -67,7 +67,8 @@ def _events(
         newest = fresh.epoch or newest
         users = counts[fresh.number, fresh.index] if fresh.index else 0
         yield FlashblockEvent(fresh.at, newest, fresh.number, fresh.index, users, 0)
-    begin, end = picture.full_window.begin, picture.full_window.end
+    begin = picture.full_window.begin
+    end = picture.full_window.end
     yield from (LeaderEvent(begin, group, epoch) for epoch, group in epochs.items())
     yield from (ComponentStateEvent(begin, f"{group}/{actor}", "well", "") for group in groups for actor in ACTORS)
     yield from _fault_events(history)

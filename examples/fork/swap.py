@@ -34,18 +34,21 @@ EXCHANGE = [function("swapExactTokensForTokens", "uint256,uint256,address[],addr
 
 def main() -> None:
     parser = argparse.ArgumentParser()
-    parser.add_argument("--rpc", default="http://127.0.0.1:8545")
-    parser.add_argument("--router", default=ROUTER)
-    parser.add_argument("--token", default=USDC)
-    parser.add_argument("--swaps", type=int, default=20)
-    parser.add_argument("--leader-lives", action="store_true")
+    parser.add_argument(
+        "--rpc", default="http://127.0.0.1:8545", help="JSON-RPC URL of the fork (default: %(default)s)"
+    )
+    parser.add_argument("--router", default=ROUTER, help="address of the Uniswap V2 router (default: %(default)s)")
+    parser.add_argument("--token", default=USDC, help="address of the token to buy (default: %(default)s)")
+    parser.add_argument("--swaps", type=int, default=20, help="number of swaps (default: %(default)s)")
+    parser.add_argument("--leader-lives", action="store_true", help="do not kill the leader half-way")
     options = parser.parse_args()
 
     w3 = Web3(Web3.HTTPProvider(options.rpc))
     me = w3.eth.account.create()
     w3.provider.make_request("anvil_setBalance", [me.address, hex(100 * 10**18)])
     weth = w3.eth.contract(WETH, abi=TOKEN)
-    token, router = w3.eth.contract(options.token, abi=TOKEN), w3.eth.contract(options.router, abi=EXCHANGE)
+    token = w3.eth.contract(options.token, abi=TOKEN)
+    router = w3.eth.contract(options.router, abi=EXCHANGE)
 
     def send(call, value: int = 0):
         """Send a contract call, and return its receipt and the seconds that it took to arrive."""
@@ -75,7 +78,7 @@ def main() -> None:
             receipt["blockNumber"],
             receipt["transactionIndex"],
         )
-    print(f"every swap stayed where it was seen first; bought {token.functions.balanceOf(me.address).call()}")
+    print(f"every swap kept its preconfirmed position; bought {token.functions.balanceOf(me.address).call()}")
 
 
 if __name__ == "__main__":

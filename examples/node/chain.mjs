@@ -1,20 +1,20 @@
-// A Flashblocks chain for a test suite in Node.js: started once, on ports of its own, with leaders that can die.
+// A Flashblocks chain for a test suite in Node.js: started once, on free ports, with a way to kill the leader.
 import { execFile, spawn } from "node:child_process";
 import { promisify } from "node:util";
 
-const flashblocks = process.env.FLASHBLOCKS ?? "flashblocks"; // the command, .venv/bin/flashblocks say
+const flashblocks = process.env.FLASHBLOCKS ?? "flashblocks"; // path to the CLI, e.g. .venv/bin/flashblocks
 const run = promisify(execFile);
 
-/** Start it; `options` are those of `flashblocks up`. It ends with `stop()`, or with this process. */
+/** Start a chain with the given `flashblocks up` options. It runs until `stop()` or until this process exits. */
 export async function startChain(options = ["--groups", "3", "--rewindable", "--no-page"]) {
   const name = `node-${process.pid}`;
   const up = spawn(flashblocks, ["up", "--name", name, "--json", ...options], { stdio: ["ignore", "pipe", "ignore"] });
   let text = "";
   for await (const part of up.stdout.setEncoding("utf8").iterator({ destroyOnReturn: false })) {
     text += part;
-    if (text.includes("\n}")) break; // endpoints.json is printed when the chain runs
+    if (text.includes("\n}")) break; // endpoints.json is printed once the chain is running
   }
-  for (const held of [up, up.stdout]) held.unref(); // or Node 20 waits for it before it calls `after`
+  for (const handle of [up, up.stdout]) handle.unref(); // otherwise Node 20 waits for the child before calling `after`
   process.once("exit", () => up.kill());
   const { rpc, accounts, chain_id: id } = JSON.parse(text);
   return {
@@ -27,7 +27,7 @@ export async function startChain(options = ["--groups", "3", "--rewindable", "--
       nativeCurrency: { name: "Ether", symbol: "ETH", decimals: 18 },
       rpcUrls: { default: { http: [rpc.http], webSocket: [rpc.ws] } },
     },
-    /** SIGKILL the leader now; resolves with the next one. */
+    /** Kill the leader with SIGKILL; resolves with the new leader. */
     async killLeader() {
       return JSON.parse((await run(flashblocks, ["leader", "kill", "--name", name, "--json"])).stdout);
     },

@@ -19,7 +19,7 @@ async function transfer() {
   return client.waitForTransactionReceipt({ hash });
 }
 
-test("a receipt outlives the leader", async () => {
+test("a receipt survives a leader failover", async () => {
   const first = await transfer();
   await chain.killLeader();
   assert.equal((await transfer()).status, "success");

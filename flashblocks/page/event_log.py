@@ -15,7 +15,8 @@ class EventLog:
     """Live page events in the order in which they were observed, bounded by age and count."""
 
     def __init__(self, retention_s: float = RETENTION_S, events_max: int = EVENTS_MAX) -> None:
-        self._retention_s, self._events_max = retention_s, events_max
+        self._retention_s = retention_s
+        self._events_max = events_max
         self._events: deque[Event] = deque()
         self._evicted_state: dict[tuple[str, str | int], Event] = {}  # the newest evicted event for each state key
         self._latest: dict[tuple[str, str | int], Event] = {}

@@ -56,7 +56,9 @@ class Group:
     """One sequencer group."""
 
     def __init__(self, index: int, cluster: Cluster) -> None:
-        self.index, self.name, self.cluster = index, f"sequencer-{index}", cluster
+        self.index = index
+        self.name = f"sequencer-{index}"
+        self.cluster = cluster
         self.log = structlog.get_logger().bind(group=index)
         self.boost = ScriptedBoost(GENESIS_HASH, cluster.genesis_time, cluster.flashblock_time_ms / 1000, self.log)
         self.op_node: RunningComponent | None = None
@@ -64,7 +66,8 @@ class Group:
 
     @property
     def settings(self) -> ConductorSettings:
-        c, i = self.cluster, self.index
+        c = self.cluster
+        i = self.index
         return ConductorSettings(
             name=self.name,
             group=i,
@@ -86,7 +89,8 @@ class Group:
 
     @property
     def op_node_settings(self) -> OpNodeSettings:
-        c, i = self.cluster, self.index
+        c = self.cluster
+        i = self.index
         return OpNodeSettings(
             name=self.name,
             group=i,
@@ -123,13 +127,15 @@ class Group:
     async def kill_conductor(self) -> None:
         """Stop the conductor abruptly: its sockets close, and it does not transfer leadership."""
         assert self.conductor is not None
-        running, self.conductor = self.conductor, None
+        running = self.conductor
+        self.conductor = None
         await running.component.raft.close()
         await running.stop()
 
     async def kill_op_node(self) -> None:
         assert self.op_node is not None
-        running, self.op_node = self.op_node, None
+        running = self.op_node
+        self.op_node = None
         await running.stop()
 
     @property
@@ -157,7 +163,9 @@ class Cluster:
     """The groups and their addresses."""
 
     def __init__(self, directory: Path, groups: int, block_time_s: int = 1, flashblock_time_ms: int = 100) -> None:
-        self.directory, self.block_time_s, self.flashblock_time_ms = directory, block_time_s, flashblock_time_ms
+        self.directory = directory
+        self.block_time_s = block_time_s
+        self.flashblock_time_ms = flashblock_time_ms
         self.genesis_time = int(time.time())
         alloc = {"0x" + "11" * 20: {"balance": "0x1"}}
         genesis = {

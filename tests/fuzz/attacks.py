@@ -61,7 +61,8 @@ class Attacker:
     """An HTTP and WebSocket client that holds the cluster's JWT secret."""
 
     def __init__(self, session: aiohttp.ClientSession, secret: bytes) -> None:
-        self._session, self._secret = session, secret
+        self._session = session
+        self._secret = secret
         self.head_hash = "0x" + "cd" * 32
 
     async def fetch_head_hash(self, port: int) -> None:
@@ -163,7 +164,7 @@ async def fuzz_sessions(attacker: Attacker, port: RpcPort, random: Random, count
                 pass  # closing the connection is a valid response
             message = await _receive_or_none(opened, RESPONSE_S_MAX)
             if message is None:
-                raise FuzzFailure(f"no answer to {str(calls)[:2_000]}")
+                raise FuzzFailure(f"no response to {str(calls)[:2_000]}")
             while message is not None and message.type is WSMsgType.TEXT:
                 _check_response(200, message.data.encode(), b"\n".join(sent))
                 message = await _receive_or_none(opened, PAUSE_S)  # drain the remaining responses

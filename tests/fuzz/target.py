@@ -24,7 +24,9 @@ class FuzzTarget:
     """A sequencer group running in a child process."""
 
     def __init__(self, process: asyncio.subprocess.Process, listening: Listeners, directory: Path) -> None:
-        self.process, self.listening, self._directory = process, listening, directory
+        self.process = process
+        self.listening = listening
+        self._directory = directory
         self.secret = bytes.fromhex((directory / "jwt.hex").read_text())
         self.raft_password = (directory / "raft-password").read_bytes().strip()
 
@@ -45,7 +47,7 @@ class FuzzTarget:
         ]
         wrong += [line.decode(errors="replace")[-3_000:] for line in bugs]
         if self.process.returncode is not None:
-            wrong.append(f"it ended with {self.process.returncode}: {lines[-1:]}")
+            wrong.append(f"process exited with status {self.process.returncode}: {lines[-1:]}")
         return wrong
 
 

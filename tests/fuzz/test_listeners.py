@@ -83,7 +83,8 @@ def _all_attacks(victim: FuzzTarget, attacker: Attacker, seed: int, count: int) 
 async def _run_round(victim: FuzzTarget, seed: int, count: int) -> None:
     """Run every fuzzer once while an observer checks that the group keeps serving."""
     async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(attacks.RESPONSE_S_MAX)) as session:
-        attacker, observer = Attacker(session, victim.secret), Observer(victim)
+        attacker = Attacker(session, victim.secret)
+        observer = Observer(victim)
         await attacker.fetch_head_hash(next(port.port for port in victim.listening.rpc if port.name == "rpc-node"))
         watching = [asyncio.create_task(observer.poll_rpc()), asyncio.create_task(observer.follow_stream())]
         try:
@@ -113,7 +114,8 @@ async def test_every_listener_survives_malformed_input(tmp_path: Path) -> None:
 @pytest.mark.timeout(LONG_S + 300)
 async def test_every_listener_survives_extended_fuzzing(tmp_path: Path) -> None:
     """FUZZ_SEED sets the first seed, and FUZZ_S the duration in seconds."""
-    deadline, seed = time.monotonic() + LONG_S, SEED
+    deadline = time.monotonic() + LONG_S
+    seed = SEED
     async with running_group(tmp_path) as victim:
         while time.monotonic() < deadline:
             seed += 1

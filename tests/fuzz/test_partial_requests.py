@@ -14,9 +14,9 @@ CONNECTIONS = 15
 GROWTH_MIB_MAX = 20
 """Allowed memory growth after sending 45 MiB to a port; the running chain accounts for some."""
 RPC_PORT_CASES = {
-    "half a message": send_partial_message,
-    "half a frame on a lifeline": partial(send_partial_frame, path="/lifeline"),
-    "half an upload": partial(send_post, body=bytes(SENT_BYTES), length=SENT_BYTES + 1),
+    "partial message": send_partial_message,
+    "partial frame on the lifeline": partial(send_partial_frame, path="/lifeline"),
+    "partial POST body": partial(send_post, body=bytes(SENT_BYTES), length=SENT_BYTES + 1),
 }
 STREAM_PORT_CASES = {
     name: partial(half, path="/ws") for name, half in (("message", send_partial_message), ("frame", send_partial_frame))

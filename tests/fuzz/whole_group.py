@@ -118,7 +118,8 @@ async def main(directory: Path, numbers: list[int]) -> None:
     }
     log = get_logger("whole-group", 0, stderr=True)
     forward_standard_library(log)
-    waiting, running = set[str](), list[asyncio.Task[None]]()
+    waiting = set[str]()
+    running = list[asyncio.Task[None]]()
     all_serve = asyncio.Event()
 
     def serves(name: str) -> None:
@@ -149,9 +150,9 @@ async def main(directory: Path, numbers: list[int]) -> None:
         print(msgspec.json.encode(find_listeners({port: name for name, port in at.items()})).decode(), flush=True)
     done, _ = await asyncio.wait(running, return_when=asyncio.FIRST_COMPLETED)
     for task in done:
-        log.error("a component ended", component=task.get_name(), exc_info=task.exception())
+        log.error("component exited", component=task.get_name(), exc_info=task.exception())
     sys.stderr.flush()
-    sys.exit(f"{[task.get_name() for task in done]} ended")
+    sys.exit(f"{[task.get_name() for task in done]} exited")
 
 
 if __name__ == "__main__":

@@ -11,8 +11,9 @@ from urllib.parse import urlsplit
 
 from aiohttp.web_protocol import RequestHandler
 
+from flashblocks.actors.links.http.aiohttp_internals import connection_task, discard_queued_requests
 from flashblocks.actors.links.http.server import FastPostProtocol, PostService
-from flashblocks.actors.links.memory_budget import ClosedConnections, strip_exception
+from flashblocks.actors.links.memory_budget import ClosedConnections
 from flashblocks.wire.forwarded_for import is_loopback, rate_limit_key
 
 
@@ -25,7 +26,9 @@ class ConnectionLimiter:
     def __init__(
         self, make_handler: Callable[[], RequestHandler], service: PostService, total_max: int, per_ip_max: int
     ) -> None:
-        self._make_handler, self._total_max, self._per_ip_max = make_handler, total_max, per_ip_max
+        self._make_handler = make_handler
+        self._total_max = total_max
+        self._per_ip_max = per_ip_max
         self._service = service
         # Track transports, not their handlers: a closed transport retains no request data.
         self._awaiting_request: set[asyncio.Transport] = set()
@@ -56,10 +59,11 @@ class ConnectionLimiter:
         handler = self._make_handler()
         transport.set_protocol(handler)
         handler.connection_made(transport)
-        if handler._task_handler is not None:
-            self._handler_tasks.add(handler._task_handler)
-            handler._task_handler.add_done_callback(self._handler_tasks.discard)
-            handler._task_handler.add_done_callback(partial(_release_pending_requests, handler))
+        task = connection_task(handler)
+        if task is not None:
+            self._handler_tasks.add(task)
+            task.add_done_callback(self._handler_tasks.discard)
+            task.add_done_callback(partial(_on_connection_closed, handler))
         self._awaiting_request.add(transport)
         asyncio.get_running_loop().call_later(self._service.idle_s_max, self._close_if_idle, transport)
         handler.data_received(received)
@@ -72,7 +76,7 @@ class ConnectionLimiter:
         await asyncio.gather(*(each.close(seconds) for each in posts))
 
     async def cancel_handlers(self) -> None:
-        """Cancel all running request handlers, including those of disconnected clients, which aiohttp leaves running."""
+        """Cancel all request handlers, including those of disconnected clients, which aiohttp leaves running."""
         left = list(self._handler_tasks)
         for task in left:
             if not task.cancelling():
@@ -101,12 +105,10 @@ class ConnectionLimiter:
         self._by_ip = Counter(self._connections.values())
 
 
-def _release_pending_requests(handler: RequestHandler, _: object) -> None:
-    """Free the queued requests of a closed connection, including the data held by their parse errors."""
+def _on_connection_closed(handler: RequestHandler, _: object) -> None:
+    """Count a closed connection and free its queued requests."""
     ClosedConnections.count += 1
-    while handler._messages:
-        message, _ = handler._messages.popleft()
-        strip_exception(getattr(message, "exc", None))
+    discard_queued_requests(handler)
 
 
 class _AdmissionProtocol(asyncio.Protocol):
@@ -136,7 +138,7 @@ def check_origin_and_host(origin: str | None, host: str, allowed: Collection[str
     if "*" in allowed:
         return None
     if origin is not None and origin not in allowed:
-        return f"web pages of {ascii(origin[:100])[1:-1]} are not served here"
+        return f"origin {ascii(origin[:100])[1:-1]} is not allowed"
     if "," in host:
         return "invalid host specified"
     if bound_to not in ("127.0.0.1", "::1", "localhost"):

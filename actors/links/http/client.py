@@ -51,7 +51,8 @@ class ConnectionPool:
     """Keep-alive connections to one server. Requests beyond `connections_max` wait for a free connection."""
 
     def __init__(self, host: str, port: int, connections_max: int) -> None:
-        self._host, self._port = host, port
+        self._host = host
+        self._port = port
         self._host_header = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
         self._semaphore = asyncio.Semaphore(connections_max)
         self._idle: list[_Connection] = []
@@ -142,7 +143,8 @@ class _Connection(asyncio.Protocol):
     def send_request(self, request: bytes, size_bytes_max: int) -> asyncio.Future[tuple[int, bytes]]:
         """Send a request and return a future for its response. A caller that abandons it must call `abort`."""
         assert self._transport is not None and self._response is None
-        self._size_bytes_max, self._body = size_bytes_max, None
+        self._size_bytes_max = size_bytes_max
+        self._body = None
         self._response = self._loop.create_future()
         self._transport.write(request)
         return self._response
@@ -165,7 +167,7 @@ class _Connection(asyncio.Protocol):
         if self._body is not None and self._body.until_eof and exc is None:
             self._finish()
         else:
-            self._fail(exc or BadResponse("the connection was closed before the answer"))
+            self._fail(exc or BadResponse("connection closed before the response was complete"))
 
     def data_received(self, data: bytes) -> None:
         """Parse the next part of the response."""
@@ -181,13 +183,13 @@ class _Connection(asyncio.Protocol):
         except (BadResponse, ResponseTooLarge) as error:
             self._fail(error)
         except ValueError as error:
-            self._fail(BadResponse(f"the answer is not HTTP: {error}"))
+            self._fail(BadResponse(f"response is not valid HTTP: {error}"))
 
     def _read_head(self) -> _BodyParser | None:
         end = self._received.find(HEAD_END)
         if end < 0:
             if len(self._received) > HEAD_BYTES_MAX:
-                raise BadResponse("the answer's head does not end")
+                raise BadResponse("response headers are too long")
             return None
         status, self._keep_alive, headers = _parse_response_head(bytes(self._received[:end]))
         del self._received[: end + len(HEAD_END)]
@@ -209,7 +211,8 @@ class _BodyParser:
     """Incremental parser for one response body: fixed-length, chunked, or delimited by EOF."""
 
     def __init__(self, status: int, headers: Mapping[str, str]) -> None:
-        self.status, self.content = status, bytearray()
+        self.status = status
+        self.content = bytearray()
         self._chunked = headers.get("transfer-encoding", "").endswith("chunked")
         length = None if self._chunked else headers.get("content-length")
         if status in STATUSES_WITHOUT_BODY:
@@ -251,7 +254,7 @@ class _BodyParser:
             end = received.find(LINE_END)
             if end < 0:
                 if len(received) > HEAD_BYTES_MAX:
-                    raise BadResponse("a chunk's size does not end")
+                    raise BadResponse("chunk size line is too long")
                 break
             line = bytes(received[:end])
             del received[: end + len(LINE_END)]
@@ -271,7 +274,7 @@ def _encode_request_head(method: str, path: str, host: str, *headers: tuple[str,
     fields = {"Host": host, "Accept": "*/*", "User-Agent": "flashblocks", **dict(headers)}
     head = "".join((f"{method} {path} HTTP/1.1\r\n", *(f"{name}: {value}\r\n" for name, value in fields.items())))
     if head.count("\n") > len(fields) + 1 or head.count("\r") > len(fields) + 1:
-        raise ValueError("a header has more than one line")
+        raise ValueError("HTTP header contains a line break")
     return head.encode() + b"Content-Length: "
 
 
@@ -281,7 +284,7 @@ def _parse_response_head(head: bytes) -> tuple[int, bool, Mapping[str, str]]:
     first, *lines = head.decode("latin-1").split("\r\n")
     version, _, rest = first.partition(" ")
     if not version.startswith("HTTP/1."):
-        raise BadResponse("the answer is not HTTP")
+        raise BadResponse("response is not HTTP/1.x")
     named = (line.partition(":") for line in lines)
     headers = {name.strip().lower(): value.strip().lower() for name, _, value in named}
     return int(rest[:3]), version != "HTTP/1.0" and headers.get("connection") != "close", headers
@@ -289,5 +292,5 @@ def _parse_response_head(head: bytes) -> tuple[int, bool, Mapping[str, str]]:
 
 def _require_non_negative(size: int) -> int:
     if size < 0:
-        raise BadResponse("a size below zero")
+        raise BadResponse("negative content length or chunk size")
     return size

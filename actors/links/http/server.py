@@ -82,7 +82,10 @@ class FastPostProtocol(asyncio.Protocol):
         handler_tasks: set[asyncio.Task[None]],
         hand_off: Callable[[asyncio.Transport, bytes], None],
     ) -> None:
-        self._service, self._address, self._handler_tasks, self._hand_off = service, address, handler_tasks, hand_off
+        self._service = service
+        self._address = address
+        self._handler_tasks = handler_tasks
+        self._hand_off = hand_off
         self._loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
         self._received = bytearray()
@@ -133,7 +136,8 @@ class FastPostProtocol(asyncio.Protocol):
 
     def _parse_request(self) -> None:
         """Start handling the next request once it has arrived completely."""
-        received, transport = self._received, self._transport
+        received = self._received
+        transport = self._transport
         if not received or transport is None:
             return
         if len(received) < self._request_end:
@@ -147,7 +151,8 @@ class FastPostProtocol(asyncio.Protocol):
             return
         end = head_end + head.length
         if len(received) < end:
-            self._head_end, self._request_end = head_end, end
+            self._head_end = head_end
+            self._request_end = end
             self._partial_body.grow(len(received) - head_end)
             self._body_timer = self._loop.call_later(self._service.request_s_max, self._hand_off_to_aiohttp)
             return
@@ -167,7 +172,8 @@ class FastPostProtocol(asyncio.Protocol):
 
     def _hand_off_to_aiohttp(self) -> None:
         """Pass the connection, and any data received for the next request, to aiohttp."""
-        received, transport = self._received, self._transport
+        received = self._received
+        transport = self._transport
         self._detach()
         if transport is not None:
             transport.set_write_buffer_limits()

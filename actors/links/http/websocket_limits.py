@@ -9,11 +9,10 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-from aiohttp import WSMessage, WSMsgType, web
-from aiohttp.http import WebSocketWriter
+from aiohttp import WSMessage, WSMsgType
 from aiohttp.web_protocol import RequestHandler
-from aiohttp.web_request import BaseRequest
 
+from flashblocks.actors.links.http.aiohttp_internals import InterceptableWebSocket, is_reading_paused
 from flashblocks.actors.links.memory_budget import Reservation, strip_exception
 
 FIRST_CONTROL_OPCODE = 8
@@ -25,9 +24,11 @@ MASK_BYTES = 4
 class FrameSizeTracker:
     """Wraps aiohttp's WebSocket parser to charge data frames to a memory budget and time out slow messages."""
 
-    def __init__(self, protocol: RequestHandler, reservation: Reservation, message_s_max: float) -> None:
-        self._protocol, self._parser = protocol, protocol._payload_parser
-        self._reservation, self._message_s_max = reservation, message_s_max
+    def __init__(self, handler: RequestHandler, parser: Any, reservation: Reservation, message_s_max: float) -> None:
+        self._handler = handler
+        self._parser = parser
+        self._reservation = reservation
+        self._message_s_max = message_s_max
         self._head = b""
         self._remaining_bytes = 0
         self._is_data = self._is_last = False
@@ -60,8 +61,10 @@ class FrameSizeTracker:
         piece = data[at : at + wanted - len(self._head)]
         self._head += piece
         if len(self._head) == _header_size(self._head):
-            first, second = self._head[0], self._head[1] & 0x7F
-            self._is_data, self._is_last = first & 0x0F < FIRST_CONTROL_OPCODE, first & 0x80 != 0
+            first = self._head[0]
+            second = self._head[1] & 0x7F
+            self._is_data = first & 0x0F < FIRST_CONTROL_OPCODE
+            self._is_last = first & 0x80 != 0
             self._remaining_bytes = int.from_bytes(self._head[2 : 2 + LENGTH_BYTES.get(second, 0)]) or second
             self._head = b""
             self._end_frame()
@@ -88,7 +91,7 @@ class FrameSizeTracker:
         self._timer = None
         if self._message_started_at is None:
             return
-        if self._protocol._reading_paused:
+        if is_reading_paused(self._handler):
             # The server paused reading, so the delay is not the peer's fault.
             self._message_started_at = asyncio.get_running_loop().time()
         left_s = self._message_started_at + self._message_s_max - asyncio.get_running_loop().time()
@@ -105,27 +108,17 @@ def _header_size(head: bytes) -> int:
     return 2 + LENGTH_BYTES.get(head[1] & 0x7F, 0) + (MASK_BYTES if head[1] & 0x80 else 0)
 
 
-class LimitedWebSocket(web.WebSocketResponse):
+class LimitedWebSocket(InterceptableWebSocket):
     """A server WebSocket that charges received but unread data to a memory reservation."""
 
     def __init__(self, reservation: Reservation, message_s_max: float, **options: Any) -> None:
         super().__init__(compress=False, **options)
-        self.reservation, self._message_s_max = reservation, message_s_max
+        self.reservation = reservation
+        self._message_s_max = message_s_max
 
-    def _post_start(self, request: BaseRequest, protocol: str | None, writer: WebSocketWriter) -> None:
-        """Wrap the parser that aiohttp installs, before it sees data that arrived with the upgrade request."""
-        connection = request.protocol
-        early, connection._message_tail = connection._message_tail, b""
-        super()._post_start(request, protocol, writer)
-        connection._payload_parser = FrameSizeTracker(connection, self.reservation, self._message_s_max)
-        if early:
-            connection.data_received(early)
-
-    def release_buffers(self) -> None:
-        """Free unread data after the peer has disconnected."""
-        self._parser = None
-        if self.closed:
-            self._reader = None
+    def wrap_parser(self, handler: RequestHandler, parser: Any) -> FrameSizeTracker:
+        """Put a `FrameSizeTracker` in front of aiohttp's parser."""
+        return FrameSizeTracker(handler, parser, self.reservation, self._message_s_max)
 
     async def receive(self, timeout: float | None = None) -> WSMessage:
         """Return the next message and release its bytes from the reservation."""

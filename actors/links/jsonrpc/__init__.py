@@ -1,1 +1,1 @@
-"""The jsonrpc links."""
+"""JSON-RPC 2.0 server and client, with resource limits, access control, and clients for execution engines."""

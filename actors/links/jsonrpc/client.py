@@ -27,7 +27,9 @@ class RpcRejected(Exception):
 
     def __init__(self, code: int, message: str, data: Any = None) -> None:
         super().__init__(f"{message} ({code})")
-        self.code, self.message, self.data = code, message, data
+        self.code = code
+        self.message = message
+        self.data = data
 
 
 class RpcNoResponse(Exception):
@@ -49,7 +51,9 @@ class RpcClient:
         timeout_s: float = 10.0,
         connections_max: int = CONNECTIONS_MAX,
     ) -> None:
-        self.url, self.timeout_s, self.connections_max = url, timeout_s, connections_max
+        self.url = url
+        self.timeout_s = timeout_s
+        self.connections_max = connections_max
         self._secret = jwt_secret
         self._ids = itertools.count(1)
         address = direct_address(url)
@@ -63,11 +67,12 @@ class RpcClient:
         request = {"jsonrpc": "2.0", "id": next(self._ids), "method": method, "params": params}
         obj = await self.post_json(request, timeout_s, headers)
         if not isinstance(obj, dict):
-            raise RpcNoResponse(f"{method} at {self.url}: the answer is not an object")
+            raise RpcNoResponse(f"{method} at {self.url}: response is not a JSON object")
         error = obj.get("error")
         if error is not None:
             fields = error if isinstance(error, dict) else {}
-            code, message = fields.get("code"), str(fields.get("message", error))
+            code = fields.get("code")
+            message = str(fields.get("message", error))
             raise RpcRejected(code if isinstance(code, int) else 0, message, fields.get("data"))
         return obj.get("result")
 
@@ -79,7 +84,7 @@ class RpcClient:
         try:
             return orjson.loads(raw)
         except orjson.JSONDecodeError:
-            raise RpcNoResponse(f"{self.url}: the answer is not JSON") from None
+            raise RpcNoResponse(f"{self.url}: response is not JSON") from None
 
     async def post_binary(
         self, path: str, body: bytes, timeout_s: float | None = None, headers: dict[str, str] | None = None
@@ -112,7 +117,8 @@ class RpcClient:
         self, method: str, url: str, body: bytes | None, timeout_s: float | None, headers: dict[str, str]
     ) -> tuple[int, bytes]:
         headers = {**headers, **bearer_header(self._secret, time.time())}
-        limit_s, size_bytes_max = self.timeout_s if timeout_s is None else timeout_s, RESPONSE_SIZE_BYTES_MAX
+        limit_s = self.timeout_s if timeout_s is None else timeout_s
+        size_bytes_max = RESPONSE_SIZE_BYTES_MAX
         try:
             if self._pool is not None:
                 return await self._pool.request(
@@ -122,7 +128,7 @@ class RpcClient:
             async with self._get_session().request(method, url, data=body, headers=headers, timeout=limit) as response:
                 return response.status, await _read_body(response, size_bytes_max)
         except ResponseTooLarge:
-            raise RpcResponseTooLarge(f"{url}: the answer has more than {size_bytes_max} bytes") from None
+            raise RpcResponseTooLarge(f"{url}: response has more than {size_bytes_max} bytes") from None
         except (TimeoutError, aiohttp.ClientError, OSError) as error:
             strip_exception(error)
             raise RpcNoResponse(f"{url}: {_describe_error(error)}") from None

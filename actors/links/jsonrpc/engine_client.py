@@ -105,5 +105,5 @@ class EngineClient:
 
 def _get_field(response: Any, name: str) -> Any:
     if not isinstance(response, dict):
-        raise EngineRejected(f"answer is not an object: {response!r}"[:200])
+        raise EngineRejected(f"response is not a JSON object: {response!r}"[:200])
     return response.get(name)

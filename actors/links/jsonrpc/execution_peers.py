@@ -9,6 +9,7 @@ from contextlib import suppress
 from typing import Any
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
+from flashblocks.tracing.logs import Logger
 from flashblocks.wire.engine import Envelope
 from flashblocks.wire.hexadecimal import WireError, quantity, to_bytes
 
@@ -42,7 +43,7 @@ async def call_batch(
     ]
     responses = await client.post_json(requests, timeout_s, headers)
     if not isinstance(responses, list):
-        raise RpcNoResponse(f"batch at {client.url}: the answer is not a list")
+        raise RpcNoResponse(f"batch at {client.url}: response is not a JSON array")
     by_id: list[BatchResponse | None] = [None] * len(requests)
     for response in responses:
         position = response.get("id") if isinstance(response, dict) else None
@@ -93,7 +94,7 @@ class ExecutionPeers:
                 (response[1] for response in responses if response is not None and response[1] is not None), {}
             )
             last = RpcRejected(
-                int((rejection or {}).get("code", 0)), str((rejection or {}).get("message", "no answer"))
+                int((rejection or {}).get("code", 0)), str((rejection or {}).get("message", "no response"))
             )
         raise last
 
@@ -135,7 +136,7 @@ class PayloadBackfill:
     Payloads are not validated here; the engine that imports them does that.
     """
 
-    def __init__(self, urls: list[str], log: Any) -> None:
+    def __init__(self, urls: list[str], log: Logger) -> None:
         self._peers = ExecutionPeers(urls)
         self._log = log
 
@@ -151,7 +152,7 @@ class PayloadBackfill:
             raw = to_bytes(await self._peers.call("debug_getRawBlock", quantity(number)), None, "block")
             return envelope_from_block(Block.from_rlp(raw))
         except (RpcRejected, RpcNoResponse, WireError, InvalidEncoding, InvalidBlock) as error:
-            self._log.info("block not fetched", block=number, error=str(error))
+            self._log.info("block backfill failed", block=number, error=str(error))
             return None
 
     async def close(self) -> None:

@@ -3,45 +3,91 @@
 A component with such a port inherits `ServerLimits` in its settings, so that the limits become its options.
 """
 
+from typing import Annotated
+
 import msgspec
+from msgspec import Meta
 
 
 class ServerLimits(msgspec.Struct, frozen=True, kw_only=True):
     """Resource limits of one JSON-RPC port, enforced by `RpcServer`."""
 
-    connections_max: int = 4096
-    connections_per_ip_max: int = 1024
-    """Of one address; who comes through a trusted proxy counts under the proxy's."""
-    idle_s_max: float = 30.0
-    """Until a connection's first request is whole, and between two of them."""
-    request_size_bytes_max: int = 32 * 1024 * 1024
-    request_values_max: int = 200_000
-    """Of its JSON, counted before it is read: a megabyte of empty objects would take 40 and a fifth of a second."""
-    arriving_bytes_max: int = 256 * 1024 * 1024
-    """Of requests that are not answered yet or not even whole, all together; who has most of them loses the largest."""
-    request_s_max: float = 30.0
-    """For a request's body to arrive."""
-    batch_calls_max: int = 1_000
-    batch_s_max: float = 30.0
-    """What a batch has not begun by then is refused with -32002, as geth does."""
-    answer_size_bytes_max: int = 25_000_000
-    """Of a call or a whole batch; what would go beyond it is refused with -32003, as geth does."""
-    answer_s_max: float = 30.0
-    """For a client to read its answer; after that the connection is cut."""
-    unread_bytes_max: int = 256 * 1024 * 1024
-    """Of answers that clients have not read yet, all together; who has most of them is cut off from the largest."""
-    calls_at_once_max: int = 64
-    """Of one WebSocket; the next is read when one is answered."""
-    session_unread_bytes_max: int = 32 * 1024 * 1024
-    """Of one WebSocket: answers and notifications. A client that reads too slowly is closed with 1013."""
+    connections_max: Annotated[int, Meta(description="Maximum number of open connections")] = 4096
+    connections_per_ip_max: Annotated[
+        int,
+        Meta(
+            description="Maximum number of open connections per IP address; clients behind a proxy count as "
+            "the proxy's address"
+        ),
+    ] = 1024
+    idle_s_max: Annotated[
+        float, Meta(description="Seconds that a connection may be idle, before its first request or between requests")
+    ] = 30.0
+    request_size_bytes_max: Annotated[int, Meta(description="Maximum size of one request, in bytes")] = 32 * 1024 * 1024
+    # Parsing a megabyte of empty objects would take 40 MB and 0.2 s.
+    request_values_max: Annotated[
+        int, Meta(description="Maximum number of JSON values in one request, counted before it is parsed")
+    ] = 200_000
+    arriving_bytes_max: Annotated[
+        int,
+        Meta(
+            description="Maximum total bytes of partial and unanswered requests; beyond it the largest request "
+            "of the heaviest client is aborted"
+        ),
+    ] = 256 * 1024 * 1024
+    request_s_max: Annotated[float, Meta(description="Seconds allowed for a request body to arrive")] = 30.0
+    batch_calls_max: Annotated[int, Meta(description="Maximum number of calls in one JSON-RPC batch")] = 1_000
+    batch_s_max: Annotated[
+        float, Meta(description="Seconds allowed for a batch; calls not started by then fail with -32002, as in geth")
+    ] = 30.0
+    answer_size_bytes_max: Annotated[
+        int,
+        Meta(
+            description="Maximum size of the response to a call or batch, in bytes; beyond it calls fail with "
+            "-32003, as in geth"
+        ),
+    ] = 25_000_000
+    answer_s_max: Annotated[
+        float, Meta(description="Seconds allowed for a client to read a response before it is disconnected")
+    ] = 30.0
+    unread_bytes_max: Annotated[
+        int,
+        Meta(
+            description="Maximum total bytes of responses not yet read by clients; beyond it the largest "
+            "response of the heaviest client is aborted"
+        ),
+    ] = 256 * 1024 * 1024
+    calls_at_once_max: Annotated[
+        int,
+        Meta(
+            description="Maximum number of concurrent calls per WebSocket; further messages wait until a call finishes"
+        ),
+    ] = 64
+    session_unread_bytes_max: Annotated[
+        int,
+        Meta(
+            description="Maximum bytes of unread responses and notifications per WebSocket; a slower client is "
+            "closed with code 1013"
+        ),
+    ] = 32 * 1024 * 1024
 
 
 class CallLimits(ServerLimits, frozen=True, kw_only=True):
     """Additional limits for a port where untrusted clients can run the EVM through calls and traces."""
 
-    call_gas_max: int = 50_000_000
-    """Of eth_call and its relatives; with more they run with this much (geth: --rpc.gascap)."""
-    call_s_max: float = 5.0
-    """After that the execution is aborted (geth: --rpc.evmtimeout)."""
-    trace_s_max: float = 10.0
-    """Of a debug_trace… with all that its block ran before; callers may ask for less (`timeout`)."""
+    call_gas_max: Annotated[
+        int,
+        Meta(
+            description="Gas cap for eth_call and similar methods; higher limits are reduced to it (geth: --rpc.gascap)"
+        ),
+    ] = 50_000_000
+    call_s_max: Annotated[
+        float, Meta(description="Seconds after which eth_call and similar methods are aborted (geth: --rpc.evmtimeout)")
+    ] = 5.0
+    trace_s_max: Annotated[
+        float,
+        Meta(
+            description="Seconds allowed for a debug_trace* call, including replay of the block's earlier "
+            "transactions; callers may set a lower timeout"
+        ),
+    ] = 10.0

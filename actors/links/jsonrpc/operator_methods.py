@@ -77,8 +77,8 @@ def _wrap_operator_check(secret: bytes | None, operators: AddressAllowlist, name
         if caller.is_local or (caller.address in operators and not caller.is_foreign_origin):
             return await method(*params)
         if checked is None:
-            who = "for a web page" if caller.is_foreign_origin else f"from {caller.address}"
-            raise RpcError(SERVER_ERROR, f"{name} is for operators: not {who}")
+            who = "from a web page" if caller.is_foreign_origin else f"from {caller.address}"
+            raise RpcError(SERVER_ERROR, f"{name} is for operators: calls {who} are not allowed")
         return await checked(*params)
 
     return call

@@ -53,7 +53,7 @@ def parse_json(raw: bytes, values_max: int) -> Any:
     except orjson.JSONDecodeError:
         raise RpcError(PARSE_ERROR, "parse error") from None
     if openings > ENCODE_DEPTH_MAX and _nests_too_deeply(obj):
-        raise RpcError(INVALID_REQUEST, "nested too deeply")
+        raise RpcError(INVALID_REQUEST, "request is nested too deeply")
     return obj
 
 

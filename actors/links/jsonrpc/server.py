@@ -27,6 +27,7 @@ from flashblocks.actors.links.jsonrpc.parsing import HttpLogFilter, accepts_para
 from flashblocks.actors.links.jsonrpc.session import RpcSession, abort_transport
 from flashblocks.actors.links.memory_budget import MemoryBudget, strip_exception
 from flashblocks.tracing.exposition import encoder_for
+from flashblocks.tracing.logs import Logger
 from flashblocks.wire.forwarded_for import rate_limit_key
 from flashblocks.wire.hexadecimal import WireError
 from flashblocks.wire.jsonrpc import (
@@ -107,7 +108,7 @@ class RpcServer:
         methods: Mapping[str, Method],
         *,
         name: str,
-        log: Any,
+        log: Logger,
         session_methods: Mapping[str, Method] | None = None,
         jwt_secret: bytes | None = None,
         open_methods: frozenset[str] = frozenset(),
@@ -124,18 +125,29 @@ class RpcServer:
         fallback: Callable[[str, list[Any]], Awaitable[Any]] | None = None,
         admit: Callable[[str], None] | None = None,
     ) -> None:
-        self.host, self.port, self.methods = host, port, dict(methods)
+        self.host = host
+        self.port = port
+        self.methods = dict(methods)
         self.session_methods = dict(session_methods or {})
         self.registry = registry if registry is not None else CollectorRegistry()
         self._exposed_registry = exposed_registry if exposed_registry is not None else self.registry
-        self._log, self._secret, self._probes, self._limits = log, jwt_secret, probes, limits
+        self._log = log
+        self._secret = jwt_secret
+        self._probes = probes
+        self._limits = limits
         self._origins = frozenset(origin.strip() for origin in (cors_origins or "").split(",") if origin.strip())
-        self._fallback, self._admit, self._concurrent_methods = fallback, admit, concurrent_methods
+        self._fallback = fallback
+        self._admit = admit
+        self._concurrent_methods = concurrent_methods
         self._sockets: set[web.WebSocketResponse] = set()
         self._errors = Counter(
-            "flashblocks_rpc_errors", "RPC calls answered with an error", ["code"], registry=self.registry
+            "flashblocks_rpc_errors",
+            "RPC calls that returned an error, by error code",
+            ["code"],
+            registry=self.registry,
         )
-        self._name, self._home = name, home
+        self._name = name
+        self._home = home
         self._open_methods = open_methods
         self._app = web.Application(
             client_max_size=limits.request_size_bytes_max, middlewares=[self._access_middleware]
@@ -160,10 +172,8 @@ class RpcServer:
         self._listener: asyncio.Server | None = None
         self._limiter: ConnectionLimiter | None = None
         self._last_valid_host = "\n"  # matches no real Host header
-        self._request_budget, self._response_budget = (
-            MemoryBudget(limits.arriving_bytes_max),
-            MemoryBudget(limits.unread_bytes_max),
-        )
+        self._request_budget = MemoryBudget(limits.arriving_bytes_max)
+        self._response_budget = MemoryBudget(limits.unread_bytes_max)
 
     async def start(self) -> None:
         """Bind and serve; raise OSError, naming the address, if the port is in use."""
@@ -281,7 +291,8 @@ class RpcServer:
         self, calls: list[Any], session: RpcSession | None, is_disconnected: Callable[[], bool]
     ) -> bytes | None:
         encoded: list[bytes] = []
-        size_bytes, deadline = 0, time.monotonic() + self._limits.batch_s_max
+        size_bytes = 0
+        deadline = time.monotonic() + self._limits.batch_s_max
         for group in self._group_calls(calls):
             if is_disconnected():
                 return None
@@ -347,7 +358,9 @@ class RpcServer:
         return handle
 
     async def _handle_http(self, request: web.Request) -> web.StreamResponse:
-        limits, address, task = self._limits, rate_limit_key(request.remote or ""), asyncio.current_task()
+        limits = self._limits
+        address = rate_limit_key(request.remote or "")
+        task = asyncio.current_task()
         assert task is not None
 
         def abort() -> None:
@@ -363,7 +376,7 @@ class RpcServer:
             transport = request.transport
             body = await self._handle_body(raw, None, lambda: transport is None or transport.is_closing()) or b""
         except TimeoutError:
-            return web.Response(status=408, text="the request did not arrive in time\n")
+            return web.Response(status=408, text="timed out reading the request body\n")
         finally:
             reservation.shrink()
         response = web.Response(body=body, content_type="application/json", headers=self._cors_headers(request.headers))

@@ -38,7 +38,8 @@ class RpcSession:
     ) -> None:
         self.remote = request.remote or ""
         self.address = rate_limit_key(self.remote)
-        self._limits, self._transport = limits, request.transport
+        self._limits = limits
+        self._transport = request.transport
         # Passing self.abort would create a reference cycle that keeps all received data alive until garbage collection.
         self._reservation = response_budget.reserve(self.address, partial(abort_transport, self._transport))
         self.on_close: list[Callable[[], None]] = []

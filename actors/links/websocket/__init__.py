@@ -1,1 +1,1 @@
-"""The websocket links."""
+"""Long-lived WebSocket links: flashblock streams, transaction forwarding, and lifelines for failure detection."""

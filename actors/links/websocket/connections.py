@@ -235,7 +235,8 @@ class IdlePingConnection(Connection):
         return self.idle_intervals * (self.ping_interval or 0.0)
 
     def _check_idle(self) -> None:
-        due, self._timer = self._received_at + self._idle_timeout_s, None
+        due = self._received_at + self._idle_timeout_s
+        self._timer = None
         if due > self.loop.time():
             self._timer = self.loop.call_at(due, self._check_idle)
         elif self._idle_future is not None and not self._idle_future.done():
@@ -378,7 +379,8 @@ class SubscriberConnection(IdlePingConnection, ServerConnection):
 
     def mark_busy(self) -> None:
         """Call `on_busy` because other data is about to be written, or the connection is closing."""
-        callback, self.on_busy = self.on_busy, None
+        callback = self.on_busy
+        self.on_busy = None
         if callback is not None:
             callback()
 

@@ -95,7 +95,8 @@ class FrameClient:
 
     async def close(self) -> None:
         """Close the connection (code 1000) and stop reconnecting. Idempotent, and bounded by the close timeout."""
-        task, self._task = self._task, None
+        task = self._task
+        self._task = None
         if task is None:
             return
         task.cancel()
@@ -190,7 +191,7 @@ class FrameClient:
             return
         try:
             if isinstance(message, str):
-                raise WireError("a frame is a binary message")
+                raise WireError("expected a binary frame, got a text message")
             frame = decode_frame(message)
         except WireError:
             self.counters.malformed += 1

@@ -120,7 +120,9 @@ class FrameServer:
     ) -> None:
         self.counters = LinkCounters()
         self._path = path
-        self._host, self._secret, self._own_secret = host, secret, own_secret
+        self._host = host
+        self._secret = secret
+        self._own_secret = own_secret
         self._greet = greet
         self._on_frame = on_frame
         self._on_peer = on_peer
@@ -222,11 +224,13 @@ class FrameServer:
             try:
                 check_token(self._secret, get_header(request, "Authorization"), time.time())
             except TokenError as error:
-                return to_response(json_reply(401, {"message": f"frames are for the cluster's own: {error}"}))
+                return to_response(
+                    json_reply(401, {"message": f"the frame subprotocol requires the cluster's JWT: {error}"})
+                )
         is_internal = self._is_internal(request)
         if sum(peer.is_internal is is_internal for peer in self._peers) >= self._peers_max:
             self.counters.refused += 1
-            return to_response(json_reply(429, {"message": f"more than {self._peers_max} subscribers"}))
+            return to_response(json_reply(429, {"message": f"limit of {self._peers_max} subscribers reached"}))
         return None
 
     def _is_internal(self, request: Request) -> bool:
@@ -293,7 +297,9 @@ class _EncodedFrame:
     __slots__ = ("_binary", "_frame", "_previous", "_text", "_traced")
 
     def __init__(self, frame: Frame, traced: bool = False, previous: FlashblockPosition | None = None) -> None:
-        self._frame, self._traced, self._previous = frame, traced, previous
+        self._frame = frame
+        self._traced = traced
+        self._previous = previous
         self._binary: bytes | None = None
         self._text: bytes | None = None
 

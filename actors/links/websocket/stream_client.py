@@ -122,7 +122,7 @@ async def preconfirmed(
                 found = _find_preconfirmation(flashblock, wanted)
                 if found is not None:
                     return found
-    raise AssertionError("a stream has no end")
+    raise AssertionError("stream() ended unexpectedly")
 
 
 def _find_preconfirmation(flashblock: Flashblock, wanted: bytes) -> Preconfirmation | None:

@@ -44,9 +44,11 @@ class StreamServer:
         pong_timeout_s: float | None,
         message_bytes_max: int,
     ) -> None:
-        self._host, self._port = host, port
+        self._host = host
+        self._port = port
         self._tracker = ConnectionTracker(connection_class)
-        self._serve_peer, self._process_request = serve_peer, process_request
+        self._serve_peer = serve_peer
+        self._process_request = process_request
         self._options: dict[str, Any] = {
             "select_subprotocol": select_subprotocol,
             "ping_interval": ping_interval_s,

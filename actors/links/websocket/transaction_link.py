@@ -44,7 +44,7 @@ IN_FLIGHT_MAX = 8_192  # unacknowledged transactions per link, enforced at both 
 PACE_S_PER_TRANSACTION = 0.01  # delay after a message, per transaction in it
 PACE_S_MAX = 0.03
 PLACEHOLDER_OUTCOME = ForwardResult(0)
-BUSY_MESSAGE = f"busy: {IN_FLIGHT_MAX} transactions of this link are not answered yet"
+BUSY_MESSAGE = f"busy: {IN_FLIGHT_MAX} transactions are already in flight on this link"
 
 OutgoingTransaction = tuple[bytes, bytes, str, bool]
 """A raw transaction, its sender if known, the client's IP address if known, and whether it is traced."""
@@ -100,8 +100,12 @@ class ForwardingClient:
         on_building: Callable[[], None] = lambda: None,
         is_paced: bool = False,
     ) -> None:
-        self.url, self._is_paced = url, is_paced
-        self._on_change, self._on_dropped, self._on_building, self._secret = on_change, on_dropped, on_building, secret
+        self.url = url
+        self._is_paced = is_paced
+        self._on_change = on_change
+        self._on_dropped = on_dropped
+        self._on_building = on_building
+        self._secret = secret
         self._numbers = itertools.count(1)
         self._in_flight: dict[int, tuple[_PendingBatch, int]] = {}
         self._queued: list[ForwardedTransaction] = []
@@ -116,7 +120,7 @@ class ForwardingClient:
 
     def start(self) -> None:
         """Start connecting in a background task."""
-        self._task = asyncio.create_task(self._keep_connected(), name=f"handover {self.url}")
+        self._task = asyncio.create_task(self._keep_connected(), name=f"transaction-link {self.url}")
 
     async def close(self) -> None:
         """Close the link; transactions in flight fail with RpcNoResponse."""
@@ -136,7 +140,7 @@ class ForwardingClient:
             RpcNoResponse: If the link is down or has too many transactions in flight.
         """
         if not self.connected:
-            raise RpcNoResponse(f"{self.url}: no link")
+            raise RpcNoResponse(f"{self.url}: link is down")
         if len(self._in_flight) + len(transactions) > IN_FLIGHT_MAX:
             raise RpcNoResponse(f"{self.url}: {BUSY_MESSAGE}")
         pending = _PendingBatch(len(transactions))
@@ -157,7 +161,8 @@ class ForwardingClient:
         try:
             while self._queued and self._websocket is not None:
                 count = next_batch_size(self._queued)
-                batch, self._queued = self._queued[:count], self._queued[count:]
+                batch = self._queued[:count]
+                self._queued = self._queued[count:]
                 await self._websocket.send_bytes(encode(batch))
                 if self._is_paced:
                     await asyncio.sleep(min(PACE_S_PER_TRANSACTION * count, PACE_S_MAX))
@@ -197,7 +202,8 @@ class ForwardingClient:
                     if message.type is WSMsgType.BINARY:
                         self._on_outcomes(decode_results(message.data))
             finally:
-                self._websocket, self._queued = None, []
+                self._websocket = None
+                self._queued = []
                 self._fail_in_flight()
                 self._on_change(False)
 
@@ -214,7 +220,8 @@ class ForwardingClient:
                 waiting[0].set_outcome(waiting[1], outcome)
 
     def _fail_in_flight(self) -> None:
-        lost, self._in_flight = self._in_flight, {}
+        lost = self._in_flight
+        self._in_flight = {}
         for pending, _ in lost.values():
             pending.fail(f"{self.url}: link lost")
 
@@ -233,7 +240,9 @@ class ForwardingEndpoint:
         *,
         dropped: Callable[[], Mapping[bytes, str]] = dict,
     ) -> None:
-        self._on_batch, self._secret, self._dropped = on_batch, secret, dropped
+        self._on_batch = on_batch
+        self._secret = secret
+        self._dropped = dropped
         self._links: set[_OutcomeWriter] = set()
 
     def notify_dropped(self, tx_hash: bytes, reason: str) -> None:
@@ -292,7 +301,7 @@ class _OutcomeWriter:
         self._expected = 0
 
     def reserve(self, count: int) -> bool:
-        """Count `count` more transactions as in flight; return False over the limit, which `ForwardingClient` respects."""
+        """Add `count` transactions in flight; return False over the limit, which `ForwardingClient` respects."""
         self._expected += count
         return self._expected <= IN_FLIGHT_MAX
 
@@ -314,7 +323,8 @@ class _OutcomeWriter:
         while True:
             await self._has_outcomes.wait()
             self._has_outcomes.clear()
-            batch, self._ready = self._ready, []
+            batch = self._ready
+            self._ready = []
             # Release the capacity first: the client may send more before `send_bytes` returns.
             self._expected -= sum(each.number != NOTIFICATION_NUMBER for each in batch)
             try:

@@ -1,135 +1,135 @@
-// The open block as its flashblocks arrive, and the blocks behind it, each in the colours of who made it.
+// The open block as its flashblocks arrive, and the recent blocks, coloured by the group that built them.
 
 import { html } from './vendor/preact.js';
-import { count, gas, ms, plural } from './words.js';
+import { count, gas, ms, plural } from './format.js';
 
 export function cellsPerBlock(cluster) {
   return Math.round((1000 * cluster.block_time_s) / cluster.flashblock_time_ms) + 1;
 }
 
-const TOGETHER = 10; // so many blocks that come whole are shown as one that comes in flashblocks is
-const isWhole = (block) => Boolean(block?.cells[0]?.whole);
+const BLOCKS_PER_ROW = 10; // single-flashblock blocks are shown in rows of this many
+const isSingleFlashblock = (block) => Boolean(block?.cells[0]?.whole);
 
-export const sizeOf = (story, block) => (isWhole(block) ? 1 : cellsPerBlock(story.cluster));
+export const sizeOf = (model, block) => (isSingleFlashblock(block) ? 1 : cellsPerBlock(model.cluster));
 
-/** Blocks that come whole, from this number on, each in the place of a flashblock. */
-function together(story, first) {
-  const blocks = Array.from({ length: TOGETHER }, (_, place) => story.blocks.get(first + place));
+/** Return a row of single-flashblock blocks from number `first`, shaped like one block with a cell for each. */
+function blockRow(model, first) {
+  const blocks = Array.from({ length: BLOCKS_PER_ROW }, (_, place) => model.blocks.get(first + place));
   return { number: first, cells: blocks.map((block) => block?.cells[0]) };
 }
 
-export const colour = (story, group) => `g${Math.max(0, Object.keys(story.cluster.groups).indexOf(group)) % 5}`;
+export const colour = (model, group) => `g${Math.max(0, Object.keys(model.cluster.groups).indexOf(group)) % 5}`;
 
-/** Who made which part of a block: [{ group, epoch, from, to }], by index. */
-export function makers(story, block) {
+/** Return which group built each range of a block's flashblocks: [{ group, epoch, from, to }]. */
+export function producerRuns(model, block) {
   const runs = [];
   block.cells.forEach((cell, index) => {
     if (!cell) return;
     const last = runs.at(-1);
     if (last && last.epoch === cell.epoch) last.to = index;
-    else runs.push({ epoch: cell.epoch, group: story.groupOf.get(cell.epoch) ?? '…', from: index, to: index });
+    else runs.push({ epoch: cell.epoch, group: model.groupOf.get(cell.epoch) ?? '…', from: index, to: index });
   });
   return runs;
 }
 
-export function OpenBlock({ story, now, children }) {
-  const block = story.last && story.blocks.get(story.last.number);
+export function OpenBlock({ model, now, children }) {
+  const block = model.last && model.blocks.get(model.last.number);
   if (!block) return html`<section class="open card"><h2>Waiting for the first flashblock …</h2></section>`;
-  if (isWhole(block)) return html`<${NewestBlocks} ...${{ story, now, block }}>${children}<//>`;
-  const size = Math.max(cellsPerBlock(story.cluster), block.cells.length);
-  const runs = makers(story, block);
-  const silence = now - story.last.at;
-  const used = story.last.gas_used;
-  const budget = (block.gasLimit * Math.min(size - 1, story.last.index)) / (size - 1);
+  if (isSingleFlashblock(block)) return html`<${NewestBlocks} ...${{ model, now, block }}>${children}<//>`;
+  const size = Math.max(cellsPerBlock(model.cluster), block.cells.length);
+  const runs = producerRuns(model, block);
+  const idleS = now - model.last.at;
+  const used = model.last.gas_used;
+  const budget = (block.gasLimit * Math.min(size - 1, model.last.index)) / (size - 1);
   const share = (value) => `${(100 * value) / block.gasLimit}%`;
   return html`<section class="open card" aria-label="The open block">
     <div class="row">
       <h2>Block <a href=${`/block/${block.number}`}>${count(block.number)}</a></h2>
-      <span class="soft">${silence > 1 ? html`<strong class="bad">no flashblock for ${ms(silence)}</strong>` : 'open, a flashblock every ' + story.cluster.flashblock_time_ms + ' ms'}</span>
+      <span class="soft">${idleS > 1 ? html`<strong class="bad">no flashblock for ${ms(idleS)}</strong>` : 'open, a flashblock every ' + model.cluster.flashblock_time_ms + ' ms'}</span>
     </div>
     <ol class="cells" style=${`--size:${size}`}>
-      ${Array.from({ length: size }, (_, index) => html`<${Cell} key=${`${block.number}/${index}`} index=${index} cell=${block.cells[index]} story=${story} />`)}
+      ${Array.from({ length: size }, (_, index) => html`<${Cell} key=${`${block.number}/${index}`} index=${index} cell=${block.cells[index]} model=${model} />`)}
     </ol>
-    <${Runs} ...${{ story, runs, size }} />
-    ${block.gasLimit > 0 && html`<div class="gas" title="gas used, and what flashblocks so far may use together">
+    <${Runs} ...${{ model, runs, size }} />
+    ${block.gasLimit > 0 && html`<div class="gas" title="gas used, and the gas budget of the flashblocks so far">
       <i class="budget" style=${`width:${share(budget)}`}></i><i class="used" style=${`width:${share(used)}`}></i>
     </div>
-    <p class="soft small">${gas(used)} gas used${budget ? ` of ${gas(budget)} that flashblocks may use by now` : ' by the deposits'}, ${gas(block.gasLimit)} in the whole block</p>`}
+    <p class="soft small">${gas(used)} gas used${budget ? ` of ${gas(budget)} available so far` : ' by the deposits'}, block gas limit ${gas(block.gasLimit)}</p>`}
     ${children}
   </section>`;
 }
 
-function NewestBlocks({ story, now, block, children }) {
-  const row = together(story, block.number - (block.number % TOGETHER));
-  const silence = now - story.last.at;
-  const used = story.last.gas_used;
+function NewestBlocks({ model, now, block, children }) {
+  const row = blockRow(model, block.number - (block.number % BLOCKS_PER_ROW));
+  const idleS = now - model.last.at;
+  const used = model.last.gas_used;
   return html`<section class="open card" aria-label="The newest blocks">
     <div class="row">
       <h2>Block <a href=${`/block/${block.number}`}>${count(block.number)}</a></h2>
-      <span class="soft">${silence > 1 ? html`<strong class="bad">no block for ${ms(silence)}</strong>` : 'sealed as it came, five a second'}</span>
+      <span class="soft">${idleS > 1 ? html`<strong class="bad">no block for ${ms(idleS)}</strong>` : 'sealed immediately, five blocks per second'}</span>
     </div>
-    <ol class="cells" style=${`--size:${TOGETHER}`}>
-      ${row.cells.map((cell, place) => html`<${WholeBlock} key=${row.number + place} number=${row.number + place} cell=${cell} story=${story} />`)}
+    <ol class="cells" style=${`--size:${BLOCKS_PER_ROW}`}>
+      ${row.cells.map((cell, place) => html`<${BlockCell} key=${row.number + place} number=${row.number + place} cell=${cell} model=${model} />`)}
     </ol>
-    <${Runs} story=${story} runs=${makers(story, row)} size=${TOGETHER} />
+    <${Runs} model=${model} runs=${producerRuns(model, row)} size=${BLOCKS_PER_ROW} />
     ${block.gasLimit > 0 && html`<div class="gas" title="gas used in this block"><i class="used" style=${`width:${(100 * used) / block.gasLimit}%`}></i></div>
     <p class="soft small">${gas(used)} gas used of ${gas(block.gasLimit)}</p>`}
     ${children}
   </section>`;
 }
 
-function WholeBlock({ number, cell, story }) {
+function BlockCell({ number, cell, model }) {
   const name = `…${String(number % 1000).padStart(3, '0')}`;
   if (!cell) return html`<li class="cell"><b>${name}</b></li>`;
-  const group = story.groupOf.get(cell.epoch);
-  return html`<li class=${`cell full ${colour(story, group)}`} title=${`block ${count(number)} by ${group}`}>
+  const group = model.groupOf.get(cell.epoch);
+  return html`<li class=${`cell full ${colour(model, group)}`} title=${`block ${count(number)} by ${group}`}>
     <b><a href=${`/block/${number}`}>${name}</a></b>
     <span>${count(cell.transactions)} tx</span>
     <small>${cell.since === null ? '' : `+${Math.round(cell.since * 1000)} ms`}</small>
   </li>`;
 }
 
-const Runs = ({ story, runs, size }) => html`<div class="runs" style=${`--size:${size}`}>
-  ${runs.map((run) => html`<span key=${run.epoch} class=${`run ${colour(story, run.group)}`} style=${`grid-column:${run.from + 1}/${run.to + 2}`}>
+const Runs = ({ model, runs, size }) => html`<div class="runs" style=${`--size:${size}`}>
+  ${runs.map((run) => html`<span key=${run.epoch} class=${`run ${colour(model, run.group)}`} style=${`grid-column:${run.from + 1}/${run.to + 2}`}>
     ${run.from > 0 && '↳ '}${run.group}<small> epoch ${run.epoch}</small></span>`)}
 </div>`;
 
-function Cell({ index, cell, story }) {
+function Cell({ index, cell, model }) {
   if (!cell) return html`<li class="cell"><b>${index}</b></li>`;
-  const group = story.groupOf.get(cell.epoch);
-  return html`<li class=${`cell full ${colour(story, group)}`} title=${`flashblock ${index} by ${group}`}>
+  const group = model.groupOf.get(cell.epoch);
+  return html`<li class=${`cell full ${colour(model, group)}`} title=${`flashblock ${index} by ${group}`}>
     <b>${index}</b>
     <span>${index ? `${count(cell.transactions)} tx` : 'new'}</span>
     <small>${cell.since === null ? '' : `+${Math.round(cell.since * 1000)} ms`}</small>
   </li>`;
 }
 
-/** A block in one line: a cell a flashblock, and the number of the group that made it where it begins to. */
-export function Strip({ story, block, size }) {
-  const runs = makers(story, block);
+/** A block as one line with a cell per flashblock. The first cell that a group built shows its number. */
+export function Strip({ model, block, size }) {
+  const runs = producerRuns(model, block);
   const text = runs.map((run) => `${run.group} from flashblock ${run.from}`).join(', ');
   return html`<span class="strip" role="img" aria-label=${text} title=${text}>
     ${Array.from({ length: size }, (_, index) => {
       const run = runs.find((each) => each.from <= index && index <= each.to);
       const mark = run && run.from === index ? run.group.replace(/^\D*/, '') : '';
-      return html`<i class=${run ? colour(story, run.group) : ''}>${mark}</i>`;
+      return html`<i class=${run ? colour(model, run.group) : ''}>${mark}</i>`;
     })}</span>`;
 }
 
-/** Ten blocks a line, the newest above. */
-function rowsBehind(story, shown) {
-  const newest = story.last.number - (story.last.number % TOGETHER);
-  return Array.from({ length: shown }, (_, back) => ({ ...together(story, newest - TOGETHER * (back + 1)), rows: true }))
+/** Return the previous rows of single-flashblock blocks, newest first. */
+function previousRows(model, shown) {
+  const newest = model.last.number - (model.last.number % BLOCKS_PER_ROW);
+  return Array.from({ length: shown }, (_, back) => ({ ...blockRow(model, newest - BLOCKS_PER_ROW * (back + 1)), rows: true }))
     .filter((row) => row.cells.some(Boolean));
 }
 
-export function LastBlocks({ story, shown = 9 }) {
-  const blocks = isWhole(story.last && story.blocks.get(story.last.number)) ? rowsBehind(story, shown) : [...story.blocks.values()].slice(-shown - 1, -1).reverse();
-  return html`<section class="past card" aria-label="The last blocks"><h2>Behind it</h2>
-    <table><thead class="unseen"><tr><th>block</th><th>made by</th><th>transactions</th></tr></thead><tbody>
+export function LastBlocks({ model, shown = 9 }) {
+  const blocks = isSingleFlashblock(model.last && model.blocks.get(model.last.number)) ? previousRows(model, shown) : [...model.blocks.values()].slice(-shown - 1, -1).reverse();
+  return html`<section class="past card" aria-label="The last blocks"><h2>Recent blocks</h2>
+    <table><thead class="visually-hidden"><tr><th>block</th><th>built by</th><th>transactions</th></tr></thead><tbody>
     ${blocks.map((block) => html`<tr key=${block.number}>
       <td><a href=${`/block/${block.number}`}>${count(block.number)}${block.rows && ' …'}</a></td>
-      <td><${Strip} story=${story} block=${block} size=${block.rows ? TOGETHER : sizeOf(story, block)} /></td>
+      <td><${Strip} model=${model} block=${block} size=${block.rows ? BLOCKS_PER_ROW : sizeOf(model, block)} /></td>
       <td class="number">${plural(block.cells.reduce((sum, cell) => sum + (cell?.transactions ?? 0), 0), 'transaction')}</td>
     </tr>`)}</tbody></table>
   </section>`;

@@ -1,9 +1,9 @@
-// Inputs, logs and errors in words, where an ABI is known: ERC-20, WETH, the chain's own contracts, or one dropped here.
+// Decodes calldata, logs and errors with known ABIs: ERC-20, WETH, the predeploys, and any that the user has added.
 
 import { decodeErrorResult, decodeEventLog, decodeFunctionData, formatUnits, getAddress, parseAbi } from './vendor/abi.js';
 
-const KEPT = 'flashblocks.abis';
-const KNOWN = parseAbi([
+const STORAGE_KEY = 'flashblocks.abis';
+const BUILT_IN_ABI = parseAbi([
   'function transfer(address to, uint256 value) returns (bool)',
   'function approve(address spender, uint256 value) returns (bool)',
   'function transferFrom(address from, address to, uint256 value) returns (bool)',
@@ -30,7 +30,7 @@ const KNOWN = parseAbi([
   'error Error(string message)',
   'error Panic(uint256 code)',
 ]);
-// The first transaction of every block; its arguments are packed, so only its names are known.
+// Selectors of the L1 attributes deposit. Its arguments are packed rather than ABI-encoded, so only the name is shown.
 const PACKED = { '0x098999be': 'setL1BlockValuesIsthmus', '0x3db6be2b': 'setL1BlockValuesJovian', '0x440a5e20': 'setL1BlockValuesEcotone' };
 
 export const NAMES = {
@@ -44,51 +44,51 @@ export const NAMES = {
   '0x4200000000000000000000000000000000000019': 'BaseFeeVault',
   '0x420000000000000000000000000000000000001a': 'L1FeeVault',
   '0x4200000000000000000000000000000000000030': 'BaseTime',
-  '0xdeaddeaddeaddeaddeaddeaddeaddeaddead0001': 'the protocol',
+  '0xdeaddeaddeaddeaddeaddeaddeaddeaddead0001': 'L1 attributes depositor',
   '0xf04c000000000000000000000000000000000000': 'state of the forked chain',
 };
 
-let own = JSON.parse(localStorage.getItem(KEPT) ?? '[]');
+let userAbi = JSON.parse(localStorage.getItem(STORAGE_KEY) ?? '[]');
 
 const SIGNATURE = /^\s*(function|event|error|constructor|struct|fallback|receive)\b/;
 
-/** An ABI out of one, or of a build artefact or an explorer's answer that has one; lines of Solidity will do, too. */
-function abiOf(found) {
+/** Extract an ABI from ABI JSON, a build artefact, an explorer API response, or Solidity signatures. */
+function extractAbi(found) {
   if (typeof found === 'string') {
     const lines = found.split(/[\r\n]+/).filter((line) => SIGNATURE.test(line));
-    return lines.length ? abiOf(lines) : abiOf(JSON.parse(found));
+    return lines.length ? extractAbi(lines) : extractAbi(JSON.parse(found));
   }
   if (!Array.isArray(found)) {
     const inner = found?.abi ?? found?.result ?? found?.output?.abi;
-    if (!inner) throw new Error('this is no ABI, and has none');
-    return abiOf(inner);
+    if (!inner) throw new Error('the file contains no ABI');
+    return extractAbi(inner);
   }
-  const written = found.filter((entry) => typeof entry === 'string').map((line) => line.trim().replace(/;$/, ''));
-  return [...found.filter((entry) => typeof entry !== 'string'), ...(written.length ? parseAbi(written) : [])];
+  const signatures = found.filter((entry) => typeof entry === 'string').map((line) => line.trim().replace(/;$/, ''));
+  return [...found.filter((entry) => typeof entry !== 'string'), ...(signatures.length ? parseAbi(signatures) : [])];
 }
 
-/** Take in an ABI; returns how many entries it has. Kept in this browser. */
+/** Add an ABI, save it in the browser's local storage, and return its number of entries. */
 export function addAbi(text) {
-  const abi = abiOf(text);
-  own = [...abi.filter((entry) => entry.type !== 'constructor'), ...own];
-  localStorage.setItem(KEPT, JSON.stringify(own));
+  const abi = extractAbi(text);
+  userAbi = [...abi.filter((entry) => entry.type !== 'constructor'), ...userAbi];
+  localStorage.setItem(STORAGE_KEY, JSON.stringify(userAbi));
   return abi.length;
 }
 
-function first(decode) {
-  for (const abi of [own, KNOWN]) {
-    try { return decode(abi); } catch { /* not in this one */ }
+function tryAbis(decode) {
+  for (const abi of [userAbi, BUILT_IN_ABI]) {
+    try { return decode(abi); } catch { /* try the next ABI */ }
   }
   return null;
 }
 
 const named = (inputs, values) => inputs.map((input, index) => [input.name || `${index}`, values?.[Array.isArray(values) ? index : input.name]]);
 
-/** { name, values: [[name, value]] } of a call's input; null when nobody knows it. */
+/** Decode calldata to { name, values: [[name, value]] }, or return null if no known ABI matches. */
 export function call(data) {
   if (!data || data.length < 10) return null;
   if (data.slice(0, 10) in PACKED) return { name: PACKED[data.slice(0, 10)], values: [] };
-  return first((abi) => {
+  return tryAbis((abi) => {
     const { functionName, args } = decodeFunctionData({ abi, data });
     const item = abi.find((each) => each.type === 'function' && each.name === functionName && each.inputs.length === (args?.length ?? 0));
     return { name: functionName, values: named(item.inputs, args) };
@@ -96,7 +96,7 @@ export function call(data) {
 }
 
 export function log({ topics, data }) {
-  return first((abi) => {
+  return tryAbis((abi) => {
     const { eventName, args } = decodeEventLog({ abi, topics, data });
     const item = abi.find((each) => each.type === 'event' && each.name === eventName);
     return { name: eventName, values: named(item.inputs, args) };
@@ -104,13 +104,13 @@ export function log({ topics, data }) {
 }
 
 export function error(data) {
-  return data && data.length >= 10 ? first((abi) => {
+  return data && data.length >= 10 ? tryAbis((abi) => {
     const { errorName, args } = decodeErrorResult({ abi, data });
     return { name: errorName, values: (args ?? []).map((value, index) => [`${index}`, value]) };
   }) : null;
 }
 
-/** An address with its checksum, as wallets write it. */
-export const spelled = (address) => getAddress(address.toLowerCase());
+/** Return an address in EIP-55 checksum form. */
+export const checksummed = (address) => getAddress(address.toLowerCase());
 export const ether = (wei) => (BigInt(wei) > 0n && BigInt(wei) < 10n ** 9n ? `${BigInt(wei)} wei` : `${formatUnits(BigInt(wei), 18)} ETH`);
 export const gwei = (wei) => `${formatUnits(BigInt(wei), 9)} gwei`;

@@ -1,55 +1,55 @@
-// The live view: the open block, the blocks behind it, the groups, and what happened.
+// The live view: key figures, the open block, recent blocks, the group timeline and the event feed.
 
 import { html, useState } from './vendor/preact.js';
 import { LastBlocks, OpenBlock } from './blocks.js';
 import { Lanes } from './lanes.js';
-import { Hands, Menu } from './hands.js';
-import { Moments } from './moments.js';
-import { Promises } from './promises.js';
-import { count, ms } from './words.js';
+import { FaultControls, ComponentMenu } from './faults.js';
+import { EventFeed } from './feed.js';
+import { Guarantees } from './guarantees.js';
+import { count, ms } from './format.js';
 
 const SPANS = { '20 s': 20, '1 min': 60, '5 min': 300 };
-const RATE_S = 10;
+const RATE_WINDOW_S = 10;
 
-export function Live({ story, now, page, span0 = 60 }) {
+export function Live({ model, now, page, initialSpan = 60 }) {
   const [picked, setPicked] = useState(null);
-  const [span, setSpan] = useState(span0);
+  const [span, setSpan] = useState(initialSpan);
   return html`
-    <${Facts} ...${{ story, now, page }} />
-    <div class="two"><${OpenBlock} story=${story} now=${now}><${Promises} story=${story} /><//><${LastBlocks} story=${story} /></div>
-    ${page && html`<${Hands} page=${page} story=${story} />`}
-    ${picked && html`<${Menu} key=${picked} ...${{ page, story, name: picked, onClose: () => setPicked(null) }} />`}
-    <section class="card"><div class="row"><h2>The sequencers</h2>
-      <div class="choice" role="group" aria-label="time shown">${Object.entries(SPANS).map(([text, value]) => html`
+    <${Stats} ...${{ model, now, page }} />
+    <div class="two"><${OpenBlock} model=${model} now=${now}><${Guarantees} model=${model} /><//><${LastBlocks} model=${model} /></div>
+    ${page && html`<${FaultControls} page=${page} model=${model} />`}
+    ${picked && html`<${ComponentMenu} key=${picked} ...${{ page, model, name: picked, onClose: () => setPicked(null) }} />`}
+    <section class="card"><div class="row"><h2>Sequencers</h2>
+      <div class="choice" role="group" aria-label="time range">${Object.entries(SPANS).map(([text, value]) => html`
         <button aria-pressed=${span === value} onClick=${() => setSpan(value)}>${text}</button>`)}</div></div>
-      <${Lanes} ...${{ story, now, span, onPick: page && setPicked }} />
-      <p class="legend"><i class="key reign"></i>leads, with its epoch <i class="key tick"></i>flashblock <i class="key hurt"></i>something is dead ✕ or stopped ‖</p>
+      <${Lanes} ...${{ model, now, span, onPick: page && setPicked }} />
+      <p class="legend"><i class="key tenure"></i>leader, with its epoch <i class="key tick"></i>flashblock <i class="key outage"></i>a component is down ✕ or suspended ‖</p>
     </section>
-    <${Moments} story=${story} />`;
+    <${EventFeed} model=${model} />`;
 }
 
-function Facts({ story, now, page }) {
-  const recent = story.latencies.filter((each) => each.at > now - RATE_S);
+function Stats({ model, now, page }) {
+  const recent = model.latencies.filter((each) => each.at > now - RATE_WINDOW_S);
   const transactions = recent.reduce((sum, each) => sum + each.transactions, 0);
   const mean = recent.reduce((sum, each) => sum + each.transactions * each.mean_ms, 0) / transactions;
   let users = 0;
-  for (const block of [...story.blocks.values()].slice(-8)) {
-    for (const cell of block.cells) if (cell && cell.at > now - RATE_S) users += cell.transactions;
+  for (const block of [...model.blocks.values()].slice(-8)) {
+    for (const cell of block.cells) if (cell && cell.at > now - RATE_WINDOW_S) users += cell.transactions;
   }
-  const takeover = story.moments.findLast((moment) => moment.kind === 'takeover');
-  const facts = [
-    [story.leader() ?? '–', 'leads', story.last && `epoch ${story.last.epoch}`],
-    [transactions ? ms(mean / 1000) : '–', 'from send to preconfirmed', transactions ? 'mean of the last 10 s' : page ? html`<${Send} link=${page.link} />` : 'nothing was sent'],
-    [(users / RATE_S).toFixed(users ? 1 : 0), 'transactions a second', 'the last 10 s'],
-    [takeover ? ms(takeover.silence) : '–', 'the last change of leader', takeover ? 'between two flashblocks' : 'none yet'],
-    [count(story.gaps), 'gaps in the stream', 'while this page looked'],
+  const failover = model.feed.findLast((entry) => entry.kind === 'failover');
+  const stats = [
+    [model.leader() ?? '–', 'leader', model.last && `epoch ${model.last.epoch}`],
+    [transactions ? ms(mean / 1000) : '–', 'send-to-preconfirmation latency', transactions ? 'mean of the last 10 s' : page ? html`<${SendLoad} connection=${page.connection} />` : 'no transactions sent'],
+    [(users / RATE_WINDOW_S).toFixed(users ? 1 : 0), 'transactions per second', 'over the last 10 s'],
+    [failover ? ms(failover.idleS) : '–', 'last failover', failover ? 'time between flashblocks' : 'none yet'],
+    [count(model.gaps), 'gaps in the stream', 'while monitored'],
   ];
-  return html`<dl class="facts">${facts.map(([value, name, more]) => html`<div key=${name}><dd>${value}</dd><dt>${name}<small>${more}</small></dt></div>`)}</dl>`;
+  return html`<dl class="stats">${stats.map(([value, name, more]) => html`<div key=${name}><dd>${value}</dd><dt>${name}<small>${more}</small></dt></div>`)}</dl>`;
 }
 
-/** With nothing sent there is no latency to see. */
-function Send({ link }) {
+/** Button that generates load, shown when there is no latency to report. */
+function SendLoad({ connection }) {
   const [text, setText] = useState('');
-  const send = () => link.press('page_load').then(() => setText('on their way …'), (reason) => setText(reason.message));
-  return text || html`<button class="link" onClick=${send}>send 10 a second for 30 s</button>`;
+  const send = () => connection.command('page_load').then(() => setText('sending …'), (reason) => setText(reason.message));
+  return text || html`<button class="link" onClick=${send}>send 10 tx/s for 30 s</button>`;
 }

@@ -1,25 +1,25 @@
-// The page: one connection, one story, and the view that the address names.
+// Entry point: opens the connection, keeps the cluster model, and renders the view for the current URL.
 
 import { html, render, useEffect, useState } from './vendor/preact.js';
-import { Explorer, find } from './explorer.js';
-import { Link } from './link.js';
+import { Explorer, resolveSearch } from './explorer.js';
+import { Connection } from './connection.js';
 import { Live } from './live.js';
 import { Replay } from './replay.js';
-import { Story } from './story.js';
-import { count } from './words.js';
+import { ClusterModel } from './model.js';
+import { count } from './format.js';
 
-const DRAW_EVERY_MS = 200;
-const AGAIN_MS = 1000;
+const REDRAW_INTERVAL_MS = 200;
+const RETRY_MS = 1000;
 const VIEWS = { Live: '/', Replay: '/replay' };
 
 const view = (path) => (path.startsWith('/replay') ? Replay : path === '/' ? Live : Explorer);
 
-function Search({ link }) {
+function Search({ connection }) {
   const [error, setError] = useState('');
   const search = async (event) => {
     event.preventDefault();
     try {
-      const where = await find(link, event.target.elements.what.value);
+      const where = await resolveSearch(connection, event.target.elements.what.value);
       setError('');
       history.pushState(null, '', where);
       dispatchEvent(new Event('popstate'));
@@ -32,56 +32,56 @@ function Search({ link }) {
 function App() {
   const [, draw] = useState(0);
   const [path, setPath] = useState(location.pathname);
-  const [page] = useState(() => ({ story: null, open: false, ahead: Infinity }));
+  const [page] = useState(() => ({ model: null, open: false, clockOffset: Infinity }));
 
   useEffect(() => {
     const onEvent = (event) => {
-      page.ahead = Math.min(page.ahead, Date.now() / 1000 - event.at); // the clocks of two machines differ
-      page.story?.add(event);
+      page.clockOffset = Math.min(page.clockOffset, Date.now() / 1000 - event.at); // browser and server clocks may differ
+      page.model?.add(event);
     };
     const onChange = async (open) => {
       page.open = open;
       if (!open) return;
-      page.story = null;
-      const answer = await page.link.call('page_follow').catch(() => null);
-      if (!answer) { // the cluster is still starting, or the connection is gone again
-        setTimeout(() => page.open && onChange(true), AGAIN_MS);
+      page.model = null;
+      const response = await page.connection.call('page_follow').catch(() => null);
+      if (!response) { // the cluster is still starting, or the connection was lost again
+        setTimeout(() => page.open && onChange(true), RETRY_MS);
         return;
       }
-      const { cluster, events, buttons, drills, token } = answer;
+      const { cluster, events, buttons, drills, token } = response;
       Object.assign(page, { buttons, drills });
-      page.link.wantsToken = token;
-      page.story = events.reduce((story, event) => story.add(event), new Story(cluster));
+      page.connection.needsToken = token;
+      page.model = events.reduce((model, event) => model.add(event), new ClusterModel(cluster));
     };
-    page.link = new Link(onEvent, onChange);
-    const timer = setInterval(() => document.hidden || draw((times) => times + 1), DRAW_EVERY_MS);
-    const onMove = () => setPath(location.pathname);
+    page.connection = new Connection(onEvent, onChange);
+    const timer = setInterval(() => document.hidden || draw((times) => times + 1), REDRAW_INTERVAL_MS);
+    const onNavigate = () => setPath(location.pathname);
     const onClick = (event) => {
-      const link = event.target.closest?.('a[href^="/"]');
-      if (!link || event.ctrlKey || event.metaKey || event.shiftKey) return;
+      const anchor = event.target.closest?.('a[href^="/"]');
+      if (!anchor || event.ctrlKey || event.metaKey || event.shiftKey) return;
       event.preventDefault();
-      history.pushState(null, '', link.getAttribute('href'));
+      history.pushState(null, '', anchor.getAttribute('href'));
       scrollTo(0, 0);
-      onMove();
+      onNavigate();
     };
-    addEventListener('popstate', onMove);
+    addEventListener('popstate', onNavigate);
     addEventListener('click', onClick);
     return () => clearInterval(timer);
   }, []);
 
-  const { story } = page;
-  const now = Date.now() / 1000 - (Number.isFinite(page.ahead) ? page.ahead : 0);
+  const { model } = page;
+  const now = Date.now() / 1000 - (Number.isFinite(page.clockOffset) ? page.clockOffset : 0);
   return html`
     <header><a class="brand" href="/"><img src="/icon.svg" alt="" width="22" height="22" />flashblocks</a>
-      ${story && html`<span class="soft">chain ${story.cluster.chain_id}${story.cluster.forked && html`<${Forked} of=${story.cluster.forked} chain=${story.cluster.chain_id} />`}</span>`}
-      ${story && html`<${Search} link=${page.link} />`}
+      ${model && html`<span class="soft">chain ${model.cluster.chain_id}${model.cluster.forked && html`<${Forked} of=${model.cluster.forked} chain=${model.cluster.chain_id} />`}</span>`}
+      ${model && html`<${Search} connection=${page.connection} />`}
       <nav>${Object.entries(VIEWS).map(([text, where]) => html`<a href=${where} aria-current=${path === where ? 'page' : undefined}>${text}</a>`)}</nav>
-      ${!page.open && html`<span class="badge fail" role="status">no connection: has the cluster ended?</span>`}
+      ${!page.open && html`<span class="badge fail" role="status">disconnected: is the cluster still running?</span>`}
     </header>
-    <main>${story ? html`<${view(path)} ...${{ story, now, page, path }} />` : html`<p class="soft">Connecting …</p>`}</main>`;
+    <main>${model ? html`<${view(path)} ...${{ model, now, page, path }} />` : html`<p class="soft">Connecting …</p>`}</main>`;
 }
 
-/** Where the chain left the live one. */
+/** The block at which this chain was forked from a live chain. */
 function Forked({ of, chain }) {
   return html`, forked ${of.chainId === chain ? '' : `from chain ${of.chainId} `}at <a href=${`/block/${of.number}`}>block ${count(of.number)}</a>`;
 }

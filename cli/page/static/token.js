@@ -1,4 +1,4 @@
-// The cluster's token: a JWT (HS256) made anew for every call. Browsers have WebCrypto on secure pages only, so not here.
+// Creates a fresh JWT (HS256) for each call. WebCrypto is not used because browsers offer it only on secure origins.
 
 import { hmac, sha256 } from './vendor/abi.js';
 

@@ -15,7 +15,7 @@ contract Deploy {
 
     function run() external returns (Counter counter) {
         VM.startBroadcast();
-        counter = new Counter{salt: bytes32(VM.unixTime())}(); // a new one each time
+        counter = new Counter{salt: bytes32(VM.unixTime())}(); // a new address on each run
         for (uint256 i = 0; i < 5; i++) {
             counter.increment();
         }

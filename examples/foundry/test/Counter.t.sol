@@ -11,7 +11,7 @@ interface IMulticall3 {
 contract CounterTest {
     IMulticall3 constant MULTICALL = IMulticall3(0xcA11bde05977b3631167028862bE2a173976CA11);
 
-    function test_counts_beside_what_is_installed() external {
+    function test_counts_on_a_fork_with_preinstalls() external {
         Counter counter = new Counter();
         counter.increment();
         require(counter.number() == 1, "counted once");

@@ -19,7 +19,7 @@ describe("Counter", () => {
     assert.equal(await counter.number(), 1n);
   });
 
-  it("begins where the fixture ended, and knows who calls", async () => {
+  it("starts from the fixture snapshot and supports impersonation", async () => {
     const counter = await helpers.loadFixture(deployed);
     assert.equal(await counter.number(), 0n);
     await helpers.setBalance(WHALE, ethers.parseEther("3"));

@@ -9,7 +9,8 @@ NOW_S = 1_700_000_000.0
 
 class FakeClocks:
     def __init__(self) -> None:
-        self.monotonic, self.wall_offset = 50.0, NOW_S
+        self.monotonic = 50.0
+        self.wall_offset = NOW_S
         self.slewing = SlewingClock(lambda: self.monotonic + self.wall_offset, lambda: self.monotonic)
 
     def advance(self, seconds: float, reads: int = 1) -> float:

@@ -15,5 +15,5 @@ def test_overload_and_full_disk_are_appended_to_the_message(monkeypatch: pytest.
     assert describe_host_problems("/") == "" and with_host_problems("no answer", "/nowhere") == "no answer"
     monkeypatch.setattr(os, "getloadavg", lambda: (23.4, 0.0, 0.0))
     monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=4096))
-    overloaded = "this machine is overloaded: 23 processes want its 2 cores"
+    overloaded = "this machine is overloaded: load average 23 on 2 cores"
     assert with_host_problems("no answer", "/data") == f"no answer; {overloaded}; the disk of /data is full"

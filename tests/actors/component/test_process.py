@@ -43,7 +43,8 @@ class RecordingComponent:
 
 
 async def test_a_component_is_started_run_and_closed() -> None:
-    component, stopping = RecordingComponent(), asyncio.Event()
+    component = RecordingComponent()
+    stopping = asyncio.Event()
 
     def started() -> None:
         component.calls.append("started")

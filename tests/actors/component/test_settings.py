@@ -82,7 +82,8 @@ def test_upstream_environment_names_are_understood() -> None:
 
 
 def test_native_variable_overrides_upstream_alias_in_either_order() -> None:
-    own, upstream = {"FLASHBLOCKS_WEBSOCKET_PROXY_PORT": "1"}, {"LISTEN_ADDR": ":2"}
+    own = {"FLASHBLOCKS_WEBSOCKET_PROXY_PORT": "1"}
+    upstream = {"LISTEN_ADDR": ":2"}
     assert environment({**own, **upstream})[0] == environment({**upstream, **own})[0] == {"port": "1"}
 
 
@@ -133,5 +134,5 @@ def test_log_level_aliases(written: str, ours: str) -> None:
         log_level: str = "info"
 
     assert load(Logging, {"log_level": written}).log_level == ours
-    with pytest.raises(SettingsError, match="unknown level: loud; there are debug, info, warning, error"):
+    with pytest.raises(SettingsError, match="unknown level: loud; choose from debug, info, warning, error"):
         load(Logging, {"log_level": "loud"})

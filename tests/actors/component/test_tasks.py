@@ -37,7 +37,8 @@ async def test_finished_or_cancelled_task_is_not_a_failure() -> None:
 
 
 async def test_close_cancels_tasks_and_prevents_new_ones() -> None:
-    tasks, ended = Tasks(), []
+    tasks = Tasks()
+    ended = []
 
     async def long() -> None:
         try:
@@ -55,7 +56,8 @@ async def test_close_cancels_tasks_and_prevents_new_ones() -> None:
 
 
 async def test_wait_raises_the_first_reported_failure() -> None:
-    tasks, logged = Tasks(), []
+    tasks = Tasks()
+    logged = []
     asyncio.get_running_loop().set_exception_handler(lambda loop, context: logged.append(context["exception"]))
     bugs = [ZeroDivisionError("first"), KeyError("second")]
     for bug in bugs:

@@ -6,6 +6,8 @@ from typing import Any
 
 import msgspec
 
+from flashblocks.tracing.logs import Logger
+
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     port: int
@@ -19,7 +21,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
 class Tiny:
     """Replies to every connection with its pid. The request ``BUG`` makes ``run`` raise."""
 
-    def __init__(self, settings: Settings, log: Any) -> None:
+    def __init__(self, settings: Settings, log: Logger) -> None:
         self.settings = settings
         self.log = log
         self.bug = asyncio.Event()

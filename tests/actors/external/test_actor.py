@@ -39,7 +39,7 @@ async def test_program_exit_fails_the_actor_and_prepare_runs_once(tmp_path: Path
     await asyncio.sleep(0)
     assert not running.done()
     await external.close()
-    with pytest.raises(CannotStart, match="ended with status -15"):
+    with pytest.raises(CannotStart, match="exited with status -15"):
         await running
     again = create_external(tmp_path, port, HTTP_SERVER_CODE.format(port=port), prepare="print('prepared')")
     await again.start()
@@ -50,8 +50,8 @@ async def test_program_exit_fails_the_actor_and_prepare_runs_once(tmp_path: Path
 @pytest.mark.parametrize(
     ("code", "prepare", "text"),
     [
-        ("raise SystemExit('no such flag')", "", "status 1; the end of .*\n  no such flag"),
-        ("", "raise SystemExit('no genesis')", "status 1; the end of .*\n  no genesis"),
+        ("raise SystemExit('no such flag')", "", "status 1; last lines of .*\n  no such flag"),
+        ("", "raise SystemExit('no genesis')", "status 1; last lines of .*\n  no genesis"),
     ],
 )
 async def test_start_failure_includes_the_log_tail(tmp_path: Path, code: str, prepare: str, text: str) -> None:
@@ -64,7 +64,7 @@ async def test_start_failure_includes_the_log_tail(tmp_path: Path, code: str, pr
 async def test_missing_executable_is_reported(tmp_path: Path) -> None:
     external = create_external(tmp_path, 1, "")
     external._program.command[0] = "/no/such/op-node"
-    with pytest.raises(CannotStart, match="/no/such/op-node: there is no such program"):
+    with pytest.raises(CannotStart, match="/no/such/op-node: program not found"):
         await external.start()
 
 

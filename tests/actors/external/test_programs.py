@@ -13,8 +13,10 @@ from flashblocks.actors.external.gossip import node_key, peer_id
 from flashblocks.actors.external.programs import KNOWN_PROGRAMS, executable_in_spec, program_for, spec_for_group
 
 
-def plan_with(**seats: str) -> dict[str, ComponentPlan]:
-    options = ClusterOptions(groups=3, seats={seat.replace("_", "-"): [wish] for seat, wish in seats.items()})
+def plan_with(**binaries: str) -> dict[str, ComponentPlan]:
+    options = ClusterOptions(
+        groups=3, seats={component.replace("_", "-"): [spec] for component, spec in binaries.items()}
+    )
     options.check()
     ports = cluster_ports(groups=3, proxies=2, rpc_nodes=1, ingresses=1)
     return {each.actor_name: each for each in build_plan(options, ports, Path("/data"))}
@@ -26,8 +28,8 @@ def test_known_program_needs_only_its_path() -> None:
     assert command[0] == "/opt/op-node"
     assert {"--rpc.port=9645", "--l2=http://127.0.0.1:8181", "--l1=http://127.0.0.1:8500"} <= set(command)
     assert "l1/l1" in plan
-    hosted = ["program" in plan[f"sequencer-{group}/fallback-el"].settings for group in range(3)]
-    assert hosted == [True, False, True]
+    programs = ["program" in plan[f"sequencer-{group}/fallback-el"].settings for group in range(3)]
+    assert programs == [True, False, True]
 
 
 def test_custom_command_placeholders_are_expanded() -> None:
@@ -50,23 +52,24 @@ def test_remote_program_gets_a_relay_and_a_suggested_command() -> None:
 
 
 @pytest.mark.parametrize(
-    ("seat", "wish"), [("builder", "http://a:1"), ("op_node", "http://a:1,http://a:2"), ("fallback_el", "http://a:1")]
+    ("component", "spec"),
+    [("builder", "http://a:1"), ("op_node", "http://a:1,http://a:2"), ("fallback_el", "http://a:1")],
 )
-def test_rejects_wrong_number_of_remote_addresses(seat: str, wish: str) -> None:
+def test_rejects_wrong_number_of_remote_addresses(component: str, spec: str) -> None:
     with pytest.raises(OptionsError, match="--op-node http://HOST:PORT, or --fallback-el"):
-        plan_with(**{seat: wish})
+        plan_with(**{component: spec})
 
 
 def test_unknown_placeholder_error_lists_known_ones() -> None:
-    with pytest.raises(OptionsError, match=r"no placeholder 'no_such'; known: .*rpc_port"):
+    with pytest.raises(OptionsError, match=r"unknown placeholder 'no_such'; known: .*rpc_port"):
         plan_with(op_node="x --port {no_such}")
 
 
-@pytest.mark.parametrize("seat", sorted(KNOWN_PROGRAMS))
-def test_every_component_has_a_default_command(seat: str) -> None:
-    wishes = {"op_node": "/opt/op-node", seat.replace("-", "_"): "/opt/program"}
-    hosted = [each.settings["program"] for each in plan_with(**wishes).values() if each.component == seat]
-    assert hosted and all(one["command"][0] == "/opt/program" and "{" not in one["url"] for one in hosted)
+@pytest.mark.parametrize("component", sorted(KNOWN_PROGRAMS))
+def test_every_component_has_a_default_command(component: str) -> None:
+    specs = {"op_node": "/opt/op-node", component.replace("-", "_"): "/opt/program"}
+    programs = [each.settings["program"] for each in plan_with(**specs).values() if each.component == component]
+    assert programs and all(one["command"][0] == "/opt/program" and "{" not in one["url"] for one in programs)
 
 
 def test_file_name_selects_the_known_program() -> None:
@@ -94,12 +97,12 @@ def test_programs_can_differ_per_group() -> None:
 
 def test_first_op_conductor_bootstraps_and_op_nodes_gossip() -> None:
     plan = plan_with(conductor="/opt/op-conductor", op_node="/opt/op-node")
-    hosted = [plan[f"sequencer-{group}/conductor"].settings["program"] for group in range(3)]
-    bootstrap = [next(word for word in one["command"] if "bootstrap" in word) for one in hosted]
+    programs = [plan[f"sequencer-{group}/conductor"].settings["program"] for group in range(3)]
+    bootstrap = [next(word for word in one["command"] if "bootstrap" in word) for one in programs]
     assert bootstrap == ["--raft.bootstrap=true", "--raft.bootstrap=false", "--raft.bootstrap=false"]
     members = {"sequencer-1": "127.0.0.1:5150", "sequencer-2": "127.0.0.1:5250"}
     founding = {"rpc_url": "http://127.0.0.1:8547", "op_node_url": "http://127.0.0.1:9545", "members": members}
-    assert [one["founding"] for one in hosted] == [founding, None, None]
+    assert [one["founding"] for one in programs] == [founding, None, None]
     command = plan["sequencer-0/op-node"].settings["program"]["command"]
     peers = ",".join(f"/ip4/127.0.0.1/tcp/{9222 + 100 * n}/p2p/{peer_id(node_key(n))}" for n in (1, 2))
     assert {"--p2p.disable=false", f"--p2p.static={peers}"} <= set(command)
@@ -127,11 +130,11 @@ def test_peer_id_matches_op_node() -> None:
 @pytest.mark.parametrize("name", ["op-node", "op-geth", "op-conductor", "op-batcher"])
 def test_known_commands_use_only_supported_flags(name: str) -> None:
     path = require_program(name)
-    seat = {"op-geth": "fallback-el", "op-conductor": "conductor", "op-batcher": "batcher"}.get(name, name)
+    component = {"op-geth": "fallback-el", "op-conductor": "conductor", "op-batcher": "batcher"}.get(name, name)
     help_text = subprocess.run([path, "--help"], capture_output=True, text=True, check=False).stdout
     help_text += "--p2p.priv.raw"  # a hidden op-node flag
-    plans = plan_with(**{"op_node": "op-node", seat.replace("-", "_"): path}).values()
-    command = next(each for each in plans if each.component == seat).settings["program"]["command"]
+    plans = plan_with(**{"op_node": "op-node", component.replace("-", "_"): path}).values()
+    command = next(each for each in plans if each.component == component).settings["program"]["command"]
     assert [word for word in command[1:] if word.partition("=")[0] not in help_text] == []
 
 
@@ -143,7 +146,7 @@ def test_rejects_unknown_group() -> None:
 
 
 @pytest.mark.parametrize(
-    ("wish", "program"),
+    ("spec", "program"),
     [
         ("/opt/geth", "/opt/geth"),
         ("0,2=./op-node", "./op-node"),
@@ -151,19 +154,19 @@ def test_rejects_unknown_group() -> None:
         ("http://a:1", ""),
     ],
 )
-def test_extracts_executable_from_spec(wish: str, program: str) -> None:
-    assert executable_in_spec(wish) == program
+def test_extracts_executable_from_spec(spec: str, program: str) -> None:
+    assert executable_in_spec(spec) == program
 
 
 def test_missing_executable_is_reported_before_startup(tmp_path: Path) -> None:
-    options = ClusterOptions(name="seatless", groups=1, seats={"op-node": ["/nowhere/op-node"]})
-    with pytest.raises(OptionsError, match="/nowhere/op-node: there is no such program"):
+    options = ClusterOptions(name="missing-binary", groups=1, seats={"op-node": ["/nowhere/op-node"]})
+    with pytest.raises(OptionsError, match="/nowhere/op-node: program not found or not executable"):
         start(options, tmp_path, 0.0)
     assert not list(tmp_path.iterdir())
 
 
 def test_external_geth_does_not_listen_for_peers() -> None:
-    hosted = plan_with(fallback_el="/opt/geth")["sequencer-0/fallback-el"].settings["program"]
-    assert hosted["files"] == {"geth.toml": '[Node.P2P]\nListenAddr = ""\n'}
-    assert "--nat=none" in hosted["command"]
-    assert any(word.startswith("--config=") and word.endswith("/fallback-el/geth.toml") for word in hosted["command"])
+    programs = plan_with(fallback_el="/opt/geth")["sequencer-0/fallback-el"].settings["program"]
+    assert programs["files"] == {"geth.toml": '[Node.P2P]\nListenAddr = ""\n'}
+    assert "--nat=none" in programs["command"]
+    assert any(word.startswith("--config=") and word.endswith("/fallback-el/geth.toml") for word in programs["command"])

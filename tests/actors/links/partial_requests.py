@@ -6,7 +6,11 @@ import struct
 
 MIB = 1 << 20
 SENT_BYTES = 3 * MIB
-BINARY, TEXT, CONTINUED, LAST, MASKED = 2, 1, 0, 0x80, 0x80
+BINARY = 2
+TEXT = 1
+CONTINUED = 0
+LAST = 0x80
+MASKED = 0x80
 
 
 def frame(opcode, length, payload, mask=MASKED):

@@ -52,22 +52,22 @@ async def request_without_reading(port, **at):
 
 LARGE_RESULT_CALL = b'{"jsonrpc":"2.0","id":1,"method":"much"}'
 RPC_PORT_CASES = {
-    "half a message": send_partial_message,
-    "half a frame": send_partial_frame,
-    "no text": send_invalid_utf8,
-    "answers that nobody reads": request_without_reading,
-    "half a message on a link": partial(send_partial_message, path=PATH),
-    "half a frame on a lifeline": partial(send_partial_frame, path="/lifeline"),
-    "half an upload": partial(send_post, body=bytes(SENT_BYTES), length=SENT_BYTES + 1),
-    "an answer that nobody fetches": partial(send_post, body=LARGE_RESULT_CALL),
-    "a header without an end": partial(send_post, body=b"", headers="X: " + "x" * SENT_BYTES),
+    "partial message": send_partial_message,
+    "partial frame": send_partial_frame,
+    "invalid UTF-8": send_invalid_utf8,
+    "unread WebSocket responses": request_without_reading,
+    "partial message on the transaction link": partial(send_partial_message, path=PATH),
+    "partial frame on the lifeline": partial(send_partial_frame, path="/lifeline"),
+    "partial POST body": partial(send_post, body=bytes(SENT_BYTES), length=SENT_BYTES + 1),
+    "unread HTTP response": partial(send_post, body=LARGE_RESULT_CALL),
+    "oversized header": partial(send_post, body=b"", headers="X: " + "x" * SENT_BYTES),
 }
 STREAM_PORT_CASES = {
-    "half a message": send_partial_message,
-    "half a frame": send_partial_frame,
-    "no text": send_invalid_utf8,
-    "half a message of ours": partial(send_partial_message, protocol=SUBPROTOCOL),
-    "half a frame of ours": partial(send_partial_frame, protocol=SUBPROTOCOL),
+    "partial message": send_partial_message,
+    "partial frame": send_partial_frame,
+    "invalid UTF-8": send_invalid_utf8,
+    "partial message with the frame subprotocol": partial(send_partial_message, protocol=SUBPROTOCOL),
+    "partial frame with the frame subprotocol": partial(send_partial_frame, protocol=SUBPROTOCOL),
 }
 
 
@@ -87,7 +87,9 @@ async def wait_until_memory_is_freed(before):
     """Wait until traced memory is back near `before`; data may still be in flight at first."""
     deadline = asyncio.get_running_loop().time() + SETTLE_S_MAX
     while (left := tracemalloc.get_traced_memory()[0] - before) > CONNECTIONS * RETAINED_BYTES_MAX:
-        assert asyncio.get_running_loop().time() < deadline, f"{left / CONNECTIONS / MIB:.1f} MiB of each connection"
+        assert asyncio.get_running_loop().time() < deadline, (
+            f"{left / CONNECTIONS / MIB:.1f} MiB retained per connection"
+        )
         await asyncio.sleep(0.05)
 
 
@@ -114,7 +116,7 @@ async def large_result():
 
 
 async def unexpected_batch(handed, trusted, answer):
-    raise AssertionError("nothing is whole")
+    raise AssertionError("no complete message should arrive")
 
 
 @pytest.mark.parametrize("what", RPC_PORT_CASES)
@@ -211,7 +213,8 @@ async def test_client_frees_buffers_when_server_dies_mid_message(client, is_fram
     try:
         await wait_for_aborts(truncating, 1)
         with gc_disabled():
-            before, aborted = tracemalloc.get_traced_memory()[0], truncating.aborted
+            before = tracemalloc.get_traced_memory()[0]
+            aborted = truncating.aborted
             await wait_for_aborts(truncating, aborted + CONNECTIONS)
             await wait_until_memory_is_freed(before)
     finally:

@@ -8,7 +8,8 @@ from flashblocks.actors.links.deadlines import Deadlines
 
 
 async def test_short_deadline_expires_before_an_earlier_long_one():
-    loop, deadlines = asyncio.get_running_loop(), Deadlines()
+    loop = asyncio.get_running_loop()
+    deadlines = Deadlines()
     slow = loop.create_future()
     waiting = asyncio.create_task(deadlines.wait(slow, loop.time() + 1_000))
     await asyncio.sleep(0)
@@ -19,8 +20,10 @@ async def test_short_deadline_expires_before_an_earlier_long_one():
 
 
 async def test_timer_of_completed_future_does_not_affect_later_deadlines():
-    loop, deadlines = asyncio.get_running_loop(), Deadlines()
-    quick, due = loop.create_future(), loop.time() + 0.05
+    loop = asyncio.get_running_loop()
+    deadlines = Deadlines()
+    quick = loop.create_future()
+    due = loop.time() + 0.05
     quick.set_result(1)
     await deadlines.wait(quick, loop.time() + 0.01)
     with pytest.raises(TimeoutError):

@@ -124,14 +124,15 @@ async def test_controls_require_a_token_off_loopback(tmp_path: Path) -> None:
     page = Page(Settings(name="page-0", host="0.0.0.0", port=0, **paths), structlog.get_logger())
     await page.start()
     url = f"http://127.0.0.1:{page.server.port}"
-    anonymous, operators = RpcClient(url), RpcClient(url, jwt_secret=secret)
+    anonymous = RpcClient(url)
+    operators = RpcClient(url, jwt_secret=secret)
     try:
         with pytest.raises(RpcRejected, match="for operators"):
             await anonymous.call("page_load")
         for method, arguments in (("page_press", ("kill", "sequencer-9")), ("page_drill", ("kill",))):
             with pytest.raises(RpcRejected, match="for operators"):
                 await anonymous.call(method, *arguments)
-            with pytest.raises(RpcRejected, match=r"nothing of that name|no drill named"):
+            with pytest.raises(RpcRejected, match=r"no running component|no drill named"):
                 await operators.call(method, *arguments)
     finally:
         await asyncio.gather(anonymous.close(), operators.close())
@@ -156,7 +157,7 @@ async def test_forwards_only_read_only_calls_to_the_node(tmp_path: Path) -> None
         with pytest.raises(RpcRejected, match="does not exist"):
             await client.call("eth_getNothing")  # the node's error is passed through
         for name in names[1:]:
-            with pytest.raises(RpcRejected, match="does not pass"):
+            with pytest.raises(RpcRejected, match="does not forward"):
                 await client.call(name, "0x01")
     finally:
         await client.close()
@@ -165,7 +166,8 @@ async def test_forwards_only_read_only_calls_to_the_node(tmp_path: Path) -> None
 
 
 async def test_survives_missing_endpoints_file(page: Page) -> None:
-    path, away = page.settings.endpoints_path, page.settings.endpoints_path + ".away"
+    path = page.settings.endpoints_path
+    away = page.settings.endpoints_path + ".away"
     os.rename(path, away)
     async with aiohttp.ClientSession() as session, session.ws_connect(page.server.url + "/ws") as websocket:
         await websocket.send_json(FOLLOW)

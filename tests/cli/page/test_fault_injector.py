@@ -77,8 +77,8 @@ async def test_close_resumes_stopped_processes(processes: dict[str, subprocess.P
     ("kind", "who", "text"),
     [
         ("melt", "sequencer-0", "melt: choose from kill"),
-        ("kill", "sequencer-7", "nothing of that name runs"),
-        ("kill", "sequencer-0/conductor", "nothing of that name runs"),
+        ("kill", "sequencer-7", "no running component"),
+        ("kill", "sequencer-0/conductor", "no running component"),
         ("transfer", "proxy-0", "no such group"),
         ("partition", "sequencer-0", "nft"),
     ],

@@ -18,10 +18,10 @@ GOOD = {"role": "leader", "health": "healthy"}
     [
         (HEALTHY, 7, GOOD, (HEALTHY, "leader healthy")),
         (HEALTHY, 7, {"health": "no_builder"}, (UNHEALTHY, "no_builder")),
-        (HEALTHY, 7, {"component": "builder"}, (HEALTHY, "serves")),
-        (HEALTHY, 7, None, (UNHEALTHY, "does not answer")),
+        (HEALTHY, 7, {"component": "builder"}, (HEALTHY, "serving")),
+        (HEALTHY, 7, None, (UNHEALTHY, "not responding")),
         (HEALTHY, 6, GOOD, (STARTING, "starting")),  # the status came from the previous process
-        (HUNG, 7, GOOD, (HUNG, "stopped")),
+        (HUNG, 7, GOOD, (HUNG, "suspended")),
         (DOWN, 7, GOOD, (DOWN, "no such process")),
     ],
 )

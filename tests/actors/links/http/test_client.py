@@ -32,7 +32,9 @@ def test_only_plain_http_ip_urls_use_the_direct_client(url: str, expected: tuple
 @asynccontextmanager
 async def server(responses: Sequence[bytes], piece_bytes: int = 1 << 20, *, ends: bool = False) -> AsyncIterator[tuple]:
     """Serve `responses` in order across all connections; yield a client, the requests and the connections."""
-    left, requests, connections = iter(responses), [], []
+    left = iter(responses)
+    requests = []
+    connections = []
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         connections.append(writer)
@@ -135,7 +137,7 @@ async def test_concurrent_requests_respect_the_connection_limit() -> None:
 
 async def test_rejects_header_with_line_break() -> None:
     async with server([PLAIN]) as (client, requests, _):
-        with pytest.raises(ValueError, match="one line"):
+        with pytest.raises(ValueError, match="line break"):
             await client.request("GET", "/", {"a": "b\r\nc: d"}, b"", 1.0, 1)
     assert not requests
 

@@ -186,10 +186,10 @@ async def test_call_completes_after_client_disconnects():
     await server.start()
     _, writer = await asyncio.open_connection("127.0.0.1", server.port)
     writer.write(request(orjson.dumps({"jsonrpc": "2.0", "id": 1, "method": "work"})))
-    await until(lambda: server._limiter._handler_tasks, "it has begun")
+    await until(lambda: server._limiter._handler_tasks, "the call has started")
     writer.transport.abort()
     await done.wait()
-    await until(lambda: not server._limiter._handler_tasks, "nothing is left of it")
+    await until(lambda: not server._limiter._handler_tasks, "the handler task has finished")
     await server.close()
 
 

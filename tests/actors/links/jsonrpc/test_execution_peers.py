@@ -25,10 +25,10 @@ class FakeExecutionClient:
             self.calls += 1
             return name
 
-        async def refuse() -> Any:
+        async def reject() -> Any:
             raise RpcError(-39001, "no such block")
 
-        self.server = RpcServer("127.0.0.1", 0, {"who": who, "refuse": refuse}, name=name, log=structlog.get_logger())
+        self.server = RpcServer("127.0.0.1", 0, {"who": who, "reject": reject}, name=name, log=structlog.get_logger())
 
 
 @pytest.fixture
@@ -66,7 +66,7 @@ async def test_distinguishes_rejection_from_no_response(
     peers: ExecutionPeers, clients: list[FakeExecutionClient]
 ) -> None:
     with pytest.raises(RpcRejected) as rejected:
-        await peers.call("refuse")
+        await peers.call("reject")
     assert rejected.value.code == -39001
     for client in clients:
         await client.server.close()
@@ -79,7 +79,7 @@ async def test_distinguishes_rejection_from_no_response(
 async def test_batch_returns_a_result_or_error_per_call(
     peers: ExecutionPeers, clients: list[FakeExecutionClient]
 ) -> None:
-    answers = await call_batch(peers.client(clients[0].server.url), [("who", ()), ("refuse", ()), ("nothing", ())])
+    answers = await call_batch(peers.client(clients[0].server.url), [("who", ()), ("reject", ()), ("nothing", ())])
     assert answers[0] == ("a", None)
     codes = [answer[1]["code"] for answer in answers[1:] if answer is not None and answer[1] is not None]
     assert codes == [-39001, -32601]

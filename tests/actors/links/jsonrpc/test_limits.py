@@ -52,12 +52,12 @@ async def test_response_size_limit_rejects_the_rest_of_a_batch():
 async def test_one_address_cannot_take_every_connection():
     server = await serve({"add": add}, connections_max=6, connections_per_ip_max=4, idle_s_max=0.3)
     idle = [await asyncio.open_connection("127.0.0.1", server.port) for _ in range(5)]
-    assert await idle[4][0].read() == b"", "the fifth is cut off at once"
+    assert await idle[4][0].read() == b"", "the fifth connection must be aborted immediately"
     other_ip = await asyncio.open_connection("127.0.0.1", server.port, local_addr=("127.0.0.2", 0))
     other_ip[1].write(b"GET /livez HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n")
     assert (await other_ip[0].readline()).startswith(b"HTTP/1.1 200")
     idle[0][1].write(b"POST / HTTP/1.1\r\nHost: a")  # an incomplete request
-    assert await idle[0][0].read() == b"", "who asks nothing is sent away"
+    assert await idle[0][0].read() == b"", "a connection without a complete request must be closed"
     async with aiohttp.ClientSession() as session, session.get(server.url + "/livez") as answer:
         assert answer.status == 200
     for _, writer in (*idle, other_ip):
@@ -93,7 +93,7 @@ LARGE_RESULT_CALL = b'{"jsonrpc":"2.0","id":1,"method":"much"}'
 async def test_unread_response_times_out():
     server = await serve({"much": large_result}, answer_s_max=0.1)
     reader, writer = await request_without_reading(server, LARGE_RESULT_CALL)
-    await until(lambda: not server._response_budget.size_bytes, "it is given up")
+    await until(lambda: not server._response_budget.size_bytes, "the unread response is dropped")
     with pytest.raises((asyncio.IncompleteReadError, ConnectionError)):
         await reader.readexactly(20_000_000)
     writer.close()
@@ -144,7 +144,10 @@ async def test_batch_timeout_rejects_remaining_calls():
 
 
 async def test_websocket_applies_backpressure_at_the_concurrency_limit():
-    running, peak, full, release = 0, 0, asyncio.Event(), asyncio.Event()
+    running = 0
+    peak = 0
+    full = asyncio.Event()
+    release = asyncio.Event()
 
     async def slow():
         nonlocal running, peak
@@ -205,7 +208,7 @@ async def test_partial_websocket_message_is_budgeted_and_times_out():
             while not opened._writer.transport.is_closing():
                 write(b"\x89\x80" + bytes(4))
                 await asyncio.sleep(0.05)
-            await until(lambda: server._request_budget.size_bytes == 0, "its weight is given back")
+            await until(lambda: server._request_budget.size_bytes == 0, "the reservation is released")
     await server.close()
 
 

@@ -49,7 +49,7 @@ async def test_foreign_origin_is_not_treated_as_local() -> None:
             assert await client.call("conductor_pause", headers={"Origin": origin}) == "done"
         for origin in ("https://evil.example", "null", "http://localhost.evil", "http://127.0.0.1.evil", "x", ""):
             assert await client.call("conductor_leader", headers={"Origin": origin}) == "done"
-            with pytest.raises(RpcRejected, match="not for a web page"):
+            with pytest.raises(RpcRejected, match="calls from a web page are not allowed"):
                 await client.call("conductor_pause", headers={"Origin": origin})
 
 

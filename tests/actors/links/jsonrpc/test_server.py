@@ -43,7 +43,7 @@ async def subscribe(session, kind):
 
 @pytest.fixture
 async def server():
-    methods = {"add": add, "fail": fail, "refuse": reject}
+    methods = {"add": add, "fail": fail, "reject": reject}
     server = RpcServer("127.0.0.1", 0, methods, name="test", log=LOG, session_methods={"subscribe": subscribe})
     await server.start()
     yield server
@@ -68,7 +68,7 @@ async def test_call_returns_result(client):
 
 async def test_rpc_error_carries_code_and_data(client):
     with pytest.raises(RpcRejected) as caught:
-        await client.call("refuse")
+        await client.call("reject")
     assert (caught.value.code, caught.value.message, caught.value.data) == (-32000, "nonce too low", {"nonce": 3})
 
 
@@ -208,7 +208,7 @@ class DisconnectingEndpoint:
         request.transport.abort()
 
     async def serve(self, websocket, request):
-        raise AssertionError("nobody is there")
+        raise AssertionError("serve() must not be called after a disconnect")
 
 
 async def test_disconnect_before_upgrade_is_not_logged(caplog):
@@ -225,7 +225,9 @@ async def test_disconnect_before_upgrade_is_not_logged(caplog):
 
 
 async def test_adjacent_concurrent_methods_in_a_batch_run_together():
-    running, peak, order = 0, 0, []
+    running = 0
+    peak = 0
+    order = []
 
     async def meet(name):
         nonlocal running, peak
@@ -441,7 +443,8 @@ async def test_malformed_body_gets_a_short_client_error(server, body):
 
 async def test_close_cancels_calls_of_disconnected_clients(monkeypatch):
     monkeypatch.setattr("flashblocks.actors.links.jsonrpc.server.SHUTDOWN_S_MAX", 0.05)
-    called, ended = asyncio.Event(), asyncio.Event()
+    called = asyncio.Event()
+    ended = asyncio.Event()
 
     async def block_forever():
         called.set()

@@ -11,7 +11,8 @@ from flashblocks.wire.flashblock import (
 )
 from flashblocks.wire.frames import FlashblockFrame, build_frame
 
-hash_a, hash_b = b"\xaa" * 32, b"\xbb" * 32
+hash_a = b"\xaa" * 32
+hash_b = b"\xbb" * 32
 
 
 def flashblock_frame(number: int = 7, index: int = 0, transaction: bytes = b"\x02") -> FlashblockFrame:

@@ -17,7 +17,8 @@ from tests.waiting import until
 @pytest.fixture
 async def group_of_three():
     """Yield a broadcast group, its three server connections, and their clients."""
-    group, connections = BroadcastGroup(), []
+    group = BroadcastGroup()
+    connections = []
 
     async def hold(connection):
         connection.transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 65_536)
@@ -29,7 +30,7 @@ async def group_of_three():
     async with serve(hold, "127.0.0.1", 0, compression=None, create_connection=SubscriberConnection) as server:
         url = f"ws://127.0.0.1:{server.sockets[0].getsockname()[1]}"
         readers = [await connect(url, create_connection=LinkClientConnection) for _ in range(3)]
-        await until(lambda: len(group) == 3, "all are there")
+        await until(lambda: len(group) == 3, "all subscribers are connected")
         group.broadcast(binary_message(b"first"))
         assert [await reader.recv() for reader in readers] == [b"first"] * 3
         yield group, connections, readers

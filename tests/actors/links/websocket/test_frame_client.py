@@ -13,7 +13,9 @@ from tests.waiting import until
 async def test_reconnects_and_resumes_from_last_position():
     first = FrameServer("127.0.0.1", 0)
     url = await start_server(first)
-    incoming, changes, last = Inbox(), Inbox(), [(0, 0)]
+    incoming = Inbox()
+    changes = Inbox()
+    last = [(0, 0)]
     client = FrameClient(url, incoming, changes, start=lambda: last[0])
     await client.start()
     await changes.wait_for(1)
@@ -64,7 +66,8 @@ async def test_foreign_stream_messages_are_delivered_raw():
 
 
 async def test_pings_only_after_an_idle_interval(monkeypatch):
-    loop, ahead_s = asyncio.get_running_loop(), []
+    loop = asyncio.get_running_loop()
+    ahead_s = []
     monkeypatch.setattr(loop, "time", lambda real=loop.time: real() + sum(ahead_s))
     async with serve(lambda connection: connection.wait_closed(), "127.0.0.1", 0, ping_interval=None) as server:
         url = f"ws://127.0.0.1:{server.sockets[0].getsockname()[1]}"
@@ -85,10 +88,11 @@ async def test_pings_only_after_an_idle_interval(monkeypatch):
 
 
 async def test_unfragmented_messages_do_not_overtake_fragmented_ones():
-    sent, received = ["a", ["b", "c"], "d", "ü", b"e", [b"f", b"g"], b"h"], []
+    sent = ["a", ["b", "c"], "d", "ü", b"e", [b"f", b"g"], b"h"]
+    received = []
 
     async def send_messages(connection):
-        await until(lambda: client.connected, "the client reads")
+        await until(lambda: client.connected, "the client is connected")
         for message in sent:
             await connection.send(message)
         await connection.wait_closed()
@@ -96,6 +100,6 @@ async def test_unfragmented_messages_do_not_overtake_fragmented_ones():
     async with serve(send_messages, "127.0.0.1", 0) as server:
         client = FrameClient(f"ws://127.0.0.1:{server.sockets[0].getsockname()[1]}", print, on_foreign=received.append)
         await client.start()
-        await until(lambda: len(received) == len(sent), "all are heard")
+        await until(lambda: len(received) == len(sent), "all messages are received")
         await client.close()
     assert received == ["a", "bc", "d", "ü", b"e", b"fg", b"h"]

@@ -38,7 +38,9 @@ async def get(server, path):
 
 
 async def test_frames_travel_both_ways_unchanged():
-    received_frames, peer_changes, changes = Inbox(), Inbox(), Inbox()
+    received_frames = Inbox()
+    peer_changes = Inbox()
+    changes = Inbox()
     server = FrameServer(
         "127.0.0.1", 0, on_frame=lambda peer, frame: received_frames(frame), on_peer=lambda p, up: peer_changes(up)
     )
@@ -68,7 +70,7 @@ async def test_subscriber_without_subprotocol_gets_only_flashblock_json():
         text = await listener.recv()
         assert isinstance(text, str)
         assert text.encode() == encode_json(decode_body(frame.body))
-        await listener.send("listeners have nothing to say")
+        await listener.send("this message is ignored")
         server.publish(flashblock_frame(index=1))
         assert orjson.loads(await listener.recv())["index"] == 1
     await server.close()
@@ -259,7 +261,8 @@ def test_frame_encoding_round_trips():
 
 
 async def test_frame_subprotocol_requires_a_valid_token():
-    secret, received_frames = secrets.token_bytes(32), Inbox()
+    secret = secrets.token_bytes(32)
+    received_frames = Inbox()
     server = FrameServer("127.0.0.1", 0, on_frame=lambda peer, frame: received_frames(frame), secret=secret)
     url = await start_server(server)
     for headers in ({}, bearer_header(secrets.token_bytes(32), time.time()), bearer_header(secret, time.time() - 61)):
@@ -309,7 +312,7 @@ async def test_oldest_pending_handshakes_are_evicted_at_the_limit(monkeypatch):
     async with connect(f"ws://127.0.0.1:{port}/ws", proxy=None):
         for reader, _ in silent[:3]:
             async with asyncio.timeout(HANDSHAKE_TIMEOUT_S / 2):
-                assert await reader.read() == b"", "the oldest make room"
+                assert await reader.read() == b"", "the oldest pending handshakes must be evicted"
         assert not silent[-1][0].at_eof()
     for _, writer in silent:
         writer.close()

@@ -26,7 +26,9 @@ class ForeignServer:
 
 
 async def test_falls_back_to_tcp_and_tolerates_idle_disconnects() -> None:
-    foreign, changes, down = ForeignServer(), [], asyncio.Event()
+    foreign = ForeignServer()
+    changes = []
+    down = asyncio.Event()
 
     def on_change(up: bool) -> None:
         changes.append(up)

@@ -169,7 +169,8 @@ async def test_raises_on_permanent_rejection_and_retries_when_busy():
 @pytest.mark.parametrize("receipts", [True, False])
 @pytest.mark.parametrize("spelling", [bytes, lambda raw: "0x" + raw.hex()])
 async def test_preconfirmed_finds_past_and_future_transactions(receipts, spelling):
-    early, late = b"\x02early", b"\x02late"
+    early = b"\x02early"
+    late = b"\x02late"
     kept = [frame(6, 1, transactions=(b"\x02", early), receipts=receipts), frame(7, 0)]
     async with FakeProxy(kept) as proxy:
         found = await preconfirmed(proxy.url, spelling(keccak256(early)), 5)

@@ -156,7 +156,7 @@ async def test_link_loss_fails_in_flight_transactions_and_reconnects() -> None:
         with pytest.raises(RpcNoResponse, match="link lost"):
             await asyncio.wait_for(pending, 10)
         await sender.expect_link(False)
-        with pytest.raises(RpcNoResponse, match="no link"):
+        with pytest.raises(RpcNoResponse, match="link is down"):
             sender.client.forward([outgoing()])
         again = await start_server(Receiver(), port=server.port)
         await sender.expect_link(True)
@@ -173,7 +173,7 @@ async def test_a_peer_without_the_path_is_never_connected() -> None:
     assert rejected.value.status == 404
     async with Sender(server.url) as sender:
         assert not sender.client.connected
-        with pytest.raises(RpcNoResponse, match="no link"):
+        with pytest.raises(RpcNoResponse, match="link is down"):
             sender.client.forward([outgoing()])
     await server.close()
 

@@ -1,26 +1,26 @@
-// Small parts of the explorer's views.
+// Small components and hooks shared by the explorer's views.
 
 import { html, useEffect, useState } from './vendor/preact.js';
-import { NAMES, call, spelled } from './decode.js';
+import { NAMES, call, checksummed } from './decode.js';
 
-const AGAIN_MS = 700;
+const POLL_INTERVAL_MS = 700;
 
-/** [value, error] of a promise that is made anew when *on* changes, and again while *again(value)* says so. */
-export function usePromise(make, on, again = () => false) {
+/** Return [value, error] of `load()`. Reload when `dependencies` change, and poll while `shouldPoll(value)` is true. */
+export function usePromise(load, dependencies, shouldPoll = () => false) {
   const [state, setState] = useState([null, '']);
   useEffect(() => {
-    let gone = false;
-    const ask = async () => {
+    let cancelled = false;
+    const refresh = async () => {
       try {
-        const value = await make();
-        if (gone) return;
+        const value = await load();
+        if (cancelled) return;
         setState([value, '']);
-        if (again(value)) setTimeout(() => gone || ask(), AGAIN_MS);
-      } catch (reason) { if (!gone) setState([null, reason.message]); }
+        if (shouldPoll(value)) setTimeout(() => cancelled || refresh(), POLL_INTERVAL_MS);
+      } catch (reason) { if (!cancelled) setState([null, reason.message]); }
     };
-    ask();
-    return () => { gone = true; };
-  }, on);
+    refresh();
+    return () => { cancelled = true; };
+  }, dependencies);
   return state;
 }
 
@@ -32,12 +32,12 @@ export function Hash({ value, whole, plain }) {
 }
 
 export function Name({ address, self }) {
-  const written = spelled(address);
-  const name = NAMES[address.toLowerCase()] ?? short(written);
-  return address.toLowerCase() === self?.toLowerCase() ? html`<span title=${written}>${name}</span>` : html`<a href=${`/address/${written}`} title=${written}>${name}</a>`;
+  const formatted = checksummed(address);
+  const name = NAMES[address.toLowerCase()] ?? short(formatted);
+  return address.toLowerCase() === self?.toLowerCase() ? html`<span title=${formatted}>${name}</span>` : html`<a href=${`/address/${formatted}`} title=${formatted}>${name}</a>`;
 }
 
-export function Facts({ of }) {
+export function Properties({ of }) {
   return html`<dl class="table">${Object.entries(of).filter(([, value]) => value).map(([name, value]) => html`<dt key=${name}>${name}</dt><dd>${value}</dd>`)}</dl>`;
 }
 
@@ -47,13 +47,13 @@ export function Value({ value }) {
 }
 
 export function Decoded({ input, short: isShort, known = call(input) }) {
-  if (!input || input === '0x') return isShort ? 'transfer of ETH' : null;
+  if (!input || input === '0x') return isShort ? 'ETH transfer' : null;
   if (!known) return isShort ? html`<code>${input.slice(0, 10)}</code>` : html`<code class="long">${input}</code>`;
   if (isShort) return known.name;
-  return html`<strong>${known.name}</strong>${known.values.length > 0 && html`<${Facts} of=${Object.fromEntries(known.values.map(([name, value]) => [name, html`<${Value} value=${value} />`]))} />`}`;
+  return html`<strong>${known.name}</strong>${known.values.length > 0 && html`<${Properties} of=${Object.fromEntries(known.values.map(([name, value]) => [name, html`<${Value} value=${value} />`]))} />`}`;
 }
 
-/** The question behind a view, for a terminal or a program. */
+/** Buttons that copy the view's RPC request as a curl, cast or viem snippet. */
 export function Copy({ url, method, params, cast, viem }) {
   const [shown, setShown] = useState('');
   if (!url) return null;

@@ -1,11 +1,11 @@
-// Numbers, times and names as people read them.
+// Formatting of numbers, times and component states for display.
 
 export const count = (value) => value.toLocaleString('en');
 export const ms = (seconds) => (seconds >= 10 ? `${seconds.toFixed(0)} s` : seconds >= 1 ? `${seconds.toFixed(1)} s` : `${Math.round(seconds * 1000)} ms`);
 export const clock = (at) => new Date(at * 1000).toLocaleTimeString('en-GB');
 export const gas = (value) => (value >= 1e6 ? `${(value / 1e6).toFixed(1)} M` : value >= 1e3 ? `${(value / 1e3).toFixed(0)} k` : `${value}`);
 const UNITS = [[86400, 'd'], [3600, 'h'], [60, 'min'], [0, 's']];
-/** How long ago a time in seconds was, in its largest unit. */
+/** Format the time since `at` (Unix seconds) in its largest unit. */
 export const ago = (at, now = Date.now() / 1000) => {
   const passed = Math.max(0, now - at);
   const [size, unit] = UNITS.find(([from]) => passed >= from);
@@ -14,9 +14,9 @@ export const ago = (at, now = Date.now() / 1000) => {
 export const plural = (number, word) => `${count(number)} ${word}${number === 1 ? '' : 's'}`;
 
 export const STATES = {
-  well: { glyph: '✓', text: 'well' },
-  unwell: { glyph: '!', text: 'not well' },
-  hung: { glyph: '‖', text: 'stopped' },
-  down: { glyph: '✕', text: 'dead' },
+  well: { glyph: '✓', text: 'healthy' },
+  unwell: { glyph: '!', text: 'unhealthy' },
+  hung: { glyph: '‖', text: 'suspended' },
+  down: { glyph: '✕', text: 'down' },
   starting: { glyph: '↻', text: 'starting' },
 };

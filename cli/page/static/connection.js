@@ -1,14 +1,14 @@
-// The page's one connection: JSON-RPC over a WebSocket of its own server, opened again when it is lost.
+// The page's JSON-RPC connection to its server over WebSocket, with automatic reconnection.
 
 import { token } from './token.js';
 
 const RETRY_MS = 500;
 
-export class Link {
+export class Connection {
   constructor(onEvent, onChange) {
     this.onEvent = onEvent;
-    this.onChange = onChange; // told whether it is open
-    this.waiting = new Map();
+    this.onChange = onChange; // called with true on connect and false on disconnect
+    this.pending = new Map();
     this.id = 0;
     this.open();
   }
@@ -20,8 +20,8 @@ export class Link {
     });
     socket.onmessage = (message) => this.receive(JSON.parse(message.data));
     socket.onclose = () => {
-      for (const { reject } of this.waiting.values()) reject(new Error('the connection to the page’s server was lost'));
-      this.waiting.clear();
+      for (const { reject } of this.pending.values()) reject(new Error('the connection to the page’s server was lost'));
+      this.pending.clear();
       this.onChange(false);
       setTimeout(() => this.open(), RETRY_MS);
     };
@@ -29,17 +29,17 @@ export class Link {
 
   receive(message) {
     if (message.method === 'page_event') return this.onEvent(message.params);
-    const caller = this.waiting.get(message.id);
-    this.waiting.delete(message.id);
+    const caller = this.pending.get(message.id);
+    this.pending.delete(message.id);
     if (message.error) caller?.reject(Object.assign(new Error(message.error.message), { data: message.error.data }));
     else caller?.resolve(message.result);
   }
 
-  /** A button: over HTTP, because only there a browser can show the cluster's token, which is asked for beyond loopback. */
-  async press(method, ...params) {
+  /** Call a state-changing method. Uses HTTP because it needs a JWT off loopback, and browser WebSockets cannot send one. */
+  async command(method, ...params) {
     const headers = { 'Content-Type': 'application/json' };
-    if (this.wantsToken) {
-      this.secret ||= prompt('This page is not on loopback. The cluster’s token (the content of its jwt.hex):') ?? '';
+    if (this.needsToken) {
+      this.secret ||= prompt('Remote access requires the cluster’s JWT secret (the content of its jwt.hex):') ?? '';
       headers.Authorization = `Bearer ${token(this.secret.trim())}`;
     }
     const response = await fetch('/', { method: 'POST', headers, body: JSON.stringify({ jsonrpc: '2.0', id: 1, method, params }) });
@@ -55,8 +55,8 @@ export class Link {
   async call(method, ...params) {
     const socket = await this.ready;
     const id = ++this.id;
-    const answer = new Promise((resolve, reject) => this.waiting.set(id, { resolve, reject }));
+    const response = new Promise((resolve, reject) => this.pending.set(id, { resolve, reject }));
     socket.send(JSON.stringify({ jsonrpc: '2.0', id, method, params }));
-    return answer;
+    return response;
   }
 }

@@ -1,0 +1,79 @@
+// Fault injection controls for a component, a group or the leader, and the drills available on this cluster.
+
+import { html, useEffect, useRef, useState } from './vendor/preact.js';
+import { STATES } from './format.js';
+
+const LEADER_FAULTS = [
+  ['kill', 'leader/conductor', 'Kill the leader'],
+  ['kill', 'leader', 'Kill the leader’s group'],
+  ['hang', 'leader', 'Suspend the leader’s group'],
+  ['partition', 'leader', 'Partition the leader’s group'],
+  ['transfer', 'leader', 'Transfer leadership'],
+];
+const FAULT_LABELS = { kill: 'Kill', hang: 'Suspend', restart: 'Restart' };
+const GROUP_FAULT_LABELS = { partition: 'Partition this group', transfer: 'Make this group the leader', transferAway: 'Transfer leadership' };
+
+export function FaultControls({ page, model }) {
+  const [error, setError] = useState('');
+  const inject = async (kind, selector) => {
+    try { setError(''); await page.connection.command('page_press', kind, selector); } catch (reason) { setError(`${kind} ${selector}: ${reason.message}`); }
+  };
+  const button = (kind) => page.buttons.find((each) => each.kind === kind);
+  return html`<section class="card"><div class="row"><h2>Inject a fault</h2>
+      <span class="soft">and watch that no preconfirmation is lost</span></div>
+    <div class="fault-buttons">${LEADER_FAULTS.map(([kind, selector, text]) => {
+      const { text: what, missing } = button(kind);
+      return html`<button class="fault-button" disabled=${Boolean(missing)} title=${missing ?? ''} onClick=${() => inject(kind, selector)}>
+        <strong>${text}</strong><small>${missing ? 'unavailable: requires root and nft' : what}</small></button>`;
+    })}</div>
+    ${error && html`<p class="bad" role="alert">${error}</p>`}
+    <${Drills} page=${page} model=${model} />
+  </section>`;
+}
+
+function Drills({ page, model }) {
+  const [chosen, setChosen] = useState(page.drills[0]?.name);
+  const [error, setError] = useState('');
+  const drill = page.drills.find((each) => each.name === chosen);
+  const { drill: progress } = model;
+  const run = async () => {
+    try { setError(''); await page.connection.command('page_drill', chosen); } catch (reason) { setError(reason.message); }
+  };
+  if (!drill) return null;
+  return html`<div class="drills">
+    <label>Or run a full drill, with load and guarantee checks:
+      <select value=${chosen} onChange=${(event) => setChosen(event.target.value)}>
+        ${page.drills.map(({ name, slow }) => html`<option key=${name} value=${name}>${name}${slow ? ' (slow)' : ''}</option>`)}</select></label>
+    <button class="quiet" disabled=${progress?.state === 'runs'} onClick=${run}>run drill</button>
+    <span class="soft small">${drill.title}. The stream ${drill.expects}.</span>
+    ${error && html`<p class="bad" role="alert">${error}</p>`}
+    ${progress && html`<p class="progress" role="status"><strong>${progress.name}</strong> <span class=${`badge ${progress.state}`}>${{ pass: '✓ passed', fail: '✕ failed', runs: '… running', 'given up': 'aborted' }[progress.state] ?? progress.state}</span>
+      ${progress.text} ${progress.kept && html`<a href=${`/replay/${progress.kept}`}>view replay</a>`}</p>`}
+  </div>`;
+}
+
+/** Dialog with the faults for one component and its group. Escape closes it. */
+export function ComponentMenu({ page, model, name, onClose }) {
+  const dialog = useRef();
+  const [error, setError] = useState('');
+  useEffect(() => dialog.current.showModal(), []);
+  const [group, component] = name.split('/');
+  const isGroup = group in model.cluster.groups;
+  const inject = async (kind, selector) => {
+    try { await page.connection.command('page_press', kind, selector); onClose(); } catch (reason) { setError(reason.message); }
+  };
+  const title = (kind, selector) => {
+    if (FAULT_LABELS[kind]) return `${FAULT_LABELS[kind]} ${selector.includes('/') ? component : 'the whole group'}`;
+    return GROUP_FAULT_LABELS[kind === 'transfer' && group === model.leader() ? 'transferAway' : kind];
+  };
+  const buttonsFor = (includeGroupFaults, selector) => page.buttons.filter((each) => includeGroupFaults || !each.of_groups).map(({ kind, text, missing }) => html`
+    <button class="fault-button" disabled=${Boolean(missing)} title=${missing ?? ''} onClick=${() => inject(kind, selector)}><strong>${title(kind, selector)}</strong><small>${missing ?? text}</small></button>`);
+  const { state, words } = model.components.get(name) ?? {};
+  return html`<dialog ref=${dialog} onClose=${onClose} onClick=${(event) => event.target === dialog.current && onClose()}>
+    <div class="row"><h2>${name}</h2><button class="quiet" onClick=${onClose}>close</button></div>
+    <p class="soft">${STATES[state]?.text}: ${words}</p>
+    <div class="fault-buttons">${buttonsFor(false, name)}</div>
+    ${isGroup && html`<h3>${group}</h3><div class="fault-buttons">${buttonsFor(true, group)}</div>`}
+    ${error && html`<p class="bad" role="alert">${error}</p>`}
+  </dialog>`;
+}

@@ -1,0 +1,43 @@
+// The event feed: notable events as text, newest first. Entries stay after they scroll off the timeline.
+
+import { html, useState } from './vendor/preact.js';
+import { Strip, sizeOf } from './blocks.js';
+import { STATES, clock, count, ms } from './format.js';
+
+const DESCRIBE = {
+  failover(model, entry) {
+    const [before, after] = [entry.before, entry.epoch].map((epoch) => model.groupOf.get(epoch) ?? `epoch ${epoch}`);
+    const block = model.blocks.get(entry.number);
+    return {
+      glyph: '⇄',
+      text: html`<strong>${after} became leader</strong> in epoch ${entry.epoch}, replacing ${before}.
+        ${entry.within ? ` Block ${count(entry.number)} continued at flashblock ${entry.index}` : ` It started with block ${count(entry.number)}`}, <strong>${ms(entry.idleS)}</strong> after the previous flashblock.`,
+      more: entry.within && block && html`<${Strip} model=${model} block=${block} size=${sizeOf(model, block)} />`,
+    };
+  },
+  stall: (model, entry) => ({ glyph: '…', text: `No flashblock for ${ms(entry.idleS)}, until ${count(entry.number)}/${entry.index}.` }),
+  gap: (model, entry) => ({ glyph: '✕', bad: true, text: `Flashblocks ${entry.index_from}–${entry.index_to} of block ${count(entry.number)} are unavailable.` }),
+  rewound: (model, entry) => ({ glyph: '↶', text: `The chain was rewound to block ${count(entry.number)}: ${entry.reason || 'no reason given'}.` }),
+  component: (model, entry) => ({
+    glyph: STATES[entry.state].glyph,
+    text: `${entry.name} is ${entry.state === 'well' ? 'healthy again' : STATES[entry.state].text}.`,
+  }),
+  fault: (model, entry) => ({ glyph: '☞', text: html`<strong>${entry.text}</strong>` }),
+  violation: (model, entry) => ({ glyph: '✕', bad: true, text: html`<strong>Guarantee ${entry.number} was violated:</strong> ${entry.text}` }),
+};
+
+const SHOWN_MAX = 12;
+
+export function EventFeed({ model }) {
+  const [all, setAll] = useState(false);
+  const feed = model.feed.slice(all ? 0 : -SHOWN_MAX).reverse();
+  return html`<section class="card feed"><h2>Events</h2>
+    ${!feed.length && html`<p class="soft">No events yet. Kill the leader to see how long the failover takes.</p>`}
+    <ol>${feed.map((entry) => {
+      const { glyph, text, more, bad } = DESCRIBE[entry.kind](model, entry);
+      return html`<li key=${`${entry.kind}${entry.at}${entry.name ?? ''}`} class=${bad ? 'bad' : entry.kind}>
+        <time>${clock(entry.at)}</time><i aria-hidden="true">${glyph}</i><span>${text} ${more}</span></li>`;
+    })}</ol>
+    ${model.feed.length > SHOWN_MAX && html`<button class="quiet" onClick=${() => setAll(!all)}>${all ? 'show only the newest' : `show all ${model.feed.length} from the last ten minutes`}</button>`}
+  </section>`;
+}

@@ -1,0 +1,29 @@
+// Status indicators for the cluster's guarantees: holding or violated, and since when.
+
+import { html } from './vendor/preact.js';
+import { clock } from './format.js';
+
+const GUARANTEES = {
+  1: ['no equivocation', 'Each flashblock has one content, across all leaders.'],
+  2: ['no preconfirmation lost', 'Every published flashblock is in the sealed block, in the same order.'],
+  3: ['one block per height', 'Every group and node has the same sealed block.'],
+  4: ['no stale leader publishes', 'A deposed leader publishes nothing once its successor has claimed a new epoch.'],
+  5: ['in order, exactly once', 'Subscribers see every index once and in order, or are notified of a gap.'],
+  6: ['pending never null or stale', 'The pending block falls back to latest instead of serving stale data.'],
+  7: ['block production continues', 'Losing a builder or any other component costs no block while a quorum is alive.'],
+  8: ['bad input changes nothing', 'Invalid input gets a protocol error, never an internal error.'],
+};
+
+export function Guarantees({ model }) {
+  const reported = [...model.guarantees.values()];
+  const violated = reported.filter((each) => !each.kept);
+  const since = Math.max(0, ...reported.map((each) => each.at));
+  return html`<section aria-label="Guarantees" class="guarantees">
+    <p class="soft small">${!reported.length ? 'Guarantees: not checked yet' : violated.length ? html`<strong class="bad">${violated.length} of ${reported.length} guarantees violated</strong>` : `All guarantees have held since ${clock(since)}`}</p>
+    ${Object.entries(GUARANTEES).map(([number, [name, text]]) => {
+      const status = model.guarantees.get(+number);
+      const state = !status ? 'unknown' : status.kept ? 'holding' : 'violated';
+      return html`<span key=${number} class=${`guarantee ${state}`} title=${text}><i aria-hidden="true">${{ holding: '✓', violated: '✕', unknown: '·' }[state]}</i>
+        <span>${name}${state === 'violated' && html`<small>since ${clock(status.at)}: ${status.text}</small>`}</span></span>`;
+    })}</section>`;
+}

@@ -1,0 +1,131 @@
+// The cluster's state and recent history, built from the server's events, live or replayed. Uses no clock and no DOM.
+
+const RETENTION_S = 600;
+const BLOCKS_MAX = 3000; // enough for the retention period with 200 ms blocks
+const STALL_S = 1; // a longer pause between flashblocks is reported as a stall
+const BACKLOG_S = 0.5; // a proxy first sends its backlog of the open block in one burst
+
+export class ClusterModel {
+  constructor(cluster) {
+    this.cluster = cluster;
+    this.blocks = new Map(); // number → { number, cells, gasLimit }
+    this.groupOf = new Map(); // epoch → group
+    this.tenures = []; // { epoch, from, to }
+    this.components = new Map(); // name → { state, words, since }
+    this.outages = []; // { name, state, from, to }
+    this.feed = []; // entries of the event feed, oldest first
+    this.faults = [];
+    this.latencies = [];
+    this.guarantees = new Map();
+    this.pauses = []; // { from, to }: periods without monitoring
+    this.drill = null; // the last drill started from the page
+    this.last = null;
+    this.gaps = 0;
+    this.now = 0;
+    this.streamOpenedAt = -Infinity; // when the stream was opened
+  }
+
+  add(event) {
+    this.now = Math.max(this.now, event.at);
+    this[`on_${event.kind}`]?.(event);
+    this.prune();
+    return this;
+  }
+
+  leader() {
+    return this.last && this.groupOf.get(this.last.epoch);
+  }
+
+  on_flashblock(event) {
+    const { last } = this;
+    if (last && (event.number < last.number || (event.number === last.number && event.index <= last.index))) return;
+    const isLive = last && last.at > this.streamOpenedAt + BACKLOG_S;
+    const cell = { ...event, since: isLive ? event.at - last.at : null };
+    if (!this.blocks.has(event.number)) this.blocks.set(event.number, { number: event.number, cells: [], gasLimit: 0 });
+    const block = this.blocks.get(event.number);
+    block.cells[event.index] = cell;
+    if (event.gas_limit) block.gasLimit = event.gas_limit;
+    else if (!block.gasLimit) block.gasLimit = this.blocks.get(event.number - 1)?.gasLimit ?? 0;
+    const tenure = this.tenures.at(-1);
+    if (!tenure || tenure.epoch !== event.epoch) {
+      if (tenure) tenure.to = last?.at ?? event.at;
+      this.tenures.push({ epoch: event.epoch, from: event.at, to: null });
+      if (isLive) {
+        this.feed.push({
+          at: event.at, kind: 'failover', epoch: event.epoch, before: last.epoch, idleS: cell.since,
+          number: event.number, index: event.index, within: event.index > 0,
+        });
+      }
+    } else if (cell.since > STALL_S) {
+      this.feed.push({ at: event.at, kind: 'stall', idleS: cell.since, number: event.number, index: event.index });
+    }
+    this.last = cell;
+  }
+
+  on_gap(event) {
+    this.gaps += 1;
+    this.feed.push({ ...event, kind: 'gap' });
+  }
+
+  on_rewound(event) {
+    for (const number of [...this.blocks.keys()]) if (number > event.number) this.blocks.delete(number);
+    this.last = null;
+    this.feed.push(event);
+  }
+
+  on_leads(event) {
+    this.groupOf.set(event.epoch, event.group);
+  }
+
+  on_component(event) {
+    const before = this.components.get(event.name);
+    const isDown = event.state === 'down' || event.state === 'hung';
+    const failed = isDown || (event.state !== 'well' && Boolean(before?.failed)); // true from a failure until the component is healthy again
+    if (before?.state !== event.state) {
+      const outage = this.outages.findLast((each) => each.name === event.name && each.to === null);
+      if (outage) outage.to = event.at;
+      if (event.state !== 'well') this.outages.push({ name: event.name, state: event.state, failed, from: event.at, to: null });
+      if (before && (isDown || (before.failed && !failed))) {
+        this.feed.push({ at: event.at, kind: 'component', name: event.name, state: event.state });
+      }
+    }
+    this.components.set(event.name, { state: event.state, words: event.words, failed });
+  }
+
+  on_deed(event) {
+    this.faults = this.faults.filter((fault) => fault.number !== event.number);
+    this.faults.push(event);
+    this.feed.push({ ...event, kind: 'fault' });
+  }
+
+  on_drill(event) {
+    this.drill = event;
+  }
+
+  on_latency(event) {
+    this.latencies.push(event);
+  }
+
+  on_promise(event) {
+    const before = this.guarantees.get(event.number);
+    this.guarantees.set(event.number, event);
+    if (!event.kept && before?.kept !== false) this.feed.push({ ...event, kind: 'violation' });
+  }
+
+  on_watching(event) {
+    if (event.on) {
+      this.streamOpenedAt = event.at;
+      const pause = this.pauses.at(-1);
+      if (pause && pause.to === null) pause.to = event.at;
+    } else this.pauses.push({ from: event.at, to: null });
+  }
+
+  prune() {
+    const old = this.now - RETENTION_S;
+    const isRecent = (each) => (each.to === undefined ? each.at : each.to ?? Infinity) >= old;
+    for (const name of ['tenures', 'outages', 'feed', 'faults', 'latencies', 'pauses']) {
+      if (this[name].length && !isRecent(this[name][0])) this[name] = this[name].filter(isRecent);
+    }
+    if (this.blocks.size > BLOCKS_MAX) this.blocks.delete(this.blocks.keys().next().value);
+  }
+}
