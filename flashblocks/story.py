@@ -29,7 +29,7 @@ CORE_PACKAGES: Final = (
 """Packages whose objects are mutable core state and are copied at the start of a segment."""
 ALLOWED_PACKAGES: Final = (*CORE_PACKAGES, "flashblocks.replicated_state.", "flashblocks.wire.")
 """Packages whose types a story file may name."""
-REQUEST_FIELDS: Final = ("asked", "request")
+REQUEST_FIELDS: Final = ("request",)
 """Names of the event fields that refer to the request being answered."""
 INT_MAX: Final = 2**63 - 1
 
@@ -60,7 +60,10 @@ class Story:
         random: Callable[[], float] = lambda: 0.0,
         omitted_fields: Sequence[str] = (),
     ) -> None:
-        self._core, self._size_of, self._random, self._omitted_fields = core, size_of, random, omitted_fields
+        self._core = core
+        self._size_of = size_of
+        self._random = random
+        self._omitted_fields = omitted_fields
         self._random_values: tuple[float, ...] = ()
         self._segments: list[tuple[Any, list[tuple[Any, ...]]]] = []
         self._steps: list[tuple[Any, ...]] = []
@@ -75,7 +78,9 @@ class Story:
 
     def start_segment(self) -> None:
         """Start a new segment with a copy of the core, dropping all but the previous segment."""
-        self._steps, self._bytes, self.is_full = [], 0, False
+        self._steps = []
+        self._bytes = 0
+        self.is_full = False
         self._segments = [*self._segments[-1:], (_copy(self._core, {}), self._steps)]
 
     def record(self, now: float, event: Any, context: Any, actions: list[Any]) -> None:
@@ -95,7 +100,8 @@ class Story:
         """
         if not self._segments:
             self.start_segment()
-        core, steps = self._segments[0][0], [step for _, steps in self._segments for step in steps]
+        core = self._segments[0][0]
+        steps = [step for _, steps in self._segments for step in steps]
         return _encode_lines(core, steps, clock_offset_s, _Encoder(self._omitted_fields))
 
 
@@ -114,9 +120,10 @@ def read_story(lines: Iterable[bytes | str]) -> tuple[Any, list[Step], float]:
         ValueError: If the lines are not a story file of the supported version.
     """
     decoded: list[Any] = [msgspec.json.decode(line) for line in lines if line.strip()]
-    first, rest = decoded[:1], decoded[1:]
+    first = decoded[:1]
+    rest = decoded[1:]
     if not first or not isinstance(first[0], dict) or first[0].get("version") != VERSION:
-        raise ValueError(f"no story of version {VERSION}")
+        raise ValueError(f"not a story file of version {VERSION}")
     decoder = _Decoder()
     core = decoder.decode(first[0]["core"])
     return core, [Step(*(decoder.decode(part) for part in step)) for step in rest], float(first[0]["ahead_s"])
@@ -292,5 +299,5 @@ def _qualified_name(kind: type) -> str:
 def _resolve_type(name: str) -> Any:
     module, _, kind = name.rpartition(".")
     if not module.startswith(ALLOWED_PACKAGES):
-        raise ValueError(f"a story names {name}")
+        raise ValueError(f"story file names a type outside the allowed packages: {name}")
     return getattr(import_module(module), kind)

@@ -68,7 +68,7 @@ class Channel:
 
     def encrypt(self, message: bytes) -> tuple[bytes, bytes]:
         """Encrypt a message and return (length prefix, ciphertext), to be sent in this order."""
-        assert self._encryptor is not None, "seal before the peer's hello"
+        assert self._encryptor is not None, "cannot encrypt before the peer's hello"
         length = (len(message) + TAG_BYTES).to_bytes(LENGTH_BYTES, "big")
         sealed = self._encryptor.encrypt(self._sent_frames.to_bytes(12, "big"), message, length)
         self._sent_frames += 1
@@ -124,12 +124,12 @@ class Channel:
         """Validate the peer's hello so far, derive the keys once it is complete, and return the bytes consumed."""
         start = bytes(self._buffer[: min(self._filled, len(MAGIC))])
         if start != MAGIC[: len(start)]:
-            raise ChannelError("not a raft link of this version")
+            raise ChannelError("peer does not use this version of the raft link protocol")
         if self._filled < HELLO_BYTES:
             return 0
         peer_nonce = bytes(self._buffer[len(MAGIC) : HELLO_BYTES])
         if peer_nonce == self._nonce:
-            raise ChannelError("the peer reflects our own hello")
+            raise ChannelError("peer echoed this node's hello")
         nonces = (self._nonce, peer_nonce) if self._initiator else (peer_nonce, self._nonce)
         keys = HKDF(SHA256(), 2 * KEY_BYTES, salt=b"".join(nonces), info=self._context).derive(self._secret)
         send_key, receive_key = (
@@ -147,7 +147,7 @@ class Channel:
         length = int.from_bytes(self._buffer[position:start], "big")
         limit = FRAME_BYTES_MAX if self.authenticated else FIRST_FRAME_BYTES_MAX
         if not TAG_BYTES <= length <= limit:
-            raise ChannelError(f"frame of {length} bytes, allowed are {TAG_BYTES} to {limit}")
+            raise ChannelError(f"frame of {length} bytes is outside the allowed range of {TAG_BYTES} to {limit}")
         return start + length
 
     def _decrypt_frame(self, position: int, end: int) -> bytes:
@@ -158,6 +158,6 @@ class Channel:
         try:
             message = self._decryptor.decrypt(nonce, view[start:end], bytes(view[position:start]))
         except InvalidTag as error:
-            raise ChannelError("a frame is not sealed with the cluster's secret") from error
+            raise ChannelError("frame failed authentication: wrong cluster secret or tampered data") from error
         self._received_frames += 1
         return message

@@ -150,7 +150,8 @@ class Journal:
 
     def set_callbacks(self, on_added: Callable[[bytes, int], None], on_truncated: Callable[[int], None]) -> None:
         """Register callbacks: `on_added(command, index)` for new entries, `on_truncated(index)` for truncations."""
-        self._on_added, self._on_truncated = on_added, on_truncated
+        self._on_added = on_added
+        self._on_truncated = on_truncated
 
     def sync(self) -> None:
         """Flush new entries and the vote to disk. Must be called before this member acknowledges them."""
@@ -160,7 +161,8 @@ class Journal:
         for descriptor in self._unsynced:
             os.fdatasync(descriptor)
         self._unsynced.clear()
-        took_s, self._write_time_s = self._write_time_s + time.monotonic() - started_at, 0.0
+        took_s = self._write_time_s + time.monotonic() - started_at
+        self._write_time_s = 0.0
         self._slow_writes = self._slow_writes + 1 if took_s > SLOW_WRITE_S else 0
 
     # PySyncObj's journal interface. Positions count from the log's first entry; indices are Raft indices.
@@ -269,7 +271,7 @@ class Journal:
         except OSError as error:
             raise _to_storage_error(error, self._directory) from error
         if written != needed:
-            raise JournalFull(f"{segment.path} took {written} of {needed} bytes")
+            raise JournalFull(f"short write to {segment.path}: {written} of {needed} bytes")
         segment.end += needed
         self._write_time_s += time.monotonic() - started_at
         self._unsynced.add(self._file)
@@ -317,9 +319,9 @@ class Journal:
         try:
             sequences = [int(path.stem.removeprefix("log-")) for path in paths]
         except ValueError as error:
-            raise JournalDamaged(f"{self._directory} holds a segment that is not ours: {error}") from error
+            raise JournalDamaged(f"{self._directory} contains a segment with an invalid name: {error}") from error
         if sequences and sequences != list(range(sequences[0], sequences[0] + len(sequences))):
-            raise JournalDamaged(f"{self._directory} misses a journal segment: found {sequences}")
+            raise JournalDamaged(f"{self._directory} is missing a journal segment: found {sequences}")
         for path, sequence in zip(paths, sequences, strict=True):
             self._load_segment(path, sequence, last=path == paths[-1])
         if not self._segments:
@@ -424,7 +426,7 @@ def _read_vote(path: Path) -> _Vote | None:
     except FileNotFoundError:
         return None
     if len(data) < 4 or zlib.crc32(data[:-4]).to_bytes(4, "big") != data[-4:]:
-        raise JournalDamaged(f"{path}: checksum does not fit")
+        raise JournalDamaged(f"{path}: checksum mismatch")
     try:
         return msgspec.msgpack.decode(data[:-4].rstrip(b"\0"), type=_Vote)
     except msgspec.MsgspecError as error:

@@ -181,7 +181,8 @@ class Link:
             self.close(str(error))
             return
         if self._waiting_for_keys and self._channel.has_keys:
-            waiting, self._waiting_for_keys = self._waiting_for_keys, []
+            waiting = self._waiting_for_keys
+            self._waiting_for_keys = []
             for message in waiting:
                 self.send(message, self.sent_at)
         for message in messages:

@@ -109,7 +109,7 @@ class Membership:
             MemberChangeRejected: If the change is not allowed.
         """
         if self._entries and self._entries[-1][0] > commit_index:
-            raise MemberChangeRejected("the change before is not committed yet: try again")
+            raise MemberChangeRejected("the previous membership change is not committed yet: try again")
         if change.address is None:
             self._check_removal(change.node, leader_id, connected)
         else:
@@ -119,7 +119,7 @@ class Membership:
         if node not in self.addresses:
             raise MemberChangeRejected(f"{node} is not a member")
         if node == leader_id:
-            raise MemberChangeRejected(f"{node} leads: transfer leadership first")
+            raise MemberChangeRejected(f"{node} is the leader: transfer leadership first")
         remaining = set(self.addresses) - {node}
         if len((connected | {leader_id}) & remaining) * 2 <= len(remaining):
             raise MemberChangeRejected(
@@ -147,5 +147,6 @@ class Membership:
             if address is None:
                 addresses.pop(name, None)
         changed = addresses != self.addresses
-        self.addresses, self.version = addresses, 1 + overlay.count
+        self.addresses = addresses
+        self.version = 1 + overlay.count
         return changed

@@ -120,7 +120,8 @@ class RaftNode:
             raise RuntimeError("the node is already started")
         self._loop = asyncio.get_running_loop()
         self._stop.clear()
-        self._fault, self._disk_full = None, False
+        self._fault = None
+        self._disk_full = False
         self._journal = await asyncio.to_thread(self._open_journal)
         try:
             self._consensus = Consensus(self._settings, self._journal, self)
@@ -144,7 +145,8 @@ class RaftNode:
 
     async def close(self) -> None:
         """Stop the node and release its thread and port; idempotent. Pending proposals get an unknown outcome."""
-        thread, self._thread = self._thread, None
+        thread = self._thread
+        self._thread = None
         if thread is None:
             return
         self._stop.set()  # noticed within a tick; waking the thread could write to a descriptor that it just closed
@@ -166,10 +168,12 @@ class RaftNode:
         if consensus is None or self._loop is None or not self.is_leader:
             return Rejected(RejectionReason.NOT_LEADER, f"leader is {self.leader()}")
         if self._transferring:
-            return Rejected(RejectionReason.TRANSFERRING, "leadership is being handed over")
+            return Rejected(RejectionReason.TRANSFERRING, "a leadership transfer is in progress")
         encoded = encode_command(command)
         if len(encoded) > ENTRY_SIZE_BYTES_MAX:
-            return Rejected(RejectionReason.TOO_LARGE, f"{len(encoded)} bytes, at most {ENTRY_SIZE_BYTES_MAX}")
+            return Rejected(
+                RejectionReason.TOO_LARGE, f"command has {len(encoded)} bytes, limit is {ENTRY_SIZE_BYTES_MAX}"
+            )
         future: asyncio.Future[ProposalOutcome] = self._loop.create_future()
         self._outstanding.add(future)
         consensus.submit(encoded, partial(self._on_result, future))
@@ -188,7 +192,8 @@ class RaftNode:
 
     async def state_and_unapplied_commands(self) -> tuple[ReplicatedState, list[Command]]:
         """Return the applied state and the later commands in this node's log, which may or may not be committed."""
-        loop, consensus = self._loop, self._consensus
+        loop = self._loop
+        consensus = self._consensus
         if loop is None or consensus is None or not self._running:
             return self.replicated_state, []
         future: asyncio.Future[tuple[ReplicatedState, list[Command]]] = loop.create_future()
@@ -253,7 +258,7 @@ class RaftNode:
         self._change_callbacks.append(callback)
 
     def on_leadership(self, callback: LeadershipCallback) -> None:
-        """Register a callback for this node's leadership changes, called on the event loop in order with state changes."""
+        """Register a callback for leadership changes, called on the event loop in order with state changes."""
         self._leadership_callbacks.append(callback)
 
     def on_fault(self, callback: FaultCallback) -> None:
@@ -276,7 +281,7 @@ class RaftNode:
         if target is not None and (target == self.node_id or target not in self._addresses()):
             return Rejected(RejectionReason.UNKNOWN_TARGET, f"{target!r} is not another member")
         if self._transferring:
-            return Rejected(RejectionReason.TRANSFERRING, "leadership is already being handed over")
+            return Rejected(RejectionReason.TRANSFERRING, "a leadership transfer is already in progress")
         self._transferring = True
         try:
             return await self._transfer(target, timeout_s)
@@ -303,7 +308,7 @@ class RaftNode:
                 return UnknownOutcome("timeout")
             return Rejected(
                 RejectionReason.NOT_CAUGHT_UP,
-                f"{target or 'no other member'} is not connected or not level with this leader",
+                f"transfer target ({target or 'any member'}) is not connected or has not caught up",
             )
         return LeadershipTransferred(leader, self.term)
 
@@ -314,7 +319,8 @@ class RaftNode:
     async def _request_takeover(self, target: str) -> bool:
         """Ask the target to start an election if its log has caught up; return whether the request was sent."""
         assert self._loop is not None and self._consensus is not None
-        loop, sent = self._loop, self._loop.create_future()
+        loop = self._loop
+        sent = self._loop.create_future()
 
         def on_result(_: CommandResult | None, reason: int) -> None:
             loop.call_soon_threadsafe(_resolve, sent, reason == SUCCESS)
@@ -378,7 +384,8 @@ class RaftNode:
 
     def status(self) -> dict[str, Any]:
         """Return a JSON-serializable status: role, leader, term, log positions and size, connected peers and fault."""
-        consensus, state = self._consensus, self.replicated_state
+        consensus = self._consensus
+        state = self.replicated_state
         status: dict[str, Any] = {
             "node": self.node_id,
             "role": ROLES[consensus.role()] if consensus is not None and self._running else "stopped",
@@ -409,10 +416,10 @@ class RaftNode:
         except (StorageError, OSError) as error:
             fault = f"{type(error).__name__}: {error}"
             self._disk_full = is_disk_full(error)
-            _log.error("raft node %s stops: %s", self.node_id, fault)
+            _log.error("raft node %s stopped: %s", self.node_id, fault)
         except Exception as error:
             fault = f"{type(error).__name__}: {error}"
-            _log.exception("raft node %s stops because of a bug", self.node_id)
+            _log.exception("raft node %s stopped because of a bug", self.node_id)
         finally:
             if fault is not None:
                 self._fault = fault
@@ -440,7 +447,8 @@ class RaftNode:
             self._stop.set()
 
     def _unapplied_commands(self, consensus: Consensus) -> list[Command]:
-        applied, log = int(consensus.stats()["last_applied"]), self._journal
+        applied = int(consensus.stats()["last_applied"])
+        log = self._journal
         assert log is not None
         entries = [log[position] for position in range(len(log)) if log[position][1] > applied]
         return [decode_command(entry[0][1:]) for entry in entries if entry[0][:1] == COMMAND_ENTRY_PREFIX]
@@ -479,7 +487,7 @@ def _to_outcome(result: CommandResult | None, reason: int) -> ProposalOutcome:
     if reason == SUCCESS and result is not None:
         return result
     if reason == QUEUE_FULL:
-        return Rejected(RejectionReason.QUEUE_FULL, "too many proposals wait")
+        return Rejected(RejectionReason.QUEUE_FULL, "too many pending proposals")
     if reason in (NOT_LEADER, MISSING_LEADER):
         return Rejected(RejectionReason.NOT_LEADER, "leadership ended before the command entered the log")
     return UnknownOutcome(UNKNOWN_REASONS.get(reason, "leader_changed"))

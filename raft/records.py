@@ -79,7 +79,7 @@ def read_segment(data: bytes, sequence: int, last: bool) -> Iterator[Record]:
         CorruptSegment: If the segment is corrupt.
     """
     if data[:SEGMENT_HEADER_BYTES] != segment_header(sequence, len(data)):
-        raise CorruptSegment("segment header is damaged, or the file is not as long as it was made")
+        raise CorruptSegment("segment header is damaged, or the file's size has changed")
     offset = SEGMENT_HEADER_BYTES
     while True:
         record = _read_record(data, offset)

@@ -114,7 +114,8 @@ class RejoinMixin:
         raise NotImplementedError
 
     def _init_rejoin_state(self) -> None:
-        self._peer_log_statuses, self._log_status_rounds = PeerLogStatuses(), 0
+        self._peer_log_statuses = PeerLogStatuses()
+        self._log_status_rounds = 0
         self.rejoining = needs_rejoin(self._settings.data_dir, self._journal)
 
     def _other_members(self) -> set[str]:
@@ -129,9 +130,9 @@ class RejoinMixin:
         unreported = self._peer_log_statuses.unreported(self._other_members())
         if self._log_status_rounds % WAIT_LOG_INTERVAL_ROUNDS == 0:
             _log.warning(
-                "%s has an empty or a damaged disk and does not vote yet; not heard of: %s",
+                "%s has an empty or damaged disk and cannot vote yet; waiting for: %s",
                 self._settings.node_id,
-                ", ".join(unreported) or "nobody, but there is no leader to catch up with",
+                ", ".join(unreported) or "a leader to catch up with",
             )
         self._evaluate_log_statuses()
 

@@ -101,7 +101,8 @@ def repair_append(message: Message, log: Log) -> RepairedAppend:
     if "prevLogIdx" not in message:
         # A snapshot chunk proves nothing about this log, but PySyncObj would commit the log up to its index.
         return RepairedAppend({**message, "commit_index": 0}, keep_suffix=False)
-    previous, previous_term = message["prevLogIdx"], message["prevLogTerm"]
+    previous = message["prevLogIdx"]
+    previous_term = message["prevLogTerm"]
     if previous is None or "transmission" in message or term_at(log, previous) != previous_term:
         return RepairedAppend(message, keep_suffix=False)
     entries: Sequence[LogEntry] = message.get("entries") or ()
@@ -182,7 +183,8 @@ class PreVotes:
             self._round += 1
         if candidate != self._granted_to and now - self._granted_at < self._hold_s:
             return False
-        self._granted_to, self._granted_at = candidate, now
+        self._granted_to = candidate
+        self._granted_at = now
         return True
 
     def abandon(self) -> None:
@@ -192,5 +194,6 @@ class PreVotes:
 
     def consume_win(self) -> bool:
         """Return whether a round was won and not yet used, and mark it as used."""
-        won, self._won = self._won, False
+        won = self._won
+        self._won = False
         return won

@@ -137,7 +137,7 @@ class RaftSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
             raise RaftSettingsError("raft_min_timeout_s must be more than three append_entries_period_s")
         if self.leader_fallback_timeout_s > self.raft_min_timeout_s:
             raise RaftSettingsError(
-                "leader_fallback_timeout_s above raft_min_timeout_s: two nodes could believe to lead"
+                "leader_fallback_timeout_s must not exceed raft_min_timeout_s: two nodes could act as leader"
             )
         if self.election_stagger_s < 0 or self.connection_retry_s <= 0 or self.handshake_timeout_s <= 0:
             raise RaftSettingsError("election_stagger_s, connection_retry_s and handshake_timeout_s must be positive")

@@ -124,7 +124,8 @@ class SnapshotStore:
         waiting = self._write_status == FAILED and self._clock() - self._failed_at < RETRY_S
         if writing or waiting:
             return WRITING, self._compact_up_to
-        outcome, self._write_status = self._write_status, IDLE
+        outcome = self._write_status
+        self._write_status = IDLE
         if self._writer is not None:
             self._writer.join()
             self._writer = None
@@ -155,7 +156,7 @@ class SnapshotStore:
             self._write_status = WRITTEN
 
     def getTransmissionData(self, node: Any) -> tuple[bytes, bool, bool] | None:
-        """Return the next (chunk, is_first, is_last) for a member; None while its link is busy or a write is running."""
+        """Return the next (chunk, is_first, is_last) for a member, or None while its link or the writer is busy."""
         if self._write_status == WRITING or self._backlog_bytes(node.id) > LINK_BACKLOG_BYTES_MAX:
             return None
         sending = self._sending.get(node.id)
@@ -166,7 +167,8 @@ class SnapshotStore:
                 _log.warning("snapshot cannot be sent: %s", error)
                 return None
         chunk = sending.file.read(CHUNK_BYTES)
-        first, sending.first = sending.first, False
+        first = sending.first
+        sending.first = False
         if not chunk:
             self.cancelTransmisstion(node)
         return chunk, first, not chunk
@@ -193,7 +195,7 @@ class SnapshotStore:
         try:
             _decode(incoming.read_bytes(), incoming)
         except JournalDamaged as error:
-            _log.warning("a peer's snapshot is refused: %s", error)
+            _log.warning("rejected a peer's snapshot: %s", error)
             return False
         incoming.rename(self._path)
         sync_directory(self._path.parent)
@@ -232,7 +234,7 @@ def _parts(header: SnapshotHeader, state: ReplicatedState) -> Any:
 
 def _decode(data: bytes, path: Path) -> Snapshot:
     if hashlib.sha256(data[:-_DIGEST_BYTES]).digest() != data[-_DIGEST_BYTES:] or data[: len(MAGIC)] != MAGIC:
-        raise JournalDamaged(f"{path}: snapshot checksum does not fit")
+        raise JournalDamaged(f"{path}: snapshot checksum mismatch")
     start = len(MAGIC) + _LENGTH_BYTES
     end = start + int.from_bytes(data[len(MAGIC) : start], "big")
     header = msgspec.msgpack.decode(data[start:end], type=SnapshotHeader)

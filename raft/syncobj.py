@@ -109,6 +109,9 @@ _REQUIRED_PRIVATE_NAMES: Final = (
     "setCurrentTerm",
     "setState",
 )
+"""PySyncObj's private attributes and methods that `Consensus` uses, without the `_SyncObj__` prefix."""
+_OVERRIDDEN_PRIVATE_METHODS: Final = ("doApplyCommand", "loadDumpFile")
+"""PySyncObj's private methods that `Consensus` overrides. If one were renamed, its override would never be called."""
 
 ProposalCallback = Callable[[CommandResult | None, int], None]
 """Called with (result, reason). `reason` is one of PySyncObj's FAIL_REASON codes; SUCCESS comes with a result."""
@@ -119,7 +122,7 @@ class UnsupportedLibrary(RuntimeError):
 
 
 if tuple(int(part) for part in VERSION.split(".")) < (0, 3, 17):
-    raise UnsupportedLibrary(f"PySyncObj {VERSION} forgets its vote at a restart; at least 0.3.17 is needed")
+    raise UnsupportedLibrary(f"PySyncObj {VERSION} does not persist its vote across restarts; install 0.3.17 or later")
 
 
 def _close_pipe(notifier: Any, poller: Poller) -> None:
@@ -184,9 +187,7 @@ class Consensus(RejoinMixin, ElectionMixin, RestoreMixin, SyncObj):  # type: ign
         own = self._nodes[settings.node_id]
         others = [node for node in self._nodes.values() if node is not own]
         super().__init__(own, others, conf, transportClass=self._create_transport)
-        for name in _REQUIRED_PRIVATE_NAMES:
-            if not hasattr(self, f"_SyncObj__{name}"):
-                raise UnsupportedLibrary(f"PySyncObj {VERSION} has no {name}")
+        self._check_library_internals()
         self._snapshots = SnapshotStore(
             snapshot_path,
             get_state=lambda: self.state_machine.state,
@@ -203,6 +204,16 @@ class Consensus(RejoinMixin, ElectionMixin, RestoreMixin, SyncObj):  # type: ign
         journal.set_callbacks(self._on_entry_added, self._on_log_truncated)
         # A new node knows no leader. A pre-vote is not disruptive, so it need not wait a full election timeout.
         self._SyncObj__raftElectionDeadline = monotonic() + random.uniform(*PREVOTE_RETRY_S)
+
+    def _check_library_internals(self) -> None:
+        """Raise UnsupportedLibrary if PySyncObj lacks a private name that this class uses or overrides."""
+        missing = [name for name in _REQUIRED_PRIVATE_NAMES if not hasattr(self, f"_SyncObj__{name}")]
+        # Look on the base class: on `self`, the overrides themselves would be found.
+        missing += [name for name in _OVERRIDDEN_PRIVATE_METHODS if not hasattr(SyncObj, f"_SyncObj__{name}")]
+        if missing:
+            raise UnsupportedLibrary(
+                f"PySyncObj {VERSION} lacks the private names {', '.join(missing)}; install version 0.3.17"
+            )
 
     def _create_transport(self, _library: object, _own: Node, others: set[Node]) -> InterceptedTransport:
         self.transport = self._transport_class(self._settings, self._poller, monotonic)
@@ -287,13 +298,14 @@ class Consensus(RejoinMixin, ElectionMixin, RestoreMixin, SyncObj):  # type: ign
             MemberChangeRejected: If the change is not allowed now.
         """
         if self._SyncObj__raftState != LEADER:
-            raise MemberChangeRejected("this node does not lead")
+            raise MemberChangeRejected("this node is not the leader")
         if self._SyncObj__raftLastApplied < self._SyncObj__noopIDx:
             raise MemberChangeRejected("this leader has committed nothing in its term yet: try again")
-        own, commit_index = self._settings.node_id, self._SyncObj__raftCommitIndex
+        own = self._settings.node_id
+        commit_index = self._SyncObj__raftCommitIndex
         self.membership.validate_change(change, own, self.transport.connected(), commit_index)
         if self._member_change_pending:
-            raise MemberChangeRejected("another change is on its way: try again")
+            raise MemberChangeRejected("another membership change is pending: try again")
         self._member_change_pending = True
 
         def on_result(result: CommandResult | None, reason: int) -> None:
@@ -380,7 +392,8 @@ class Consensus(RejoinMixin, ElectionMixin, RestoreMixin, SyncObj):  # type: ign
 
     def _apply_membership(self) -> None:
         """Update the links and the quorum size to match the current membership."""
-        addresses, own = self.membership.addresses, self._settings.node_id
+        addresses = self.membership.addresses
+        own = self._settings.node_id
         for name, node in list(self._nodes.items()):
             if addresses.get(name) != node.address and name != own:
                 del self._nodes[name]

@@ -112,7 +112,8 @@ class Transport:
 
     def set_membership(self, members: list[str], version: int) -> None:
         """Set the sorted member list and the membership version that new links send in their handshake."""
-        self._members, self._version = members, version
+        self._members = members
+        self._version = version
 
     def set_leader(self, leader: str | None) -> None:
         """Set the current leader. Links to the leader carry constant traffic and get a shorter idle timeout."""
@@ -192,12 +193,12 @@ class Transport:
             if stalled:
                 link.received_at = now
             elif now - link.received_at > timeout_s:
-                link.close(f"silent for {now - link.received_at:.2f} s")
+                link.close(f"nothing received for {now - link.received_at:.2f} s")
             if now - link.sent_at > timeout_s / KEEPALIVES_PER_TIMEOUT:
                 link.send(KEEPALIVE, now)
         for link in [*self._unauthenticated, *self._dialling.values()]:
             if now - link.opened_at > self._settings.handshake_timeout_s:
-                link.close("no introduction in time")
+                link.close("handshake timed out")
 
     def _dial_if_needed(self, name: str, now: float) -> None:
         if name in self._links or name in self._dialling:
@@ -301,22 +302,22 @@ class Transport:
         try:
             handshake = _decode_handshake(data)
         except DECODE_ERRORS as error:
-            link.close(f"no introduction: {error}")
+            link.close(f"invalid handshake: {error}")
             return
         name = handshake.node
         if handshake.recipient != self._self_id or not self._is_expected(link, name) or not self._admit(name):
-            link.close(f"introduction of {name!r} to {handshake.recipient!r} is not expected here")
+            link.close(f"unexpected handshake from {name!r} to {handshake.recipient!r}")
             return
         if handshake.version == self._version and handshake.members != self._members:
             # The two nodes were configured with different members. Disagreeing about the quorum is unsafe.
-            link.close(f"{name!r} believes the members to be {handshake.members}")
+            link.close(f"{name!r} is configured with different members: {handshake.members}")
             return
         link.peer = name
         if link in self._unauthenticated:
             self._unauthenticated.discard(link)
             link.send(self._encode_handshake(name), now)
             if name in self._dialling:
-                self._dialling.pop(name).close("the other side dialled, too")
+                self._dialling.pop(name).close("both sides dialled; keeping the peer's connection")
         else:
             del self._dialling[name]
         former = self._links.pop(name, None)

@@ -26,7 +26,8 @@ class Waker:
     def close(self) -> None:
         """Release the descriptor; idempotent."""
         with self._lock:
-            descriptor, self._descriptor = self._descriptor, None
+            descriptor = self._descriptor
+            self._descriptor = None
         if descriptor is not None:
             self._poller.unsubscribe(descriptor)
             os.close(descriptor)

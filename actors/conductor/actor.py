@@ -36,6 +36,7 @@ from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.conductor.events import RunningChangedEvent
 from flashblocks.raft.node import RaftNode
 from flashblocks.raft.settings import RaftSettings, read_password, scale_for_round_trip
+from flashblocks.tracing.logs import Logger
 from flashblocks.wire.frames import Frame
 from flashblocks.wire.jwt import derive_stream_secret
 
@@ -48,9 +49,10 @@ class Conductor:
     """One conductor. It serves as soon as `start` returns; other components may start later, in any order."""
 
     def __init__(
-        self, settings: Settings, log: Any, platform: Platform = REAL_PLATFORM, journal: RaftSupervisor | None = None
+        self, settings: Settings, log: Logger, platform: Platform = REAL_PLATFORM, journal: RaftSupervisor | None = None
     ) -> None:
-        self.settings, self.log = settings, log
+        self.settings = settings
+        self.log = log
         self.journal = journal or create_raft_supervisor(settings, log)
         self.raft = self.journal.raft
         self.state_selector = StateSelector(self.raft)
@@ -147,18 +149,18 @@ class Conductor:
         await self.journal.open()
         await self.stream_server.start()
         await self.server.start()
-        self.log.info("conductor serves", rpc=self.server.url, ws=self.stream_server.port)
+        self.log.info("conductor started", rpc=self.server.url, ws=self.stream_server.port)
 
     async def run(self) -> None:
         """Run until cancelled. A bug in the Raft node raises here, so that the process exits and is restarted."""
         self._lifeline.start()
         await self.rollup_boost.start()
         for name, loop in {
-            "ask the peers": self.peers.run(),
+            "poll peers": self.peers.run(),
             "tick": self.control.run_ticker(),
-            "remind of the override": self.override.run_reminder(),
-            "keep raft": self.journal.supervise(),
-            "link to rollup-boost": self.rollup_boost.run(),
+            "override reminder": self.override.run_reminder(),
+            "supervise raft": self.journal.supervise(),
+            "rollup-boost connection": self.rollup_boost.run(),
             "public stream": self.stream_server.run(),
         }.items():
             self.control.tasks.spawn(loop, name)
@@ -205,7 +207,9 @@ class Conductor:
 
     def status(self) -> dict[str, Any]:
         """Return the conductor's role, health, leader epoch and chain position."""
-        state, core, control = self.state_selector.replicated_state, self.control.core, self.control.core.control
+        state = self.state_selector.replicated_state
+        core = self.control.core
+        control = self.control.core.control
         open_block = state.open_block
         return {
             "component": "conductor",
@@ -246,7 +250,7 @@ class Conductor:
         return Probes(health, ready)
 
 
-def create_raft_supervisor(settings: Settings, log: Any) -> RaftSupervisor:
+def create_raft_supervisor(settings: Settings, log: Logger) -> RaftSupervisor:
     """Create the Raft node for these settings, wrapped in its supervisor."""
     base_settings = RaftSettings(
         node_id=settings.name,

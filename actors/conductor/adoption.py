@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
-from typing import Any
 
 from flashblocks.actors.links.jsonrpc.execution_peers import PayloadBackfill
+from flashblocks.conductor.actions import AdoptBlocksAction
 from flashblocks.conductor.catch_up import envelope_of
-from flashblocks.conductor.events import AdoptBlocksAction, AdoptBlocksResultEvent
+from flashblocks.conductor.events import AdoptBlocksResultEvent
 from flashblocks.conductor.proposals import (
     COMMIT_S_MAX,
     is_permanent_rejection,
@@ -17,6 +17,7 @@ from flashblocks.conductor.proposals import (
 from flashblocks.raft.node import RaftNode
 from flashblocks.replicated_state.commands import Accepted, Command
 from flashblocks.replicated_state.standalone import StandaloneStateMachine, append_commands_for, seal_command_for
+from flashblocks.tracing.logs import Logger
 from flashblocks.wire.engine import Envelope
 
 ADOPTED_BLOCKS_MAX = 4096
@@ -66,8 +67,11 @@ class BlockAdopter:
     is rejected; another node must then lead until the committed head passes that block and it can be replaced.
     """
 
-    def __init__(self, raft: RaftNode, node: str, blocks: PayloadBackfill, log: Any) -> None:
-        self._raft, self._node, self._blocks, self._log = raft, node, blocks, log
+    def __init__(self, raft: RaftNode, node: str, blocks: PayloadBackfill, log: Logger) -> None:
+        self._raft = raft
+        self._node = node
+        self._blocks = blocks
+        self._log = log
 
     async def adopt(self, request: AdoptBlocksAction) -> AdoptBlocksResultEvent:
         """Seal all blocks up to the requested one in this node's epoch."""
@@ -81,13 +85,13 @@ class BlockAdopter:
             )
             outcome = None if command is None else await self._raft.propose(command, COMMIT_S_MAX)
             if not isinstance(outcome, Accepted):
-                self._log.error("a block beyond the ledger is not adopted", block=number, outcome=str(outcome))
+                self._log.error(
+                    "failed to adopt a block ahead of the committed head", block=number, outcome=str(outcome)
+                )
                 return AdoptBlocksResultEvent(
                     request, ok=False, permanent=outcome is None or is_permanent_rejection(outcome)
                 )
-        self._log.error(
-            "blocks made without a majority are adopted", first=first, last=request.number, epoch=request.epoch
-        )
+        self._log.error("adopted blocks built without a quorum", first=first, last=request.number, epoch=request.epoch)
         return AdoptBlocksResultEvent(request, ok=True)
 
     async def fetch(self, number: int) -> Envelope | None:

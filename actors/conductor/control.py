@@ -6,7 +6,6 @@ import asyncio
 import itertools
 import time
 from collections.abc import Callable
-from typing import Any
 
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.conductor.adoption import BlockAdopter
@@ -18,55 +17,58 @@ from flashblocks.actors.conductor.state_selector import StateSelector
 from flashblocks.actors.conductor.stream import StreamOutput
 from flashblocks.actors.conductor.trace import ConductorTrace
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse
-from flashblocks.conductor.catch_up import envelope_of
-from flashblocks.conductor.control_table import Operation
-from flashblocks.conductor.core import ConductorCore
-from flashblocks.conductor.events import (
+from flashblocks.conductor.actions import (
     Action,
     AdoptBlocksAction,
-    AdoptBlocksResultEvent,
     AnnounceRewindAction,
-    BackfillFinishedEvent,
     BackfillOpNodeAction,
     CancelStopSequencerAction,
-    CommonAncestorResultEvent,
     CompleteTransferRequestAction,
-    Event,
     FindCommonAncestorAction,
-    FlashblockSubmittedEvent,
-    LeadershipChangedEvent,
-    OpNodeConnectionEvent,
-    OpNodeStatusEvent,
-    ProposalResultEvent,
     ProposeAction,
     PublishAction,
     PushBlockAction,
-    PushBlockResultEvent,
     QueryOpNodeAction,
     QueryRollupBoostAction,
     RecordHealthCheckAction,
     RecordOperationEndAction,
     RecordOperationStartAction,
     RewindOpNodeAction,
-    RewindOpNodeResultEvent,
-    RollupBoostConnectionEvent,
-    RollupBoostHealthEvent,
     ScheduleTickAction,
     SendToRollupBoostAction,
     SetElectionPriorityAction,
     StartSequencerAction,
+    StopSequencerAction,
+    TransferLeadershipAction,
+)
+from flashblocks.conductor.catch_up import envelope_of
+from flashblocks.conductor.control_table import Operation
+from flashblocks.conductor.core import ConductorCore
+from flashblocks.conductor.events import (
+    AdoptBlocksResultEvent,
+    BackfillFinishedEvent,
+    CommonAncestorResultEvent,
+    Event,
+    FlashblockSubmittedEvent,
+    LeadershipChangedEvent,
+    OpNodeConnectionEvent,
+    OpNodeStatusEvent,
+    ProposalResultEvent,
+    PushBlockResultEvent,
+    RewindOpNodeResultEvent,
+    RollupBoostConnectionEvent,
+    RollupBoostHealthEvent,
     StartSequencerResultEvent,
     StateChangedEvent,
-    StopSequencerAction,
     StopSequencerResultEvent,
     TickEvent,
-    TransferLeadershipAction,
     TransferRequestedEvent,
     TransferResultEvent,
 )
 from flashblocks.conductor.health import HealthLimits
 from flashblocks.raft.node import LeadershipTransferred
 from flashblocks.replicated_state.commands import Accepted, ChainRewound, EpochClaimed, StateChange
+from flashblocks.tracing.logs import Logger
 from flashblocks.wire.frames import FlashblockFrame, Frame, HealthFrame
 
 
@@ -85,7 +87,7 @@ class ControlLoop:
         random: Callable[[], float],
         trace: ConductorTrace,
         metrics: ConductorMetrics,
-        log: Any,
+        log: Logger,
     ) -> None:
         self.core = ConductorCore(
             settings.name,
@@ -101,9 +103,14 @@ class ControlLoop:
         )
         self.tasks = Tasks()
         self.adopter = adopter
-        self._state_selector, self._raft = state_selector, state_selector.raft
-        self._op_node, self._op_node_repair, self._stream = op_node, op_node_repair, stream
-        self._trace, self._metrics, self._log = trace, metrics, log
+        self._state_selector = state_selector
+        self._raft = state_selector.raft
+        self._op_node = op_node
+        self._op_node_repair = op_node_repair
+        self._stream = stream
+        self._trace = trace
+        self._metrics = metrics
+        self._log = log
         self._rollup_boost = rollup_boost
         self._tokens = itertools.count(1)
         self._transfers: dict[int, asyncio.Future[bool]] = {}
@@ -161,21 +168,21 @@ class ControlLoop:
                 if self._stop_task is not None:
                     self._stop_task.cancel()
             case TransferLeadershipAction():
-                self.tasks.spawn(self._transfer_leadership(action), "hand leadership over")
+                self.tasks.spawn(self._transfer_leadership(action), "transfer leadership")
             case PushBlockAction():
-                self.tasks.spawn(self._push_block(action), "push a block")
+                self.tasks.spawn(self._push_block(action), "push block")
             case BackfillOpNodeAction():
-                self.tasks.spawn(self._backfill_op_node(action), "fill the op-node up")
+                self.tasks.spawn(self._backfill_op_node(action), "backfill op-node")
             case RewindOpNodeAction():
-                self.tasks.spawn(self._rewind_op_node(action), "go back")
+                self.tasks.spawn(self._rewind_op_node(action), "rewind op-node")
             case FindCommonAncestorAction():
-                self.tasks.spawn(self._find_common_ancestor(action), "find the fork")
+                self.tasks.spawn(self._find_common_ancestor(action), "find common ancestor")
             case AdoptBlocksAction():
                 self.tasks.spawn(self._adopt_blocks(action), "adopt blocks")
             case QueryOpNodeAction():
-                self.tasks.spawn(self._query_op_node(action), "ask the op-node")
+                self.tasks.spawn(self._query_op_node(action), "query op-node")
             case QueryRollupBoostAction():
-                self.tasks.spawn(self._query_rollup_boost(action), "ask rollup-boost")
+                self.tasks.spawn(self._query_rollup_boost(action), "query rollup-boost")
             case SetElectionPriorityAction(low_priority):
                 self._raft.set_low_priority(low_priority)
             case ScheduleTickAction(at_s):
@@ -194,14 +201,16 @@ class ControlLoop:
                 if planned.operation is Operation.START:
                     self._trace.failover.on_sequencer_starting(time.time())
                 epoch = self._raft.replicated_state.epoch
-                self._log.info("action", action=planned.operation.value, target=planned.target, epoch=epoch)
+                self._log.info(
+                    "control operation started", action=planned.operation.value, target=planned.target, epoch=epoch
+                )
             case RecordOperationEndAction(planned, ok):
                 self._metrics.record_operation_duration(self._now() - self._operation_started_at)
                 if planned.operation is Operation.START:
                     self._trace.failover.on_sequencer_started(time.time())
                     self._metrics.record_sequencer_start(ok)
                 if not ok:
-                    self._log.warning("action failed", action=planned.operation.value, target=planned.target)
+                    self._log.warning("control operation failed", action=planned.operation.value, target=planned.target)
             case RecordHealthCheckAction(health):
                 self._metrics.record_health_check(health)
 
@@ -220,7 +229,7 @@ class ControlLoop:
         """Dispatch a change of the replicated state (or of the standalone state, during an override)."""
         if isinstance(change, ChainRewound) and not replayed:
             fields = {"above": change.number, "by": change.node, "epoch": change.epoch, "reason": change.reason}
-            self._log.error("REWIND: a majority withdraws what came after a block", **fields)
+            self._log.error("REWIND: committed; all later blocks are dropped", **fields)
         actions = self.dispatch(StateChangedEvent(change, replayed))
         if isinstance(change, EpochClaimed) and change.epoch == self.core.epoch:
             republished = sum(isinstance(action, PublishAction) for action in actions)
@@ -240,7 +249,7 @@ class ControlLoop:
         if request.frame is not None:
             self._stream.on_proposal_result(request.frame, outcome)
         elif not isinstance(outcome, Accepted):
-            self._log.info("claim not accepted", epoch=request.command.epoch, outcome=str(outcome))
+            self._log.info("epoch claim not accepted", epoch=request.command.epoch, outcome=str(outcome))
 
     async def _transfer_leadership(self, request: TransferLeadershipAction) -> None:
         if not request.before_claim:
@@ -248,10 +257,12 @@ class ControlLoop:
         outcome = await self._raft.transfer_leadership(request.target, request.timeout_s)
         ok = isinstance(outcome, LeadershipTransferred) or not self._raft.is_leader
         if request.before_claim:
-            self._log.warning("a group that went on alone leads first", node=request.target, outcome=str(outcome))
+            self._log.warning(
+                "leadership transfer to standalone peer finished", node=request.target, outcome=str(outcome)
+            )
         else:
             self._metrics.record_transfer(ok)
-            self._log.info("transfer", target=request.target, outcome=str(outcome))
+            self._log.info("leadership transfer finished", target=request.target, outcome=str(outcome))
         self.dispatch(TransferResultEvent(request, ok))
 
     async def transfer(self, target: str | None) -> bool:
@@ -287,7 +298,7 @@ class ControlLoop:
 
     async def _push_block(self, request: PushBlockAction) -> None:
         if request.batch_size > 1 and not request.ancestors:
-            self._log.info("the op-node catches up", block=request.block.number, blocks=request.batch_size)
+            self._log.info("op-node is behind; pushing blocks", block=request.block.number, blocks=request.batch_size)
         ancestors = [envelope_of(block) for block in request.ancestors]
         self.dispatch(
             PushBlockResultEvent(
@@ -306,7 +317,7 @@ class ControlLoop:
         self.dispatch(RewindOpNodeResultEvent(request, ok))
 
     async def _find_common_ancestor(self, request: FindCommonAncestorAction) -> None:
-        self._log.error("the op-node's safe chain is not what a majority sealed", block=request.number)
+        self._log.error("op-node's safe chain conflicts with the committed chain", block=request.number)
         state = self._state_selector.replicated_state
         for number in range(request.number - 1, -1, -1):
             committed_hash = state.hash_at(number)
@@ -324,7 +335,7 @@ class ControlLoop:
             self.dispatch(await self.adopter.adopt(request))
             return
         self._log.error(
-            "OVERRIDE: going on from the op-node's head", block=request.number, ledger=standalone.state.head_number
+            "OVERRIDE: continuing from the op-node's head", block=request.number, ledger=standalone.state.head_number
         )
         standalone.reset_to_block(request.number, request.block_hash)
         self.dispatch(AdoptBlocksResultEvent(request, ok=True))
@@ -348,7 +359,7 @@ class ControlLoop:
         try:
             status, _ = await self._rollup_boost.get("/healthz")
         except RpcNoResponse as error:
-            self._log.debug("rollup-boost did not answer", error=str(error))
+            self._log.debug("rollup-boost health query failed", error=str(error))
         self.dispatch(RollupBoostHealthEvent(status, request))
 
 

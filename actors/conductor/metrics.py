@@ -32,7 +32,8 @@ class ConductorMetrics(Collector):
         publishing: Callable[[], bool],
         overridden: Callable[[], bool],
     ) -> None:
-        self._rollup_boost, self._stream_server = rollup_boost, stream_server
+        self._rollup_boost = rollup_boost
+        self._stream_server = stream_server
         self._state: tuple[bool, bool, bool] | None = None
         self._upstream = UpstreamMetrics(PREFIX)
         self._upstream.gauge("info", 1, version=package_version())
@@ -43,28 +44,32 @@ class ConductorMetrics(Collector):
         self._upstream.count("healthchecks_count", 0, success="true", error="")
         self._loop_duration = Histogram(
             f"{PREFIX}loop_execution_time",
-            "Seconds that an action of the control loop took, from the decision to its end",
+            "Duration of a control loop operation, in seconds",
             buckets=LOOP_BUCKETS_S,
             registry=registry,
         )
         registry.register(self)
         for name, text, value in (
             (f"{PREFIX}flashblocks_published", "Flashblocks published", published),
-            (f"{PREFIX}epoch", "Newest claimed epoch", lambda: raft.replicated_state.epoch),
-            (f"{PREFIX}leader_overridden", "1 while an operator lets this node lead", overridden),
-            ("flashblocks_conductor_leader", "1 while this node leads in Raft", lambda: raft.is_leader),
-            ("flashblocks_conductor_publishing", "1 while this node feeds the public stream", publishing),
+            (f"{PREFIX}epoch", "Newest claimed leader epoch", lambda: raft.replicated_state.epoch),
+            (f"{PREFIX}leader_overridden", "1 while the leader override is set on this node", overridden),
+            ("flashblocks_conductor_leader", "1 while this node is the Raft leader", lambda: raft.is_leader),
+            ("flashblocks_conductor_publishing", "1 while this node publishes the public stream", publishing),
             (
                 "flashblocks_ledger_head",
-                "Newest sealed block in this node's ledger",
+                "Number of the newest sealed block in this node's replicated state",
                 lambda: raft.replicated_state.head_number,
             ),
             (
                 "flashblocks_ledger_rewinds",
-                "How often a majority took the chain back",
+                "Number of committed chain rewinds",
                 lambda: raft.replicated_state.rewind_count,
             ),
-            ("flashblocks_ledger_epoch", "Newest epoch in this node's ledger", lambda: raft.replicated_state.epoch),
+            (
+                "flashblocks_ledger_epoch",
+                "Newest leader epoch in this node's replicated state",
+                lambda: raft.replicated_state.epoch,
+            ),
         ):
             Gauge(name, text, registry=registry).set_function(value)
 

@@ -11,6 +11,7 @@ from flashblocks.actors.links.jsonrpc.execution_peers import call_batch
 from flashblocks.conductor.candidates import format_fork_schedule
 from flashblocks.conductor.events import OpNodeStatus
 from flashblocks.conductor.sequencer import is_stopped
+from flashblocks.tracing.logs import Logger
 from flashblocks.wire.engine import Envelope, ExecutionPayload
 from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes
 from flashblocks.wire.jsonrpc import METHOD_NOT_FOUND
@@ -38,11 +39,14 @@ class OpNodeClient:
         client: RpcClient,
         headers: Callable[[bytes | None, ExecutionPayload], dict[str, str] | None],
         block_clock: Callable[[], float],
-        log: Any,
+        log: Logger,
         on_imported: Callable[[int], None] = lambda number: None,
     ) -> None:
-        self.client, self._on_imported = client, on_imported
-        self._headers, self._block_clock, self._log = headers, block_clock, log
+        self.client = client
+        self._on_imported = on_imported
+        self._headers = headers
+        self._block_clock = block_clock
+        self._log = log
         self._methods: tuple[str, ...] = STATUS_METHODS
         self._rollup_config: Any = None
         self._fork_schedule = ""
@@ -64,7 +68,7 @@ class OpNodeClient:
             return status
         except (RpcRejected, RpcNoResponse, WireError) as error:
             self._methods = STATUS_METHODS  # it may be restarted with different flags
-            self._log.debug("op-node did not answer", error=str(error))
+            self._log.debug("op-node status query failed", error=str(error))
             return None
 
     def _cached_fork_schedule(self, rollup: Any) -> str:
@@ -77,10 +81,10 @@ class OpNodeClient:
         try:
             await self.client.call("admin_startSequencer", data(block_hash), timeout_s=START_S_MAX)
         except RpcRejected as error:
-            self._log.info("sequencer did not start", error=error.message)
+            self._log.info("failed to start sequencer", error=error.message)
             return error.message, False
         except RpcNoResponse as error:
-            self._log.warning("sequencer did not start", error=str(error))
+            self._log.warning("failed to start sequencer", error=str(error))
             return str(error), True
         return None, False
 
@@ -91,7 +95,7 @@ class OpNodeClient:
         except (RpcRejected, RpcNoResponse) as error:
             if isinstance(error, RpcRejected) and is_stopped(error.message):
                 return True
-            self._log.warning("sequencer did not stop", error=str(error))
+            self._log.warning("failed to stop sequencer", error=str(error))
             return False
         self._log.info("sequencer stopped", hash=head)
         return True
@@ -106,8 +110,9 @@ class OpNodeClient:
     async def push_block(
         self, envelope: Envelope, payload_id: bytes | None = None, ancestors: Sequence[Envelope] = ()
     ) -> bool:
-        """Push a sealed block, with `ancestors` that the engine has already executed; return whether it was accepted."""
-        payload, headers = envelope.to_json(), self._headers(payload_id, envelope.payload)
+        """Push a sealed block and its already executed `ancestors`; return whether the op-node accepted them."""
+        payload = envelope.to_json()
+        headers = self._headers(payload_id, envelope.payload)
         ancestor_payloads = [each.to_json() for each in ancestors]
         try:
             if ancestor_payloads:
@@ -118,17 +123,17 @@ class OpNodeClient:
             if ancestor_payloads and isinstance(error, RpcRejected) and error.code == METHOD_NOT_FOUND:
                 return all([await self.push_block(each) for each in (*ancestors, envelope)])
             fields = {"block": envelope.payload.block_number, "error": str(error), **(headers or {})}
-            self._log.warning("payload not taken by the op-node", **fields)
+            self._log.warning("failed to push payload to op-node", **fields)
             return False
         self._on_imported(envelope.payload.block_number)
         return True
 
     async def reset(self) -> bool:
-        """Reset the derivation pipeline so that the op-node rereads its engine's head; return whether that succeeded."""
+        """Reset the derivation pipeline so that the op-node rereads its engine's head; return True on success."""
         try:
             await self.client.call("admin_resetDerivationPipeline")
         except (RpcRejected, RpcNoResponse) as error:
-            self._log.warning("the op-node is not reset", error=str(error))
+            self._log.warning("failed to reset op-node", error=str(error))
             return False
         return True
 
@@ -139,7 +144,7 @@ class OpNodeClient:
         except (RpcRejected, RpcNoResponse) as error:
             if isinstance(error, RpcRejected) and error.code == METHOD_NOT_FOUND:
                 return None
-            self._log.warning("the op-node did not go back", block=number, error=str(error))
+            self._log.warning("failed to rewind op-node", block=number, error=str(error))
             return False
         return True
 
@@ -161,7 +166,7 @@ def _parse_status(responses: list[Any], clock_offset_s: float, fork_schedule_of:
         unsafe = status["unsafe_l2"]
         head_hash = to_bytes(unsafe["hash"], 32, "hash")
         if not any(head_hash):  # upstream's op-node reports a zero hash at startup; it does not mean genesis
-            raise WireError("the engine's head is not known yet")
+            raise WireError("op-node does not know its engine's head yet")
         return OpNodeStatus(
             head_number=int(unsafe["number"]),
             head_hash=head_hash,
@@ -175,4 +180,4 @@ def _parse_status(responses: list[Any], clock_offset_s: float, fork_schedule_of:
             fork_schedule=fork_schedule_of(rollup),
         )
     except (TypeError, KeyError, ValueError) as error:
-        raise WireError(f"op-node: {error!r}") from error
+        raise WireError(f"invalid op-node status: {error!r}") from error

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Any, Final
+from typing import Final
 
 from flashblocks.actors.conductor.op_node_client import OpNodeClient
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.engine_client import EngineClient, EngineNoResponse, EngineRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import PayloadBackfill
+from flashblocks.tracing.logs import Logger
 from flashblocks.wire.engine import ForkchoiceState
 from flashblocks.wire.hexadecimal import WireError, quantity, to_int
 
@@ -23,9 +24,13 @@ class OpNodeRepair:
     """Repair one op-node and its execution client, using `blocks` fetched from the other groups."""
 
     def __init__(
-        self, op_node: OpNodeClient, engine: EngineClient, execution: RpcClient, blocks: PayloadBackfill, log: Any
+        self, op_node: OpNodeClient, engine: EngineClient, execution: RpcClient, blocks: PayloadBackfill, log: Logger
     ) -> None:
-        self._op_node, self._engine, self._execution, self._blocks, self._log = op_node, engine, execution, blocks, log
+        self._op_node = op_node
+        self._engine = engine
+        self._execution = execution
+        self._blocks = blocks
+        self._log = log
 
     async def close(self) -> None:
         """Close the connections to the other groups."""
@@ -35,7 +40,7 @@ class OpNodeRepair:
         """Reset the op-node to its engine's head and push every block that it lacks below `below_number`."""
         await self._op_node.reset()
         head = await self._head_number()
-        self._log.warning("the op-node stands still and is filled up", block=head, below=below_number)
+        self._log.warning("op-node stalled; backfilling blocks", block=head, below=below_number)
         while head is not None and head + 1 < below_number:
             last = min(below_number - 1, head + BACKFILL_BATCH_BLOCKS)
             for number in range(head + 1, last + 1):
@@ -53,7 +58,7 @@ class OpNodeRepair:
             if to_int(await self._execution.call("eth_blockNumber")) > number:
                 await self._execution.call("debug_setHead", quantity(number), timeout_s=STALL_S_MAX)
         except (EngineRejected, EngineNoResponse, RpcRejected, RpcNoResponse, WireError) as error:
-            self._log.warning("the engine did not go back", error=str(error))
+            self._log.warning("failed to rewind execution client", error=str(error))
             return False
         if not await self._op_node.reset():
             return False

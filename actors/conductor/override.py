@@ -12,7 +12,7 @@ claims an epoch anyway, the quorum wins: conflicting blocks are replaced and log
 from __future__ import annotations
 
 import asyncio
-from typing import Any, Final
+from typing import Final
 
 from flashblocks.actors.conductor.adoption import readmission_commands
 from flashblocks.actors.conductor.control import ControlLoop
@@ -21,6 +21,7 @@ from flashblocks.conductor.events import OverrideEndedEvent, OverrideStartedEven
 from flashblocks.conductor.proposals import COMMIT_S_MAX, is_permanent_rejection
 from flashblocks.replicated_state.commands import Accepted, EpochClaimed, StateChange
 from flashblocks.replicated_state.standalone import StandaloneStateMachine
+from flashblocks.tracing.logs import Logger
 
 REMINDER_INTERVAL_S: Final = 10.0
 """Interval between log messages warning that published flashblocks are not backed by a quorum."""
@@ -36,8 +37,11 @@ class LeaderOverride:
     `requested` is the operator's last setting; `StateSelector.override_active` is whether it is in effect.
     """
 
-    def __init__(self, state_selector: StateSelector, control: ControlLoop, log: Any) -> None:
-        self._state_selector, self._raft, self._control, self._log = state_selector, state_selector.raft, control, log
+    def __init__(self, state_selector: StateSelector, control: ControlLoop, log: Logger) -> None:
+        self._state_selector = state_selector
+        self._raft = state_selector.raft
+        self._control = control
+        self._log = log
         self._node = state_selector.raft.node_id
         self.requested = False
         self.readmitting = False
@@ -48,7 +52,10 @@ class LeaderOverride:
     async def set(self, requested: bool) -> None:
         """Enable or disable the override, returning once the change has taken effect."""
         async with self._state_selector.override_lock:
-            self._log.error("LEADER OVERRIDE: no majority stands behind this node's answers", override=requested)
+            self._log.error(
+                "LEADER OVERRIDE changed: while it is set, this node acts as leader without a quorum",
+                override=requested,
+            )
             if requested and not self._state_selector.override_active:
                 self.requested = True
                 await self._activate()
@@ -57,7 +64,7 @@ class LeaderOverride:
 
     async def _activate(self) -> None:
         if await self._has_quorum():
-            self._log.error("OVERRIDE without effect on the chain: a majority is there", leader=self._raft.leader())
+            self._log.error("OVERRIDE has no effect on the chain: the cluster has a quorum", leader=self._raft.leader())
             return
         if self._state_selector.standalone is None:
             async with asyncio.timeout(ACTIVATION_WAIT_S_MAX):
@@ -82,7 +89,9 @@ class LeaderOverride:
         self._state_selector.override_active = True
         state = self._state_selector.standalone.state
         index = None if state.open_block is None else state.open_block.last_index
-        self._log.error("OVERRIDE IN FORCE", epoch=state.epoch, sealed=state.head_number, open_index=index)
+        self._log.error(
+            "OVERRIDE ACTIVE: leading without a quorum", epoch=state.epoch, sealed=state.head_number, open_index=index
+        )
         self._control.dispatch(OverrideStartedEvent())
         self._state_selector.notify(EpochClaimed(self._state_selector.standalone.epoch, self._node))
 
@@ -101,11 +110,11 @@ class LeaderOverride:
         while True:
             await asyncio.sleep(REMINDER_INTERVAL_S)
             if self._state_selector.override_active:
-                sealed, epoch = (
-                    self._state_selector.replicated_state.head_number,
-                    self._state_selector.replicated_state.epoch,
+                sealed = self._state_selector.replicated_state.head_number
+                epoch = self._state_selector.replicated_state.epoch
+                self._log.error(
+                    "OVERRIDE STILL ACTIVE: published blocks are not committed by a quorum", sealed=sealed, epoch=epoch
                 )
-                self._log.error("OVERRIDE STILL IN FORCE: no majority has this", sealed=sealed, epoch=epoch)
 
     # Changes committed by Raft
 
@@ -114,9 +123,7 @@ class LeaderOverride:
             self._state_selector.notify(change, replayed)
         elif isinstance(change, EpochClaimed) and change.node == self._node:
             if change.epoch > self._state_selector.standalone.epoch and not replayed:
-                self._control.tasks.spawn(
-                    self._rejoin_quorum(change, self._state_selector.standalone), "end the override"
-                )
+                self._control.tasks.spawn(self._rejoin_quorum(change, self._state_selector.standalone), "rejoin quorum")
         elif change.node == self._node and self.readmitting:
             pass  # the readmitted blocks were already published
         elif not self._state_selector.standalone.is_consistent_with(change):
@@ -126,9 +133,11 @@ class LeaderOverride:
     def _discard_standalone_state(self, change: StateChange, standalone: StandaloneStateMachine) -> None:
         """Discard the standalone state because a quorum committed a conflicting change."""
         was_active = self._state_selector.override_active
-        self._state_selector.standalone, self._state_selector.override_active, self.requested = None, False, False
+        self._state_selector.standalone = None
+        self._state_selector.override_active = False
+        self.requested = False
         self._log.error(
-            "OVERRIDE ENDED BY A MAJORITY: blocks made alone are replaced",
+            "OVERRIDE ENDED BY A MAJORITY: blocks built without a quorum will be replaced",
             first=standalone.base_number + 1,
             last=standalone.state.head_number,
             open_index=None if standalone.state.open_block is None else standalone.state.open_block.last_index,
@@ -157,11 +166,16 @@ class LeaderOverride:
             if self._state_selector.standalone is not standalone:
                 return
             if complete is None:
-                self._log.error("OVERRIDE: the majority is gone again", in_force=self._state_selector.override_active)
+                self._log.error(
+                    "OVERRIDE: quorum lost again while committing standalone blocks",
+                    in_force=self._state_selector.override_active,
+                )
                 if self._state_selector.override_active:
                     self._lead_standalone()
                 return
-            self._state_selector.standalone, self._state_selector.override_active, self.requested = None, False, False
+            self._state_selector.standalone = None
+            self._state_selector.override_active = False
+            self.requested = False
             self._log.error("OVERRIDE ENDED: a majority is back", epoch=claimed.epoch, complete=complete)
             self._state_selector.notify(claimed)
 
@@ -177,7 +191,14 @@ class LeaderOverride:
             if outcome is not None and not is_permanent_rejection(outcome):
                 return None
             last = standalone.state.head_number
-            self._log.error("OVERRIDE: not taken in, to be replaced", block=number, last=last, outcome=str(outcome))
+            self._log.error(
+                "OVERRIDE: failed to commit standalone blocks; they will be replaced",
+                block=number,
+                last=last,
+                outcome=str(outcome),
+            )
             return False
-        self._log.error("OVERRIDE: what was made alone is taken in", first=first, last=standalone.state.head_number)
+        self._log.error(
+            "OVERRIDE: standalone blocks committed by the quorum", first=first, last=standalone.state.head_number
+        )
         return True

@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Callable, Mapping
-from typing import Any
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.conductor.candidates import PeerReport
 from flashblocks.conductor.events import PeerReportEvent
 from flashblocks.conductor.health import Readiness
+from flashblocks.tracing.logs import Logger
 
 POLL_INTERVAL_S = 1.0
 FOLLOWER_POLL_INTERVAL_S = 2.5
@@ -25,10 +25,13 @@ class PeerPoller:
         self,
         clients: Mapping[str, RpcClient],
         dispatch: Callable[[PeerReportEvent], object],
-        log: Any,
+        log: Logger,
         on_imported: Callable[[int, float], None] = lambda number, at: None,
     ) -> None:
-        self._clients, self._dispatch, self._log, self._on_imported = clients, dispatch, log, on_imported
+        self._clients = clients
+        self._dispatch = dispatch
+        self._log = log
+        self._on_imported = on_imported
         self._is_leader = asyncio.Event()
 
     def on_leadership(self, leading: bool) -> None:
@@ -69,7 +72,7 @@ class PeerPoller:
                 received_at=asyncio.get_running_loop().time(),
             )
         except (RpcRejected, RpcNoResponse, KeyError, TypeError, ValueError) as error:
-            self._log.debug("peer conductor does not answer", peer=node, error=str(error))
+            self._log.debug("peer conductor query failed", peer=node, error=str(error))
             return None
 
     async def close(self) -> None:

@@ -11,10 +11,10 @@ import asyncio
 import os
 import time
 from pathlib import Path
-from typing import Any
 
 from flashblocks.raft.journal import JournalDamaged, is_disk_full, quarantine_journal
 from flashblocks.raft.node import RaftNode
+from flashblocks.tracing.logs import Logger
 
 DISK_POLL_S = 0.5
 LOG_REPEAT_S = 60.0
@@ -23,8 +23,11 @@ LOG_REPEAT_S = 60.0
 class RaftSupervisor:
     """Start the Raft node, and restart it after a full disk once `required_free_bytes` are free."""
 
-    def __init__(self, raft: RaftNode, directory: Path, required_free_bytes: int, log: Any) -> None:
-        self.raft, self._directory, self._required_free_bytes, self._log = raft, directory, required_free_bytes, log
+    def __init__(self, raft: RaftNode, directory: Path, required_free_bytes: int, log: Logger) -> None:
+        self.raft = raft
+        self._directory = directory
+        self._required_free_bytes = required_free_bytes
+        self._log = log
         self._stopped = asyncio.Event()
         raft.on_fault(self._on_fault)
 
@@ -56,7 +59,7 @@ class RaftSupervisor:
             await self._stopped.wait()
             self._stopped.clear()
             if self.raft.fault is not None and not self.raft.disk_full:
-                raise RuntimeError(f"the raft node stopped: {self.raft.fault}")
+                raise RuntimeError(f"raft node stopped: {self.raft.fault}")
             await self.raft.close()
             await self._wait_for_disk_space()
             await self.open()
@@ -68,18 +71,19 @@ class RaftSupervisor:
             if time.monotonic() - logged_at >= LOG_REPEAT_S:
                 logged_at = time.monotonic()
                 self._log.error(
-                    f"disk full: free some space at {self._directory}; until then Raft is stopped and others lead",
+                    f"disk full: free some space at {self._directory}; until then Raft is stopped and this node "
+                    "cannot lead",
                     free_bytes=free,
                     needed_bytes=self._required_free_bytes,
                 )
             await asyncio.sleep(DISK_POLL_S)
         await asyncio.sleep(DISK_POLL_S)  # avoids a busy loop if the disk fills up again immediately
-        self._log.info("there is room on the disk: Raft starts again", after_s=round(time.monotonic() - started_at, 1))
+        self._log.info("disk space available; restarting Raft", after_s=round(time.monotonic() - started_at, 1))
 
     def _free_bytes(self) -> int:
         space = os.statvfs(self._directory)
         return space.f_bavail * space.f_frsize
 
     def _on_fault(self, fault: str) -> None:
-        self._log.error("the raft node stopped", fault=fault)
+        self._log.error("raft node stopped", fault=fault)
         self._stopped.set()

@@ -34,6 +34,7 @@ from flashblocks.conductor.proposals import (
 )
 from flashblocks.raft.membership import MemberChange
 from flashblocks.replicated_state.commands import Rejected, RejectionReason, SealWithPayload
+from flashblocks.tracing.logs import Logger
 from flashblocks.wire.assembly import attributes_from_flashblock
 from flashblocks.wire.engine import Envelope
 from flashblocks.wire.flashblock import decode_body
@@ -46,7 +47,7 @@ PAUSE_S_MAX = 5.0
 MEMBERSHIP_S_MAX = 5.0
 NO_NONVOTERS = "this cluster has no members without a vote: PySyncObj replicates to voters only"
 NO_ELIGIBLE_TARGET = (
-    "no other member is fit to lead, all are paused or sick; conductor_transferLeaderToServer names one anyway"
+    "all other members are paused or unhealthy; use conductor_transferLeaderToServer to force a transfer"
 )
 NON_LEADER_PROXY_ERROR = "refusing to proxy request to non-leader sequencer"
 
@@ -64,12 +65,18 @@ class ConductorRpc:
         execution: RpcClient,
         engine: EngineClient,
         trace: ConductorTrace,
-        log: Any,
+        log: Logger,
     ) -> None:
-        self._settings, self._log, self._trace = settings, log, trace
-        self._state_selector, self._raft = state_selector, state_selector.raft
-        self._control, self._override = control, override
-        self._op_node, self._execution, self._engine = op_node, execution, engine
+        self._settings = settings
+        self._log = log
+        self._trace = trace
+        self._state_selector = state_selector
+        self._raft = state_selector.raft
+        self._control = control
+        self._override = override
+        self._op_node = op_node
+        self._execution = execution
+        self._engine = engine
 
     def methods(self) -> dict[str, Method]:
         """Return the RPC handlers by method name, for `RpcServer`."""
@@ -103,7 +110,8 @@ class ConductorRpc:
         }
 
     def _proxies(self) -> dict[str, Method]:
-        op_node, execution = self._op_node.client, self._execution
+        op_node = self._op_node.client
+        execution = self._execution
         return {
             "eth_getBlockByNumber": self._leader_only_proxy(execution, "eth_getBlockByNumber"),
             "optimism_outputAtBlock": self._leader_only_proxy(op_node, "optimism_outputAtBlock"),
@@ -261,7 +269,8 @@ class ConductorRpc:
     async def commit_unsafe_payload(self, obj: Any) -> None:
         """Commit a payload. An error that starts with `prefix mismatch` asks the op-node to seal the block again."""
         envelope = Envelope.from_json(obj)
-        epoch, state = self._control.core.sealing_epoch, self._state_selector.replicated_state
+        epoch = self._control.core.sealing_epoch
+        state = self._state_selector.replicated_state
         if epoch is None:
             raise RpcError(SERVER_ERROR, NOT_LEADER)
         if is_sealed(state, envelope):
@@ -269,7 +278,7 @@ class ConductorRpc:
         command = seal_command(state, epoch, self._settings.name, envelope)
         if command is None:
             assert state.open_block is not None
-            committed = f"block {state.open_block.number} must be its flashblocks 0..{state.open_block.last_index}"
+            committed = f"block {state.open_block.number} must consist of flashblocks 0..{state.open_block.last_index}"
             raise RpcError(SERVER_ERROR, f"prefix mismatch: {committed}")
         command = msgspec.structs.replace(command, final=self._control.core.finalized_number)
         payload = envelope.payload
@@ -279,8 +288,9 @@ class ConductorRpc:
         outcome = await self._state_selector.propose(command, COMMIT_S_MAX)
         error_message = commit_error_message(outcome)
         if isinstance(outcome, Rejected):
-            reason, traceparent = outcome.reason.value, CALLER.get().traceparent
-            self._log.warning("payload refused", block=payload.block_number, reason=reason, traceparent=traceparent)
+            reason = outcome.reason.value
+            traceparent = CALLER.get().traceparent
+            self._log.warning("payload rejected", block=payload.block_number, reason=reason, traceparent=traceparent)
         if error_message is not None:
             raise RpcError(SERVER_ERROR, error_message)
 
@@ -294,8 +304,8 @@ class ConductorRpc:
             await self._engine.new_payload(envelope)
         except (EngineRejected, EngineNoResponse) as error:
             block = envelope.payload.block_number
-            self._log.warning("payload not judged VALID", block=block, error=str(error))
-            raise RpcError(SERVER_ERROR, f"payload not judged VALID: {error}") from None
+            self._log.warning("payload validation failed", block=block, error=str(error))
+            raise RpcError(SERVER_ERROR, f"payload validation failed: {error}") from None
 
     async def open_block(self) -> dict[str, Any] | None:
         """Return the open block for the leader's op-node to resume; fails on a follower.
@@ -304,7 +314,8 @@ class ConductorRpc:
         """
         if self._control.core.epoch is None:
             raise RpcError(SERVER_ERROR, NOT_LEADER)
-        block, era = self._state_selector.replicated_state.open_block, self._state_selector.replicated_state.era
+        block = self._state_selector.replicated_state.open_block
+        era = self._state_selector.replicated_state.era
         if block is None:
             return {"era": quantity(era)} if era else None
         return {

@@ -2,55 +2,175 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 import msgspec
+from msgspec import Meta
+
+from flashblocks.actors.component.options import BlockTimeS, FlashblockTimeMs, Group, Host, LogLevel
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Options of a conductor. The `healthcheck_…` options correspond to op-conductor's."""
 
-    name: str
-    group: int = 0
-    host: str = "127.0.0.1"
-    data_dir: str
-    log_level: str = "info"
-    genesis_path: str = ""
-    genesis_hash: str = ""  # of the genesis block; read from chain.json beside the genesis file where it is not given
-    rpc_port: int = 8547
-    ws_port: int = 8546
-    raft_host: str = ""  # where Raft listens; empty for `host`
-    raft_port: int = 50050
-    raft_peers: dict[str, str]
-    raft_password_path: str
-    peer_urls: dict[str, str] = {}
-    """RPC of the other conductors, by name: asked how fit their groups are to lead."""
-    op_node_url: str
-    rollup_boost_url: str
-    rollup_boost_ws_url: str
-    jwt_secret_path: str = ""
-    """The secret of the cluster's Engine API: rollup-boost takes frames only from those who know it."""
-    operator_addresses: list[str] = []
-    """Who may command from other machines without a token of the JWT secret; `*`: everybody."""
-    execution_url: str = ""
-    peer_execution_urls: list[str] = []
-    """Execution clients of the other groups: they have the blocks that the ledger no longer keeps."""
-    block_time_s: int = 2
-    flashblock_time_ms: int = 200
-    round_trip_ms: int = 0  # the longest between two conductors; Raft's time-outs grow with it
-    paused: bool = False
-    reorg_recovery_enabled: bool = False
-    """Follow an op-node whose derivation forces a reorg, instead of holding on to what was committed."""
-    rewindable: bool = False
-    """A development chain, which may be taken back to any block: none is ever final."""
-    rpc_enable_proxy: bool = True
-    """Serve the op-node's and the execution client's methods as well, while this node leads."""
-    traceparent_in_metadata: bool = False
-    """Tell those who read the stream as JSON each flashblock's trace: `metadata.traceparent`."""
-    healthcheck_interval_s: float = 0.25
-    healthcheck_unsafe_interval_s: float = 5.0
-    healthcheck_safe_enabled: bool = False
-    healthcheck_safe_interval_s: float = 1200.0
-    healthcheck_min_peer_count: int = 1
-    healthcheck_silence_s_max: float = 0.75
-    rollup_boost_healthcheck_timeout_s: float = 0.5
-    healthcheck_rollup_boost_partial_healthiness_tolerance_limit: int = 0
-    healthcheck_rollup_boost_partial_healthiness_tolerance_interval_s: float = 0.0
+    name: Annotated[
+        str,
+        Meta(
+            description="Name of this conductor: its Raft member id, which must be a key of --raft-peers, and its "
+            "label in logs"
+        ),
+    ]
+    group: Group = 0
+    host: Host = "127.0.0.1"
+    data_dir: Annotated[str, Meta(description="Directory for the Raft journal, snapshots and traces")]
+    log_level: LogLevel = "info"
+    genesis_path: Annotated[
+        str, Meta(description="Path to the chain's genesis file or rollup.json; may be empty if --genesis-hash is set")
+    ] = ""
+    genesis_hash: Annotated[
+        str,
+        Meta(
+            description="Hash of the genesis block; if empty, it is read from the chain.json next to --genesis-path "
+            "or from the rollup.json at that path"
+        ),
+    ] = ""
+    rpc_port: Annotated[int, Meta(description="Port for JSON-RPC, health probes and metrics")] = 8547
+    ws_port: Annotated[int, Meta(description="WebSocket port of the public flashblock stream")] = 8546
+    raft_host: Annotated[str, Meta(description="IP address on which Raft listens; if empty, the value of --host")] = ""
+    raft_port: Annotated[int, Meta(description="Port on which Raft listens")] = 50050
+    raft_peers: Annotated[
+        dict[str, str],
+        Meta(
+            description="Raft addresses of all conductors, including this one, as comma-separated NAME=HOST:PORT pairs"
+        ),
+    ]
+    raft_password_path: Annotated[
+        str,
+        Meta(
+            description="Path to the shared secret (at least 32 bytes) that authenticates and encrypts Raft connections"
+        ),
+    ]
+    peer_urls: Annotated[
+        dict[str, str],
+        Meta(
+            description="RPC URLs of the other conductors, as comma-separated NAME=URL pairs; they are polled for "
+            "their health to choose a leadership transfer target"
+        ),
+    ] = {}
+    op_node_url: Annotated[str, Meta(description="RPC URL of this group's op-node")]
+    rollup_boost_url: Annotated[
+        str, Meta(description="URL of this group's rollup-boost, for the Engine API and health checks")
+    ]
+    rollup_boost_ws_url: Annotated[
+        str, Meta(description="WebSocket URL on which this group's rollup-boost submits flashblocks")
+    ]
+    jwt_secret_path: Annotated[
+        str,
+        Meta(
+            description="Path to the cluster's Engine API JWT secret, which authenticates this conductor to "
+            "rollup-boost and operators to this conductor; empty for no secret"
+        ),
+    ] = ""
+    operator_addresses: Annotated[
+        list[str],
+        Meta(
+            description="Comma-separated addresses of other machines that may call operator methods without a JWT; * "
+            "allows all"
+        ),
+    ] = []
+    execution_url: Annotated[
+        str,
+        Meta(
+            description="RPC URL of this group's execution client, used for proxied calls and to read blocks that "
+            "were built without a quorum; empty for none"
+        ),
+    ] = ""
+    peer_execution_urls: Annotated[
+        list[str],
+        Meta(
+            description="Comma-separated RPC URLs of the other groups' execution clients, used to fetch blocks that "
+            "the replicated state no longer retains"
+        ),
+    ] = []
+    block_time_s: BlockTimeS = 2
+    flashblock_time_ms: FlashblockTimeMs = 200
+    round_trip_ms: Annotated[
+        int,
+        Meta(
+            description="Longest network round trip between two conductors, in milliseconds; Raft timeouts grow with "
+            "it, and 0 suits a local network"
+        ),
+    ] = 0
+    paused: Annotated[
+        bool,
+        Meta(
+            description="Start with the control loop paused, so that the sequencer is neither started nor stopped "
+            "until conductor_resume"
+        ),
+    ] = False
+    reorg_recovery_enabled: Annotated[
+        bool,
+        Meta(
+            description="Rewind the committed chain when the op-node's derivation from L1 forces a reorg, instead of "
+            "stalling"
+        ),
+    ] = False
+    rewindable: Annotated[
+        bool,
+        Meta(description="Never treat a block as finalized, so that a development chain can be rewound to any block"),
+    ] = False
+    rpc_enable_proxy: Annotated[
+        bool,
+        Meta(
+            description="Proxy selected RPC methods of the op-node and the execution client while this conductor is "
+            "the leader"
+        ),
+    ] = True
+    traceparent_in_metadata: Annotated[
+        bool, Meta(description="Add each flashblock's trace context to the JSON stream as metadata.traceparent")
+    ] = False
+    healthcheck_interval_s: Annotated[
+        float, Meta(description="Time between health checks of the op-node and rollup-boost, in seconds")
+    ] = 0.25
+    healthcheck_unsafe_interval_s: Annotated[
+        float, Meta(description="Time without a new unsafe head after which the chain counts as stalled, in seconds")
+    ] = 5.0
+    healthcheck_safe_enabled: Annotated[
+        bool,
+        Meta(description="Mark the group unhealthy when its safe head is older than --healthcheck-safe-interval-s"),
+    ] = False
+    healthcheck_safe_interval_s: Annotated[
+        float,
+        Meta(description="Maximum age of the safe head, in seconds; checked only with --healthcheck-safe-enabled"),
+    ] = 1200.0
+    healthcheck_min_peer_count: Annotated[
+        int,
+        Meta(
+            description="Minimum number of p2p peers of a healthy op-node; capped at the number of other conductors, "
+            "and ignored if p2p is disabled"
+        ),
+    ] = 1
+    healthcheck_silence_s_max: Annotated[
+        float,
+        Meta(
+            description="Time without a response after which the op-node or rollup-boost counts as down, in seconds; "
+            "at least three health check intervals are allowed"
+        ),
+    ] = 0.75
+    rollup_boost_healthcheck_timeout_s: Annotated[
+        float, Meta(description="Timeout of one health request to rollup-boost, in seconds")
+    ] = 0.5
+    healthcheck_rollup_boost_partial_healthiness_tolerance_limit: Annotated[
+        int,
+        Meta(
+            description="Number of partially healthy (HTTP 206) rollup-boost reports tolerated per tolerance "
+            "interval; 0 tolerates none"
+        ),
+    ] = 0
+    healthcheck_rollup_boost_partial_healthiness_tolerance_interval_s: Annotated[
+        float,
+        Meta(
+            description="Interval in which partially healthy rollup-boost reports are counted, in seconds; must be 0 "
+            "if and only if the tolerance limit is 0"
+        ),
+    ] = 0.0

@@ -47,7 +47,8 @@ class StateSelector:
 
     def raft_status(self) -> RaftStatus:
         """Return this node's current Raft role and state."""
-        raft, standalone = self.raft, self.standalone
+        raft = self.raft
+        standalone = self.standalone
         is_raft_leader = raft.is_leader
         if not is_raft_leader and standalone is None and not raft.disk_slow and not self.override_lock.locked():
             if (

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from typing import Any
 
 from flashblocks.actors.component import fault_points
 from flashblocks.actors.conductor.trace import ConductorTrace
 from flashblocks.actors.links.websocket.frame_client import FrameClient
 from flashblocks.actors.links.websocket.frame_server import FrameServer
-from flashblocks.conductor.events import PublishAction
+from flashblocks.conductor.actions import PublishAction
 from flashblocks.replicated_state.commands import Accepted, ProposalOutcome, Rejected
+from flashblocks.tracing.logs import Logger
 from flashblocks.wire.frames import FlashblockFrame, Frame, RewindFrame, SealedFrame
 
 
@@ -27,12 +27,14 @@ class StreamOutput:
         rollup_boost: FrameClient,
         reach_fault_point: Callable[[str], None],
         trace: ConductorTrace,
-        log: Any,
+        log: Logger,
     ) -> None:
         self.published_count = 0
         self._reach_fault_point = reach_fault_point
-        self._server, self._rollup_boost = server, rollup_boost
-        self._trace, self._log = trace, log
+        self._server = server
+        self._rollup_boost = rollup_boost
+        self._trace = trace
+        self._log = log
         trace.failover.on_finished = lambda fields: log.info("failover over", **fields)
         self._untraced: list[tuple[FlashblockFrame, float, float]] = []
 
@@ -84,6 +86,6 @@ class StreamOutput:
         }
         if isinstance(outcome, Rejected):
             self._trace.on_rejected(frame, outcome.reason.value)
-            self._log.warning("flashblock refused", detail=outcome.detail, **fields)
+            self._log.warning("flashblock rejected", detail=outcome.detail, **fields)
         else:
-            self._log.warning("flashblock unknown", **fields)
+            self._log.warning("flashblock commit outcome unknown", **fields)

@@ -40,14 +40,16 @@ class ConductorTrace:
         self.last_imported = (0, 0.0)
         """Number of the newest block that the local op-node accepted from this conductor, and when it did."""
         self.failover = FailoverTrace(self.stages, chain_id)
-        self._raft, self._node = raft, node
+        self._raft = raft
+        self._node = node
         self._proposed_at: dict[tuple[int, int], float] = {}
 
     def on_state_change(self, change: StateChange, replayed: bool) -> None:
         """Record the block and failover spans for a live state change."""
         if replayed:
             return
-        now, is_own = time.time(), change.node == self._node
+        now = time.time()
+        is_own = change.node == self._node
         if isinstance(change, FlashblockAppended):
             self.blocks.on_block_started(change.number, now)
             context = parse_frame_context(change.traceparent)
@@ -84,7 +86,8 @@ class ConductorTrace:
 
     def on_published(self, frame: FlashblockFrame, committed: float, ended: float) -> None:
         """Record the commit and publish spans of a flashblock, given the Unix times at which each ended."""
-        proposed_at, more = self._proposed_at.pop(frame.key, None), {names.EPOCH: frame.epoch}
+        proposed_at = self._proposed_at.pop(frame.key, None)
+        more = {names.EPOCH: frame.epoch}
         if proposed_at is not None:
             self.stages.record_frame(frame, names.COMMIT, committed - proposed_at, ended=committed, extra=dict(more))
         self.stages.record_frame(frame, names.PUBLISH, ended - committed, ended=ended, extra=dict(more))

@@ -56,11 +56,13 @@ def plan_catch_up(head_number: int, head_hash: bytes, state: ReplicatedState, re
     window = state.sealed_blocks
     if not window:
         return AheadOfLog()  # a different genesis, or a state that was just restored: no blocks to push
-    first, replaces = head_number + 1, False
+    first = head_number + 1
+    replaces = False
     if head_number >= window[0].number:
         own = window[head_number - window[0].number]
         if own.block_hash != head_hash:
-            first, replaces = max(head_number - reorg_depth, window[0].number), True
+            first = max(head_number - reorg_depth, window[0].number)
+            replaces = True
     if first < window[0].number:
         # One block is enough to show the op-node how far behind it is.
         return PushBlocks((window[0],), needs_backfill=True)
@@ -81,5 +83,5 @@ def envelope_of(block: SealedBlock) -> Envelope:
     else:
         envelope = assemble([decode_body(entry.body) for entry in block.entries])
     if envelope.payload.block_hash != block.block_hash:
-        raise WireError(f"sealed block {block.number} is not the block of its flashblocks")
+        raise WireError(f"sealed block {block.number} does not match the hash of its flashblocks")
     return envelope

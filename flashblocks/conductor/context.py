@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
+from flashblocks.conductor.actions import Action
 from flashblocks.conductor.candidates import PeerReports
-from flashblocks.conductor.events import Action, RaftStatus
+from flashblocks.conductor.events import RaftStatus
 
 
 @dataclass(slots=True)

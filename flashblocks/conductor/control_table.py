@@ -137,7 +137,8 @@ class ControlState:
         if leading != self.leader:
             self.state_changes += 1
         self._leadership_updates += 1
-        self.leader, self.claimed = leading, False
+        self.leader = leading
+        self.claimed = False
         self._started_at = None
         self._start_failures = self._failures = 0
         self._not_before = float("-inf")
@@ -211,8 +212,9 @@ class ControlState:
             jitter: A random number from 0 to 1 that spreads the retries of different nodes.
             timed_out: The op-node did not respond to a start. A second attempt would stall the chain just as long.
         """
-        assert self._in_progress is not None, "no action is under way"
-        operation, self._in_progress = self._in_progress.operation, None
+        assert self._in_progress is not None, "no operation is in progress"
+        operation = self._in_progress.operation
+        self._in_progress = None
         if ok:
             self._failures = 0
             self._record_success(now, operation)

@@ -11,17 +11,24 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Final
 
+from flashblocks.conductor.actions import (
+    Action,
+    CancelStopSequencerAction,
+    CompleteTransferRequestAction,
+    RecordOperationEndAction,
+    RecordOperationStartAction,
+    ScheduleTickAction,
+    SetElectionPriorityAction,
+    StopSequencerAction,
+)
 from flashblocks.conductor.candidates import PeerReports
 from flashblocks.conductor.context import StepContext
 from flashblocks.conductor.control_table import ControlState, Operation, PlannedOperation
 from flashblocks.conductor.epoch_claim import EpochClaimer
 from flashblocks.conductor.events import (
-    Action,
     AdoptBlocksResultEvent,
     BackfillFinishedEvent,
-    CancelStopSequencerAction,
     CommonAncestorResultEvent,
-    CompleteTransferRequestAction,
     ConductorPausedEvent,
     ConductorResumedEvent,
     ConductorStoppedEvent,
@@ -36,17 +43,12 @@ from flashblocks.conductor.events import (
     ProposalResultEvent,
     PushBlockResultEvent,
     RaftStatus,
-    RecordOperationEndAction,
-    RecordOperationStartAction,
     RewindOpNodeResultEvent,
     RollupBoostConnectionEvent,
     RollupBoostHealthEvent,
     RunningChangedEvent,
-    ScheduleTickAction,
-    SetElectionPriorityAction,
     StartSequencerResultEvent,
     StateChangedEvent,
-    StopSequencerAction,
     StopSequencerResultEvent,
     TickEvent,
     TransferRequestedEvent,
@@ -158,7 +160,8 @@ class ConductorCore:
         if self.story.is_full:
             self.story.start_segment()
         context = self.context
-        context.raft_status, context.now = raft_status, now
+        context.raft_status = raft_status
+        context.now = now
         actions = context.actions = []
         if self._handle_event(event, now):
             self._advance(now)
@@ -435,7 +438,8 @@ class ConductorCore:
     # Re-evaluation after an event
 
     def _advance(self, now: float) -> None:
-        context, raft_status = self.context, self.context.raft_status
+        context = self.context
+        raft_status = self.context.raft_status
         context.next_tick_at = NEVER
         if self._rewinding and not context.rewinding:
             self.router.send_leadership()  # makes rollup-boost resubmit the flashblocks rejected during the rewind
@@ -494,7 +498,8 @@ class ConductorCore:
             self._on_transfer_finished(token, ok)
 
     def _run_control_table(self, now: float) -> None:
-        control, context = self.control, self.context
+        control = self.control
+        context = self.context
         while not control.is_steady:
             if control.in_progress is not None or context.raft_status.override_changing:
                 return

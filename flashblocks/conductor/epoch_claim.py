@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from flashblocks.conductor.actions import ProposeAction, TransferLeadershipAction
 from flashblocks.conductor.context import StepContext
-from flashblocks.conductor.events import ProposeAction, TransferLeadershipAction
 from flashblocks.replicated_state.commands import Accepted, Claim, ProposalOutcome, Rejected, RejectionReason
 
 CLAIM_S_MAX: Final = 1.0
@@ -31,7 +31,8 @@ class EpochClaimer:
     def on_leadership(self, leading: bool) -> None:
         """Reset after this node gained or lost Raft leadership."""
         self.needed, self._leader_since = leading, self._context.now
-        self._not_before, self._pending = float("-inf"), None
+        self._not_before = float("-inf")
+        self._pending = None
 
     def on_result(self, request: ProposeAction | TransferLeadershipAction, outcome: ProposalOutcome | None) -> None:
         """Handle the result of a claim, or of a leadership transfer to a standalone peer."""
@@ -47,7 +48,8 @@ class EpochClaimer:
 
     def advance(self) -> None:
         """Propose the claim unless a request is in flight or the retry delay has not passed."""
-        context, raft_status = self._context, self._context.raft_status
+        context = self._context
+        raft_status = self._context.raft_status
         if self._pending is not None or not raft_status.is_raft_leader:
             return
         if context.now < self._not_before:

@@ -1,15 +1,27 @@
-"""Events (inputs) and actions (outputs) of the conductor's core. A result event carries its request."""
+"""Events: the inputs of the conductor's core. A result event carries the action that requested it."""
 
 from __future__ import annotations
 
 import msgspec
 
+from flashblocks.conductor.actions import (
+    AdoptBlocksAction,
+    BackfillOpNodeAction,
+    FindCommonAncestorAction,
+    ProposeAction,
+    PushBlockAction,
+    QueryOpNodeAction,
+    QueryRollupBoostAction,
+    RewindOpNodeAction,
+    StartSequencerAction,
+    StopSequencerAction,
+    TransferLeadershipAction,
+)
 from flashblocks.conductor.candidates import PeerReport, Voter
-from flashblocks.conductor.control_table import PlannedOperation
-from flashblocks.conductor.health import Health
-from flashblocks.replicated_state.commands import Command, ProposalOutcome, StateChange
-from flashblocks.replicated_state.state import ReplicatedState, SealedBlock
-from flashblocks.wire.frames import FlashblockFrame, Frame, RewindFrame
+from flashblocks.core_types import BaseEvent
+from flashblocks.replicated_state.commands import ProposalOutcome, StateChange
+from flashblocks.replicated_state.state import ReplicatedState
+from flashblocks.wire.frames import FlashblockFrame
 
 
 class RaftStatus(msgspec.Struct, frozen=True, kw_only=True):
@@ -60,227 +72,50 @@ class OpNodeStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The fork activation times of its configuration; see `candidates.format_fork_schedule`."""
 
 
-# Actions
-
-
-class ProposeAction(msgspec.Struct, frozen=True):
-    """Propose a command to Raft. `frame` is set if the command appends a flashblock submitted by rollup-boost."""
-
-    command: Command
-    timeout_s: float
-    frame: FlashblockFrame | None = None
-
-
-class PublishAction(msgspec.Struct, frozen=True):
-    """Publish a committed flashblock on the public stream.
-
-    Attributes:
-        republished: An earlier leader may already have published it.
-        known_duplicate: An earlier leader certainly published it. It is sent only to subscribers that drop duplicates,
-            not to plain JSON subscribers.
-    """
-
-    frame: FlashblockFrame
-    republished: bool = False
-    known_duplicate: bool = False
-
-
-class SendToRollupBoostAction(msgspec.Struct, frozen=True):
-    """Send a frame to the local rollup-boost, if it is connected."""
-
-    frame: Frame
-
-
-class AnnounceRewindAction(msgspec.Struct, frozen=True):
-    """Announce a committed rewind to all subscribers of the public stream, on leader and followers alike."""
-
-    frame: RewindFrame
-
-
-class QueryOpNodeAction(msgspec.Struct, frozen=True):
-    """Query the op-node's status. `operation_count` is the number of control operations started so far."""
-
-    operation_count: int
-
-
-class QueryRollupBoostAction(msgspec.Struct, frozen=True):
-    """Query rollup-boost's health."""
-
-
-class StartSequencerAction(msgspec.Struct, frozen=True):
-    """Start the op-node's sequencer on top of this block."""
-
-    block_hash: bytes
-
-
-class StopSequencerAction(msgspec.Struct, frozen=True):
-    """Stop the op-node's sequencer."""
-
-
-class CancelStopSequencerAction(msgspec.Struct, frozen=True):
-    """Cancel the pending request to stop the sequencer."""
-
-
-class PushBlockAction(msgspec.Struct, frozen=True):
-    """Push a sealed block to the op-node.
-
-    Attributes:
-        batch_size: The number of blocks in the batch that this block starts; 0 for later blocks of a batch.
-        ancestors: The blocks directly below `block`, sent in the same call. The engine has already executed them and
-            only needs to be notified of the last block.
-    """
-
-    block: SealedBlock
-    batch_size: int
-    ancestors: tuple[SealedBlock, ...] = ()
-
-
-class BackfillOpNodeAction(msgspec.Struct, frozen=True):
-    """Reset a stalled op-node to its engine's head and push the blocks that it lacks below `below_number`."""
-
-    below_number: int
-
-
-class RewindOpNodeAction(msgspec.Struct, frozen=True):
-    """Reset the op-node's head to this block, because the blocks above it were rewound."""
-
-    number: int
-    block_hash: bytes
-
-
-class FindCommonAncestorAction(msgspec.Struct, frozen=True):
-    """Find the newest block below `number` that the op-node's chain and the committed chain share."""
-
-    number: int
-
-
-class AdoptBlocksAction(msgspec.Struct, frozen=True):
-    """Commit the op-node's blocks up to this one, which were built without a quorum."""
-
-    epoch: int
-    number: int
-    block_hash: bytes
-
-
-class TransferLeadershipAction(msgspec.Struct, frozen=True):
-    """Transfer leadership to `target` (None: the most caught-up member) and wait for the result."""
-
-    target: str | None
-    timeout_s: float
-    before_claim: bool = False
-    """Whether the target is a standalone peer, which must lead before this node claims an epoch."""
-
-
-class CompleteTransferRequestAction(msgspec.Struct, frozen=True):
-    """Complete the transfer request with this token. `ok` means that this node no longer leads."""
-
-    token: int
-    ok: bool
-
-
-class SetElectionPriorityAction(msgspec.Struct, frozen=True):
-    """Set whether this node delays its candidacy in Raft elections so that other members win."""
-
-    low_priority: bool
-
-
-class RecordOperationStartAction(msgspec.Struct, frozen=True):
-    """Record the start of a control operation in logs, traces and metrics."""
-
-    planned: PlannedOperation
-
-
-class RecordOperationEndAction(msgspec.Struct, frozen=True):
-    """Record the end of a control operation in logs, traces and metrics."""
-
-    planned: PlannedOperation
-    ok: bool
-
-
-class RecordHealthCheckAction(msgspec.Struct, frozen=True):
-    """Record the result of one health check in the metrics."""
-
-    health: Health
-
-
-class ScheduleTickAction(msgspec.Struct, frozen=True):
-    """Deliver a `TickEvent` at this time, replacing any tick scheduled earlier."""
-
-    at_s: float
-
-
-Action = (
-    ProposeAction
-    | PublishAction
-    | SendToRollupBoostAction
-    | AnnounceRewindAction
-    | QueryOpNodeAction
-    | QueryRollupBoostAction
-    | StartSequencerAction
-    | StopSequencerAction
-    | CancelStopSequencerAction
-    | PushBlockAction
-    | BackfillOpNodeAction
-    | RewindOpNodeAction
-    | FindCommonAncestorAction
-    | AdoptBlocksAction
-    | TransferLeadershipAction
-    | CompleteTransferRequestAction
-    | SetElectionPriorityAction
-    | RecordOperationStartAction
-    | RecordOperationEndAction
-    | RecordHealthCheckAction
-    | ScheduleTickAction
-)
-
-
-# Events
-
-
-class TickEvent(msgspec.Struct, frozen=True):
+class TickEvent(BaseEvent, frozen=True):
     """A timer tick."""
 
 
-class RunningChangedEvent(msgspec.Struct, frozen=True):
+class RunningChangedEvent(BaseEvent, frozen=True):
     """The conductor started or stopped running."""
 
     running: bool
 
 
-class StateChangedEvent(msgspec.Struct, frozen=True):
+class StateChangedEvent(BaseEvent, frozen=True):
     """The state machine applied a change. `replayed` means that it was committed before it reached this process."""
 
     change: StateChange
     replayed: bool
 
 
-class LeadershipChangedEvent(msgspec.Struct, frozen=True):
+class LeadershipChangedEvent(BaseEvent, frozen=True):
     """This node gained or lost Raft leadership."""
 
     leading: bool
 
 
-class ProposalResultEvent(msgspec.Struct, frozen=True):
+class ProposalResultEvent(BaseEvent, frozen=True):
     """The outcome of a Raft proposal."""
 
     request: ProposeAction
     outcome: ProposalOutcome
 
 
-class OpNodeConnectionEvent(msgspec.Struct, frozen=True):
+class OpNodeConnectionEvent(BaseEvent, frozen=True):
     """The connection to the op-node opened or closed."""
 
     up: bool
 
 
-class OpNodeStatusEvent(msgspec.Struct, frozen=True):
+class OpNodeStatusEvent(BaseEvent, frozen=True):
     """The op-node's response to a status query; `status` is None if it did not respond."""
 
     request: QueryOpNodeAction
     status: OpNodeStatus | None
 
 
-class StartSequencerResultEvent(msgspec.Struct, frozen=True):
+class StartSequencerResultEvent(BaseEvent, frozen=True):
     """The result of starting the sequencer. `error` is None on success; `timed_out` means no response."""
 
     request: StartSequencerAction
@@ -288,34 +123,34 @@ class StartSequencerResultEvent(msgspec.Struct, frozen=True):
     timed_out: bool = False
 
 
-class StopSequencerResultEvent(msgspec.Struct, frozen=True):
+class StopSequencerResultEvent(BaseEvent, frozen=True):
     """The result of stopping the sequencer. `ok` means that it is no longer running."""
 
     request: StopSequencerAction
     ok: bool
 
 
-class PushBlockResultEvent(msgspec.Struct, frozen=True):
+class PushBlockResultEvent(BaseEvent, frozen=True):
     """The result of pushing a block. `ok` means that the op-node accepted it."""
 
     request: PushBlockAction
     ok: bool
 
 
-class BackfillFinishedEvent(msgspec.Struct, frozen=True):
+class BackfillFinishedEvent(BaseEvent, frozen=True):
     """The op-node backfill finished, successfully or not."""
 
     request: BackfillOpNodeAction
 
 
-class RewindOpNodeResultEvent(msgspec.Struct, frozen=True):
+class RewindOpNodeResultEvent(BaseEvent, frozen=True):
     """The result of rewinding the op-node. `ok` means that its head is now the requested block."""
 
     request: RewindOpNodeAction
     ok: bool
 
 
-class CommonAncestorResultEvent(msgspec.Struct, frozen=True):
+class CommonAncestorResultEvent(BaseEvent, frozen=True):
     """The last block shared by the op-node's chain and the committed chain; `block_hash` is None if not found."""
 
     request: FindCommonAncestorAction
@@ -323,7 +158,7 @@ class CommonAncestorResultEvent(msgspec.Struct, frozen=True):
     block_hash: bytes | None = None
 
 
-class AdoptBlocksResultEvent(msgspec.Struct, frozen=True):
+class AdoptBlocksResultEvent(BaseEvent, frozen=True):
     """The result of committing the op-node's blocks. `permanent` means that a retry cannot succeed."""
 
     request: AdoptBlocksAction
@@ -331,13 +166,13 @@ class AdoptBlocksResultEvent(msgspec.Struct, frozen=True):
     permanent: bool = False
 
 
-class RollupBoostConnectionEvent(msgspec.Struct, frozen=True):
+class RollupBoostConnectionEvent(BaseEvent, frozen=True):
     """The connection to rollup-boost opened or closed."""
 
     up: bool
 
 
-class RollupBoostHealthEvent(msgspec.Struct, frozen=True):
+class RollupBoostHealthEvent(BaseEvent, frozen=True):
     """A health report from rollup-boost.
 
     Attributes:
@@ -351,20 +186,20 @@ class RollupBoostHealthEvent(msgspec.Struct, frozen=True):
     no_flashblocks: bool = False
 
 
-class FlashblockSubmittedEvent(msgspec.Struct, frozen=True):
+class FlashblockSubmittedEvent(BaseEvent, frozen=True):
     """Rollup-boost submitted a validated flashblock for commit."""
 
     frame: FlashblockFrame
 
 
-class PeerReportEvent(msgspec.Struct, frozen=True):
+class PeerReportEvent(BaseEvent, frozen=True):
     """Another conductor's health report; `report` is None if it did not respond."""
 
     node: str
     report: PeerReport | None
 
 
-class TransferRequestedEvent(msgspec.Struct, frozen=True):
+class TransferRequestedEvent(BaseEvent, frozen=True):
     """A request to transfer leadership to `target` (None: the best candidate).
 
     The core replies with a `CompleteTransferRequestAction` that carries the same `token`, which must be above 0.
@@ -374,32 +209,32 @@ class TransferRequestedEvent(msgspec.Struct, frozen=True):
     target: str | None
 
 
-class TransferResultEvent(msgspec.Struct, frozen=True):
+class TransferResultEvent(BaseEvent, frozen=True):
     """The result of a leadership transfer. `ok` means that another member leads."""
 
     request: TransferLeadershipAction
     ok: bool
 
 
-class ConductorPausedEvent(msgspec.Struct, frozen=True):
+class ConductorPausedEvent(BaseEvent, frozen=True):
     """An operator paused the control loop."""
 
 
-class ConductorResumedEvent(msgspec.Struct, frozen=True):
+class ConductorResumedEvent(BaseEvent, frozen=True):
     """An operator resumed the control loop. `active` is whether the op-node is sequencing, or None if unknown."""
 
     active: bool | None
 
 
-class ConductorStoppedEvent(msgspec.Struct, frozen=True):
+class ConductorStoppedEvent(BaseEvent, frozen=True):
     """An operator stopped the control loop permanently."""
 
 
-class OverrideStartedEvent(msgspec.Struct, frozen=True):
+class OverrideStartedEvent(BaseEvent, frozen=True):
     """A leader override started: this node leads without a quorum, using its standalone state."""
 
 
-class OverrideEndedEvent(msgspec.Struct, frozen=True):
+class OverrideEndedEvent(BaseEvent, frozen=True):
     """The leader override ended, so Raft decides leadership again.
 
     `sequencer_stopped` means that the op-node was stopped beforehand.

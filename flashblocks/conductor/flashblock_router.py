@@ -9,14 +9,9 @@ from typing import Final
 
 import msgspec
 
+from flashblocks.conductor.actions import AnnounceRewindAction, ProposeAction, PublishAction, SendToRollupBoostAction
 from flashblocks.conductor.context import StepContext
-from flashblocks.conductor.events import (
-    AnnounceRewindAction,
-    ProposalResultEvent,
-    ProposeAction,
-    PublishAction,
-    SendToRollupBoostAction,
-)
+from flashblocks.conductor.events import ProposalResultEvent
 from flashblocks.conductor.proposals import append_command, appended_frame
 from flashblocks.conductor.publishing import (
     Publisher,
@@ -110,7 +105,8 @@ class FlashblockRouter:
 
         An unknown outcome is not reported as a rejection; the commit or the next leadership change resolves it.
         """
-        frame, outcome = event.request.frame, event.outcome
+        frame = event.request.frame
+        outcome = event.outcome
         assert frame is not None
         if isinstance(outcome, Rejected):
             self._reject(frame, outcome.reason.value)

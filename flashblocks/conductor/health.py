@@ -98,7 +98,7 @@ class HealthLimits(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
 
     def __post_init__(self) -> None:
         if (self.partial_tolerance_limit > 0) != (self.partial_tolerance_interval_s > 0):
-            raise ValueError("partial tolerance: limit and interval belong together, set both or none")
+            raise ValueError("partial health tolerance: set both the limit and the interval, or neither")
 
 
 class HealthMonitor:
@@ -224,7 +224,8 @@ class HealthMonitor:
         )
 
     def _safe_head_is_old(self, now: float) -> bool:
-        limit, safe = self._limits.safe_interval_s, self._safe_timestamp
+        limit = self._limits.safe_interval_s
+        safe = self._safe_timestamp
         return limit is not None and safe is not None and now - safe > limit
 
     def _rollup_boost_unhealthy_reason(self, now: float) -> UnhealthyReason:

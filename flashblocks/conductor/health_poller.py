@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from flashblocks.conductor.actions import QueryOpNodeAction, QueryRollupBoostAction, RecordHealthCheckAction
 from flashblocks.conductor.context import StepContext
-from flashblocks.conductor.events import QueryOpNodeAction, QueryRollupBoostAction, RecordHealthCheckAction
 from flashblocks.conductor.health import Health
 
 TICK_S: Final = 0.05
@@ -36,7 +36,8 @@ class HealthPoller:
 
     def __init__(self, context: StepContext, interval_s: float, silence_s_max: float) -> None:
         self._context = context
-        self._interval_s, self._silence_s_max = interval_s, silence_s_max
+        self._interval_s = interval_s
+        self._silence_s_max = silence_s_max
         self._op_node_due_at = self._rollup_boost_due_at = float("-inf")
         self.pending_op_node_query: QueryOpNodeAction | None = None
         self.pending_rollup_boost_query: QueryRollupBoostAction | None = None

@@ -4,17 +4,19 @@ from __future__ import annotations
 
 from typing import Final
 
+from flashblocks.conductor.actions import (
+    AdoptBlocksAction,
+    BackfillOpNodeAction,
+    PushBlockAction,
+    QueryOpNodeAction,
+    RewindOpNodeAction,
+)
 from flashblocks.conductor.catch_up import CATCH_UP_BATCH_BLOCKS, AheadOfLog, InSync, PushBlocks, plan_catch_up
 from flashblocks.conductor.context import StepContext
 from flashblocks.conductor.events import (
-    AdoptBlocksAction,
     AdoptBlocksResultEvent,
-    BackfillOpNodeAction,
     OpNodeStatus,
-    PushBlockAction,
     PushBlockResultEvent,
-    QueryOpNodeAction,
-    RewindOpNodeAction,
     RewindOpNodeResultEvent,
 )
 
@@ -70,7 +72,8 @@ class OpNodeSync:
 
     def on_rewind(self) -> None:
         """Abandon the current pass after a chain rewind, so that the op-node is rewound immediately."""
-        self._cached_head, self.on_fast_path = None, False
+        self._cached_head = None
+        self.on_fast_path = False
         self.needed = self._grace_given = self._context.rewinding = True
         self.pending, self._not_before = None, float("-inf")
 
@@ -81,7 +84,8 @@ class OpNodeSync:
             return
         if now >= self._not_before and sequencing and not self._grace_given:
             # Blocks that it has not inserted by then are pushed.
-            self._grace_given, self._not_before = True, now + SELF_INSERT_GRACE_S
+            self._grace_given = True
+            self._not_before = now + SELF_INSERT_GRACE_S
             self._required_number = self._context.raft_status.replicated_state.head_number
         due = self._not_before
         if not sequencing and not self._context.raft_status.is_leader and self._head_is_single_flashblock:
@@ -104,7 +108,10 @@ class OpNodeSync:
         """Start a sync pass immediately."""
         self._required_number = 0
         self.needed = self._grace_given = False
-        self._pushed_in_pass, self._head_at_last_push, self._reorg_depth, self._failed_rewinds = 0, b"", 0, 0
+        self._pushed_in_pass = 0
+        self._head_at_last_push = b""
+        self._reorg_depth = 0
+        self._failed_rewinds = 0
         state = self._context.raft_status.replicated_state
         plan = (
             plan_catch_up(*self._cached_head, state)
@@ -156,7 +163,9 @@ class OpNodeSync:
             self._head_since = status.head_hash, context.now
             self._send_request(BackfillOpNodeAction(context.raft_status.replicated_state.sealed_blocks[0].number))
             return None
-        self._head_before_batch, self._batch, self._pushed_in_batch = status.head_hash, plan, 0
+        self._head_before_batch = status.head_hash
+        self._batch = plan
+        self._pushed_in_batch = 0
         if _can_push_at_once(plan):
             self._send_request(PushBlockAction(plan.blocks[-1], len(plan.blocks), plan.blocks[:-1]))
         else:
@@ -212,7 +221,8 @@ class OpNodeSync:
         return None
 
     def _on_fast_path_result(self, event: PushBlockResultEvent, operation_count: int) -> bool | None:
-        state, last = self._context.raft_status.replicated_state, event.request.block
+        state = self._context.raft_status.replicated_state
+        last = event.request.block
         self._cached_head = (last.number, last.block_hash) if event.ok else None
         if event.ok and (self._cached_head == state.head or not self._context.raft_status.is_leader):
             self.on_fast_path = False

@@ -85,7 +85,8 @@ def seal_command(state: ReplicatedState, epoch: int, node: str, envelope: Envelo
     Returns:
         None if the block is open and the payload differs from its flashblocks. The op-node must then seal again.
     """
-    payload, open_block = envelope.payload, state.open_block
+    payload = envelope.payload
+    open_block = state.open_block
     if open_block is None or open_block.number != payload.block_number:
         return seal_with_payload_command(envelope, epoch, node)
     if not _matches_open_block(open_block, envelope):

@@ -9,13 +9,9 @@ from __future__ import annotations
 
 from typing import Final
 
+from flashblocks.conductor.actions import FindCommonAncestorAction, ProposeAction
 from flashblocks.conductor.context import StepContext
-from flashblocks.conductor.events import (
-    CommonAncestorResultEvent,
-    FindCommonAncestorAction,
-    OpNodeStatus,
-    ProposeAction,
-)
+from flashblocks.conductor.events import CommonAncestorResultEvent, OpNodeStatus
 from flashblocks.replicated_state.commands import Rewind
 
 REWIND_S_MAX: Final = 1.0
@@ -26,7 +22,8 @@ class ReorgRecovery:
     """Detect a safe head that conflicts with the committed chain and recover, one reorg at a time."""
 
     def __init__(self, context: StepContext, *, enabled: bool) -> None:
-        self._context, self._enabled = context, enabled
+        self._context = context
+        self._enabled = enabled
         self._pending: FindCommonAncestorAction | ProposeAction | None = None
         self.adopting = False
         """Whether the quorum has rewound for a reorg, so that the op-node's newer blocks must be adopted."""
@@ -34,7 +31,8 @@ class ReorgRecovery:
     def on_op_node_status(self, status: OpNodeStatus, epoch: int | None) -> None:
         """Start recovery if the safe head conflicts. `epoch` is this node's claimed epoch, or None."""
         raft_status = self._context.raft_status
-        state, adopting = raft_status.replicated_state, self.adopting or raft_status.standalone
+        state = raft_status.replicated_state
+        adopting = self.adopting or raft_status.standalone
         known = state.hash_at(status.safe_number)
         # A safe block should have been committed earlier.
         beyond = status.safe_number > state.head_number and not adopting

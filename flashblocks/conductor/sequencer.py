@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
+from flashblocks.conductor.actions import StartSequencerAction
 from flashblocks.conductor.context import StepContext
-from flashblocks.conductor.events import StartSequencerAction, StartSequencerResultEvent
+from flashblocks.conductor.events import StartSequencerResultEvent
 
 ALREADY_RUNNING: Final = "sequencer already running"
 NOT_RUNNING: Final = "sequencer not running"

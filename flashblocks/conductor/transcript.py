@@ -8,14 +8,16 @@ from typing import Any, Final
 
 import msgspec
 
-from flashblocks.conductor.events import (
-    OpNodeStatusEvent,
-    PeerReportEvent,
+from flashblocks.conductor.actions import (
     QueryOpNodeAction,
     QueryRollupBoostAction,
     RecordHealthCheckAction,
-    RollupBoostHealthEvent,
     ScheduleTickAction,
+)
+from flashblocks.conductor.events import (
+    OpNodeStatusEvent,
+    PeerReportEvent,
+    RollupBoostHealthEvent,
     StateChangedEvent,
     TickEvent,
 )
@@ -37,9 +39,13 @@ ROUTINE_TYPES: Final = (
 """Routine events and actions. Such an event is shown only if it caused a non-routine action."""
 OMITTED_FIELDS: Final = ("body", "digest", "traceparent", "timeout_s", "payload")
 NEGATABLE_FLAGS: Final = ("leading", "up", "ok", "running")
+UNLABELLED_FIELDS: Final = ("request", "frame", "change", "command", "planned", "health", "report", "status", "outcome")
+"""Fields whose value is shown without the field name."""
 BYTES_SHOWN: Final = 4
-BEFORE_S, AFTER_S = 1.0, 1.0
-"""Seconds before and after the new epoch's claim that belong to a leader change."""
+BEFORE_S: Final = 1.0
+"""Seconds before the new epoch's claim that belong to a leader change."""
+AFTER_S: Final = 1.0
+"""Seconds after the new epoch's claim that belong to a leader change."""
 
 
 class TranscriptLine(msgspec.Struct, frozen=True):
@@ -117,7 +123,7 @@ def _describe_fields(value: msgspec.Struct) -> Iterator[str]:
             or (name == "frame" and hasattr(value, "command"))
         ):
             continue
-        if name in ("asked", "frame", "event", "command", "acting", "health", "report", "status", "outcome"):
+        if name in UNLABELLED_FIELDS:
             yield f"({describe(field)})" if isinstance(field, msgspec.Struct) else describe(field)
         else:
             yield name if field is True else f"{name}={describe(field)}"

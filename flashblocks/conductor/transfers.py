@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
+from flashblocks.conductor.actions import TransferLeadershipAction
 from flashblocks.conductor.candidates import Candidate
 from flashblocks.conductor.context import StepContext
-from flashblocks.conductor.events import TransferLeadershipAction, TransferRequestedEvent, TransferResultEvent
+from flashblocks.conductor.events import TransferRequestedEvent, TransferResultEvent
 from flashblocks.conductor.health import Readiness
 
 TRANSFER_S_MAX: Final = 0.5
@@ -34,7 +35,8 @@ class TransferQueue:
         """Start the next transfer. Return (token, ok) for each request that finished without needing one."""
         finished: list[tuple[int, bool]] = []
         while self.requests and self._pending is None:
-            request, target = self.requests[0], self.requests[0].target
+            request = self.requests[0]
+            target = self.requests[0].target
             not_leader = not self._context.raft_status.is_raft_leader
             if not_leader or (target is None and self.no_eligible_target):
                 finished.append((request.token, not_leader))
@@ -49,7 +51,7 @@ class TransferQueue:
 
     @property
     def no_eligible_target(self) -> bool:
-        """Whether all connected voters are known to be paused or unhealthy; a transfer then needs an explicit target."""
+        """Whether all connected voters are known to be paused or unhealthy, so that a transfer needs a target."""
         ranked = self._ranked_candidates()
         return bool(ranked) and ranked[0].readiness is Readiness.UNABLE
 

@@ -74,7 +74,7 @@ class ProgressWatchdog:
             self._tripped_at = float("-inf")
 
     def on_keepalive(self, now: float) -> None:
-        """Postpone the deadline: rollup-boost reports that this block has no flashblocks or that the next one is slow."""
+        """Postpone the deadline because rollup-boost reports a slow flashblock or a block without flashblocks."""
         if self._leading:
             self._last_progress_at = now
 

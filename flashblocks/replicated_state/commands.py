@@ -248,4 +248,4 @@ def decode_command(data: bytes) -> Command:
     try:
         return _decoder.decode(data)
     except DECODE_ERRORS as error:
-        raise CommandError(f"not a ledger command: {error}") from error
+        raise CommandError(f"invalid state machine command: {error}") from error

@@ -95,7 +95,7 @@ class ReplicatedState(msgspec.Struct, frozen=True):
     finalized_number: int = 0
     """Number of the newest block finalized by derivation."""
     rewinds: tuple[RewindFrame, ...] = ()
-    """Past rewinds, which tell a node that was offline how far to rewind; see `with_rewind`."""
+    """Past rewinds, which tell a node that was offline how far to rewind; see `merge_rewind`."""
     rewind_count: int = 0
     rewound_hashes: tuple[bytes, ...] = ()
     """Hashes of the most recently rewound blocks. A client whose head is one of them must rewind."""
@@ -239,7 +239,7 @@ def read_snapshot(snapshot: bytes) -> ReplicatedState:
         start = position + _PART_LENGTH_BYTES
         end = start + int.from_bytes(snapshot[position:start], "big")
         if end > len(snapshot):
-            raise SnapshotError(f"snapshot ends at {len(snapshot)} inside a part that ends at {end}")
+            raise SnapshotError(f"snapshot is truncated: it has {len(snapshot)} bytes, but a part ends at {end}")
         parts.append(snapshot[start:end])
         position = end
     if not parts:
@@ -250,7 +250,10 @@ def read_snapshot(snapshot: bytes) -> ReplicatedState:
     except DECODE_ERRORS as error:
         raise SnapshotError(f"snapshot cannot be decoded: {error}") from error
     if header.version != SNAPSHOT_VERSION or header.sealed_count != len(blocks):
-        raise SnapshotError(f"snapshot version {header.version} with {len(blocks)} of {header.sealed_count} blocks")
+        raise SnapshotError(
+            f"unsupported or incomplete snapshot: version {header.version}, {len(blocks)} of "
+            f"{header.sealed_count} blocks"
+        )
     return ReplicatedState(
         epoch=header.epoch,
         owner=header.owner,

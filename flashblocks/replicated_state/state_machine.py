@@ -171,11 +171,14 @@ class StateMachine:
         return Accepted(), (EpochClaimed(claim.epoch, claim.node),)
 
     def _validate_new_epoch(self, command: Claim | Rewind) -> ApplyResult | None:
-        state, epoch = self._state, command.epoch
+        state = self._state
+        epoch = command.epoch
         if not 0 < epoch <= NUMBER_MAX or not 0 < len(command.node.encode()) <= NODE_NAME_BYTES_MAX:
             return _reject(RejectionReason.MALFORMED, "epoch or node name out of range")
         if epoch <= state.epoch:
-            return _reject(RejectionReason.STALE_EPOCH, f"epoch {epoch} is not above {state.epoch} of {state.owner}")
+            return _reject(
+                RejectionReason.STALE_EPOCH, f"epoch {epoch} is not above epoch {state.epoch}, owned by {state.owner}"
+            )
         if epoch - state.epoch > EPOCH_STEP_MAX:
             return _reject(
                 RejectionReason.EPOCH_TOO_FAR, f"epoch {epoch} is more than {EPOCH_STEP_MAX} above {state.epoch}"
@@ -190,16 +193,19 @@ class StateMachine:
         if rejection is not None:
             return rejection
         if not 0 < len(command.reason) <= REASON_CHARACTERS_MAX or len(command.block_hash) != HASH_BYTES:
-            return _reject(RejectionReason.MALFORMED, f"a reason of 1 to {REASON_CHARACTERS_MAX} characters and a hash")
+            return _reject(
+                RejectionReason.MALFORMED,
+                f"a rewind needs a reason of 1 to {REASON_CHARACTERS_MAX} characters and a 32-byte block hash",
+            )
         if (
             not state.is_canonical(command.number, command.block_hash)
             and (command.number, command.block_hash) != self._genesis
         ):
             return _reject(
-                RejectionReason.UNKNOWN_HEAD, f"block {command.number} is not the head or one of the kept blocks"
+                RejectionReason.UNKNOWN_HEAD, f"block {command.number} is not the head or one of its retained ancestors"
             )
         if command.number < state.finalized_number:
-            return _reject(RejectionReason.BELOW_FINAL, f"block {state.finalized_number} is final")
+            return _reject(RejectionReason.BELOW_FINAL, f"block {state.finalized_number} is finalized")
         return self.apply_rewind(command)
 
     def apply_rewind(self, command: Rewind) -> ApplyResult:
@@ -263,7 +269,7 @@ class StateMachine:
         """Handle an append at a sealed height: accept only a duplicate of the committed flashblock."""
         block = self._state.sealed_block(command.number)
         if block is None:
-            return _reject(RejectionReason.WRONG_NUMBER, f"block {command.number} is sealed and no longer kept")
+            return _reject(RejectionReason.WRONG_NUMBER, f"block {command.number} is sealed and no longer retained")
         if block.payload_id != command.payload_id:
             return _reject(RejectionReason.ALREADY_SEALED, f"block {command.number} is sealed with another payload")
         if command.index >= len(block.entries):
@@ -285,7 +291,7 @@ class StateMachine:
             )
         if command.index != 0:
             return _reject(
-                RejectionReason.INDEX_GAP, f"index {command.index} where block {command.number} has none yet"
+                RejectionReason.INDEX_GAP, f"expected index 0 for new block {command.number}, got {command.index}"
             )
         opened = OpenBlock(command.number, command.payload_id, command.parent_hash, (_to_entry(command),))
         self._state = msgspec.structs.replace(state, open_block=opened)
@@ -311,7 +317,9 @@ class StateMachine:
                 RejectionReason.INDEX_GAP, f"index {command.index} after {block.last_index} in block {block.number}"
             )
         if command.index >= FLASHBLOCKS_PER_BLOCK_MAX:
-            return _reject(RejectionReason.TOO_MANY_FLASHBLOCKS, f"at most {FLASHBLOCKS_PER_BLOCK_MAX} per block")
+            return _reject(
+                RejectionReason.TOO_MANY_FLASHBLOCKS, f"at most {FLASHBLOCKS_PER_BLOCK_MAX} flashblocks per block"
+            )
         longer = msgspec.structs.replace(block, entries=(*block.entries, _to_entry(command)))
         self._state = msgspec.structs.replace(self._state, open_block=longer)
         return Accepted(), (_to_appended_change(command),)
@@ -334,7 +342,8 @@ class StateMachine:
         if (command.last_index, command.block_hash) != (block.last_index, block.block_hash):
             committed = f"{block.last_index} with hash {block.block_hash.hex()}"
             return _reject(
-                RejectionReason.PREFIX_MISMATCH, f"seal names index {command.last_index}, committed is {committed}"
+                RejectionReason.PREFIX_MISMATCH,
+                f"seal ends at index {command.last_index}, but the last committed index is {committed}",
             )
         return self._advance_head(_to_sealed_block(block, command), command.final)
 
@@ -386,7 +395,8 @@ class StateMachine:
 
     def _advance_head(self, block: SealedBlock, final: int, *, single_flashblock: bool = False) -> ApplyResult:
         factor = BLOCKS_IN_TWO_SECONDS if single_flashblock else self._retention_factor
-        blocks_max, heads_max = SEALED_BLOCKS_MAX * factor, RECENT_HASHES_MAX * factor
+        blocks_max = SEALED_BLOCKS_MAX * factor
+        heads_max = RECENT_HASHES_MAX * factor
         kept = [*self._state.sealed_blocks, block]
         self._sealed_bytes += block.size_bytes
         drop = 0
@@ -419,7 +429,7 @@ class StateMachine:
         try:
             check_state_invariants(state)
         except AssertionError as error:
-            raise SnapshotError("snapshot decodes to a state that breaks the ledger's invariants") from error
+            raise SnapshotError("snapshot violates the state machine's invariants") from error
         self._state = state
         self._sealed_bytes = sum(block.size_bytes for block in state.sealed_blocks)
         return SnapshotRestored(state.epoch, state.owner, state.head_number, state.head_hash)
@@ -445,11 +455,13 @@ def _validate_append_fields(command: Append) -> ApplyResult | None:
     if command.index < 0 or not 0 <= command.number <= NUMBER_MAX or not command.body:
         return _reject(RejectionReason.MALFORMED, "number or index out of range, or no body")
     if len(command.body) > ENTRY_SIZE_BYTES_MAX:
-        return _reject(RejectionReason.TOO_LARGE, f"{len(command.body)} bytes, at most {ENTRY_SIZE_BYTES_MAX}")
+        return _reject(
+            RejectionReason.TOO_LARGE, f"flashblock has {len(command.body)} bytes, limit is {ENTRY_SIZE_BYTES_MAX}"
+        )
     if len(command.traceparent) > TRACE_CONTEXT_CHARACTERS_MAX:
-        return _reject(RejectionReason.TOO_LARGE, f"a trace context of {len(command.traceparent)} characters")
+        return _reject(RejectionReason.TOO_LARGE, f"trace context of {len(command.traceparent)} characters is too long")
     if hashlib.sha256(command.body).digest() != command.digest:
-        return _reject(RejectionReason.WRONG_DIGEST, f"digest {command.digest.hex()} is not the body's")
+        return _reject(RejectionReason.WRONG_DIGEST, f"digest {command.digest.hex()} does not match the body")
     return None
 
 
@@ -458,7 +470,9 @@ def _validate_payload_seal_fields(command: SealWithPayload) -> ApplyResult | Non
     if sizes != (HASH_BYTES, HASH_BYTES) or not 0 <= command.number <= NUMBER_MAX or not command.payload:
         return _reject(RejectionReason.MALFORMED, f"parent and block hash have {sizes} bytes, or no payload")
     if len(command.payload) > ENTRY_SIZE_BYTES_MAX:
-        return _reject(RejectionReason.TOO_LARGE, f"{len(command.payload)} bytes, at most {ENTRY_SIZE_BYTES_MAX}")
+        return _reject(
+            RejectionReason.TOO_LARGE, f"payload has {len(command.payload)} bytes, limit is {ENTRY_SIZE_BYTES_MAX}"
+        )
     return None
 
 

@@ -34,13 +34,15 @@ class ChainBuilder:
     """Grow a chain in a state machine, block by block, within one epoch."""
 
     def __init__(self, epoch: int = 1) -> None:
-        self.state_machine, self.epoch = StateMachine(0, GENESIS), epoch
+        self.state_machine = StateMachine(0, GENESIS)
+        self.epoch = epoch
         self.envelopes: dict[int, Envelope] = {}
         self._apply(Claim(epoch, NODE))
 
     def add_flashblocks(self, count: int) -> None:
         """Open the next block with `count` flashblocks."""
-        number, parent = self.state_machine.head[0] + 1, self.state_machine.head[1]
+        number = self.state_machine.head[0] + 1
+        parent = self.state_machine.head[1]
         flashblocks_built = [flashblock(number, index, parent) for index in range(count)]
         for one in flashblocks_built:
             body = encode_body(one)
@@ -67,7 +69,8 @@ class ChainBuilder:
 
     def add_fallback_block(self, *transactions: bytes) -> None:
         """Seal a block without flashblocks. By default it contains one user transaction."""
-        number, parent = self.state_machine.head[0] + 1, self.state_machine.head[1]
+        number = self.state_machine.head[0] + 1
+        parent = self.state_machine.head[1]
         envelope = assemble([flashblock(number, 0, parent)])
         if transactions:
             payload = msgspec.structs.replace(envelope.payload, transactions=transactions)

@@ -42,8 +42,10 @@ def test_head_below_retained_window_needs_backfill() -> None:
     import msgspec
 
     chain = build_chain(6)
-    view = msgspec.structs.replace(chain.state_machine.state, sealed_blocks=chain.state_machine.state.sealed_blocks[3:])
-    plan = plan_catch_up(1, chain.state_machine.sealed_block(1).block_hash, view)
+    state = msgspec.structs.replace(
+        chain.state_machine.state, sealed_blocks=chain.state_machine.state.sealed_blocks[3:]
+    )
+    plan = plan_catch_up(1, chain.state_machine.sealed_block(1).block_hash, state)
     assert block_numbers(plan) == [4] and plan.needs_backfill
 
 
@@ -87,5 +89,5 @@ def test_rejects_sealed_block_that_does_not_match_its_flashblocks() -> None:
     import msgspec
 
     wrong = msgspec.structs.replace(build_chain(1).state_machine.sealed_block(1), block_hash=b"\x66" * 32)
-    with pytest.raises(WireError, match="not the block of its flashblocks"):
+    with pytest.raises(WireError, match="does not match the hash of its flashblocks"):
         envelope_of(wrong)

@@ -20,7 +20,8 @@ from flashblocks.conductor.control_table import (
 )
 from flashblocks.conductor.health import READINESS_BY_REASON, Health, Readiness, UnhealthyReason
 
-F, T = False, True
+F = False
+T = True
 ROWS = [
     # leader, healthy, active, other flags, expected operation
     (F, F, F, {}, Operation.NOTHING),
@@ -118,7 +119,7 @@ def test_paused_conductor_transfers_leadership_it_receives() -> None:
     control = ControlState(paused=True)
     control.on_health(health())
     control.on_leadership(True)
-    assert control.next_operation(0.0, [Candidate("b", Readiness.UNABLE, 10, 0)]) is None, "it is paused too"
+    assert control.next_operation(0.0, [Candidate("b", Readiness.UNABLE, 10, 0)]) is None, "the candidate is paused too"
     assert control.next_operation(0.1, [READY]) == PlannedOperation(Operation.TRANSFER, "b")
     control.on_operation_finished(0.2, ok=True)
     assert control.next_operation(0.3, [READY]) is None
@@ -157,7 +158,8 @@ def test_new_leadership_needs_new_claim() -> None:
 
 
 def test_failed_starts_back_off_then_transfer_leadership() -> None:
-    control, now = leader(active=False), 0.0
+    control = leader(active=False)
+    now = 0.0
     for _ in range(START_FAILURES_MAX):
         assert control.next_operation(now, [UNREPORTED]) == PlannedOperation(Operation.START)
         control.on_operation_finished(now, ok=False)
@@ -171,10 +173,10 @@ def test_timed_out_start_transfers_leadership_if_a_successor_exists() -> None:
     assert control.next_operation(0.0, [UNREPORTED]) == PlannedOperation(Operation.START)
     control.on_operation_finished(0.5, ok=False, timed_out=True)
     assert control.next_operation(0.5 + RETRY_S_FIRST, [UNREPORTED]) == PlannedOperation(Operation.TRANSFER, "b")
-    alone = leader(active=False)
-    alone.next_operation(0.0, [])
-    alone.on_operation_finished(0.5, ok=False, timed_out=True)
-    assert alone.next_operation(0.5 + RETRY_S_FIRST, []) == PlannedOperation(Operation.START)
+    without_peers = leader(active=False)
+    without_peers.next_operation(0.0, [])
+    without_peers.on_operation_finished(0.5, ok=False, timed_out=True)
+    assert without_peers.next_operation(0.5 + RETRY_S_FIRST, []) == PlannedOperation(Operation.START)
 
 
 def test_keeps_leadership_regained_during_transfer() -> None:
@@ -187,7 +189,8 @@ def test_keeps_leadership_regained_during_transfer() -> None:
 
 
 def test_backoff_has_cap_and_jitter() -> None:
-    control, now = leader(active=False), 0.0
+    control = leader(active=False)
+    now = 0.0
     for _ in range(12):
         assert control.next_operation(now, []) is not None
         control.on_operation_finished(now, ok=False, jitter=1.0)
@@ -208,7 +211,7 @@ def test_health_change_cancels_backoff() -> None:
 
 
 @pytest.mark.parametrize(
-    ("sickness", "candidate", "handed"),
+    ("reason", "candidate", "transfers"),
     [
         (UnhealthyReason.ROLLUP_BOOST_PARTIAL, READY, True),
         (UnhealthyReason.ROLLUP_BOOST_PARTIAL, NO_BUILDER, False),
@@ -220,9 +223,9 @@ def test_health_change_cancels_backoff() -> None:
         (UnhealthyReason.NONE, READY, False),
     ],
 )
-def test_transfers_only_to_readier_voter(sickness, candidate, handed) -> None:
-    planned = leader(sickness).next_operation(0.0, [candidate])
-    assert (planned == PlannedOperation(Operation.STOP_AND_TRANSFER, "b")) is handed
+def test_transfers_only_to_readier_voter(reason, candidate, transfers) -> None:
+    planned = leader(reason).next_operation(0.0, [candidate])
+    assert (planned == PlannedOperation(Operation.STOP_AND_TRANSFER, "b")) is transfers
 
 
 def test_cooldown_prevents_leadership_flapping_on_stale_reports() -> None:
@@ -251,7 +254,9 @@ def test_failed_transfer_target_is_skipped_during_cooldown() -> None:
 
 def test_stalled_chain_gets_bounded_recovery_time() -> None:
     control = leader(UnhealthyReason.CHAIN_STALLED, active=False)
-    assert control.next_operation(0.0, [READY]) == PlannedOperation(Operation.START), "somebody has to begin"
+    assert control.next_operation(0.0, [READY]) == PlannedOperation(Operation.START), (
+        "a leader must start even on a stalled chain"
+    )
     control.on_operation_finished(0.1, ok=True)
     assert control.next_operation(RECOVERY_WAIT_S_MAX, [READY]) is None
     assert control.next_operation(RECOVERY_WAIT_S_MAX + 0.2, [READY]) == PlannedOperation(
@@ -266,7 +271,7 @@ def test_unhealthy_leader_without_successor_keeps_sequencing() -> None:
 
 
 TRANSCRIPTS = {
-    "the leader's conductor dies, we are elected": """
+    "this node is elected after the leader's conductor dies": """
         leadership on             -
         claimed                   start sequencer
         done                      -
@@ -291,20 +296,20 @@ TRANSCRIPTS = {
         done                      -
         leadership off            -
     """,
-    "leadership is handed to a node that is not ready": """
+    "leadership is transferred to a node that is not ready": """
         health ROLLUP_BOOST_UNHEALTHY  -
         leadership on             transfer leadership b
         done                      -
         leadership off            -
     """,
-    "a partition takes leadership while we sequence": """
+    "a partition ends leadership while sequencing": """
         leadership on             -
         claimed                   start sequencer
         done                      -
         leadership off            stop sequencer
         done                      -
     """,
-    "stopping fails first": """
+    "the first stop fails": """
         leadership on             -
         claimed                   start sequencer
         done                      -
@@ -313,11 +318,11 @@ TRANSCRIPTS = {
         wait 3                    stop sequencer
         done                      -
     """,
-    "the conductor restarts while its node goes on": """
+    "the conductor restarts while its op-node keeps sequencing": """
         active on                 stop sequencer
         done                      -
     """,
-    "the watchdog bites": """
+    "the watchdog trips": """
         leadership on             -
         claimed                   start sequencer
         done                      -
@@ -333,7 +338,8 @@ TRANSCRIPTS = {
 
 @pytest.mark.parametrize("name", TRANSCRIPTS)
 def test_failover_transcripts(name: str) -> None:
-    control, now = ControlState(), 0.0
+    control = ControlState()
+    now = 0.0
     control.on_health(health())
     replayed = []
     for line in TRANSCRIPTS[name].strip().splitlines():
@@ -368,7 +374,8 @@ class ControlStateInAnyOrder(RuleBasedStateMachine):
 
     def __init__(self) -> None:
         super().__init__()
-        self.control, self.now = ControlState(), 0.0
+        self.control = ControlState()
+        self.now = 0.0
 
     @rule(leading=st.booleans())
     def leadership(self, leading: bool) -> None:
@@ -428,12 +435,12 @@ TestControlStateInAnyOrder = ControlStateInAnyOrder.TestCase
 
 
 @pytest.mark.parametrize("paused", [False, True])
-@pytest.mark.parametrize("sickness", UnhealthyReason)
+@pytest.mark.parametrize("reason", UnhealthyReason)
 @pytest.mark.parametrize("leader", [False, True])
 @pytest.mark.parametrize("active", [False, True])
-def test_steady_state_yields_no_operation(leader: bool, active: bool, sickness: UnhealthyReason, paused: bool) -> None:
+def test_steady_state_yields_no_operation(leader: bool, active: bool, reason: UnhealthyReason, paused: bool) -> None:
     control = ControlState(paused)
     control.on_leadership(leader)
     control.on_active(active)
-    control.on_health(Health(sickness, Readiness.UNKNOWN))
+    control.on_health(Health(reason, Readiness.UNKNOWN))
     assert not control.is_steady or control.next_operation(0.0, [Candidate("b", Readiness.READY, 1, 0)]) is None

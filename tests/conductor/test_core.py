@@ -4,17 +4,29 @@ from typing import Any
 
 import msgspec
 
+from flashblocks.conductor.actions import (
+    Action,
+    AdoptBlocksAction,
+    BackfillOpNodeAction,
+    CancelStopSequencerAction,
+    CompleteTransferRequestAction,
+    ProposeAction,
+    PublishAction,
+    PushBlockAction,
+    QueryOpNodeAction,
+    QueryRollupBoostAction,
+    ScheduleTickAction,
+    SendToRollupBoostAction,
+    StartSequencerAction,
+    StopSequencerAction,
+    TransferLeadershipAction,
+)
 from flashblocks.conductor.candidates import PeerReport, Voter
 from flashblocks.conductor.core import ConductorCore
 from flashblocks.conductor.epoch_claim import CLAIM_RETRY_S, PEER_REPORTS_WAIT_S_MAX, STANDALONE_TRANSFER_S_MAX
 from flashblocks.conductor.events import (
-    Action,
-    AdoptBlocksAction,
     AdoptBlocksResultEvent,
     BackfillFinishedEvent,
-    BackfillOpNodeAction,
-    CancelStopSequencerAction,
-    CompleteTransferRequestAction,
     ConductorPausedEvent,
     ConductorResumedEvent,
     Event,
@@ -25,25 +37,15 @@ from flashblocks.conductor.events import (
     OpNodeStatusEvent,
     PeerReportEvent,
     ProposalResultEvent,
-    ProposeAction,
-    PublishAction,
-    PushBlockAction,
     PushBlockResultEvent,
-    QueryOpNodeAction,
-    QueryRollupBoostAction,
     RaftStatus,
     RollupBoostConnectionEvent,
     RollupBoostHealthEvent,
     RunningChangedEvent,
-    ScheduleTickAction,
-    SendToRollupBoostAction,
-    StartSequencerAction,
     StartSequencerResultEvent,
     StateChangedEvent,
-    StopSequencerAction,
     StopSequencerResultEvent,
     TickEvent,
-    TransferLeadershipAction,
     TransferRequestedEvent,
     TransferResultEvent,
 )
@@ -71,7 +73,10 @@ class CoreHarness:
     """A core in a healthy group. `actions` holds the actions returned for the last event."""
 
     def __init__(self, blocks: int = 1, others: tuple[str, ...] = (OTHER,)) -> None:
-        self.chain, self.now, self.elected, self.disk_slow = ChainBuilder(epoch=3), 100.0, False, False
+        self.chain = ChainBuilder(epoch=3)
+        self.now = 100.0
+        self.elected = False
+        self.disk_slow = False
         self.chain.add_blocks(blocks)
         self.actions: list[Action] = []
         self.fork_schedule = ""
@@ -89,12 +94,12 @@ class CoreHarness:
 
     @property
     def raft_status(self) -> RaftStatus:
-        view = self.chain.state_machine.state
+        state = self.chain.state_machine.state
         voters = (Voter(node=OTHER, connected=True, lag_entries=0),) if self.elected else ()
         return RaftStatus(
-            replicated_state=view,
+            replicated_state=state,
             is_raft_leader=self.elected,
-            epoch_min=view.epoch + 1,
+            epoch_min=state.epoch + 1,
             voters=voters,
             disk_slow=self.disk_slow,
         )
@@ -155,7 +160,7 @@ def test_new_leader_claims_republishes_and_starts_without_timers() -> None:
     published = [action for action in harness.actions if isinstance(action, PublishAction)]
     assert [one.frame.key for one in published] == [(1, 0), (1, 1), (1, 2), (2, 0), (2, 1)]
     assert all(one.republished and one.frame.epoch == 4 for one in published)
-    assert all(one.known_duplicate for one in published), "it has heard of none of them lately"
+    assert all(one.known_duplicate for one in published), "none of them was committed recently"
     assert SendToRollupBoostAction(LeadershipFrame(4, True)) in harness.actions
     assert harness.last_action(StartSequencerAction).block_hash == harness.chain.state_machine.head[1]
 
@@ -192,7 +197,7 @@ def test_ignores_claim_result_from_earlier_leadership() -> None:
     now = harness.last_action(ProposeAction)
     harness.dispatch(ProposalResultEvent(earlier, Accepted()))
     harness.dispatch(ProposalResultEvent(now, Rejected(RejectionReason.STALE_EPOCH)))
-    assert ProposeAction in harness.action_types(), "the later claim is still wanted"
+    assert ProposeAction in harness.action_types(), "the later claim is still needed"
 
 
 def test_transfers_leadership_to_standalone_peer_before_claiming() -> None:
@@ -241,7 +246,7 @@ def test_leader_with_slow_disk_transfers_only_to_healthier_peer() -> None:
     harness.disk_slow = True
     harness.dispatch(PeerReportEvent(OTHER, harness.report(Readiness.WITHOUT_BUILDER)))
     harness.dispatch(TickEvent())
-    assert TransferLeadershipAction not in harness.action_types(), "the other disk is no better"
+    assert TransferLeadershipAction not in harness.action_types(), "the peer is no healthier"
     harness.dispatch(PeerReportEvent(OTHER, harness.report(Readiness.READY)))
     harness.dispatch(TickEvent())
     assert harness.last_action(TransferLeadershipAction).target == OTHER
@@ -255,7 +260,7 @@ def test_leader_with_minority_fork_schedule_transfers_leadership() -> None:
     new = harness.report(Readiness.READY, fork_schedule="karst 5, lagoon 9")
     harness.dispatch(PeerReportEvent(OTHER, new))
     harness.dispatch(TickEvent())
-    assert TransferLeadershipAction not in harness.action_types(), "one of three"
+    assert TransferLeadershipAction not in harness.action_types(), "one of three is not a majority"
     harness.dispatch(PeerReportEvent("sequencer-2", msgspec.structs.replace(new, node="sequencer-2")))
     harness.dispatch(TickEvent())
     assert harness.last_action(TransferLeadershipAction).target == OTHER
@@ -333,7 +338,7 @@ def test_hung_stop_does_not_block_new_leader() -> None:
     harness.elect()
     assert CancelStopSequencerAction() in harness.actions
     harness.dispatch(StopSequencerResultEvent(stop, ok=True))
-    assert harness.core.control.active, "an answer that nobody waits for changes nothing"
+    assert harness.core.control.active, "the result of a cancelled stop is ignored"
 
 
 def test_syncs_lagging_op_node_before_starting_sequencer() -> None:
@@ -373,7 +378,7 @@ def test_pushes_single_flashblock_blocks_while_claim_is_pending() -> None:
             pushed.append(len(push.ancestors) + 1)
             op_node_head = push.block.number, push.block.block_hash
             harness.dispatch(PushBlockResultEvent(push, ok=True))
-    assert pushed == [5], "a follower's gets those of a second together"
+    assert pushed == [5], "a follower's op-node gets one batch per second"
     harness.elect()
     push = harness.last_action(PushBlockAction)
     assert [block.number for block in (*push.ancestors, push.block)] == [7, 8, 9, 10]
@@ -396,7 +401,8 @@ def test_backfills_stalled_op_node() -> None:
     harness = CoreHarness(blocks=20)
     first = harness.chain.state_machine.state.sealed_blocks[0]
     harness.dispatch(StateChangedEvent(BlockSealed(3, OTHER, *harness.chain.state_machine.head, False), False))
-    started_at, waiting = harness.now, list[Action]()
+    started_at = harness.now
+    waiting = list[Action]()
     while BackfillOpNodeAction not in harness.action_types() and harness.now < started_at + 10:
         waiting += [each for each in harness.actions if isinstance(each, QueryOpNodeAction | PushBlockAction)]
         if not waiting:
@@ -410,7 +416,9 @@ def test_backfills_stalled_op_node() -> None:
     assert harness.last_action(BackfillOpNodeAction).below_number == first.number
     harness.dispatch(BackfillFinishedEvent(harness.last_action(BackfillOpNodeAction)))
     harness.report_op_node_status(harness.last_action(QueryOpNodeAction))
-    assert not {PushBlockAction, BackfillOpNodeAction, QueryOpNodeAction} & harness.action_types(), "it is level"
+    assert not {PushBlockAction, BackfillOpNodeAction, QueryOpNodeAction} & harness.action_types(), (
+        "the op-node is in sync"
+    )
 
 
 def test_transfers_leadership_when_sequencer_start_times_out() -> None:
@@ -457,7 +465,9 @@ def test_operator_transfer_request_always_completes() -> None:
     harness.dispatch(TransferRequestedEvent(6, None))
     harness.dispatch(TransferResultEvent(harness.last_action(TransferLeadershipAction), ok=False))
     assert CompleteTransferRequestAction(6, False) in harness.actions
-    assert SendToRollupBoostAction(LeadershipFrame(4, True)) in harness.actions, "offers were refused meanwhile"
+    assert SendToRollupBoostAction(LeadershipFrame(4, True)) in harness.actions, (
+        "submissions were rejected during the transfer"
+    )
     harness.dispatch(PeerReportEvent(OTHER, harness.report(Readiness.UNABLE)))
     assert harness.dispatch(TransferRequestedEvent(7, None)) == [CompleteTransferRequestAction(7, False)]
 

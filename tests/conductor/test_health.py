@@ -85,7 +85,8 @@ def test_maps_rollup_boost_status_to_health(status, expected, readiness) -> None
 
 def test_tolerates_partial_health_up_to_limit_per_interval() -> None:
     limits = HealthLimits(partial_tolerance_limit=3, partial_tolerance_interval_s=10.0)
-    monitor, seen = healthy_monitor(limits=limits), []
+    monitor = healthy_monitor(limits=limits)
+    seen = []
     for now in (1000.0, 1000.1, 1000.2, 1000.3):
         monitor.on_rollup_boost_health(now, 206)
         seen.append(unhealthy_reason(monitor, now))
@@ -106,7 +107,7 @@ def test_tolerated_partial_health_still_lowers_readiness() -> None:
 
 
 def test_tolerance_limit_and_interval_must_be_set_together() -> None:
-    with pytest.raises(ValueError, match="belong together"):
+    with pytest.raises(ValueError, match="set both the limit and the interval"):
         HealthLimits(partial_tolerance_limit=3)
 
 

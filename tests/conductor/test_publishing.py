@@ -20,7 +20,7 @@ def test_only_epoch_owner_publishes() -> None:
     assert not publisher.should_publish(0, "a")
     assert publisher.on_claimed(3, "a", leading=True)
     assert publisher.should_publish(3, "a")
-    assert not publisher.should_publish(2, "a"), "what was appended under an older epoch is its successor's to repeat"
+    assert not publisher.should_publish(2, "a"), "an append from an older epoch is only republished"
     assert not publisher.should_publish(3, "b")
 
 
@@ -104,7 +104,8 @@ def test_replay_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_only_most_recent_commits_may_be_unpublished() -> None:
     chain = ChainBuilder()
     chain.add_flashblocks(4)
-    frames, recent_commits = open_block_frames(chain.state_machine.state), RecentCommits()
+    frames = open_block_frames(chain.state_machine.state)
+    recent_commits = RecentCommits()
     for frame, now in zip(frames, (1.0, 1.2, 1.39, 1.4), strict=True):
         recent_commits.on_appended(now, *frame.key)
     assert [recent_commits.may_be_unpublished(frame) for frame in frames] == [False, False, True, True]

@@ -3,19 +3,21 @@
 import msgspec
 import pytest
 
+from flashblocks.conductor.actions import (
+    AdoptBlocksAction,
+    FindCommonAncestorAction,
+    ProposeAction,
+    QueryOpNodeAction,
+    RewindOpNodeAction,
+)
 from flashblocks.conductor.core import ConductorCore
 from flashblocks.conductor.events import (
-    AdoptBlocksAction,
     AdoptBlocksResultEvent,
     CommonAncestorResultEvent,
-    FindCommonAncestorAction,
     OpNodeStatus,
     OpNodeStatusEvent,
     ProposalResultEvent,
-    ProposeAction,
-    QueryOpNodeAction,
     RaftStatus,
-    RewindOpNodeAction,
     RewindOpNodeResultEvent,
     StateChangedEvent,
 )
@@ -64,9 +66,9 @@ class ReorgHarness(CoreHarness):
 def test_leader_rewinds_to_common_ancestor_and_adopts_derived_blocks(follows: bool) -> None:
     harness = ReorgHarness(follows)
     harness.become_leader()
-    asked = harness.core.poller.pending_op_node_query
-    assert asked is not None
-    harness.report_safe_head(asked, 4, DERIVED_HASH)
+    request = harness.core.poller.pending_op_node_query
+    assert request is not None
+    harness.report_safe_head(request, 4, DERIVED_HASH)
     if not follows:
         assert FindCommonAncestorAction not in harness.action_types()
         return
@@ -84,7 +86,7 @@ def test_leader_rewinds_to_common_ancestor_and_adopts_derived_blocks(follows: bo
     harness.report_safe_head(query, 4, DERIVED_HASH)
     rewind = harness.last_action(RewindOpNodeAction)
     assert (rewind.number, rewind.block_hash) == (5, DERIVED_HASH), (
-        "it stays where it is, and begins its next block anew"
+        "the op-node keeps its head and restarts its next block"
     )
     harness.dispatch(RewindOpNodeResultEvent(rewind, ok=True))
     harness.report_safe_head(harness.last_action(QueryOpNodeAction), 4, DERIVED_HASH)
@@ -97,9 +99,9 @@ def test_leader_rewinds_to_common_ancestor_and_adopts_derived_blocks(follows: bo
 def test_safe_head_ahead_of_log_is_followed_from_committed_head() -> None:
     harness = ReorgHarness(True)
     harness.become_leader()
-    asked = harness.core.poller.pending_op_node_query
-    assert asked is not None
-    harness.report_safe_head(asked, 9, DERIVED_HASH, head=9)
+    request = harness.core.poller.pending_op_node_query
+    assert request is not None
+    harness.report_safe_head(request, 9, DERIVED_HASH, head=9)
     search = harness.last_action(FindCommonAncestorAction)
     assert search.number == 6
     harness.dispatch(CommonAncestorResultEvent(search, *harness.chain.state_machine.head))
@@ -109,14 +111,16 @@ def test_safe_head_ahead_of_log_is_followed_from_committed_head() -> None:
     query = harness.last_action(QueryOpNodeAction)
     harness.dispatch(ProposalResultEvent(proposed, result))
     harness.report_safe_head(query, 9, DERIVED_HASH, head=9)
-    assert FindCommonAncestorAction not in harness.action_types(), "once is enough: it is adopted next"
+    assert FindCommonAncestorAction not in harness.action_types(), (
+        "after the rewind the blocks are adopted, not searched again"
+    )
 
 
 def test_standalone_blocks_do_not_trigger_reorg_recovery() -> None:
     harness = ReorgHarness(True)
     harness.become_leader()
     harness.standalone = True
-    asked = harness.core.poller.pending_op_node_query
-    assert asked is not None
-    harness.report_safe_head(asked, 9, DERIVED_HASH, head=9)
+    request = harness.core.poller.pending_op_node_query
+    assert request is not None
+    harness.report_safe_head(request, 9, DERIVED_HASH, head=9)
     assert FindCommonAncestorAction not in harness.action_types()

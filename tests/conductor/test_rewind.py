@@ -1,18 +1,15 @@
 """Tests of rewinds in the core: subscribers are notified, and the op-node rewinds before submissions resume."""
 
-from flashblocks.conductor.events import (
+from flashblocks.conductor.actions import (
     AnnounceRewindAction,
-    FlashblockSubmittedEvent,
     ProposeAction,
     PushBlockAction,
     QueryOpNodeAction,
     RewindOpNodeAction,
-    RewindOpNodeResultEvent,
     ScheduleTickAction,
     SendToRollupBoostAction,
-    StateChangedEvent,
-    TickEvent,
 )
+from flashblocks.conductor.events import FlashblockSubmittedEvent, RewindOpNodeResultEvent, StateChangedEvent, TickEvent
 from flashblocks.conductor.publishing import open_block_frames
 from flashblocks.replicated_state.commands import Accepted, ChainRewound, Rewind
 from flashblocks.wire.frames import LeadershipFrame, RejectedFrame
@@ -57,7 +54,7 @@ def test_leader_announces_rewind_and_rejects_submissions_until_op_node_rewinds()
     harness.dispatch(RewindOpNodeResultEvent(op_node_rewind, ok=True))
     assert harness.core.sealing_epoch == rewind_frame.epoch
     assert SendToRollupBoostAction(LeadershipFrame(rewind_frame.epoch, True)) in harness.actions, (
-        "what was refused meanwhile is offered again"
+        "rejected flashblocks must be resubmitted"
     )
     harness.report_op_node_status(harness.last_action(QueryOpNodeAction), target, active=True)
     harness.dispatch(FlashblockSubmittedEvent(frame))

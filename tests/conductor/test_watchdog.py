@@ -54,7 +54,8 @@ def test_new_leader_gets_start_grace_period() -> None:
 @pytest.mark.parametrize("why", ["no builder", "a fork's first block"])
 def test_without_flashblocks_a_block_counts_as_progress(why: str) -> None:
     watchdog = leader_watchdog()
-    watchdog.has_builder, watchdog.no_flashblocks = why != "no builder", why != "no builder"
+    watchdog.has_builder = why != "no builder"
+    watchdog.no_flashblocks = why != "no builder"
     watchdog.on_commit(101.0, own=True)
     assert not watchdog.is_stuck(103.5)
     assert watchdog.is_stuck(103.7)

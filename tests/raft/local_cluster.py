@@ -181,7 +181,7 @@ class LocalCluster:
         """Wait until all members have the same state (the load must be off) and return their states."""
         async with asyncio.timeout(timeout_s):
             while True:
-                states = await asyncio.gather(*(member.request("ledger") for member in self.members.values()))
+                states = await asyncio.gather(*(member.request("state") for member in self.members.values()))
                 if all(state == states[0] for state in states):
                     return list(states)
                 await asyncio.sleep(POLL_S * 10)

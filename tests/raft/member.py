@@ -108,7 +108,7 @@ class Member:
         kind = request["ask"]
         if kind == "status":
             return self.node.status()
-        if kind == "ledger":
+        if kind == "state":
             return describe_state(self.node.replicated_state)
         if kind == "load":
             self._load = msgspec.convert(request["load"], Load)
@@ -174,9 +174,13 @@ def next_append(state: ReplicatedState, epoch: int, node: str, body_bytes: int) 
     body = os.urandom(body_bytes)
     digest = hashlib.sha256(body).digest()
     if state.open_block is not None:
-        number, index, payload_id = state.open_block.number, len(state.open_block.entries), state.open_block.payload_id
+        number = state.open_block.number
+        index = len(state.open_block.entries)
+        payload_id = state.open_block.payload_id
     else:
-        number, index, payload_id = state.head_number + 1, 0, digest[:8]
+        number = state.head_number + 1
+        index = 0
+        payload_id = digest[:8]
     block_hash = hashlib.sha256(number.to_bytes(8, "big") + index.to_bytes(8, "big") + digest).digest()
     return Append(epoch, node, payload_id, number, index, state.head_hash, block_hash, digest, body)
 

@@ -33,7 +33,8 @@ class SimulatedDisk:
         """Revert the directory to its durable state; `kept` decides whether each unsynced sector survives."""
         found = {}
         for name, descriptor in self._names.items():
-            durable, written = self._durable.get(os.fstat(descriptor).st_ino, b""), Path(f"/proc/self/fd/{descriptor}")
+            durable = self._durable.get(os.fstat(descriptor).st_ino, b"")
+            written = Path(f"/proc/self/fd/{descriptor}")
             found[name] = _mix_sectors(durable, written.read_bytes(), kept)
         for path in self._directory.iterdir():
             if path.is_file():

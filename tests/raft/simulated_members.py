@@ -197,7 +197,8 @@ class SimulatedNode:
     """A node that is running, paused or down, and proposes commands whenever it considers itself leader."""
 
     def __init__(self, world: World, name: str) -> None:
-        self.world, self.name = world, name
+        self.world = world
+        self.name = name
         self.consensus: CheckedConsensus | None = None
         self.paused = False
         self.members = len(NAMES)
@@ -224,7 +225,8 @@ class SimulatedNode:
         self.consensus._poller = NoPoller()
 
     def crash(self) -> None:
-        consensus, self.consensus = self.consensus, None
+        consensus = self.consensus
+        self.consensus = None
         self.paused = False
         consensus.shut_down()
 
@@ -237,9 +239,7 @@ class SimulatedNode:
         if self.consensus is None or not isinstance(change, EpochClaimed) or change.node != self.name:
             return
         leads_in_it = self.consensus.role() == LEADER and self.consensus.stats()["term"] == change.epoch
-        assert not (leads_in_it and replayed), (
-            f"{self.name} is told of its claim {change.epoch} as if it were an old one"
-        )
+        assert not (leads_in_it and replayed), f"{self.name} received its live claim {change.epoch} marked as replayed"
 
     def on_role_changed(self, leading: bool, term: int) -> None:
         if leading:
@@ -258,7 +258,8 @@ class SimulatedNode:
 
     def propose(self) -> None:
         consensus = self.consensus
-        state, term = consensus.state_machine.state, consensus.stats()["term"]
+        state = consensus.state_machine.state
+        term = consensus.stats()["term"]
         if (state.epoch, state.owner) != (term, self.name) and self.world.random.random() < 0.8:
             consensus.submit(encode_command(Claim(term, self.name)), lambda result, reason: None)
             return
@@ -283,7 +284,8 @@ def connect(world: World) -> None:
     """Establish missing connections between nodes that can reach each other."""
     for position, name in enumerate(NAMES):
         for other in NAMES[:position]:
-            one, two = world.nodes[name], world.nodes[other]
+            one = world.nodes[name]
+            two = world.nodes[other]
             reachable = not {(name, other), (other, name)} & world.cut_links and not one.paused and not two.paused
             if not reachable or one.transport is None or two.transport is None:
                 continue
@@ -439,7 +441,7 @@ def simulate(directory: Path, seed: int, monkeypatch) -> World:
 
 def check_final_state(world: World) -> None:
     snapshots = {hashlib.sha256(node.consensus.state_machine.snapshot()).digest() for node in world.nodes.values()}
-    assert len(snapshots) == 1, "the ledgers differ"
+    assert len(snapshots) == 1, "the replicated states differ"
     machine = world.nodes[NAMES[0]].consensus.state_machine
     machine.check_invariants()
     assert machine.sealed_since(0) is not None, "the window must reach back to the start for the check below"

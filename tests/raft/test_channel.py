@@ -57,7 +57,9 @@ def test_messages_survive_arbitrary_fragmentation(lengths, cuts):
     dialler, listener = channel_pair()
     listener.feed(encrypted(dialler, b"introduction"))
     stream = b"".join(encrypted(dialler, message) for message in messages)
-    received, position, step = [], 0, 0
+    received = []
+    position = 0
+    step = 0
     while position < len(stream):
         length = max(cuts[step % len(cuts)], len(stream) // 1000)
         step += 1
@@ -133,7 +135,7 @@ def test_rejects_reflected_frame():
     with pytest.raises(ChannelError):
         dialler.feed(encrypted(dialler, b"mine"))
     own = Channel(SECRET, b"c", b"d" * 32, initiator=False)
-    with pytest.raises(ChannelError, match="reflects"):
+    with pytest.raises(ChannelError, match="echoed"):
         own.feed(own.hello())
 
 

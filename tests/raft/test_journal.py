@@ -232,7 +232,9 @@ class TestLog:
 )
 def test_journal_matches_list_model(tmp_path_factory, steps):
     directory = tmp_path_factory.mktemp("journal")
-    journal, model, next_index = open_journal(directory), [], 1
+    journal = open_journal(directory)
+    model = []
+    next_index = 1
     try:
         for step, number in steps:
             if step == "add":
@@ -329,7 +331,7 @@ class TestDamage:
     def test_rejects_missing_segment(self, tmp_path):
         filled_journal(tmp_path)._destroy()
         segments(tmp_path)[1].unlink()
-        with pytest.raises(JournalDamaged, match="misses"):
+        with pytest.raises(JournalDamaged, match="is missing"):
             open_journal(tmp_path)
 
     def test_rejects_foreign_segment_file(self, tmp_path):

@@ -188,7 +188,7 @@ class TestLeadership:
         follower = next(node for node in group.nodes.values() if node is not leader)
         for node, target, reason in (
             (follower, None, RejectionReason.NOT_LEADER),
-            (leader, "stranger", RejectionReason.UNKNOWN_TARGET),
+            (leader, "unknown", RejectionReason.UNKNOWN_TARGET),
             (leader, leader.node_id, RejectionReason.UNKNOWN_TARGET),
         ):
             outcome = await node.transfer_leadership(target, TIMEOUT_S)

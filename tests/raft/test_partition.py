@@ -78,7 +78,8 @@ class Client:
     """A client that keeps proposing on one node, like a conductor, and records when each command is acknowledged."""
 
     def __init__(self, node: RaftNode, acknowledged: list) -> None:
-        self.node, self.acknowledged = node, acknowledged
+        self.node = node
+        self.acknowledged = acknowledged
 
     async def run(self) -> None:
         while True:

@@ -65,12 +65,14 @@ class TestAppend:
         assert (after, commit, reported) == (follower, 2, 2)
 
     def test_conflict_truncates_log(self):
-        follower, leader = log(1, 1, 1, 1), log(1, 1, 3)
+        follower = log(1, 1, 1, 1)
+        leader = log(1, 1, 3)
         after, _, reported = receive(follower, repair_append(message(2, 1, leader[2:], term=3), follower))
         assert (after, reported) == (leader, 3)
 
     def test_conflict_after_known_entries_truncates_only_from_there(self):
-        follower, leader = log(1, 1, 2, 2), log(1, 1, 2, 3, 3)
+        follower = log(1, 1, 2, 2)
+        leader = log(1, 1, 2, 3, 3)
         after, _, reported = receive(follower, repair_append(message(1, 1, leader[1:], term=3), follower))
         assert (after, reported) == (leader, 5)
 
@@ -105,12 +107,12 @@ class TestAppend:
         if reported is None:
             assert after == follower
             return
-        assert after[:reported] == leader[:reported], "what is reported as agreed agrees"
-        assert after[:committed] == leader[:committed], "only what agrees is committed"
+        assert after[:reported] == leader[:reported], "the log matches the leader's up to the reported position"
+        assert after[:committed] == leader[:committed], "only matching entries are committed"
         agreeing = next(
             (k for k, (mine, theirs) in enumerate(zip(follower, leader, strict=False)) if mine != theirs), 99
         )
-        assert after[: min(agreeing, len(follower))] == follower[:agreeing], "nothing that agreed was cut"
+        assert after[: min(agreeing, len(follower))] == follower[:agreeing], "no matching entry was truncated"
 
 
 class TestVotes:
@@ -134,8 +136,8 @@ class TestVotes:
 class TestPreVotes:
     def test_majority_wins_round_once(self):
         votes = PreVotes(5, hold_s=0.05)
-        asked = votes.start_round(10.0, "a")
-        assert [votes.record_grant(name, asked, leader_contact_at=0.0) for name in "bbcd"] == [
+        round_number = votes.start_round(10.0, "a")
+        assert [votes.record_grant(name, round_number, leader_contact_at=0.0) for name in "bbcd"] == [
             False,
             False,
             True,
@@ -152,8 +154,8 @@ class TestPreVotes:
 
     def test_leader_contact_invalidates_round(self):
         votes = PreVotes(3, hold_s=0.05)
-        asked = votes.start_round(10.0, "a")
-        assert not votes.record_grant("b", asked, leader_contact_at=10.1)
+        round_number = votes.start_round(10.0, "a")
+        assert not votes.record_grant("b", round_number, leader_contact_at=10.1)
         assert not votes.consume_win()
 
     def test_abandon_discards_unused_win(self):
@@ -170,13 +172,14 @@ class TestPreVotes:
         assert votes.try_grant("c", 10.10)
 
     def test_of_two_concurrent_candidates_one_withdraws(self):
-        first, second = PreVotes(3, hold_s=0.05), PreVotes(3, hold_s=0.05)
-        asked = first.start_round(10.0, "a")
-        withdrawn = second.start_round(10.0, "b")
+        first = PreVotes(3, hold_s=0.05)
+        second = PreVotes(3, hold_s=0.05)
+        round_number = first.start_round(10.0, "a")
+        withdrawn_round = second.start_round(10.0, "b")
         assert not first.try_grant("b", 10.01)
         assert second.try_grant("a", 10.01)
-        assert first.record_grant("b", asked, leader_contact_at=0.0)
-        assert not second.record_grant("c", withdrawn, leader_contact_at=0.0)
+        assert first.record_grant("b", round_number, leader_contact_at=0.0)
+        assert not second.record_grant("c", withdrawn_round, leader_contact_at=0.0)
 
     def test_round_winner_does_not_withdraw(self):
         votes = PreVotes(3, hold_s=0.05)

@@ -43,7 +43,7 @@ def test_defaults_are_consistent():
         ({"raft_min_timeout_s": 0.5}, "raft_min_timeout_s must be positive and less than raft_max_timeout_s"),
         ({"connection_timeout_s": 0.4}, "raft_max_timeout_s must be positive and less than connection_timeout_s"),
         ({"append_entries_period_s": 0.1}, "three append_entries_period_s"),
-        ({"leader_fallback_timeout_s": 0.35}, "two nodes could believe"),
+        ({"leader_fallback_timeout_s": 0.35}, "two nodes could act as leader"),
         ({"tick_period_s": 0.0}, "tick_period_s"),
         ({"election_stagger_s": -0.1}, "election_stagger_s"),
         ({"compaction_entries": 500}, "trailing_entries"),

@@ -37,8 +37,8 @@ from tests.raft.simulated_members import (
 @pytest.mark.parametrize("seed", range(12))
 def test_acknowledged_flashblocks_survive_random_faults(seed, tmp_path, monkeypatch):
     world = simulate(tmp_path, seed, monkeypatch)
-    assert len(world.acknowledged) > 20, "the schedule must leave room for work"
-    assert len(world.leaders) > 1, "and take the leader away at least once"
+    assert len(world.acknowledged) > 20, "the fault schedule must allow progress"
+    assert len(world.leaders) > 1, "the fault schedule must change the leader at least once"
 
 
 def wait_for_leader(world: World) -> SimulatedNode:
@@ -67,7 +67,8 @@ def test_idle_followers_respond_at_bounded_rate(tmp_path, monkeypatch):
     with create_world(tmp_path, 0, monkeypatch) as world:
         world.proposes = False
         leader = wait_for_claimed_leader(world)
-        results, send = Counter(), SimulatedTransport.send
+        results = Counter()
+        send = SimulatedTransport.send
 
         def counted(transport, node, message):
             results[transport.name] += message["type"] == "next_node_idx"
@@ -110,7 +111,7 @@ def wait_for_claimed_leader(world: World) -> SimulatedNode:
         results = submit(world, leader, Claim(leader.consensus.stats()["term"], leader.name))
         if all(isinstance(result, Accepted) for result in results):
             return leader
-    raise AssertionError("nobody leads for long enough")
+    raise AssertionError("no leader lasted long enough to claim an epoch")
 
 
 def lose_disk(node: SimulatedNode) -> None:
@@ -145,11 +146,11 @@ def commit_on_three_nodes(world: World, at_once: bool) -> list[SimulatedNode]:
     return nodes
 
 
-@pytest.mark.parametrize("whose", ["leader", "follower"])
-def test_power_cut_loses_no_committed_entry(whose, tmp_path, monkeypatch):
+@pytest.mark.parametrize("role", ["leader", "follower"])
+def test_power_cut_loses_no_committed_entry(role, tmp_path, monkeypatch):
     with create_world(tmp_path, 6, monkeypatch) as world:
         leader, follower, hung, *behind = commit_on_three_nodes(world, at_once=False)
-        cut, gone = (leader, follower) if whose == "leader" else (follower, leader)
+        cut, gone = (leader, follower) if role == "leader" else (follower, leader)
         cut.lose_power()
         gone.crash()
         hung.paused = True
@@ -158,7 +159,7 @@ def test_power_cut_loses_no_committed_entry(whose, tmp_path, monkeypatch):
         elected = wait_for_leader(world)
         assert elected in (cut, *behind)
         block = elected.consensus.state_machine.state.open_block
-        assert block is not None, "only one of those who elected it had what was acknowledged"
+        assert block is not None, "the power-cycled node must have kept the acknowledged entries"
         assert block.last_index == 2
         gone.start()
         hung.paused = False
@@ -167,8 +168,8 @@ def test_power_cut_loses_no_committed_entry(whose, tmp_path, monkeypatch):
 
 
 def last_indices(world: World) -> set[int]:
-    views = [node.consensus.state_machine.state for node in world.nodes.values() if node.consensus is not None]
-    return {state.open_block.last_index if state.open_block is not None else -1 for state in views}
+    states = [node.consensus.state_machine.state for node in world.nodes.values() if node.consensus is not None]
+    return {state.open_block.last_index if state.open_block is not None else -1 for state in states}
 
 
 @pytest.mark.parametrize("at_once", [True, False])
@@ -181,7 +182,7 @@ def test_wiped_member_does_not_elect_leader_missing_committed_entries(at_once, t
         world.cut_links.clear()
         run(world, 10.0, with_faults=False)
         assert not any(is_ready_leader(node) for node in (wiped, *behind)), (
-            "two of three never had what was acknowledged"
+            "two of the three never had the acknowledged entries"
         )
         wiped.crash()  # a second restart changes nothing
         wiped.start()
@@ -205,7 +206,8 @@ def test_wiped_member_is_not_counted_by_leader_of_earlier_term(tmp_path, monkeyp
         old = wait_for_claimed_leader(world)
         others = [node for node in world.nodes.values() if node is not old]
         # The leader and one follower hang; the other three elect a new leader and commit.
-        asleep, rest = others[0], others[1:]
+        asleep = others[0]
+        rest = others[1:]
         old.paused = asleep.paused = True
         new = wait_for_claimed_leader(world)
         state = new.consensus.state_machine.state
@@ -249,7 +251,7 @@ def test_two_wiped_members_rejoin_once_other_three_are_up(tmp_path, monkeypatch)
         for node in others[:2]:
             lose_disk(node)
         run(world, 5.0, with_faults=False)
-        assert not any(is_ready_leader(node) for node in others), "two know everything, and they are no majority"
+        assert not any(is_ready_leader(node) for node in others), "two intact nodes are not a quorum"
         leader.start()
         run(world, CALM_S, False, until=lambda: has_converged(world))
         assert last_indices(world) == {2}
@@ -348,7 +350,7 @@ def test_simulation_detects_mutated_consensus(mutate, tmp_path, monkeypatch):
                 simulate(tmp_path / str(seed), seed, context)
             except (AssertionError, JournalDamaged):
                 return
-    pytest.fail("300 schedules of a broken consensus looked fine")
+    pytest.fail("300 fault schedules did not detect the mutant")
 
 
 @pytest.mark.parametrize("mutate", [vote_with_an_empty_disk, bootstrap_with_a_majority])
@@ -364,8 +366,8 @@ def test_earlier_term_test_fails_without_follow_guard(tmp_path, monkeypatch):
         test_wiped_member_is_not_counted_by_leader_of_earlier_term(tmp_path, monkeypatch)
 
 
-@pytest.mark.parametrize("whose", ["leader", "follower"])
-def test_power_cut_test_fails_without_fsync(whose, tmp_path, monkeypatch):
+@pytest.mark.parametrize("role", ["leader", "follower"])
+def test_power_cut_test_fails_without_fsync(role, tmp_path, monkeypatch):
     never_sync(monkeypatch)
     with pytest.raises(AssertionError):
-        test_power_cut_loses_no_committed_entry(whose, tmp_path, monkeypatch)
+        test_power_cut_loses_no_committed_entry(role, tmp_path, monkeypatch)

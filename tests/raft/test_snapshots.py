@@ -11,7 +11,8 @@ from flashblocks.raft.membership import MembershipOverlay
 from flashblocks.raft.snapshots import FAILED, IDLE, WRITING, WRITTEN, SnapshotStore, first_index_to_keep
 from flashblocks.replicated_state.state_machine import Claim, SealWithPayload, StateMachine
 
-LAST, PREVIOUS = (b"last", 9, 2), (b"previous", 8, 2)
+LAST = (b"last", 9, 2)
+PREVIOUS = (b"previous", 8, 2)
 
 
 class Clock:
@@ -64,7 +65,8 @@ def test_snapshot_is_written_in_background_and_read_back(tmp_path):
 
 
 def test_state_may_change_while_snapshot_is_written(tmp_path, monkeypatch):
-    machine, gate = machine_with_blocks(), threading.Event()
+    machine = machine_with_blocks()
+    gate = threading.Event()
     store = store_in(tmp_path, machine)
     expected = machine.snapshot()
     replace = snapshots.sync_directory
@@ -96,7 +98,8 @@ def test_write_failure_is_reported_once_after_retry_delay(tmp_path):
 
 
 def transmit(sender: SnapshotStore, receiver: SnapshotStore, alter=lambda chunk: chunk) -> bool:
-    node, done = SimpleNamespace(id="b"), False
+    node = SimpleNamespace(id="b")
+    done = False
     for _ in range(100):
         data = sender.getTransmissionData(node)
         assert data is not None
@@ -107,7 +110,8 @@ def transmit(sender: SnapshotStore, receiver: SnapshotStore, alter=lambda chunk:
 
 
 def test_snapshot_is_transferred_in_chunks(tmp_path):
-    sender, receiver = store_in(tmp_path / "a"), store_in(tmp_path / "b")
+    sender = store_in(tmp_path / "a")
+    receiver = store_in(tmp_path / "b")
     write(sender)
     assert transmit(sender, receiver)
     assert receiver.load() == sender.load()
@@ -115,7 +119,8 @@ def test_snapshot_is_transferred_in_chunks(tmp_path):
 
 
 def test_rejects_snapshot_corrupted_in_transit(tmp_path):
-    sender, receiver = store_in(tmp_path / "a"), store_in(tmp_path / "b")
+    sender = store_in(tmp_path / "a")
+    receiver = store_in(tmp_path / "b")
     write(sender)
     assert not transmit(sender, receiver, alter=lambda chunk: chunk[:-1])
     assert receiver.load() is None

@@ -56,7 +56,8 @@ class Endpoint:
     def __init__(self, settings: RaftSettings, clock: Clock) -> None:
         self.poller = ManualPoller()
         self.transport = Transport(settings, self.poller, clock)
-        self.messages, self.events = [], []
+        self.messages = []
+        self.events = []
         self.transport.setOnMessageReceivedCallback(lambda node, message: self.messages.append((node.id, message)))
         self.transport.setOnNodeConnectedCallback(lambda node: self.events.append(("up", node.id)))
         self.transport.setOnNodeDisconnectedCallback(lambda node: self.events.append(("down", node.id)))
@@ -102,20 +103,22 @@ class TransportHarness:
                 endpoint.poller.poll()
 
     def connect(self) -> tuple[Endpoint, Endpoint]:
-        a, b = self.open("a"), self.open("b")
+        a = self.open("a")
+        b = self.open("b")
         self.until(lambda: a.transport.connected() == {"b"} and b.transport.connected() == {"a"}, passing_s=0.03)
         return a, b
 
 
 @pytest.fixture
 def harness(tmp_path):
-    bench = TransportHarness(tmp_path)
-    yield bench
-    for name in list(bench.endpoints):
-        bench.close(name)
+    harness = TransportHarness(tmp_path)
+    yield harness
+    for name in list(harness.endpoints):
+        harness.close(name)
 
 
-A, B = SimpleNamespace(id="a"), SimpleNamespace(id="b")
+A = SimpleNamespace(id="a")
+B = SimpleNamespace(id="b")
 
 
 def test_members_find_each_other_and_exchange_messages(harness):
@@ -160,16 +163,16 @@ def test_broken_connection_reports_peer_death_and_is_redialled(harness):
     assert b.events[-1] == ("up", "a")
 
 
-@pytest.mark.parametrize(("leader", "patience_s"), [("a", 0.5), ("b", 0.5), ("c", 2.0), (None, 2.0)])
-def test_idle_timeout_closes_link_without_reporting_peer_death(harness, leader, patience_s):
+@pytest.mark.parametrize(("leader", "timeout_s"), [("a", 0.5), ("b", 0.5), ("c", 2.0), (None, 2.0)])
+def test_idle_timeout_closes_link_without_reporting_peer_death(harness, leader, timeout_s):
     _, b = harness.connect()
     silent = harness.endpoints.pop("a")
     try:
         b.transport.set_leader(leader)
-        began = harness.clock.now
+        started_at = harness.clock.now
         harness.until(lambda: ("down", "a") in b.events, passing_s=0.05)
         assert ("dead", "a") not in b.events
-        assert harness.clock.now - began == pytest.approx(patience_s, abs=0.15)
+        assert harness.clock.now - started_at == pytest.approx(timeout_s, abs=0.15)
     finally:
         silent.transport.destroy()
 
@@ -178,8 +181,8 @@ def test_new_leader_resets_idle_timers(harness):
     _, b = harness.connect()
     silent = harness.endpoints.pop("a")
     try:
-        began = harness.clock.now
-        harness.until(lambda: harness.clock.now > began + 1.0, passing_s=0.05)
+        started_at = harness.clock.now
+        harness.until(lambda: harness.clock.now > started_at + 1.0, passing_s=0.05)
         b.transport.set_leader("b")
         b.transport.maintain_links()
         assert b.events == [("up", "a")]
@@ -189,8 +192,8 @@ def test_new_leader_resets_idle_timers(harness):
 
 def test_idle_links_are_kept_alive(harness):
     a, b = harness.connect()
-    began = harness.clock.now
-    harness.until(lambda: harness.clock.now > began + 3.0, passing_s=0.03)
+    started_at = harness.clock.now
+    harness.until(lambda: harness.clock.now > started_at + 3.0, passing_s=0.03)
     assert (a.events, b.events) == ([("up", "b")], [("up", "a")])
     assert a.messages == b.messages == []
 
@@ -212,8 +215,8 @@ def test_exceeding_backlog_limit_closes_link(harness):
     assert a.events[-1] == ("down", "b")
 
 
-def dial(bench: TransportHarness, name: str = "a") -> socket.socket:
-    host, port = bench.peers[name].split(":")
+def dial(harness: TransportHarness, name: str = "a") -> socket.socket:
+    host, port = harness.peers[name].split(":")
     sock = socket.create_connection((host, int(port)))
     sock.settimeout(WAIT_S)
     return sock
@@ -223,20 +226,20 @@ def handshake(node: str, to: str, members: list[str] | None = None, version: int
     return _encode(Handshake(node, to, members or ["a", "b"], version))
 
 
-def connect_with_handshake(bench: TransportHarness, said: bytes, **changes) -> tuple[socket.socket, Channel]:
+def connect_with_handshake(harness: TransportHarness, data: bytes, **changes) -> tuple[socket.socket, Channel]:
     """Connect as a fake member, exchange hellos and send the given bytes as the handshake."""
-    sock = dial(bench)
-    bench.until(lambda: bool(select.select([sock], [], [], 0)[0]))
-    channel = Channel(b"p" * 32, cluster_context(bench.settings("b", **changes)), b"n" * 32, initiator=True)
+    sock = dial(harness)
+    harness.until(lambda: bool(select.select([sock], [], [], 0)[0]))
+    channel = Channel(b"p" * 32, cluster_context(harness.settings("b", **changes)), b"n" * 32, initiator=True)
     channel.feed(sock.recv(HELLO_BYTES))
-    sock.sendall(channel.hello() + b"".join(channel.encrypt(said)))
+    sock.sendall(channel.hello() + b"".join(channel.encrypt(data)))
     return sock, channel
 
 
 @pytest.mark.parametrize(
-    "said",
+    "data",
     [
-        handshake("stranger", "a"),
+        handshake("unknown", "a"),
         handshake("b", "c"),
         handshake("a", "a"),
         handshake("b", "a", members=["a", "b", "c"]),
@@ -244,9 +247,9 @@ def connect_with_handshake(bench: TransportHarness, said: bytes, **changes) -> t
         b"",
     ],
 )
-def test_invalid_handshake_closes_connection(harness, said):
+def test_invalid_handshake_closes_connection(harness, data):
     a = harness.open("a")
-    sock, _ = connect_with_handshake(harness, said)
+    sock, _ = connect_with_handshake(harness, data)
     harness.until(lambda: a.transport.rejected_connections == 1)
     assert a.transport.connected() == set()
     assert sock.recv(1) == b""
@@ -261,15 +264,15 @@ def test_accepts_member_with_other_membership_version(harness):
 
 
 @pytest.mark.parametrize(
-    "said",
+    "data",
     [b"\xc1 is no message", b"\x81\xa1\xff\x01", b"\x81\xa1a" + b"\x91" * 5_000],
     ids=["no message", "no text", "too deep"],
 )
-def test_undecodable_message_closes_link(harness, said):
+def test_undecodable_message_closes_link(harness, data):
     a = harness.open("a")
     sock, channel = connect_with_handshake(harness, handshake("b", "a"))
     harness.until(lambda: a.transport.connected() == {"b"})
-    sock.sendall(b"".join(channel.encrypt(said)))
+    sock.sendall(b"".join(channel.encrypt(data)))
     harness.until(lambda: a.transport.connected() == set())
     assert a.messages == []
     sock.close()

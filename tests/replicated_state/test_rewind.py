@@ -25,7 +25,7 @@ from tests.replicated_state.test_state_machine import (
     seal_fallback_blocks,
 )
 
-REASON = "nobody can execute it"
+REASON = "invalid block"
 
 
 def rewind_to(number: int, block_hash: bytes | None = None, *, epoch: int = 2, node: str = "b") -> Rewind:

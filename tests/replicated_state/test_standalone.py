@@ -28,7 +28,7 @@ def next_append(index: int, epoch: int = 1, node: str = "a", body: bytes | None 
 def test_continues_open_block_in_same_epoch_as_new_owner() -> None:
     standalone = StandaloneStateMachine(machine_with_open_block().state, [], "b")
     assert (standalone.state.epoch, standalone.state.owner, standalone.state.open_block.last_index) == (1, "b", 1)
-    result, changes = standalone.apply(next_append(2, epoch=99, node="whoever"))
+    result, changes = standalone.apply(next_append(2, epoch=99, node="other"))
     assert result == Accepted()
     assert [
         (change.epoch, change.node, change.index) for change in changes if isinstance(change, FlashblockAppended)
@@ -96,7 +96,7 @@ def test_detects_whether_quorum_changes_are_consistent() -> None:
     assert not standalone.is_consistent_with(BlockSealed(1, "a", 2, b"x" * 32, False))
     assert standalone.is_consistent_with(BlockSealed(1, "a", 1, hash_of("block 1.0"), False))
     assert not standalone.is_consistent_with(EpochClaimed(2, "c"))
-    assert standalone.is_consistent_with(EpochClaimed(1, "a")), "who led before"
+    assert standalone.is_consistent_with(EpochClaimed(1, "a")), "the previous leader's claim"
     beyond = quorum.apply(append(3, parent=hash_of("block 2.2")))[1]
     assert [standalone.is_consistent_with(change) for change in beyond] == [False]
 

@@ -5,7 +5,7 @@ from hashlib import sha256
 import msgspec
 import pytest
 
-from flashblocks.replicated_state import state_machine as ledger_module
+from flashblocks.replicated_state import state_machine as state_machine_module
 from flashblocks.replicated_state.commands import TRACE_CONTEXT_CHARACTERS_MAX
 from flashblocks.replicated_state.state import snapshot_parts
 from flashblocks.replicated_state.state_machine import (
@@ -27,7 +27,8 @@ from flashblocks.replicated_state.state_machine import (
 )
 
 GENESIS = b"\x00" * 32
-ONE, TWO = b"payload1", b"payload2"
+ONE = b"payload1"
+TWO = b"payload2"
 
 
 def hash_of(text: str) -> bytes:
@@ -198,7 +199,7 @@ class TestAppend:
         assert_rejected(machine_with(), wrong, RejectionReason.WRONG_DIGEST)
 
     def test_rejects_oversized_body(self, monkeypatch):
-        monkeypatch.setattr(ledger_module, "ENTRY_SIZE_BYTES_MAX", 100)
+        monkeypatch.setattr(state_machine_module, "ENTRY_SIZE_BYTES_MAX", 100)
         assert_rejected(machine_with(append(body=b"x" * 100)), append(1, 1, body=b"x" * 101), RejectionReason.TOO_LARGE)
 
     def test_stores_trace_context_up_to_size_limit(self):
@@ -213,7 +214,7 @@ class TestAppend:
         assert_rejected(machine, more, RejectionReason.TOO_LARGE)
 
     def test_limits_flashblocks_per_block(self, monkeypatch):
-        monkeypatch.setattr(ledger_module, "FLASHBLOCKS_PER_BLOCK_MAX", 2)
+        monkeypatch.setattr(state_machine_module, "FLASHBLOCKS_PER_BLOCK_MAX", 2)
         assert_rejected(machine_with(append(), append(1, 1)), append(1, 2), RejectionReason.TOO_MANY_FLASHBLOCKS)
 
     @pytest.mark.parametrize(
@@ -309,7 +310,7 @@ class TestSealWithPayload:
         assert_rejected(machine_with(), fallback(parent=hash_of("x")), RejectionReason.WRONG_PARENT)
 
     def test_rejects_oversized_payload(self, monkeypatch):
-        monkeypatch.setattr(ledger_module, "ENTRY_SIZE_BYTES_MAX", 100)
+        monkeypatch.setattr(state_machine_module, "ENTRY_SIZE_BYTES_MAX", 100)
         assert_rejected(machine_with(), fallback(payload=b"x" * 101), RejectionReason.TOO_LARGE)
 
     @pytest.mark.parametrize(
@@ -341,7 +342,7 @@ class TestRetainedWindow:
         assert machine.sealed_since(9) == ()
 
     def test_sealed_since_returns_none_beyond_window(self, monkeypatch):
-        monkeypatch.setattr(ledger_module, "SEALED_BLOCKS_MAX", 3)
+        monkeypatch.setattr(state_machine_module, "SEALED_BLOCKS_MAX", 3)
         machine = machine_with()
         seal_fallback_blocks(machine, 5)
         assert machine.sealed_since(1) is None
@@ -349,7 +350,7 @@ class TestRetainedWindow:
         assert machine.sealed_block(2) is None
 
     def test_window_is_bounded_in_bytes_but_keeps_newest_block(self, monkeypatch):
-        monkeypatch.setattr(ledger_module, "SEALED_BYTES_MAX", 1000)
+        monkeypatch.setattr(state_machine_module, "SEALED_BYTES_MAX", 1000)
         machine = machine_with()
         seal_fallback_blocks(machine, 3, payload=b"x" * 400)
         assert [block.number for block in machine.state.sealed_blocks] == [2, 3]
@@ -441,7 +442,7 @@ def test_append_and_seal_must_be_index_0_on_sealed_head() -> None:
 
 
 def test_window_covers_same_duration_for_single_flashblock_blocks(monkeypatch) -> None:
-    monkeypatch.setattr(ledger_module, "SEALED_BLOCKS_MAX", 2)
+    monkeypatch.setattr(state_machine_module, "SEALED_BLOCKS_MAX", 2)
     machine = machine_with()
     for number in range(1, 23):
         payload = bytes((number,)) * 8

@@ -187,12 +187,12 @@ class StateMachineAgainstModel(RuleBasedStateMachine):
         if valid and new:
             self.chain.append(block_hash)
 
-    @rule(mistake=at_most_one_mistake("an epoch too old", "a block nobody has"), depth=st.integers(0, 3), node=NODES)
+    @rule(mistake=at_most_one_mistake("an epoch too old", "an unknown block"), depth=st.integers(0, 3), node=NODES)
     def rewind(self, *, mistake, depth, node) -> None:
         newest = max(self.claims)
         epoch = newest - 1 if mistake == "an epoch too old" else newest + 1
         number = max(0, self.height - depth)
-        block_hash = hash_of("elsewhere") if mistake == "a block nobody has" else self.chain[number]
+        block_hash = hash_of("elsewhere") if mistake == "an unknown block" else self.chain[number]
         valid = mistake is None
         changes = self.apply(Rewind(epoch, node, number, block_hash, "why"), valid, valid)
         if valid:

@@ -57,16 +57,16 @@ async def wait_for_new_leader(deployment: Cluster, old: Group) -> Group:
 
 async def wait_for_stream_progress(listener: StreamObserver) -> None:
     seen = len(listener.order)
-    await until(lambda: len(listener.order) > seen + 2, "the stream goes on")
+    await until(lambda: len(listener.order) > seen + 2, "the stream continues")
 
 
 async def wait_until_caught_up(group: Group) -> None:
-    await until(lambda: group.conductor.component.raft.caught_up, "the killed one is back")
+    await until(lambda: group.conductor.component.raft.caught_up, "the restarted conductor catches up")
 
 
 async def assert_nothing_lost(deployment: Cluster, listener: StreamObserver) -> None:
     seen = len(listener.order)
-    await until(lambda: len(listener.order) > seen + 3, "the stream goes on")
+    await until(lambda: len(listener.order) > seen + 3, "the stream continues")
     await wait_until_in_sync(deployment)
     assert listener.violations == []
     assert listener.lost(deployment) == []
@@ -129,14 +129,15 @@ async def with_stable_leader(deployment: Cluster, scenario: Callable[[Group], Aw
     for _ in range(5):
         leader = await wait_for_leader(deployment)
         await wait_until_in_sync(deployment)
-        raft, epoch = leader.conductor.component.raft, leader.conductor.component.control.core.epoch
+        raft = leader.conductor.component.raft
+        epoch = leader.conductor.component.control.core.epoch
         term = raft.term
         try:
             return await scenario(leader)
         except (AssertionError, RpcRejected, pytest.fail.Exception):
             if leader.is_leader and (term, epoch) == (raft.term, leader.conductor.component.control.core.epoch):
                 raise
-    pytest.fail("no leader stayed for as long as the questions take")
+    pytest.fail("leadership changed during every attempt")
 
 
 async def exercise_operator_rpc(deployment: Cluster, leader: Group, follower: Group) -> None:
@@ -189,7 +190,7 @@ async def exercise_operator_rpc(deployment: Cluster, leader: Group, follower: Gr
         await at_leader.call(
             "conductor_transferLeaderToServer", follower.name, follower.settings.raft_peers[follower.name]
         )
-        await until(lambda: follower.is_leader and follower.is_sequencing, "the chosen one leads")
+        await until(lambda: follower.is_leader and follower.is_sequencing, "the transfer target leads")
 
 
 async def test_operator_rpc_matches_op_conductor(tmp_path: Path) -> None:
@@ -212,7 +213,7 @@ async def test_paused_conductor_transfers_leadership_it_receives(tmp_path: Path)
             await at_leader.call(
                 "conductor_transferLeaderToServer", paused.name, paused.settings.raft_peers[paused.name]
             )
-            await until(lambda: deployment.leader not in (None, paused), "somebody who may act leads")
+            await until(lambda: deployment.leader not in (None, paused), "an unpaused conductor leads")
             await assert_nothing_lost(deployment, listener)
             await at_paused.call("conductor_resume")
 
@@ -225,8 +226,10 @@ async def test_no_transfer_while_all_peers_are_paused_and_resumed_peer_takes_ove
             core = leader.conductor.component.control.core
             for name, rpc in rpcs.items():
                 await rpc.call("conductor_resume" if name == leader.name else "conductor_pause")
-            await until(lambda: core.transfers.no_eligible_target or not leader.is_leader, "the leader knows")
-            with pytest.raises(RpcRejected, match="no other member is fit to lead"):
+            await until(
+                lambda: core.transfers.no_eligible_target or not leader.is_leader, "the leader sees its peers as paused"
+            )
+            with pytest.raises(RpcRejected, match="all other members are paused or unhealthy"):
                 await rpcs[leader.name].call("conductor_transferLeader")
 
         await with_stable_leader(deployment, scenario)
@@ -234,10 +237,10 @@ async def test_no_transfer_while_all_peers_are_paused_and_resumed_peer_takes_ove
         others = [group for group in deployment.groups if group is not leader]
         await wait_for_stream_progress(listener)
         await leader.kill_conductor()
-        await until(lambda: any(group.is_leader for group in others), "one of those that are paused is elected")
+        await until(lambda: any(group.is_leader for group in others), "a paused conductor is elected")
         waiting = next(group for group in others if not group.is_leader)
         await rpcs[waiting.name].call("conductor_resume")
-        await until(lambda: deployment.leader is waiting, "the resumed one leads")
+        await until(lambda: deployment.leader is waiting, "the resumed conductor leads")
         await leader.start_conductor()
         await assert_nothing_lost(deployment, listener)
 
@@ -246,15 +249,19 @@ async def test_paused_conductor_does_not_restart_sequencer(tmp_path: Path) -> No
     async with cluster(tmp_path) as deployment:
         group = deployment.groups[0]
         await wait_for_leader(deployment)
-        rpc, op_node = group.rpc(), group.op_node_rpc()
+        rpc = group.rpc()
+        op_node = group.op_node_rpc()
         await rpc.call("conductor_pause")
         await op_node.call("admin_stopSequencer")
         assert await rpc.call("conductor_active") is False
         stopped_at = group.head
-        await until(lambda: not group.conductor.component.control.core.control.active, "the conductor knows")
+        await until(
+            lambda: not group.conductor.component.control.core.control.active,
+            "the conductor sees the sequencer stopped",
+        )
         assert not group.is_sequencing
         await rpc.call("conductor_resume")
-        await until(lambda: group.head > stopped_at, "it goes on after resume")
+        await until(lambda: group.head > stopped_at, "the chain continues after resume")
         await rpc.close()
         await op_node.close()
 
@@ -269,7 +276,7 @@ async def test_payload_differing_from_open_block_is_rejected_as_prefix_mismatch(
         with pytest.raises(RpcRejected, match=r"^prefix mismatch"):
             await rpc.call("conductor_commitUnsafePayload", build.fallback().to_json())
         await rpc.close()
-        await until(lambda: group.head >= build.number, "the block is sealed all the same")
+        await until(lambda: group.head >= build.number, "the block is still sealed")
 
 
 async def test_subscriber_can_resume_from_position(tmp_path: Path) -> None:
@@ -293,7 +300,8 @@ async def test_invalid_payload_is_never_sealed(tmp_path: Path) -> None:
         group = deployment.groups[0]
         group.boost.set_health(206)  # without flashblocks, blocks are sealed with their full payload
         await until(lambda: group.head >= 2, "blocks")
-        state, client = group.conductor.component.raft.replicated_state, RpcClient(group.conductor.component.server.url)
+        state = group.conductor.component.raft.replicated_state
+        client = RpcClient(group.conductor.component.server.url)
         forged = envelope_of(state.sealed_block(state.head_number)).to_json()
         payload = {
             name: "0x" + "00" * ((len(value) - 2) // 2) if isinstance(value, str) else []
@@ -306,8 +314,8 @@ async def test_invalid_payload_is_never_sealed(tmp_path: Path) -> None:
             payload |= {"blockNumber": hex(state.head_number + 1), "parentHash": "0x" + state.head_hash.hex()}
             with pytest.raises(RpcRejected) as rejected:
                 await client.call("conductor_commitUnsafePayload", forged | {"executionPayload": payload})
-            if "not judged VALID" in str(rejected.value):
+            if "payload validation failed" in str(rejected.value):
                 break  # the request arrived before the op-node's next block
         sealed = group.head
-        await until(lambda: group.head >= sealed + 2, "the chain goes on")
+        await until(lambda: group.head >= sealed + 2, "the chain continues")
         await client.close()

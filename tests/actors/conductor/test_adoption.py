@@ -7,7 +7,7 @@ import pytest
 import structlog
 
 from flashblocks.actors.conductor.adoption import READMITTED_WITH_FLASHBLOCKS_MAX, BlockAdopter, readmission_commands
-from flashblocks.conductor.events import AdoptBlocksAction
+from flashblocks.conductor.actions import AdoptBlocksAction
 from flashblocks.conductor.proposals import append_command, appended_frame, seal_command
 from flashblocks.conductor.publishing import open_block_frames
 from flashblocks.raft.node import RaftNode
@@ -80,7 +80,8 @@ def test_block_without_flashblocks_is_sealed_with_payload() -> None:
 
 async def test_readmission_reproduces_standalone_chain() -> None:
     blocks = READMITTED_WITH_FLASHBLOCKS_MAX + 5
-    quorum, source = chain_with_open_block(), chain_with_open_block()
+    quorum = chain_with_open_block()
+    source = chain_with_open_block()
     standalone = StandaloneStateMachine(quorum.state_machine.state, [], "b")
     source.add_blocks(blocks)
     source.add_fallback_block()
@@ -97,7 +98,7 @@ async def test_readmission_reproduces_standalone_chain() -> None:
     assert standalone.state.head == source.state_machine.head
 
     async def fetch(number: int) -> None:
-        raise AssertionError(f"block {number} is kept")
+        raise AssertionError(f"block {number} is retained and must not be fetched")
 
     quorum.state_machine.apply(Claim(9, "b"))
     commands = [command async for _, command in readmission_commands(standalone, 2, 9, "b", fetch)]

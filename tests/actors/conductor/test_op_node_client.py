@@ -38,7 +38,7 @@ async def test_op_node_without_p2p_has_no_peer_count() -> None:
             assert status is not None
             assert (status.head_number, status.peers, status.active, status.fork_schedule) == (7, None, True, "karst 7")
         assert server.registry.get_sample_value("flashblocks_rpc_errors_total", {"code": "-32601"}) == 1
-        assert await client.status() is None, "it has just begun and knows no head"
+        assert await client.status() is None, "a zero head hash means that the op-node is still starting"
     finally:
         await client.close()
         await server.close()

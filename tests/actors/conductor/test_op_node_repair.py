@@ -24,7 +24,8 @@ class FakeOpNode:
     """A fake op-node that accepts only the next block and rereads its engine's head only when reset."""
 
     def __init__(self, head: int, engine_head: int) -> None:
-        self.head, self.engine_head = head, engine_head
+        self.head = head
+        self.engine_head = engine_head
 
     async def status(self) -> Any:
         head = {"number": self.head, "hash": data(b"\x01" * 32), "timestamp": 0}
@@ -78,7 +79,8 @@ async def repair_for(op_node: FakeOpNode, top: int = 1000) -> AsyncIterator[OpNo
     await server.start()
     log = structlog.get_logger()
     client = OpNodeClient(RpcClient(server.url), lambda *_: None, time.time, structlog.get_logger())
-    engine, execution = EngineClient(RpcClient(server.url)), RpcClient(server.url)
+    engine = EngineClient(RpcClient(server.url))
+    execution = RpcClient(server.url)
     repair = OpNodeRepair(client, engine, execution, PayloadBackfill([server.url], log), log)
     yield repair
     for each in (repair, client, engine, execution, server):
@@ -97,7 +99,7 @@ async def test_backfills_empty_engine_from_first_block() -> None:
 
 async def test_resets_op_node_whose_engine_lost_blocks() -> None:
     assert await head_after_backfill(FakeOpNode(9, 4), 8) == 7
-    assert await head_after_backfill(FakeOpNode(9, 4), 3) == 4, "what the ledger has comes from the ledger"
+    assert await head_after_backfill(FakeOpNode(9, 4), 3) == 4, "retained blocks are not backfilled from peers"
 
 
 async def test_backfill_stops_at_block_no_peer_has() -> None:

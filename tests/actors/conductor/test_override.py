@@ -47,7 +47,7 @@ async def restart_conductors(deployment: Cluster) -> None:
 
 async def wait_for_stream_progress(listener: StreamObserver, frames: int = 25) -> None:
     seen = len(listener.order)
-    await until(lambda: len(listener.order) >= seen + frames, "the stream goes on")
+    await until(lambda: len(listener.order) >= seen + frames, "the stream continues")
 
 
 async def assert_converged(deployment: Cluster, listener: StreamObserver) -> None:
@@ -77,7 +77,8 @@ async def test_stream_continues_standalone_and_quorum_later_commits_it(tmp_path:
         assert {(block.number, entry.index) for entry in block.entries} <= set(streamed)
         await restart_conductors(deployment)
         await until(
-            lambda: standalone.conductor.component.raft.is_leader and standalone.is_leader, "it leads with a majority"
+            lambda: standalone.conductor.component.raft.is_leader and standalone.is_leader,
+            "the standalone group leads with a quorum",
         )
         await call_once(standalone.rpc(), "conductor_overrideLeader", False)
         await wait_for_stream_progress(listener, 5)
@@ -112,7 +113,7 @@ async def test_override_ended_before_quorum_returns_keeps_its_blocks(tmp_path: P
         await call_once(standalone.rpc(), "conductor_overrideLeader", True)
         await wait_for_stream_progress(listener)
         await call_once(standalone.rpc(), "conductor_overrideLeader", False)
-        await until(lambda: not standalone.is_sequencing and not standalone.is_leader, "it stops")
+        await until(lambda: not standalone.is_sequencing and not standalone.is_leader, "the standalone group stops")
         kept = standalone.head
         await restart_conductors(deployment)
         await assert_converged(deployment, listener)
@@ -143,7 +144,7 @@ async def test_standalone_blocks_that_quorum_cannot_adopt_are_replaced(tmp_path:
         first = standalone.conductor.component.raft.replicated_state.head_number + 1
         await call_once(standalone.rpc(), "conductor_overrideLeader", True)
         await wait_for_stream_progress(listener)
-        await until(lambda: standalone.head > first + 1, "blocks made alone")
+        await until(lambda: standalone.head > first + 1, "blocks built without a quorum")
         await standalone.kill_conductor()
         standalone_hashes = {number: hash_ for hash_, number in standalone.boost.numbers.items() if number >= first}
         for group in deployment.groups:
@@ -168,7 +169,7 @@ async def test_override_works_again_after_conductor_restart(tmp_path: Path) -> N
         await standalone.start_conductor()
         await call_once(standalone.rpc(), "conductor_overrideLeader", True)
         first_head = standalone.head
-        await until(lambda: standalone.head > first_head + 2, "blocks go on upon those that it has")
+        await until(lambda: standalone.head > first_head + 2, "the chain continues from the op-node's head")
         assert listener.violations == []
 
 
@@ -177,12 +178,10 @@ async def test_claim_by_another_leader_ends_override_immediately(tmp_path: Path)
         standalone = await lose_quorum(deployment)
         await call_once(standalone.rpc(), "conductor_overrideLeader", True)
         await wait_for_stream_progress(listener, 5)
-        override, state_selector = (
-            standalone.conductor.component.override,
-            standalone.conductor.component.state_selector,
-        )
+        override = standalone.conductor.component.override
+        state_selector = standalone.conductor.component.state_selector
         override._on_state_change(EpochClaimed(state_selector.replicated_state.epoch + 1, "sequencer-9"), False)
         assert not standalone.is_leader and not state_selector.override_active
         assert await call_once(standalone.rpc(), "conductor_leaderOverridden") is False
         assert await call_once(standalone.rpc(), "conductor_leader") is False
-        await until(lambda: not standalone.is_sequencing, "its op-node is stopped")
+        await until(lambda: not standalone.is_sequencing, "the sequencer is stopped")

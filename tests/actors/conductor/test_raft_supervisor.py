@@ -18,7 +18,7 @@ from tests.waiting import until
 
 DISK_BYTES = 160 * 1024 * 1024  # one segment, the required free space, and a margin
 RAFT_S_MAX = 20.0
-LARGE_APPEND = Append(1, "nobody", bytes(8), 0, 0, bytes(32), bytes(32), bytes(32), bytes(ENTRY_SIZE_BYTES_MAX - 1024))
+LARGE_APPEND = Append(1, "unknown", bytes(8), 0, 0, bytes(32), bytes(32), bytes(32), bytes(ENTRY_SIZE_BYTES_MAX - 1024))
 
 
 @contextlib.contextmanager
@@ -63,14 +63,16 @@ async def test_leader_with_full_disk_steps_down_and_rejoins_when_space_is_freed(
                 await conductor.raft.propose(LARGE_APPEND, RAFT_S_MAX)
                 await asyncio.sleep(0.05)
             await until(lambda: not victim.is_sequencing, "the group whose disk is full does not sequence")
-            await until(lambda: deployment.leader is not None and deployment.leader is not victim, "another one leads")
-            await until(stream_progress_check(listener), "the stream goes on")
+            await until(
+                lambda: deployment.leader is not None and deployment.leader is not victim, "another group leads"
+            )
+            await until(stream_progress_check(listener), "the stream continues")
             assert not victim.conductor.task.done()
             assert conductor.status()["raft"]["role"] == "stopped"
             ballast.unlink()
-            await until(lambda: conductor.raft.caught_up, "it is back")
+            await until(lambda: conductor.raft.caught_up, "the victim catches up")
             assert conductor.raft.fault is None
-            await until(stream_progress_check(listener), "the stream goes on")
+            await until(stream_progress_check(listener), "the stream continues")
             assert listener.violations == []
 
 
@@ -94,6 +96,6 @@ async def test_conductor_starting_on_full_disk_serves_rpc_and_logs_remedy(tmp_pa
                 assert await rpc.call("conductor_leader") is False
                 await rpc.close()
                 ballast.unlink()
-                await until(lambda: group.conductor.component.raft.is_leader, "it leads")
+                await until(lambda: group.conductor.component.raft.is_leader, "the conductor leads")
             finally:
                 await group.conductor.stop()

@@ -1,0 +1,181 @@
+"""Actions: the outputs of the conductor's core, which its actor executes."""
+
+from __future__ import annotations
+
+from flashblocks.conductor.control_table import PlannedOperation
+from flashblocks.conductor.health import Health
+from flashblocks.core_types import BaseAction
+from flashblocks.replicated_state.commands import Command
+from flashblocks.replicated_state.state import SealedBlock
+from flashblocks.wire.frames import FlashblockFrame, Frame, RewindFrame
+
+
+class ProposeAction(BaseAction, frozen=True):
+    """Propose a command to Raft. `frame` is set if the command appends a flashblock submitted by rollup-boost."""
+
+    command: Command
+    timeout_s: float
+    frame: FlashblockFrame | None = None
+
+
+class PublishAction(BaseAction, frozen=True):
+    """Publish a committed flashblock on the public stream.
+
+    Attributes:
+        republished: An earlier leader may already have published it.
+        known_duplicate: An earlier leader certainly published it. It is sent only to subscribers that drop duplicates,
+            not to plain JSON subscribers.
+    """
+
+    frame: FlashblockFrame
+    republished: bool = False
+    known_duplicate: bool = False
+
+
+class SendToRollupBoostAction(BaseAction, frozen=True):
+    """Send a frame to the local rollup-boost, if it is connected."""
+
+    frame: Frame
+
+
+class AnnounceRewindAction(BaseAction, frozen=True):
+    """Announce a committed rewind to all subscribers of the public stream, on leader and followers alike."""
+
+    frame: RewindFrame
+
+
+class QueryOpNodeAction(BaseAction, frozen=True):
+    """Query the op-node's status. `operation_count` is the number of control operations started so far."""
+
+    operation_count: int
+
+
+class QueryRollupBoostAction(BaseAction, frozen=True):
+    """Query rollup-boost's health."""
+
+
+class StartSequencerAction(BaseAction, frozen=True):
+    """Start the op-node's sequencer on top of this block."""
+
+    block_hash: bytes
+
+
+class StopSequencerAction(BaseAction, frozen=True):
+    """Stop the op-node's sequencer."""
+
+
+class CancelStopSequencerAction(BaseAction, frozen=True):
+    """Cancel the pending request to stop the sequencer."""
+
+
+class PushBlockAction(BaseAction, frozen=True):
+    """Push a sealed block to the op-node.
+
+    Attributes:
+        batch_size: The number of blocks in the batch that this block starts; 0 for later blocks of a batch.
+        ancestors: The blocks directly below `block`, sent in the same call. The engine has already executed them and
+            only needs to be notified of the last block.
+    """
+
+    block: SealedBlock
+    batch_size: int
+    ancestors: tuple[SealedBlock, ...] = ()
+
+
+class BackfillOpNodeAction(BaseAction, frozen=True):
+    """Reset a stalled op-node to its engine's head and push the blocks that it lacks below `below_number`."""
+
+    below_number: int
+
+
+class RewindOpNodeAction(BaseAction, frozen=True):
+    """Reset the op-node's head to this block, because the blocks above it were rewound."""
+
+    number: int
+    block_hash: bytes
+
+
+class FindCommonAncestorAction(BaseAction, frozen=True):
+    """Find the newest block below `number` that the op-node's chain and the committed chain share."""
+
+    number: int
+
+
+class AdoptBlocksAction(BaseAction, frozen=True):
+    """Commit the op-node's blocks up to this one, which were built without a quorum."""
+
+    epoch: int
+    number: int
+    block_hash: bytes
+
+
+class TransferLeadershipAction(BaseAction, frozen=True):
+    """Transfer leadership to `target` (None: the most caught-up member) and wait for the result."""
+
+    target: str | None
+    timeout_s: float
+    before_claim: bool = False
+    """Whether the target is a standalone peer, which must lead before this node claims an epoch."""
+
+
+class CompleteTransferRequestAction(BaseAction, frozen=True):
+    """Complete the transfer request with this token. `ok` means that this node no longer leads."""
+
+    token: int
+    ok: bool
+
+
+class SetElectionPriorityAction(BaseAction, frozen=True):
+    """Set whether this node delays its candidacy in Raft elections so that other members win."""
+
+    low_priority: bool
+
+
+class RecordOperationStartAction(BaseAction, frozen=True):
+    """Record the start of a control operation in logs, traces and metrics."""
+
+    planned: PlannedOperation
+
+
+class RecordOperationEndAction(BaseAction, frozen=True):
+    """Record the end of a control operation in logs, traces and metrics."""
+
+    planned: PlannedOperation
+    ok: bool
+
+
+class RecordHealthCheckAction(BaseAction, frozen=True):
+    """Record the result of one health check in the metrics."""
+
+    health: Health
+
+
+class ScheduleTickAction(BaseAction, frozen=True):
+    """Deliver a `TickEvent` at this time, replacing any tick scheduled earlier."""
+
+    at_s: float
+
+
+Action = (
+    ProposeAction
+    | PublishAction
+    | SendToRollupBoostAction
+    | AnnounceRewindAction
+    | QueryOpNodeAction
+    | QueryRollupBoostAction
+    | StartSequencerAction
+    | StopSequencerAction
+    | CancelStopSequencerAction
+    | PushBlockAction
+    | BackfillOpNodeAction
+    | RewindOpNodeAction
+    | FindCommonAncestorAction
+    | AdoptBlocksAction
+    | TransferLeadershipAction
+    | CompleteTransferRequestAction
+    | SetElectionPriorityAction
+    | RecordOperationStartAction
+    | RecordOperationEndAction
+    | RecordHealthCheckAction
+    | ScheduleTickAction
+)
