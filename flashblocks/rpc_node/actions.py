@@ -2,7 +2,6 @@
 
 from flashblocks.core_types import BaseAction
 from flashblocks.rpc_node.events import BlockRef, FlashblockEvent
-from flashblocks.rpc_node.events import CanonicalBlockEvent as CanonicalBlockEvent  # noqa: PLC0414
 
 
 class ExecuteAction(BaseAction, frozen=True):
