@@ -190,9 +190,9 @@ def build_state_machine(samples: SimpleNamespace, commit_required: bool) -> type
         def peer_event(self, event: Event) -> None:
             self.dispatch(event)
 
-        @rule(target=st.sampled_from(list(EngineTarget)), up=st.booleans())
-        def link(self, target: EngineTarget, up: bool) -> None:
-            self.dispatch(ClientConnectionEvent(target, up))
+        @rule(client=st.sampled_from(list(EngineTarget)), up=st.booleans())
+        def link(self, client: EngineTarget, up: bool) -> None:
+            self.dispatch(ClientConnectionEvent(client, up))
 
         @rule(mode=st.sampled_from(list(ExecutionMode)))
         def mode(self, mode: ExecutionMode) -> None:
