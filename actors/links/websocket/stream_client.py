@@ -24,8 +24,10 @@ from flashblocks.actors.links.backoff import Backoff
 from flashblocks.actors.links.websocket.connections import LinkClientConnection
 from flashblocks.actors.links.websocket.frame_client import RETRY_FIRST_S
 from flashblocks.actors.links.websocket.frame_server import FRAME_SUBPROTOCOL
+from flashblocks.websocket_proxy.actions import Action, AnnounceGapAction, DeliverAction
 from flashblocks.websocket_proxy.conversion import event_from_foreign, event_from_frame
-from flashblocks.websocket_proxy.ordering import Action, AnnounceGapAction, DeliverAction, FlashblockEvent, StreamMerger
+from flashblocks.websocket_proxy.events import FlashblockEvent
+from flashblocks.websocket_proxy.ordering import StreamMerger
 from flashblocks.wire.external_stream import ExternalFlashblock, ExternalStreamDecoder
 from flashblocks.wire.flashblock import Flashblock, FlashblockReceipt, decode_body
 from flashblocks.wire.frames import FRAME_SIZE_BYTES_MAX, AnnounceGapFrame, FlashblockFrame, RewindFrame, decode_frame
