@@ -188,7 +188,7 @@ async def test_swap_example_runs(tmp_path: Path):
         process = await asyncio.create_subprocess_exec(*command, stdout=asyncio.subprocess.PIPE)
         output, _ = await process.communicate()
         assert process.returncode == 0
-        assert b"every swap stayed where it was seen first" in output
+        assert b"every swap kept its preconfirmed position" in output
 
 
 async def test_contracts_of_a_recorded_block_of_op_sepolia(block_vectors: list[Path], tmp_path: Path):  # noqa: F811
