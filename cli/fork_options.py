@@ -52,7 +52,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
         action="append",
         default=[],
         help="fork the live chain at this JSON-RPC URL, with its contracts and accounts; repeat to add fallback "
-        "endpoints",
+        "endpoints (default: no fork)",
     )
     group.add_argument(
         "--fork-block",

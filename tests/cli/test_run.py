@@ -141,4 +141,5 @@ def test_component_help_describes_settings(component: str, capsys: pytest.Captur
     output = " ".join(capsys.readouterr().out.split())
     assert f"usage: flashblocks run {component} " in output
     if component == "websocket-proxy":
-        assert "--per-ip-connection-limit VALUE 0: no limit per IP (default: 10)" in output
+        description = "Maximum number of subscriber connections per IP address; 0 means no limit"
+        assert f"--per-ip-connection-limit VALUE {description} (default: 10)" in output
