@@ -1,12 +1,14 @@
 """A component's environment: network links, clock and randomness. The simulator supplies its own.
 
 A component receives a `Platform` and creates every link through it, so the same code runs on real sockets and on the
-simulated network. Apart from that, actors use only asyncio, whose event loop provides monotonic time.
+simulated network. Apart from that, actors use only asyncio. Clocks that only feed traces and metrics are read
+directly.
 """
 
 from __future__ import annotations
 
 import random
+import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
@@ -21,6 +23,7 @@ from flashblocks.actors.links.jsonrpc.server import RpcServer
 from flashblocks.actors.links.websocket.frame_client import FrameClient
 from flashblocks.actors.links.websocket.frame_server import FrameServer
 from flashblocks.actors.links.websocket.lifeline import Lifeline
+from flashblocks.actors.links.websocket.transaction_link import ForwardingClient, ForwardingEndpoint
 from flashblocks.tracing.stages import StageRecorder, create_stage_recorder
 
 
@@ -34,6 +37,12 @@ class Platform:
     frame_server: type[FrameServer] = FrameServer
     lifeline: type[Lifeline] = Lifeline
     backfill: type[PayloadBackfill] = PayloadBackfill
+    forwarding_client: type[ForwardingClient] = ForwardingClient
+    forwarding_endpoint: type[ForwardingEndpoint] = ForwardingEndpoint
+    monotonic: Callable[[], float] = time.monotonic
+    """The event loop's clock in seconds, for deadlines and ages. Worker threads may read it too."""
+    cpu_time: Callable[[], float] = time.thread_time
+    """Processor seconds used by the calling thread, for work budgets."""
     schedule_time: Callable[[], float] = schedule_time
     """The clock that schedules blocks and flashblocks, in Unix seconds."""
     random_float: Callable[[], float] = random.random

@@ -40,6 +40,8 @@ def create_platform(
         frame_server=partial(FrameServer, process),
         lifeline=partial(Lifeline, network, process),
         backfill=partial(Backfill, network, process),
+        monotonic=process.clock.time,
+        cpu_time=process.clock.time,
         schedule_time=lambda: process.clock.now + clock_skew[0],
         random_float=process.clock.draw,
         stages=lambda *_: NO_STAGES,
