@@ -15,6 +15,7 @@ import pytest_asyncio
 from hypothesis import HealthCheck, settings
 
 from flashblocks.actors.cluster.reaper import descendants
+from tests.stalls import Stalls, injected
 
 # The default profile is deterministic, so that a failure is due to a change and not to chance.
 # HYPOTHESIS_PROFILE=explore draws new examples; turn its findings into regular tests. The too_slow health check is off
@@ -30,6 +31,33 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
 
 LEAK_GRACE_S = 2.0
 TASK_EXIT_LOOP_ITERATIONS = 20  # a cancelled task needs a few event loop iterations to finish
+
+STALLS = pytest.StashKey[Stalls]()
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption(
+        "--stalls", metavar="SEED", help="stall the real event loop for up to 500 ms at random points chosen by SEED"
+    )
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_protocol(item: pytest.Item) -> Iterator[None]:
+    """With `--stalls`, stall the event loop during the test and its fixtures."""
+    if (seed := item.config.getoption("stalls")) is None:
+        return (yield)
+    item.stash[STALLS] = Stalls(f"{seed} {item.nodeid}")
+    with injected(item.stash[STALLS]):
+        return (yield)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item: pytest.Item) -> Iterator[None]:
+    """List the injected stalls in the report of a failure."""
+    report = yield
+    if report.failed and STALLS in item.stash:
+        report.sections.append((f"--stalls {item.config.getoption('stalls')}", "\n".join(item.stash[STALLS].history)))
+    return report
 
 
 @pytest.hookimpl(wrapper=True)
