@@ -32,8 +32,8 @@ from flashblocks.actors.ingress.targets import PoolTarget
 from flashblocks.actors.links.jsonrpc.caller import CALLER, Caller
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.operator_methods import require_token
-from flashblocks.actors.links.jsonrpc.server import Probes, RpcServer
-from flashblocks.actors.links.websocket.transaction_link import ForwardingEndpoint
+from flashblocks.actors.links.jsonrpc.server import Probes
+from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.pool.load_shedding import LoadShedder
 from flashblocks.execution.primitives.transaction import Transaction
@@ -45,7 +45,6 @@ from flashblocks.ingress.outbox import (
 from flashblocks.ingress.rejections import Rejection
 from flashblocks.tracing import names
 from flashblocks.tracing.logs import Logger
-from flashblocks.tracing.stages import create_stage_recorder
 from flashblocks.tracing.transaction_spans import SendTrace
 from flashblocks.wire import transactions as handover
 from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes, to_int
@@ -60,8 +59,10 @@ TICK_S = 0.1
 class Ingress:
     """The ingress component. It is responsible for each accepted transaction until a sealed block includes it."""
 
-    def __init__(self, settings: Settings, log: Logger) -> None:
+    def __init__(self, settings: Settings, log: Logger, platform: Platform = REAL_PLATFORM) -> None:
         self.settings = settings
+        self._now = platform.monotonic
+        self._unix_time = platform.schedule_time
         self._log = log
         self._outbox = Outbox(
             settings.target_urls,
@@ -75,27 +76,41 @@ class Ingress:
         self._journal = OutboxJournal(Path(settings.data_dir) / "outbox") if settings.data_dir else None
         secret = read_jwt_secret(settings.jwt_secret_path)
         clients = settings.execution_urls or settings.target_urls
-        self._chain = ChainTracker(settings.stream_urls, clients, self, log, derive_stream_secret(secret))
+        self._chain = ChainTracker(settings.stream_urls, clients, self, log, platform, derive_stream_secret(secret))
         self._overload = LoadShedder()
         self._public_names = {url: f"target-{number}" for number, url in enumerate(settings.target_urls)}
         """Target names for /metrics, which must not reveal the targets' URLs."""
         urls = settings.target_urls
         self._targets = {
             url: PoolTarget(
-                url, self._link_change_handler(url), secret, self._on_unincludable, self._building_handler(url)
+                url,
+                self._link_change_handler(url),
+                secret,
+                self._on_unincludable,
+                self._building_handler(url),
+                platform,
             )
             for url in urls
         }
         admin = IngressAdmin(self._outbox, tuple(self._targets.values()), self._execute_actions, self._compact_journal)
         self._tasks = Tasks()
-        port = ForwardingEndpoint(self._on_forwarded, secret, dropped=self._outbox.drop_reasons)
+        port = platform.forwarding_endpoint(self._on_forwarded, secret, dropped=self._outbox.drop_reasons)
         self._drop_notifier = DropNotifier(tuple(self._targets.values()), port.notify_dropped, self._tasks, log)
         self._flush_timer: asyncio.TimerHandle | None = None
         registry = CollectorRegistry()
-        self._stages = create_stage_recorder("ingress", settings.name, settings.data_dir, registry)
+        self._stages = platform.stages("ingress", settings.name, settings.data_dir, registry)
         self._trace = SendTrace(self._stages, names.ADMIT)
         self._admission = AdmissionController(
-            settings, self._chain, self._outbox, self._overload, self._enqueue, self._trace, self._tasks, registry, log
+            settings,
+            self._chain,
+            self._outbox,
+            self._overload,
+            self._enqueue,
+            self._trace,
+            self._tasks,
+            registry,
+            log,
+            platform,
         )
         done = Counter(
             "ingress_transactions_done",
@@ -114,7 +129,7 @@ class Ingress:
             "ingress_transactions_held", "Transactions in the outbox that are not yet sealed", registry=registry
         )
         queued.set_function(lambda: len(self._outbox))
-        self.server = RpcServer(
+        self.server = platform.rpc_server(
             settings.host,
             settings.port,
             {
@@ -217,10 +232,10 @@ class Ingress:
             sender = each.sender if trusted else b""
             self._admission.receive(each.raw, caller, partial(reply, each.number), traced=each.traced, sender=sender)
 
-    def _enqueue(self, arrived_at: float, transaction: Transaction) -> None:
+    def _enqueue(self, transaction: Transaction) -> None:
         """Journal and enqueue a transaction. Those that arrive in one event loop iteration are forwarded together."""
-        self._journal_transaction(arrived_at, transaction.raw)
-        self._execute_actions(self._outbox.enqueue(time.monotonic(), transaction))
+        self._journal_transaction(self._unix_time(), transaction.raw)
+        self._execute_actions(self._outbox.enqueue(self._now(), transaction))
 
     async def _chain_id(self) -> str:
         return quantity((await self._chain.get_block_parameters()).chain_id)
@@ -259,7 +274,7 @@ class Ingress:
 
     def on_preconfirmed(self, context: str, number: int, index: int, hashes: Sequence[bytes]) -> None:
         """Mark the transactions of a flashblock as included, and update the load shedder and the traces."""
-        at = time.monotonic()
+        at = self._now()
         waited_s = self._outbox.inclusion_delays_s(at, hashes)
         self._overload.record_completed(at, waited_s, self._outbox.unincluded_count)
         self._execute_actions(self._outbox.on_included(number, hashes, waited_s))
@@ -268,12 +283,12 @@ class Ingress:
 
     def on_sealed(self, number: int, hashes: Sequence[bytes]) -> None:
         """Remove the transactions of a sealed block from the outbox."""
-        self._execute_actions(self._outbox.on_sealed(time.monotonic(), number, hashes))
+        self._execute_actions(self._outbox.on_sealed(self._now(), number, hashes))
         self._trace.on_included("", number, None, hashes, time.time(), time.time())
 
     def on_rewind(self, number: int) -> None:
         """Handle a rewind of the chain to block `number`."""
-        self._execute_actions(self._outbox.on_rewind(time.monotonic(), number, clear=self.settings.rewindable))
+        self._execute_actions(self._outbox.on_rewind(self._now(), number, clear=self.settings.rewindable))
         if self.settings.rewindable:
             self._compact_journal()
 
@@ -283,7 +298,7 @@ class Ingress:
         """Enqueue the transactions that a previous ingress process accepted and journaled."""
         if self._journal is None:
             return
-        clock_offset_s = time.time() - time.monotonic()
+        clock_offset_s = self._unix_time() - self._now()
         entries = self._journal.load()
         self._outbox.restore_drop_reasons(self._journal.loaded_drop_reasons)
         for arrived_at, raw in entries:
@@ -314,7 +329,7 @@ class Ingress:
 
     def _compact_journal(self) -> bool:
         """Rewrite the journal from the outbox's current contents, and return whether that succeeded."""
-        clock_offset_s = time.time() - time.monotonic()
+        clock_offset_s = self._unix_time() - self._now()
         try:
             if self._journal is not None:
                 entries = (
@@ -332,12 +347,12 @@ class Ingress:
     def _link_change_handler(self, url: str) -> Callable[[bool], None]:
         def on_change(up: bool) -> None:
             handler = self._outbox.on_target_up if up else self._outbox.on_target_down
-            self._execute_actions(handler(time.monotonic(), url))
+            self._execute_actions(handler(self._now(), url))
 
         return on_change
 
     def _building_handler(self, url: str) -> Callable[[], None]:
-        return lambda: self._execute_actions(self._outbox.on_target_building(time.monotonic(), url))
+        return lambda: self._execute_actions(self._outbox.on_target_building(self._now(), url))
 
     def _on_unincludable(self, tx_hash: bytes, rejection: str) -> None:
         """Drop a transaction that a pool reports it can never include."""
@@ -382,30 +397,30 @@ class Ingress:
 
     def _flush_now(self) -> None:
         self._flush_timer = None
-        self._execute_actions(self._outbox.flush(time.monotonic()))
+        self._execute_actions(self._outbox.flush(self._now()))
 
     async def _forward_batch(self, action: ForwardAction) -> None:
         """Forward one batch to one target, in order, and report the outcome to the outbox."""
         queued = (self._outbox.get(tx_hash) for tx_hash in action.hashes)
         transactions = [transaction for transaction in queued if transaction is not None]
         if not transactions:
-            self._execute_actions(self._outbox.on_response(time.monotonic(), action.target, {}))
+            self._execute_actions(self._outbox.on_response(self._now(), action.target, {}))
             return
         try:
             outcomes = await self._targets[action.target].forward(transactions)
         except (RpcNoResponse, RpcRejected):
-            self._execute_actions(self._outbox.on_no_response(time.monotonic(), action.target))
+            self._execute_actions(self._outbox.on_no_response(self._now(), action.target))
             return
         self._forwarded_counter.labels(self._public_names[action.target]).inc(len(transactions))
-        self._execute_actions(self._outbox.on_response(time.monotonic(), action.target, outcomes))
+        self._execute_actions(self._outbox.on_response(self._now(), action.target, outcomes))
 
     async def _tick_loop(self) -> None:
         while True:
             await asyncio.sleep(TICK_S)
-            for tx_hash in self._admission.overdue_hashes(time.monotonic()):
+            for tx_hash in self._admission.overdue_hashes(self._now()):
                 self._execute_actions(self._outbox.on_reply_timeout(tx_hash))
                 self._admission.resolve(tx_hash, None)
-            self._execute_actions(self._outbox.tick(time.monotonic()))
+            self._execute_actions(self._outbox.tick(self._now()))
             if self._journal is not None and self._journal.needs_compaction():
                 self._compact_journal()
 

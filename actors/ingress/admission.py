@@ -17,6 +17,7 @@ from flashblocks.actors.component.trusted_proxies import trusted_proxies
 from flashblocks.actors.ingress.chain_tracker import ChainTracker
 from flashblocks.actors.ingress.settings import Settings
 from flashblocks.actors.links.jsonrpc.caller import Caller
+from flashblocks.actors.links.platform import Platform
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.pool.load_shedding import LoadShedder
 from flashblocks.execution.primitives.transaction import Transaction
@@ -47,7 +48,7 @@ class _Request(msgspec.Struct):
 class AdmissionController:
     """Tracks each transaction from its arrival until its sender has a reply.
 
-    `enqueue(arrived_at, transaction)` adds a transaction that passed every check to the outbox.
+    `enqueue(transaction)` adds a transaction that passed every check to the outbox.
     """
 
     def __init__(
@@ -56,12 +57,14 @@ class AdmissionController:
         chain: ChainTracker,
         outbox: Outbox,
         overload: LoadShedder,
-        enqueue: Callable[[float, Transaction], None],
+        enqueue: Callable[[Transaction], None],
         trace: SendTrace,
         tasks: Tasks,
         registry: CollectorRegistry,
         log: Logger,
+        platform: Platform,
     ) -> None:
+        self._now = platform.monotonic
         self._settings = settings
         self._chain = chain
         self._outbox = outbox
@@ -99,7 +102,7 @@ class AdmissionController:
         ):
             text = f"the ingress is busy: {self.in_progress} transactions are being admitted; try again"
             return reply(self._count_rejection("busy", Rejection(LIMIT_EXCEEDED, text)))
-        if not _is_within_rate(self._per_ip, caller.client_ip(self._trusted_proxies), raw):
+        if not _is_within_rate(self._per_ip, caller.client_ip(self._trusted_proxies), raw, self._now()):
             text = "rate limit exceeded: too many transactions from this address"
             return reply(self._count_rejection("rate", Rejection(LIMIT_EXCEEDED, text)))
         try:
@@ -138,7 +141,7 @@ class AdmissionController:
         self, request: _Request, parameters: BlockParameters, account: AccountState | None
     ) -> None:
         tx = request.transaction
-        now = time.monotonic()
+        now = self._now()
         try:
             validation.validate_transaction(tx, parameters, account, self._outbox.queued_cost(tx.sender, tx.nonce))
         except InvalidTransaction as error:
@@ -150,12 +153,12 @@ class AdmissionController:
         self.resolve(tx.hash, None)
         request.deadline, self._awaiting_pool[tx.hash] = now + FIRST_RESPONSE_S_MAX, request
         self._trace.on_accepted(tx.hash, request.started_at, time.time(), request.traceparent)
-        self._enqueue(request.started_at, tx)
+        self._enqueue(tx)
 
     def _throttle(self, now: float, tx: Transaction) -> Rejection | None:
         sender = tx.sender
         overload = self._overload
-        if not _is_within_rate(self._per_sender, sender, tx.raw):
+        if not _is_within_rate(self._per_sender, sender, tx.raw, now):
             return Rejection(LIMIT_EXCEEDED, "rate limit exceeded: too many transactions from this sender")
         if overload.is_shedding(now) and not overload.try_admit(
             now, sender, tx.nonce, self._outbox.highest_nonce(sender)
@@ -187,6 +190,6 @@ class AdmissionController:
         return rejection
 
 
-def _is_within_rate(limit: RateLimiter, key: str | bytes, raw: bytes) -> bool:
+def _is_within_rate(limit: RateLimiter, key: str | bytes, raw: bytes, now: float) -> bool:
     """Return whether the rate limit allows `raw`. A large transaction costs several tokens, at most the burst."""
-    return limit.try_acquire(key, time.monotonic(), min(1 + len(raw) // BYTES_PER_RATE_TOKEN, limit.burst))
+    return limit.try_acquire(key, now, min(1 + len(raw) // BYTES_PER_RATE_TOKEN, limit.burst))

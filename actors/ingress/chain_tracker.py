@@ -8,13 +8,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import time
 from collections.abc import Sequence
 from typing import Any, Protocol
 
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import ExecutionPeers, expect_object
-from flashblocks.actors.links.websocket.frame_client import FrameClient
+from flashblocks.actors.links.platform import Platform
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.ingress.accounts import AccountCache
 from flashblocks.ingress.validation import AccountState, BlockParameters
@@ -57,6 +56,7 @@ class ChainTracker:
         execution_urls: Sequence[str],
         listener: ChainListener,
         log: Logger,
+        platform: Platform,
         own_secret: bytes | None = None,
     ) -> None:
         self.block_parameters: BlockParameters | None = None
@@ -64,10 +64,11 @@ class ChainTracker:
         self.stream_number = -1
         self._listener = listener
         self._log = log
+        self._now = platform.monotonic
         self._accounts = AccountCache()
         self._peers = ExecutionPeers(execution_urls)
         self._streams = [
-            FrameClient(url, self._on_frame, on_foreign=self._on_foreign_message, secret=own_secret)
+            platform.frame_client(url, self._on_frame, on_foreign=self._on_foreign_message, secret=own_secret)
             for url in stream_urls
         ]
         self._new_block = asyncio.Event()
@@ -101,7 +102,7 @@ class ChainTracker:
 
     def cached_account(self, sender: bytes) -> AccountState | None:
         """Return the sender's cached state, or None."""
-        return self._accounts.get(sender, time.monotonic())
+        return self._accounts.get(sender, self._now())
 
     async def get_account(self, sender: bytes) -> AccountState | None:
         """Return the sender's state from the cache or an execution client, or None if the fetch fails.
@@ -129,7 +130,7 @@ class ChainTracker:
                 "account fetch failed; leaving nonce and balance checks to the pools", address=address, error=str(error)
             )
             return None
-        return self._accounts.update(sender, account, time.monotonic())
+        return self._accounts.update(sender, account, self._now())
 
     async def find_block_number(self, transaction: Transaction) -> int | None:
         """Return the number of the sealed block with this transaction, or None if another one used its nonce.

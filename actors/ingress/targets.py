@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Callable, Sequence
 from typing import Any
 
 from flashblocks.actors.links.deadlines import Deadlines
-from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
+from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import call_batch
-from flashblocks.actors.links.websocket.transaction_link import ForwardingClient
+from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.ingress.actions import PoolResult
 from flashblocks.ingress.rejections import Rejection
@@ -42,15 +41,17 @@ class PoolTarget:
         secret: bytes | None,
         on_unincludable: Callable[[bytes, str], None] = lambda tx_hash, rejection: None,
         on_building: Callable[[], None] = lambda: None,
+        platform: Platform = REAL_PLATFORM,
     ) -> None:
+        self._now = platform.monotonic
         self.url = url
         self.responded = False  # whether the last batch got a response
         self._on_change = on_change
-        self._link = ForwardingClient(
+        self._link = platform.forwarding_client(
             url, self._on_link_change, secret=secret, on_dropped=on_unincludable, on_building=on_building
         )
-        self._rpc = RpcClient(url, timeout_s=RESPONSE_S_MAX)
-        self._admin = RpcClient(url, timeout_s=RESPONSE_S_MAX, jwt_secret=secret)
+        self._rpc = platform.rpc_client(url, timeout_s=RESPONSE_S_MAX)
+        self._admin = platform.rpc_client(url, timeout_s=RESPONSE_S_MAX, jwt_secret=secret)
         self._send_lock = asyncio.Lock()
         self._deadlines = Deadlines()
 
@@ -105,7 +106,7 @@ class PoolTarget:
     async def _forward_over_link(self, transactions: Sequence[Transaction]) -> dict[bytes, PoolResult]:
         try:
             response = self._link.forward([(tx.raw, tx.sender, "", True) for tx in transactions])
-            outcomes = await self._deadlines.wait(response, time.monotonic() + LINK_RESPONSE_S_MAX)
+            outcomes = await self._deadlines.wait(response, self._now() + LINK_RESPONSE_S_MAX)
         except TimeoutError:
             await self._link.reconnect()
             raise RpcNoResponse(f"{self.url}: no response") from None

@@ -17,6 +17,7 @@ from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import ExecutionPeers
 from flashblocks.actors.links.jsonrpc.server import Method
+from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.actors.links.websocket.transaction_link import ForwardingClient
 from flashblocks.actors.rpc_node.follower import PreconfFollower
 from flashblocks.execution.errors import InvalidTransaction
@@ -85,7 +86,9 @@ class RpcSender:
         receipt_s_max: float,
         trusted_proxies: Container[str] = (),
         secret: bytes | None = None,
+        platform: Platform = REAL_PLATFORM,
     ) -> None:
+        self._now = platform.monotonic
         self._receipt_s_max = receipt_s_max
         self._trusted_proxies = trusted_proxies
         self._view = view
@@ -94,9 +97,9 @@ class RpcSender:
         self._publish = publish
         self._log = log
         self._trace = trace
-        self._ingresses = [RpcClient(url, timeout_s=INGRESS_RESPONSE_S_MAX) for url in ingress_urls]
+        self._ingresses = [platform.rpc_client(url, timeout_s=INGRESS_RESPONSE_S_MAX) for url in ingress_urls]
         self._links = {
-            url: ForwardingClient(
+            url: platform.forwarding_client(
                 url, partial(self._on_link_change, url), secret=secret, on_dropped=self._on_dropped, is_paced=True
             )
             for url in ingress_urls
@@ -207,7 +210,7 @@ class RpcSender:
         the previous result.
         """
         self._nonce_queried_at.pop(sender, None)
-        self._nonce_queried_at[sender] = time.monotonic()
+        self._nonce_queried_at[sender] = self._now()
         if len(self._nonce_queried_at) > NONCE_QUERIES_MAX:
             self._nonce_queried_at.popitem(last=False)
         nonce = self._sent.next_nonce(sender, nonce)
@@ -246,7 +249,7 @@ class RpcSender:
                 self._trace.on_rejected(transaction.hash, started_at, time.time(), caller, error.message)
                 raise
         if self._sent.drop_reason(transaction.hash) is None:
-            self._sent.add(transaction, time.monotonic())
+            self._sent.add(transaction, self._now())
         self._publish(TransactionAccepted(transaction))
         return transaction
 
@@ -255,7 +258,7 @@ class RpcSender:
 
         The rpc-node sheds load too, because an ingress sees only its own part of the latency.
         """
-        now = time.monotonic()
+        now = self._now()
         sender = transaction.sender
         if self._overload.is_shedding(now):
             highest = self._sent.highest_nonce(sender)
@@ -266,10 +269,10 @@ class RpcSender:
             await self._forward(transaction, raw)
         finally:
             self._in_flight -= 1
-            self._latencies_s.append(time.monotonic() - now)
+            self._latencies_s.append(self._now() - now)
             if now >= self._sampled_at + LATENCY_SAMPLE_S:
                 self._sampled_at = now
-                self._overload.record_completed(time.monotonic(), self._latencies_s, self._in_flight)
+                self._overload.record_completed(self._now(), self._latencies_s, self._in_flight)
                 self._latencies_s = []
 
     async def _forward(self, transaction: Transaction, raw: str) -> None:
@@ -322,7 +325,7 @@ class RpcSender:
             return
         try:
             response = link.forward([(transaction.raw, transaction.sender, origin, True)])
-            (outcome,) = await self._deadlines.wait(response, time.monotonic() + LINK_RESPONSE_S_MAX)
+            (outcome,) = await self._deadlines.wait(response, self._now() + LINK_RESPONSE_S_MAX)
         except TimeoutError:
             raise RpcNoResponse(f"{ingress.url}: no response") from None
         if outcome.code != CODE_ACCEPTED:
@@ -371,9 +374,9 @@ class RpcSender:
         with self._count_waiter(client):
             if self._view.find_transaction(tx_hash) is None:
                 with self._watch_inclusion(tx_hash) as included:
-                    await asyncio.wait((included,), timeout=max(0.0, sent_at + self._receipt_s_max - time.monotonic()))
+                    await asyncio.wait((included,), timeout=max(0.0, sent_at + self._receipt_s_max - self._now()))
             if not caller.user_agent:
-                await asyncio.sleep(min(queried_at, sent_at) + ETHERS_NONCE_CACHE_S - time.monotonic())
+                await asyncio.sleep(min(queried_at, sent_at) + ETHERS_NONCE_CACHE_S - self._now())
 
     def _has_waiter_capacity(self, client: str) -> bool:
         return (
@@ -432,7 +435,7 @@ class RpcSender:
     async def _reject_nonce_gap(self, transaction: Transaction) -> None:
         """Raise RpcError if the transaction's nonce leaves a gap, after a grace period for concurrent sends."""
         sender = transaction.sender
-        deadline = time.monotonic() + GAP_GRACE_S
+        deadline = self._now() + GAP_GRACE_S
         while True:
             _, state = await self._view.state("pending")
             if transaction.nonce <= state.nonce(sender):
@@ -440,7 +443,7 @@ class RpcSender:
             expected = await self.pool_nonce(sender, state.nonce(sender))
             if transaction.nonce <= expected:
                 return
-            if time.monotonic() > deadline:
+            if self._now() > deadline:
                 text = f"The transaction was rejected due to a nonce gap: the next nonce is {expected}."
                 raise RpcError(SYNC_NONCE_GAP, text, quantity(expected))
             await asyncio.sleep(GAP_POLL_S)
