@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import math
 from collections import Counter, deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from enum import Enum
-from importlib import import_module
+from importlib import import_module, resources
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -19,7 +19,9 @@ STEPS_PER_SEGMENT: Final = 2048
 SEGMENT_BYTES_MAX: Final = 8 * 1024 * 1024
 """Maximum bytes of flashblocks and payloads that one segment keeps in memory. Two segments are kept."""
 SIZE_CHECK_INTERVAL_STEPS: Final = 16
-VERSION: Final = 1
+VERSION: Final = 2
+V1_TYPES_FILE: Final = "story_v1_types.json"
+"""Maps each type in the steps of a version 1 file to its current name and its renamed fields or enum members."""
 CORE_PACKAGES: Final = (
     "flashblocks.conductor.",
     "flashblocks.op_node.",
@@ -116,17 +118,21 @@ def _encode_lines(
 def read_story(lines: Iterable[bytes | str]) -> tuple[Any, list[Step], float]:
     """Decode a story file into the initial core, the steps, and the wall clock offset in seconds.
 
+    The core of a version 1 file is None, because its private state has changed. Its steps can be read but not replayed.
+
     Raises:
-        ValueError: If the lines are not a story file of the supported version.
+        ValueError: If the lines are not a story file of a supported version.
     """
     decoded: list[Any] = [msgspec.json.decode(line) for line in lines if line.strip()]
-    first = decoded[:1]
-    rest = decoded[1:]
-    if not first or not isinstance(first[0], dict) or first[0].get("version") != VERSION:
-        raise ValueError(f"not a story file of version {VERSION}")
-    decoder = _Decoder()
-    core = decoder.decode(first[0]["core"])
-    return core, [Step(*(decoder.decode(part) for part in step)) for step in rest], float(first[0]["ahead_s"])
+    header = decoded[0] if decoded and isinstance(decoded[0], dict) else {}
+    if header.get("version") == VERSION:
+        decoder = _Decoder()
+    elif header.get("version") == 1:
+        decoder = _V1Decoder()
+    else:
+        raise ValueError(f"not a story file of version 1 to {VERSION}")
+    core = decoder.decode(header["core"])
+    return core, [Step(*(decoder.decode(part) for part in step)) for step in decoded[1:]], float(header["ahead_s"])
 
 
 def replay(core: Any, steps: Iterable[Step]) -> Iterator[tuple[Step, list[Any]]]:
@@ -254,15 +260,13 @@ class _Decoder:
     def decode(self, encoded: Any) -> Any:
         match encoded:
             case {"#": number, "is": name}:
-                return self._object(
-                    number, _resolve_type(name), {key: encoded[key] for key in encoded if key not in ("#", "is")}
-                )
+                return self._object(number, name, {key: encoded[key] for key in encoded if key not in ("#", "is")})
             case str() if encoded[:2] == "0x":
                 return bytes.fromhex(encoded[2:])
             case list():
                 return tuple(self.decode(each) for each in encoded)
             case {"enum": name, "name": member}:
-                return _resolve_type(name)[member]
+                return self._enum_member(name, member)
             case {"float": text}:
                 return float(text)
             case {"int": text}:
@@ -282,7 +286,11 @@ class _Decoder:
                 return self._known[number]
         return encoded
 
-    def _object(self, number: int, kind: Any, fields: dict[str, Any]) -> Any:
+    def _enum_member(self, type_name: str, member: str) -> Any:
+        return _resolve_type(type_name)[member]
+
+    def _object(self, number: int, type_name: str, fields: dict[str, Any]) -> Any:
+        kind = _resolve_type(type_name)
         if issubclass(kind, msgspec.Struct):
             instance = self._known[number] = kind(**{name: self.decode(each) for name, each in fields.items()})
             return instance
@@ -290,6 +298,35 @@ class _Decoder:
         for name, each in fields.items():
             setattr(instance, name, self.decode(each))
         return instance
+
+
+class _V1Decoder(_Decoder):
+    """Decode a version 1 file, translating its names. Types that only a core's private state used become None."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._types = load_v1_types()
+
+    def _enum_member(self, type_name: str, member: str) -> Any:
+        if type_name not in self._types:
+            return None
+        current_name, renamed = self._types[type_name]
+        return super()._enum_member(current_name, renamed.get(member, member))
+
+    def _object(self, number: int, type_name: str, fields: dict[str, Any]) -> Any:
+        if type_name not in self._types:
+            self._known[number] = None
+            for each in fields.values():
+                self.decode(each)  # a step may refer to an object that is defined in here
+            return None
+        current_name, renamed = self._types[type_name]
+        return super()._object(number, current_name, {renamed.get(name, name): each for name, each in fields.items()})
+
+
+def load_v1_types() -> Mapping[str, tuple[str, Mapping[str, str]]]:
+    """Return the content of `V1_TYPES_FILE`."""
+    content = resources.files("flashblocks").joinpath(V1_TYPES_FILE).read_bytes()
+    return msgspec.json.decode(content, type=dict[str, tuple[str, dict[str, str]]])
 
 
 def _qualified_name(kind: type) -> str:

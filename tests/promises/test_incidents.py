@@ -1,12 +1,15 @@
-"""Incident files that a release saved load, print and replay in this one.
+"""Incident files that a release saved load and print in this one.
 
 `incidents/COMMIT.tar.xz` has a directory per incident: one from a real cluster, the others from the simulator.
 """
 
 import json
+import pkgutil
 import tarfile
+from enum import Enum
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from flashblocks import story
@@ -29,12 +32,21 @@ def incidents(request, tmp_path_factory):
 def test_incident_command_prints_saved_incidents(incidents, capsys):
     for incident in incidents:
         assert main(["incident", "--from", str(incident), "--json"]) == 0
-        assert "incident" not in missing("json", {"incident": keys(json.loads(capsys.readouterr().out))})
+        printed = json.loads(capsys.readouterr().out)
+        assert "incident" not in missing("json", {"incident": keys(printed)})
+        assert len({line["node"] for line in printed["lines"]}) >= 2
 
 
-def test_saved_stories_replay_to_the_same_actions(incidents):
+def test_every_step_of_a_saved_story_is_decoded(incidents):
     for path in (path for incident in incidents for path in incident.iterdir()):
-        core, moments, _ = story.read_story(path.read_bytes().splitlines())
-        assert moments, path
-        for moment, actions in story.replay(core, moments):
-            assert actions == moment.actions, path
+        lines = path.read_bytes().splitlines()
+        _, steps, _ = story.read_story(lines)
+        assert len(steps) == len(lines) - 1 > 0, path
+        assert all(isinstance(each, msgspec.Struct) for step in steps for each in (step.event, *step.actions)), path
+
+
+def test_version_1_types_map_to_existing_names():
+    for old_name, (name, renamed) in story.load_v1_types().items():
+        kind = pkgutil.resolve_name(name)
+        members = kind.__members__ if issubclass(kind, Enum) else kind.__struct_fields__
+        assert set(renamed.values()) <= set(members), old_name
