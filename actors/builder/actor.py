@@ -20,7 +20,8 @@ from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.execution.client import ClientOptions, ExecutionClient
 from flashblocks.actors.execution.live_chain import ChainCallbacks, LiveChain
 from flashblocks.actors.execution.warm_up import warm_up
-from flashblocks.actors.links.websocket.frame_server import FrameServer, Peer
+from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
+from flashblocks.actors.links.websocket.frame_server import Peer
 from flashblocks.builder.bundles import BundlePool, parse_bundle
 from flashblocks.builder.core import EXTRA_DEADLINE_S_DEFAULT
 from flashblocks.builder.schedule import (
@@ -121,13 +122,14 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
 class Builder:
     """The builder component: an execution client, a flashblock stream and a bundle pool."""
 
-    def __init__(self, settings: Settings, log: Logger) -> None:
+    def __init__(self, settings: Settings, log: Logger, platform: Platform = REAL_PLATFORM) -> None:
+        self._platform = platform
         self.settings = settings
         self._log = log
         self.bundles = BundlePool()
         self.metrics = builder_metrics(metric_flags(settings))
         self._tasks = Tasks()
-        self.stream = FrameServer(
+        self.stream = platform.frame_server(
             settings.engine_host or settings.host,
             settings.ws_port,
             None,
@@ -157,6 +159,7 @@ class Builder:
             ChainCallbacks(self._on_flashblock_applied, self._on_flashblock_validated, self._on_head_changed),
             rpc_methods={"eth_sendBundle": self._send_bundle, "eth_sendBackrunBundle": _reject_backrun_bundle},
             status=self._status,
+            platform=platform,
         )
         self.client.registry.register(self.metrics)
         self.client.registry.register(version_info())
@@ -196,7 +199,7 @@ class Builder:
 
     async def start(self) -> None:
         """Bind the three ports."""
-        warm_up(self.client.live.chain)
+        warm_up(self.client.live.chain, self._platform)
         await self.stream.start()
         await self.client.start()
 

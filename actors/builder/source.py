@@ -14,7 +14,6 @@ import msgspec
 
 from flashblocks.actors.builder.metrics import observe_with_gauge, record_block, record_flashblock
 from flashblocks.actors.component import fault_points
-from flashblocks.actors.component.clock import schedule_time
 from flashblocks.actors.execution.live_chain import LiveChain
 from flashblocks.actors.execution.payload_source import UnknownPayload
 from flashblocks.actors.links.websocket.frame_server import FrameServer, Peer
@@ -103,6 +102,7 @@ class FlashblockSource:
         self.core = BuilderCore(timing, extra_deadline_s)
         self.published: list[FlashblockFrame] = []
         self._live = live
+        self._now = live.platform.schedule_time
         self._timing = timing
         self._stream = stream
         self._bundles = bundles
@@ -140,12 +140,12 @@ class FlashblockSource:
             self.published = []
             steps = [] if followed is None else followed.flashblocks()
             self._block_hashes = {step.index: step.diff.block_hash for step in steps}
-            self._began_s = schedule_time()
+            self._began_s = self._now()
             if last is not None:
                 self._trace.on_takeover()
             block_time_ms = BLOCK_TIME_MS if attributes.is_single_flashblock else self._timing.block_time_ms
             slot_began_s = attributes.time_s - block_time_ms / 1000
-            self._metrics.observe("fcu_arrival_delay", (schedule_time() - slot_began_s) * 1000)
+            self._metrics.observe("fcu_arrival_delay", (self._now() - slot_began_s) * 1000)
         self._dispatch(
             PayloadAttributesEvent(
                 payload_id, attributes.time_s, attributes.no_tx_pool, last, attributes.is_single_flashblock
@@ -168,7 +168,7 @@ class FlashblockSource:
         if ending:
             flashblocks = sum(1 for frame in self.published if frame.index)
             usual = self._timing.flashblocks_per_block
-            took_s = schedule_time() - began_s
+            took_s = self._now() - began_s
             record_block(self._metrics, envelope.payload.transactions, flashblocks, scheduled, usual, took_s)
         return envelope
 
@@ -212,7 +212,7 @@ class FlashblockSource:
 
     def _dispatch(self, event: Event) -> None:
         try:
-            for action in self.core.step(event, schedule_time()):
+            for action in self.core.step(event, self._now()):
                 self._perform(action)
         except ExecutionError:
             raise  # the attributes cannot be built, which is not a bug
@@ -241,9 +241,7 @@ class FlashblockSource:
     def _schedule_tick(self, at_s: float) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        self._timer = asyncio.get_running_loop().call_later(
-            max(0.0, at_s - schedule_time()), self._dispatch, TickEvent()
-        )
+        self._timer = asyncio.get_running_loop().call_later(max(0.0, at_s - self._now()), self._dispatch, TickEvent())
 
     def _cancel_build(self) -> None:
         if self._build_task is not None and self._build_task is not asyncio.current_task():
@@ -287,7 +285,7 @@ class FlashblockSource:
         took_s = time.perf_counter() - began
         observe_with_gauge(self._metrics, "sequencer_tx_duration", took_s)
         if built is not None:
-            self._candidate = _EncodedCandidate(built, encode_body(built.flashblock), schedule_time(), took_s)
+            self._candidate = _EncodedCandidate(built, encode_body(built.flashblock), self._now(), took_s)
             if self._attributes.no_tx_pool:
                 self._adopt(built)
         self._dispatch(CandidateBuiltEvent(action.payload_id, 0))
@@ -301,22 +299,22 @@ class FlashblockSource:
         pool = self._live.pool
         bundles = self._bundles
         due_s = await self._run_long_running(builder, build.due_s) if build.may_be_late else build.due_s
-        pacer = BuildPacer(
-            schedule_time(), due_s, self._allowance.seconds(last=build.last), self._costs, last=build.last
-        )
+        pacer = BuildPacer(self._now(), due_s, self._allowance.seconds(last=build.last), self._costs, last=build.last)
         while self._flashblock_builder is builder:
-            began_s = schedule_time()
+            began_s = self._now()
             revision = pool.revision + bundles.revision
             match pacer.next_step(began_s, revision):
                 case FillStep(until_s, deadline_s, rescan):
                     if rescan:
                         builder.refresh_candidates()
-                        scanned_s = schedule_time()
+                        scanned_s = self._now()
                         pacer.record_scan(began_s, scanned_s, revision)
                         observe_with_gauge(self._metrics, "transaction_pool_fetch_duration", scanned_s - began_s)
-                    filling = time.thread_time()  # CPU time, so that a busy machine does not shrink the flashblock
+                    filling = (
+                        self._live.platform.cpu_time()
+                    )  # CPU time, so that a busy machine does not shrink the flashblock
                     exhausted = builder.run(until_s, deadline_s)
-                    took_s = time.thread_time() - filling
+                    took_s = self._live.platform.cpu_time() - filling
                     pacer.record_fill(took_s, exhausted=exhausted, unsealed=builder.has_unsealed_changes)
                     await asyncio.sleep(0)
                 case SealStep():
@@ -347,7 +345,7 @@ class FlashblockSource:
                 tx="0x" + long_running.hash.hex(),
                 included=len(builder.packer.included),
             )
-            due_s = max(due_s, schedule_time() + FILL_AFTER_LONG_RUNNING_S_MIN)
+            due_s = max(due_s, self._now() + FILL_AFTER_LONG_RUNNING_S_MIN)
         return due_s
 
     def _broadcast_frame(self, frame: Frame) -> None:
@@ -379,18 +377,18 @@ class FlashblockSource:
             self._live.pool,
             self._bundles,
             share,
-            clock=schedule_time,
+            clock=self._now,
             prefetcher=self._live.prefetcher,
             forced=forced,
         )
         return self._flashblock_builder
 
     def _seal(self, builder: FlashblockBuilder, build: BuildFlashblockAction, pacer: BuildPacer) -> None:
-        began_s = schedule_time()
+        began_s = self._now()
         built = builder.seal()
-        observe_with_gauge(self._metrics, "state_root_calculation_duration", schedule_time() - began_s)
+        observe_with_gauge(self._metrics, "state_root_calculation_duration", self._now() - began_s)
         body = encode_body(built.flashblock)
-        ended_s = schedule_time()
+        ended_s = self._now()
         pacer.record_seal(began_s, ended_s)
         self._record_candidate(builder, pacer.executed_s + pacer.sealing_s)
         self._candidate = _EncodedCandidate(

@@ -13,11 +13,12 @@ import time
 from collections import defaultdict, deque
 from collections.abc import Callable, Container
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from typing import TypeVar
 
+from flashblocks.actors.execution.process_tuning import is_simulated
 from flashblocks.actors.execution.time_slicing import Steps
 from flashblocks.actors.links.jsonrpc.caller import CALLER
+from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED, RpcError
 
 THREADS_MAX = 24
@@ -43,13 +44,15 @@ class CallExecutor:
         active_threads_max: int = ACTIVE_THREADS_MAX,
         throttled: bool = False,
         trusted_proxies: Container[str] = (),
+        platform: Platform = REAL_PLATFORM,
     ) -> None:
         self._threads = ThreadPoolExecutor(THREADS_MAX, thread_name_prefix="calls")
-        self._scheduler = _RoundRobinScheduler(active_threads_max, throttled)
+        self._scheduler = _RoundRobinScheduler(active_threads_max, throttled, platform.monotonic)
         self._trusted_proxies = trusted_proxies
         self._callers: defaultdict[str, _CallerState] = defaultdict(_CallerState)
         self._pending = 0
-        sys.setswitchinterval(GIL_SWITCH_S)
+        if not is_simulated(platform):
+            sys.setswitchinterval(GIL_SWITCH_S)
 
     @property
     def clock(self) -> Callable[[], float]:
@@ -67,14 +70,22 @@ class CallExecutor:
                 raise RpcError(LIMIT_EXCEEDED, f"the node is busy: {limit} calls are queued; retry later")
         self._pending += 1
         caller.pending += 1
+        abandoned = False
+
+        def work_unless_abandoned() -> T:
+            if abandoned:
+                raise RpcError(LIMIT_EXCEEDED, "the caller disconnected")
+            return work()
+
         try:
             await caller.semaphore.acquire()
             caller.running += 1
-            running = self._threads.submit(self._scheduler.run, work)
+            running = loop.run_in_executor(self._threads, self._scheduler.run, work_unless_abandoned)
             # If the caller disconnects, the thread keeps running and still counts against that caller's limit.
-            running.add_done_callback(lambda _: _call_on_loop(loop, lambda: self._on_call_finished(name)))
-            return await asyncio.wrap_future(running)
+            running.add_done_callback(lambda _: self._on_call_finished(name))
+            return await asyncio.shield(running)
         finally:
+            abandoned = True
             self._pending -= 1
             caller.pending -= 1
             self._remove_if_idle(name)
@@ -120,7 +131,8 @@ class _CallerState:
 class _RoundRobinScheduler:
     """Lets at most `active_threads_max` threads run, in order of arrival or of their last time slice."""
 
-    def __init__(self, active_threads_max: int, throttled: bool) -> None:
+    def __init__(self, active_threads_max: int, throttled: bool, monotonic: Callable[[], float]) -> None:
+        self._monotonic = monotonic
         self._free = active_threads_max
         self._throttled = throttled
         self._lock = threading.Lock()
@@ -135,12 +147,12 @@ class _RoundRobinScheduler:
             self._release()
 
     def clock(self) -> float:
-        now = time.monotonic()
+        now = self._monotonic()
         if now < self._slice.began_s + TIME_SLICE_S or not (self._queue or self._throttled):
             return now
         self._release()
         self._acquire()
-        return time.monotonic()
+        return self._monotonic()
 
     def _acquire(self) -> None:
         with self._lock:
@@ -153,19 +165,13 @@ class _RoundRobinScheduler:
                 self._free -= 1
         if waits:
             gate.acquire()  # blocks until `_release` wakes this thread
-        self._slice.began_s = time.monotonic()
+        self._slice.began_s = self._monotonic()
 
     def _release(self) -> None:
-        if self._throttled:
-            # The slot stays occupied during the sleep.
-            time.sleep(min(TIME_SLICE_S, time.monotonic() - self._slice.began_s))
+        if self._throttled and (ran_s := self._monotonic() - self._slice.began_s) > 0:
+            time.sleep(min(TIME_SLICE_S, ran_s))  # the slot stays occupied during the sleep
         with self._lock:
             if self._queue:
                 self._queue.popleft().release()
             else:
                 self._free += 1
-
-
-def _call_on_loop(loop: asyncio.AbstractEventLoop, callback: Callable[[], None]) -> None:
-    with suppress(RuntimeError):  # the event loop is closed: the process is exiting
-        loop.call_soon_threadsafe(callback)

@@ -33,13 +33,12 @@ from flashblocks.actors.fork.reader import open_reader
 from flashblocks.actors.links.jsonrpc.execution_peers import EXECUTION_RESULT_METHOD
 from flashblocks.actors.links.jsonrpc.limits import ServerLimits
 from flashblocks.actors.links.jsonrpc.operator_methods import guard_operator_methods, require_token
-from flashblocks.actors.links.jsonrpc.server import Method, Probes, RpcServer
-from flashblocks.actors.links.websocket.transaction_link import ForwardingEndpoint
+from flashblocks.actors.links.jsonrpc.server import Method, Probes
+from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.execution.block.genesis import load_genesis
 from flashblocks.execution.block.genesis_files import read_genesis
 from flashblocks.execution.pool.pool import PoolLimits
 from flashblocks.tracing.logs import Logger
-from flashblocks.tracing.stages import create_stage_recorder
 from flashblocks.wire import transactions as handover
 from flashblocks.wire.hexadecimal import data, to_bytes
 
@@ -82,15 +81,17 @@ class ExecutionClient:
         *,
         rpc_methods: Mapping[str, Method] | None = None,
         status: Callable[[], dict[str, Any]] | None = None,
+        platform: Platform = REAL_PLATFORM,
     ) -> None:
         self.options = options
+        self._platform = platform
         self.registry = CollectorRegistry()
         self._log = log
         self._status = status or (lambda: {})
         self.live = live = self._open(callbacks)
         self.source = create_source(live)
         self.backfill = ChainBackfill(live, options.peer_urls)
-        self._executor = CallExecutor(active_threads_max=1, throttled=True)
+        self._executor = CallExecutor(active_threads_max=1, throttled=True, platform=platform)
         secret = read_jwt_secret(options.jwt_secret_path)
         intake = PoolIntake(
             live.pool,
@@ -98,8 +99,11 @@ class ExecutionClient:
             live.on_submitted,
             trust_senders=options.trust_senders,
             fetch_accounts=live.fetch_accounts,
+            clock=platform.schedule_time,
         )
-        self.forwarding = port = ForwardingEndpoint(intake.receive, secret, dropped=lambda: live.pool.drop_reasons)
+        self.forwarding = port = platform.forwarding_endpoint(
+            intake.receive, secret, dropped=lambda: live.pool.drop_reasons
+        )
         live.pool.on_dropped = port.notify_dropped
         engine = EngineApi(live, self.source, self.backfill)
         public = {
@@ -109,7 +113,7 @@ class ExecutionClient:
             **(rpc_methods or {}),
         }
         admin = PoolAdmin(live).methods()
-        self.engine_server = RpcServer(
+        self.engine_server = platform.rpc_server(
             options.engine_host or options.host,
             options.engine_port,
             {**public, **admin, **traced_methods(live.stages, engine.methods())},
@@ -120,7 +124,7 @@ class ExecutionClient:
             probes=self._probes,
             registry=self.registry,
         )
-        self.rpc_server = RpcServer(
+        self.rpc_server = platform.rpc_server(
             options.host,
             options.rpc_port,
             {**guard_operator_methods(public, secret, options.operator_addresses), **require_token(secret, admin)},
@@ -139,7 +143,7 @@ class ExecutionClient:
         data_dir = Path(options.data_dir) if options.data_dir else None
         load_engine()  # first, because opening the chain may execute blocks
         persistence, chain = open_chain(genesis, data_dir, log, archive=options.archive or options.rewindable)
-        stages = create_stage_recorder(options.component, options.name, options.data_dir, self.registry)
+        stages = self._platform.stages(options.component, options.name, options.data_dir, self.registry)
         return LiveChain(
             chain,
             persistence,
@@ -154,6 +158,7 @@ class ExecutionClient:
             cross_check=options.cross_check,
             group=options.group,
             reader=open_reader(options.genesis_path),
+            platform=self._platform,
         )
 
     def _request_block(self, block_hash: bytes) -> None:
@@ -178,10 +183,10 @@ class ExecutionClient:
         """Run maintenance, garbage collection and backfill until cancelled."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self.live.maintain())
-            group.create_task(collect_between_blocks(lambda: self.live.chain.head.number))
+            group.create_task(collect_between_blocks(lambda: self.live.chain.head.number, self._platform))
             group.create_task(self.backfill.run())
             if self.options.cross_check:
-                group.create_task(load_interpreter_when_idle())
+                group.create_task(load_interpreter_when_idle(self._platform))
 
     async def close(self) -> None:
         """Close the ports, tasks, threads and store. Idempotent."""

@@ -46,7 +46,7 @@ class EthRpc:
         )
         self._view = ChainView(live.chain, historical_reader, fork_loader.with_fork_state)
         self._reads = fork_loader.wrap_methods(
-            RpcReads(self._view, run_in_slices, self._pool_nonce, self._pooled_transaction)
+            RpcReads(self._view, run_in_slices, self._pool_nonce, self._pooled_transaction, live.platform.monotonic)
         )
 
     def methods(self) -> dict[str, Method]:
@@ -104,7 +104,7 @@ class EthRpc:
         """txpool_content: return all pooled transactions by sender and nonce."""
         pool = self._live.pool
         content: dict[str, dict[str, Any]] = {"pending": {}, "queued": {}}
-        for sender in {tx.sender for tx in pool.transactions()}:
+        for sender in dict.fromkeys(tx.sender for tx in pool.transactions()):
             for kind, listed in self._content_of(sender).items():
                 if listed:
                     content[kind][data(sender)] = listed

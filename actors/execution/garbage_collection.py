@@ -13,7 +13,9 @@ import gc
 import time
 from collections.abc import Callable
 
+from flashblocks.actors.execution.process_tuning import is_simulated
 from flashblocks.actors.links.memory_budget import ClosedConnections
+from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 
 FULL_COLLECTION_EVERY_S = 1800.0
 FULL_COLLECTION_EVERY_CONNECTIONS = 4096
@@ -60,8 +62,10 @@ class ManualCollector:
             gc.enable()
 
 
-async def collect_between_blocks(head: Callable[[], int]) -> None:
-    """Collect garbage whenever the head's number changes, until cancelled."""
+async def collect_between_blocks(head: Callable[[], int], platform: Platform = REAL_PLATFORM) -> None:
+    """Collect garbage whenever the head's number changes, until cancelled. Returns at once in a simulated process."""
+    if is_simulated(platform):
+        return
     seen = head()
     collected_at_s = time.monotonic()
     with ManualCollector() as collector:

@@ -17,9 +17,11 @@ from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram
 
 from flashblocks.actors.execution.cross_check import CrossChecker
 from flashblocks.actors.execution.fork_prefetch import ForkStatePrefetcher
+from flashblocks.actors.execution.process_tuning import is_simulated
 from flashblocks.actors.execution.time_slicing import Steps, run_in_slices
 from flashblocks.actors.fork.reader import ForkReader
 from flashblocks.actors.links.jsonrpc.caller import CALLER
+from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.execution.chain.chain import Chain, HeadChange, ImportResult
 from flashblocks.execution.chain.execution_result import EMPTY_RESULT, ExecutionResult
@@ -80,7 +82,9 @@ class LiveChain:
         cross_check: bool = False,
         group: int = 0,
         reader: ForkReader | None = None,
+        platform: Platform = REAL_PLATFORM,
     ) -> None:
+        self.platform = platform
         self.reader = reader
         self.prefetcher = (
             None
@@ -111,7 +115,7 @@ class LiveChain:
         self.persistence = persistence
         self._sync_every_block = sync_every_block
         self._create_metrics(registry)
-        self._cross_checker = CrossChecker(chain, registry, log, enabled=cross_check)
+        self._cross_checker = CrossChecker(chain, registry, log, enabled=cross_check and not is_simulated(platform))
 
     def close(self) -> None:
         """Stop the threads and close the store. Idempotent."""
@@ -127,7 +131,7 @@ class LiveChain:
         if tx.hash not in self.pool:
             await self.recover_senders([tx])
         await self.fetch_accounts([tx])
-        self.pool.add(tx, time.time())
+        self.pool.add(tx, self.platform.schedule_time())
         self.on_submitted(tx.hash)
         return tx.hash
 
@@ -149,8 +153,8 @@ class LiveChain:
             state,
             transactions,
             block_hashes=self.follower.ancestor_hashes(header.parent_hash),
-            deadline=time.monotonic() + DRY_RUN_S_MAX,
-            clock=time.monotonic,
+            deadline=self.platform.monotonic() + DRY_RUN_S_MAX,
+            clock=self.platform.monotonic,
         )
 
     def _sender_queue(self, sender: bytes) -> list[Transaction]:
@@ -218,13 +222,13 @@ class LiveChain:
                 return ValidationResult("INVALID", expected, b"", str(error)), 0.0
             if committed and decoded and not shared_result.runs:
                 longest = self.follower.max_transaction_gas(flashblock)
-                await asyncio.sleep(self._stagger.delay_s(time.monotonic(), longest))  # stagger the groups
-            began = time.perf_counter()
+                await asyncio.sleep(self._stagger.delay_s(self.platform.monotonic(), longest))  # stagger the groups
+            began = self.platform.monotonic()
             steps = self.follower.apply_steps(
                 flashblock, committed=committed, decoded=decoded, shared_result=shared_result
             )
             result = await run_in_slices(steps, low_priority=committed)
-            took = time.perf_counter() - began
+            took = self.platform.monotonic() - began
             if result.status in ("VALID", "DUPLICATE"):
                 self._callbacks.on_applied(flashblock, committed)
         self._validation_results.labels(result.status).inc()
@@ -323,7 +327,7 @@ class LiveChain:
             self._on_store_error(error)
             raise
         if change.added or change.removed:
-            now = time.time()
+            now = self.platform.schedule_time()
             joined = {tx_hash for block in change.added for tx_hash in block.transaction_hashes()}
             relevant_blocks = change.added if len(self.pool) else ()  # a follower's pool is usually empty
             signed = [tx for block in relevant_blocks for tx in block.transactions if tx.is_signed]

@@ -30,6 +30,7 @@ class PoolIntake:
         trust_senders: Whether to accept the senders claimed by an authenticated forwarder. Builders do, because they
             only propose. A client that validates their proposals recovers every sender itself.
         fetch_accounts: Fetches the senders' accounts on a forked chain.
+        clock: Returns the arrival time of a transaction, in Unix seconds.
     """
 
     def __init__(
@@ -40,7 +41,9 @@ class PoolIntake:
         *,
         trust_senders: bool,
         fetch_accounts: Callable[[Sequence[Transaction]], Awaitable[None]] = skip_account_fetch,
+        clock: Callable[[], float] = time.time,
     ) -> None:
+        self._clock = clock
         self._fetch_accounts = fetch_accounts
         self._pool = pool
         self._recover = recover
@@ -104,7 +107,7 @@ class PoolIntake:
     def _add(self, tx: Transaction) -> str | None:
         """Add the transaction to the pool. Return the rejection reason, or None if it was accepted."""
         try:
-            self._pool.add(tx, time.time())
+            self._pool.add(tx, self._clock())
         except InvalidTransaction as error:
             return str(error)
         self._on_submitted(tx.hash)

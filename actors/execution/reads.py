@@ -62,6 +62,7 @@ class RpcReads:
         run: Runs long work, in slices on the event loop or in a worker thread.
         pool_nonce: Given a sender and a nonce, returns the first nonce from there on that the pool does not have.
         pooled_transaction: Returns a transaction that no block contains yet, by hash.
+        clock: A monotonic clock in seconds, which limits the duration of a log query.
     """
 
     def __init__(
@@ -70,7 +71,9 @@ class RpcReads:
         run: StepRunner,
         pool_nonce: Callable[[bytes, int], Awaitable[int]],
         pooled_transaction: Callable[[bytes], Awaitable[Transaction | None]],
+        clock: Callable[[], float] = time.monotonic,
     ) -> None:
+        self._clock = clock
         self._view = view
         self._run = run
         self._pool_nonce = pool_nonce
@@ -409,7 +412,7 @@ class RpcReads:
         return result
 
     def _collect_logs(self, wanted: LogFilter, start: int, last: RpcBlock) -> Steps[list[dict[str, Any]]]:
-        began = time.monotonic()
+        began = self._clock()
         collected = list[dict[str, Any]]()
         for number in self._view.chain.heights_with_logs(wanted.addresses, start, last.number):
             block = last if number == last.number else self._view.chain.by_number(number)
@@ -419,7 +422,7 @@ class RpcReads:
             if len(collected) > LOGS_MAX:
                 text = f"query returned more than {LOGS_MAX} results"
                 raise RpcError(LIMIT_EXCEEDED, text + _suggested_range(start, number - 1))
-            if time.monotonic() - began > LOGS_S_MAX and number < last.number:
+            if self._clock() - began > LOGS_S_MAX and number < last.number:
                 raise RpcError(LIMIT_EXCEEDED, "query timeout exceeded" + _suggested_range(start, number))
             yield None
         return collected

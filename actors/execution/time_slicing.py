@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import os
 import threading
-import time
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Generic, TypeVar
@@ -37,19 +36,20 @@ async def run_in_slices(steps: Steps[T], *, low_priority: bool = False) -> T:
         low_priority: Run long steps in a niced thread, so that other threads and processes get the CPU first.
     """
     threads = _LOW_PRIORITY_EXECUTOR if low_priority else None
-    paused = time.perf_counter()
+    loop = asyncio.get_running_loop()
+    paused = loop.time()
     gas = None
     while True:
         use_thread = gas is not None and gas >= LONG_RUNNING_GAS_MIN  # a long step cannot yield, so it runs in a thread
         if use_thread:
-            end, gas = await asyncio.get_running_loop().run_in_executor(threads, _advance, steps)
+            end, gas = await loop.run_in_executor(threads, _advance, steps)
         else:
             end, gas = _advance(steps)
         if end is not None:
             return end.result
-        if time.perf_counter() - paused > SLICE_S:
+        if loop.time() - paused > SLICE_S:
             await asyncio.sleep(0)
-            paused = time.perf_counter()
+            paused = loop.time()
 
 
 class _Finished(Generic[T]):

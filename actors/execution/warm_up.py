@@ -9,6 +9,8 @@ import asyncio
 import time
 
 from flashblocks.actors.execution.engine_cache import load_engine
+from flashblocks.actors.execution.process_tuning import is_simulated
+from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
 from flashblocks.execution.block.open_block import OpenBlock
@@ -24,9 +26,14 @@ IDLE_CPU_SHARE_MAX = 0.1
 """A process that uses less than this fraction of a CPU second counts as idle."""
 
 
-def warm_up(chain: Chain) -> None:
-    """Execute a throwaway block on the head. Takes about a second of CPU, once per process."""
+def warm_up(chain: Chain, platform: Platform = REAL_PLATFORM) -> None:
+    """Execute a throwaway block on the head. Takes about a second of CPU, once per process.
+
+    A simulated process only loads the EVM, because loading modules takes no virtual time.
+    """
     load_engine()
+    if is_simulated(platform):
+        return
     backend.warm_up()
     head = chain.head
     assert head.state is not None
@@ -61,8 +68,10 @@ def warm_up_process() -> None:
     warm_up(Chain(spec, ChainBlock(block.header, (), (), state)))
 
 
-async def load_interpreter_when_idle() -> None:
+async def load_interpreter_when_idle(platform: Platform = REAL_PLATFORM) -> None:
     """Load py-evm once the process is idle, so that it delays no trace, cluster start or transaction."""
+    if is_simulated(platform):
+        return
     await asyncio.sleep(INTERPRETER_LOAD_DELAY_S)
     used_s = float("-inf")
     while time.process_time() - used_s > IDLE_CPU_SHARE_MAX:

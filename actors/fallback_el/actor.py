@@ -11,6 +11,7 @@ from flashblocks.actors.component.options import GenesisPath, Group, Host, LogLe
 from flashblocks.actors.execution.client import ClientOptions, ExecutionClient
 from flashblocks.actors.execution.warm_up import warm_up
 from flashblocks.actors.fallback_el.payloads import FallbackPayloadSource
+from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.tracing.logs import Logger
 
 
@@ -73,7 +74,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
 class FallbackEl:
     """The fallback EL component. After `start` it serves immediately, at the head where it was stopped or killed."""
 
-    def __init__(self, settings: Settings, log: Logger) -> None:
+    def __init__(self, settings: Settings, log: Logger, platform: Platform = REAL_PLATFORM) -> None:
+        self._platform = platform
         self.settings = settings
         options = ClientOptions(
             component="fallback-el",
@@ -93,11 +95,11 @@ class FallbackEl:
             rewindable=settings.rewindable,
             cross_check=settings.second_opinions,
         )
-        self.client = ExecutionClient(options, log, FallbackPayloadSource)
+        self.client = ExecutionClient(options, log, FallbackPayloadSource, platform=platform)
 
     async def start(self) -> None:
         """Bind the Engine API and the RPC port."""
-        warm_up(self.client.live.chain)
+        warm_up(self.client.live.chain, self._platform)
         await self.client.start()
 
     async def run(self) -> None:

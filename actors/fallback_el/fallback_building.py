@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Callable
 
 from flashblocks.actors.execution.live_chain import LiveChain
@@ -32,6 +31,7 @@ async def build_fallback_flashblock(
     Raises:
         UnexpectedIndex: If `index` is not the payload's next index.
     """
+    clock = live.platform.monotonic
     async with live.apply_lock:
         followed = live.follower.followed_block(payload_id)
         expected = 0 if followed is None else followed.last_index + 1
@@ -39,12 +39,12 @@ async def build_fallback_flashblock(
             raise UnexpectedIndex(f"cannot build flashblock {index}: the next index is {expected}")
         if followed is None:
             opened = base_flashblock()
-            built = opened if isinstance(opened, BuiltFlashblock) else await _fill_and_seal(opened)
+            built = opened if isinstance(opened, BuiltFlashblock) else await _fill_and_seal(opened, clock)
         else:
             builder = create_flashblock_builder(live, payload_id, index, followed.fork_open_block())
             if index == 1:  # early enough in the block to afford a delay
                 await run_long_running(builder)
-            built = await _fill_and_seal(builder)
+            built = await _fill_and_seal(builder, clock)
         live.follower.adopt(payload_id, built.flashblock, built.sealed, built.working, transactions=built.transactions)
         return built.flashblock
 
@@ -59,7 +59,7 @@ def create_flashblock_builder(
     limits = BlockLimits(gas_limit=block.gas_limit)
     limits = limits.with_da_size(*live.max_da_size).with_gas_limit(live.gas_limit_override)
     full_budget = flashblock_budget(limits, 1, 1)
-    clock = time.monotonic
+    clock = live.platform.monotonic
     return FlashblockBuilder(
         payload_id, index, block, live.pool, BundlePool(), full_budget, clock, live.prefetcher, forced
     )
@@ -72,11 +72,11 @@ async def run_long_running(builder: FlashblockBuilder) -> None:
         builder.report_to_pool()
 
 
-async def _fill_and_seal(builder: FlashblockBuilder) -> BuiltFlashblock:
+async def _fill_and_seal(builder: FlashblockBuilder, clock: Callable[[], float]) -> BuiltFlashblock:
     builder.refresh_candidates()
-    deadline_s = time.monotonic() + EXECUTION_S_MAX
+    deadline_s = clock() + EXECUTION_S_MAX
     exhausted = False
-    while not exhausted and time.monotonic() < deadline_s:
-        exhausted = builder.run(time.monotonic() + SLICE_S, deadline_s)
+    while not exhausted and clock() < deadline_s:
+        exhausted = builder.run(clock() + SLICE_S, deadline_s)
         await asyncio.sleep(0)
     return builder.seal()

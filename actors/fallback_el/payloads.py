@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 
 from flashblocks.actors.execution.live_chain import LiveChain
 from flashblocks.actors.execution.payload_source import UnknownPayload
@@ -59,15 +58,15 @@ class BlockBuild:
         """
         pool = self._live.pool
         seen = -1
-        deadline_s = time.monotonic() + BUILD_LIFETIME_S
-        while time.monotonic() < deadline_s:
+        deadline_s = self._live.platform.monotonic() + BUILD_LIFETIME_S
+        while self._live.platform.monotonic() < deadline_s:
             await asyncio.sleep(FILL_PAUSE_S)
             if self._live.follower.followed_block(self._payload_id) is None and seen != pool.revision:
                 revision = pool.revision
                 exhausted = False
                 builder = self._start_flashblock()
                 while not exhausted:
-                    now = time.monotonic()
+                    now = self._live.platform.monotonic()
                     exhausted = builder.run(now + FILL_SLICE_S, now + TRANSACTION_S_MAX)
                     await asyncio.sleep(0)
                 if not builder.packer.included:
@@ -96,7 +95,7 @@ class BlockBuild:
         if not self.uses_pool:
             return
         builder = self._start_flashblock()
-        until_s = time.monotonic() + FINAL_FILL_S
+        until_s = self._live.platform.monotonic() + FINAL_FILL_S
         builder.run(until_s, until_s + FINAL_FILL_S)  # a transaction started in time may finish
 
     def _start_flashblock(self) -> FlashblockBuilder:
@@ -161,7 +160,7 @@ class SingleFlashblockBuild:
         """Fill the block from the pool for a short period and seal it, just before the payload is returned."""
         builder = self._flashblock_builder or self.base_flashblock
         builder.refresh_candidates()
-        until_s = time.monotonic() + FINAL_FILL_S
+        until_s = self._live.platform.monotonic() + FINAL_FILL_S
         builder.run(until_s, until_s + FINAL_FILL_S)  # a transaction started in time may finish
         self._built = builder.seal()
 
