@@ -16,6 +16,7 @@ from typing import Any
 import orjson
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
+from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.op_node.deposits import DepositRejected, UserDeposit
 from flashblocks.op_node.events import DepositAddedEvent
 from flashblocks.op_node.l1 import SimulatedL1
@@ -48,6 +49,13 @@ class DepositRegistry:
         self._dispatch = dispatch
         self._log = log
         self._path = Path(data_dir) / DEPOSITS_FILE if data_dir else None
+
+    def methods(self) -> dict[str, Method]:
+        """Return the RPC handlers by method name."""
+        return {"flashblocks_depositIds": self._list_ids}
+
+    async def _list_ids(self) -> list[str]:
+        return [data(deposit_id) for _, deposit_id, _ in self._l1.deposits_from(0)]
 
     def load(self) -> None:
         """Load the deposits file, skipping any line that a crash truncated."""

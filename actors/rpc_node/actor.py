@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import os
 import sys
-import time
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -34,7 +33,8 @@ from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.limits import CallLimits
 from flashblocks.actors.links.jsonrpc.operator_methods import restrict_to_operators
-from flashblocks.actors.links.jsonrpc.server import Probes, RpcServer
+from flashblocks.actors.links.jsonrpc.server import Probes
+from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.actors.rpc_node.admin import RpcAdmin
 from flashblocks.actors.rpc_node.deposit_injector import DepositInjector, no_prerequisites
 from flashblocks.actors.rpc_node.development import RpcDevelopment
@@ -56,7 +56,6 @@ from flashblocks.rpc_node.unsupported_methods import DEVELOPMENT_PREFIXES, FORK_
 from flashblocks.tracing import names
 from flashblocks.tracing.logs import Logger
 from flashblocks.tracing.rpc_node_spans import PendingTrace
-from flashblocks.tracing.stages import create_stage_recorder
 from flashblocks.tracing.transaction_spans import SendTrace
 from flashblocks.wire.hexadecimal import data, to_bytes
 from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED, METHOD_NOT_FOUND, SERVER_ERROR, RpcError
@@ -117,6 +116,13 @@ class Settings(CallLimits, frozen=True, kw_only=True, forbid_unknown_fields=True
             "anvil_setBalance and similar methods are disabled"
         ),
     ] = ()
+    rewind_op_node_urls: Annotated[
+        tuple[str, ...],
+        Meta(
+            description="JSON-RPC URLs of a rewindable chain's op-nodes, from which evm_revert drops the deposits made "
+            "after the snapshot; if empty, --op-node-urls is used"
+        ),
+    ] = ()
     jwt_secret_path: Annotated[
         str,
         Meta(
@@ -164,11 +170,12 @@ class Settings(CallLimits, frozen=True, kw_only=True, forbid_unknown_fields=True
 class RpcNode:
     """The rpc-node component."""
 
-    def __init__(self, settings: Settings, log: Logger) -> None:
+    def __init__(self, settings: Settings, log: Logger, platform: Platform = REAL_PLATFORM) -> None:
         self.settings = settings
+        self._platform = platform
         self._log = log
         self._registry = CollectorRegistry()
-        self._stages = create_stage_recorder("rpc-node", settings.name, settings.data_dir, self._registry)
+        self._stages = platform.stages("rpc-node", settings.name, settings.data_dir, self._registry)
         sends = SendTrace(self._stages, names.SEND)
         self._stale_after_ms = settings.stale_after_ms or 3 * settings.flashblock_time_ms
         genesis = load_genesis(read_genesis(settings.genesis_path))
@@ -187,6 +194,7 @@ class RpcNode:
             trace=PendingTrace(self._stages, sends),
             known_transaction=self._sent.get,
             own_secret=derive_stream_secret(secret),
+            platform=platform,
         )
         self._trusted_proxies = trusted_proxies(settings.trusted_proxy_addresses, log)
         self._background = CallExecutor(trusted_proxies=self._trusted_proxies)
@@ -208,23 +216,36 @@ class RpcNode:
             receipt_s_max=RECEIPT_FLASHBLOCKS_MAX * settings.flashblock_time_ms / 1000,
             trusted_proxies=self._trusted_proxies,
             secret=secret,
+            platform=platform,
         )
         run = self._background.run_steps
         reads = forked.wrap_methods(RpcReads(view, run, self._sender.pool_nonce, self._sender.find_queued_transaction))
         calls = forked.wrap_methods(RpcCalls(view, self._background, settings))
         filler = TransactionFiller(view.spec.chain_id, reads, calls)
         self._deposit_injector = DepositInjector(
-            settings.op_node_urls, self._sender, self._fork_state_deposits if self._reader else no_prerequisites
+            settings.op_node_urls,
+            self._sender,
+            platform,
+            self._fork_state_deposits if self._reader else no_prerequisites,
         )
         fork = None if self._reader is None else self._reader.file
         development = RpcDevelopment(follower, reads, self._deposit_injector, fork) if settings.op_node_urls else None
         keys = RpcKeys(unlocked_accounts(settings.host, genesis[2]), filler, self._sender, run, development)
-        self._subscriber = RpcSubscriptions(reads, self._registry, follower.wait_until_published, self._trusted_proxies)
-        self._admin = RpcAdmin(view, self._sent, settings.ingress_urls or settings.execution_urls)
+        self._subscriber = RpcSubscriptions(
+            reads, self._registry, follower.wait_until_published, platform.monotonic, self._trusted_proxies
+        )
+        self._admin = RpcAdmin(view, self._sent, settings.ingress_urls or settings.execution_urls, platform)
         self.follower.listeners.append(self._subscriber.on_update)
         first = ChainBlock(genesis[1].header, (), (), None)
         self._rewinding = RpcRewind(
-            self.follower, self._sender, self._sent, first, settings.ingress_urls, settings.conductor_urls, secret
+            self.follower,
+            self._sender,
+            self._sent,
+            first,
+            settings.ingress_urls,
+            settings.conductor_urls,
+            secret,
+            platform,
         )
         commands = self._rewinding.methods() if settings.conductor_urls else {}
         if development is not None:
@@ -234,7 +255,7 @@ class RpcNode:
             read_methods = PreForkProxy(self._reader, genesis[1].header.number, self._was_sent).wrap_methods(
                 read_methods
             )
-        self.server = RpcServer(
+        self.server = platform.rpc_server(
             settings.host,
             settings.port,
             {
@@ -295,7 +316,7 @@ class RpcNode:
         """Return the status that `flashblocks status` shows."""
         follower = self.follower
         head = self.follower.chain.head
-        view = follower.machine.view(time.monotonic())
+        view = follower.machine.view(self._platform.monotonic())
         age = follower.stream_age_s()
         return {
             "component": "rpc-node",
@@ -356,7 +377,7 @@ class RpcNode:
 
     def _count_and_rate_limit(self, method: str) -> None:
         self.follower.metrics.count_call(method)
-        if not self._per_ip.try_acquire(CALLER.get().client_ip(self._trusted_proxies), time.monotonic()):
+        if not self._per_ip.try_acquire(CALLER.get().client_ip(self._trusted_proxies), self._platform.monotonic()):
             raise RpcError(LIMIT_EXCEEDED, "rate limit exceeded")
 
     def _publish(self, update: ChainUpdate) -> None:

@@ -12,8 +12,9 @@ from typing import Any
 
 from flashblocks.actors.execution.view import ChainView
 from flashblocks.actors.links.jsonrpc.caller import CALLER
-from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
+from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.operator_methods import DropMethods
+from flashblocks.actors.links.platform import Platform
 from flashblocks.execution.rpc.arguments import parse_address
 from flashblocks.rpc_node.sent_transactions import SentTransactions
 from flashblocks.wire.hexadecimal import to_bytes
@@ -25,10 +26,10 @@ RESPONSE_S_MAX = 20.0  # an ingress waits for its slowest pool
 class RpcAdmin(DropMethods):
     """Forwards `admin_drop…` calls to `urls`: the ingresses, or the execution clients if there is no ingress."""
 
-    def __init__(self, view: ChainView, sent: SentTransactions, urls: Sequence[str]) -> None:
+    def __init__(self, view: ChainView, sent: SentTransactions, urls: Sequence[str], platform: Platform) -> None:
         self._view = view
         self._sent = sent
-        self._backends = [RpcClient(url, timeout_s=RESPONSE_S_MAX) for url in urls]
+        self._backends = [platform.rpc_client(url, timeout_s=RESPONSE_S_MAX) for url in urls]
 
     async def close(self) -> None:
         """Close the connections."""

@@ -9,6 +9,7 @@ from secrets import token_bytes
 import msgspec
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
+from flashblocks.actors.links.platform import Platform
 from flashblocks.actors.rpc_node.sender import RpcSender
 from flashblocks.execution.primitives.transaction import encode_deposit
 from flashblocks.wire.hexadecimal import data, to_bytes
@@ -44,10 +45,11 @@ class DepositInjector:
         self,
         op_node_urls: Sequence[str],
         sender: RpcSender,
+        platform: Platform,
         prerequisites: Callable[[list[str]], Awaitable[list[str]]] = no_prerequisites,
     ) -> None:
         self._prerequisites = prerequisites
-        self._op_nodes = [RpcClient(url, timeout_s=RESPONSE_S_MAX) for url in op_node_urls]
+        self._op_nodes = [platform.rpc_client(url, timeout_s=RESPONSE_S_MAX) for url in op_node_urls]
         self._sender = sender
 
     async def close(self) -> None:

@@ -24,6 +24,7 @@ from flashblocks.actors.execution.chain_loader import Genesis, open_chain
 from flashblocks.actors.execution.warm_up import load_interpreter_when_idle, warm_up
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import BatchResponse, ExecutionPeers, call_batch
+from flashblocks.actors.links.platform import Platform
 from flashblocks.actors.links.websocket.frame_client import FrameClient
 from flashblocks.actors.rpc_node.block_fetcher import BlockFetcher
 from flashblocks.actors.rpc_node.metrics import FollowerMetrics
@@ -102,8 +103,11 @@ class PreconfFollower:
         log: Logger,
         trace: PendingTrace,
         known_transaction: Callable[[bytes], Transaction | None],
-        own_secret: bytes | None = None,
+        own_secret: bytes | None,
+        platform: Platform,
     ) -> None:
+        self._platform = platform
+        self._now = platform.monotonic
         self._log = log
         self.trace = trace
         self._own_secret = own_secret
@@ -143,7 +147,7 @@ class PreconfFollower:
             snapshot=lambda: self._snapshot,
             stream_age_s=self.stream_age_s,
             reconnects=self.reconnects,
-            pending_is_latest=lambda: self.machine.is_stale(time.monotonic()) or self.pending() is None,
+            pending_is_latest=lambda: self.machine.is_stale(self._now()) or self.pending() is None,
             unconfirmed_blocks=lambda: self.machine.unconfirmed_blocks,
         )
 
@@ -205,7 +209,7 @@ class PreconfFollower:
 
     def stream_age_s(self) -> float | None:
         """Return the seconds since the last flashblock, or None before the first."""
-        return self.machine.stream_age_s(time.monotonic())
+        return self.machine.stream_age_s(self._now())
 
     def streams_up(self) -> int:
         """Return the number of connected proxies."""
@@ -220,10 +224,12 @@ class PreconfFollower:
     def _create_stream_client(self, url: str, start: Callable[[], tuple[int, int] | None]) -> FrameClient:
         on_foreign = self._on_foreign_message
         secret = self._own_secret
-        return FrameClient(url, self._on_frame, on_foreign=on_foreign, start=start, tasks=self._tasks, secret=secret)
+        return self._platform.frame_client(
+            url, self._on_frame, on_foreign=on_foreign, start=start, tasks=self._tasks, secret=secret
+        )
 
     def _on_frame(self, frame: Frame) -> None:
-        now = time.monotonic()
+        now = self._now()
         if isinstance(frame, FlashblockFrame):
             self.metrics.upstream.count("upstream_messages")
             known = self.machine.has_flashblock(frame.number, frame.index, frame.digest)
@@ -256,7 +262,7 @@ class PreconfFollower:
         except WireError as error:
             self._on_malformed_flashblock(error)
             return
-        self._enqueue_actions(self.machine.on_flashblock(time.monotonic(), arrival))
+        self._enqueue_actions(self.machine.on_flashblock(self._now(), arrival))
 
     def _on_malformed_flashblock(self, error: WireError) -> None:
         self.metrics.upstream.count("upstream_errors")
@@ -265,7 +271,7 @@ class PreconfFollower:
     async def _tick_loop(self) -> None:
         while True:
             self._gap_opened.clear()
-            self._enqueue_actions(self.machine.tick(time.monotonic()))
+            self._enqueue_actions(self.machine.tick(self._now()))
             if self.machine.has_gap:
                 await asyncio.sleep(TICK_S)
                 continue
@@ -289,7 +295,7 @@ class PreconfFollower:
         if seen is None:
             self.peers.deprioritize(url)
             return
-        self._enqueue_actions(self.machine.on_client_block(time.monotonic(), url, seen))
+        self._enqueue_actions(self.machine.on_client_block(self._now(), url, seen))
         self._update_safe_and_finalized(_parse_block_ref(safe), _parse_block_ref(finalized))
 
     def _update_safe_and_finalized(self, safe: BlockRef | None, finalized: BlockRef | None) -> None:
@@ -392,7 +398,7 @@ class PreconfFollower:
         if snapshot is not None:
             self._snapshot = snapshot
         outcome: ExecutionStatus = result.status  # type: ignore[assignment]
-        self._enqueue_actions(self.machine.on_executed(time.monotonic(), arrival, outcome, result.block_hash))
+        self._enqueue_actions(self.machine.on_executed(self._now(), arrival, outcome, result.block_hash))
 
     def _restore_archived_state(self, block_hash: bytes) -> None:
         """Rebuild a pruned block's state from the archive, so that an archive node can rewind to any block."""
@@ -487,7 +493,7 @@ class PreconfFollower:
         hashes = tuple(transaction.hash for transaction in known.transactions)
         event = CanonicalBlockEvent(block.header.number, block.hash, block.header.parent_hash, hashes)
         opened = self.machine.open_block
-        actions = self.machine.on_canonical_block(time.monotonic(), event)
+        actions = self.machine.on_canonical_block(self._now(), event)
         if opened is not None and opened is not self.machine.open_block and opened.number <= event.number:
             self.metrics.upstream.count("pending_clear_catchup")
         if self.machine.head.hash == block.hash:

@@ -8,13 +8,13 @@ methods fail with a hint.
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import Any, NoReturn
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.server import Method
+from flashblocks.actors.links.platform import Platform
 from flashblocks.actors.rpc_node.follower import PreconfFollower
 from flashblocks.actors.rpc_node.sender import RpcSender
 from flashblocks.execution.chain.block import ChainBlock
@@ -44,13 +44,19 @@ class RpcRewind:
         ingress_urls: Sequence[str],
         conductor_urls: Sequence[str],
         jwt_secret: bytes | None,
+        platform: Platform,
     ) -> None:
+        self._now = platform.monotonic
         self._follower = follower
         self._sender = sender
         self._sent = sent
         self._genesis = BlockRef(genesis.number, genesis.hash)
-        self._conductors = [RpcClient(url, jwt_secret=jwt_secret, timeout_s=RESPONSE_S_MAX) for url in conductor_urls]
-        self._ingresses = [RpcClient(url, jwt_secret=jwt_secret, timeout_s=RESPONSE_S_MAX) for url in ingress_urls]
+        self._conductors = [
+            platform.rpc_client(url, jwt_secret=jwt_secret, timeout_s=RESPONSE_S_MAX) for url in conductor_urls
+        ]
+        self._ingresses = [
+            platform.rpc_client(url, jwt_secret=jwt_secret, timeout_s=RESPONSE_S_MAX) for url in ingress_urls
+        ]
         self._snapshots = EvmSnapshots()
         self._lock = asyncio.Lock()
         self._chain_changed = asyncio.Event()
@@ -162,9 +168,9 @@ class RpcRewind:
 
     async def _request_rewind(self, block: BlockRef, reason: str) -> int:
         """Ask the conductors in turn until the leader commits the rewind, and return the rewind's leader epoch."""
-        deadline = time.monotonic() + REWIND_S_MAX
+        deadline = self._now() + REWIND_S_MAX
         problem = ""
-        while time.monotonic() < deadline:
+        while self._now() < deadline:
             for conductor in self._conductors:
                 try:
                     return to_int(

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import secrets
-import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Container
 from typing import Any, NamedTuple
@@ -53,8 +52,10 @@ class RpcSubscriptions:
         reads: RpcReads,
         registry: CollectorRegistry,
         wait_until_published: Callable[[], Awaitable[None]],
+        now: Callable[[], float],
         trusted_proxies: Container[str] = (),
     ) -> None:
+        self._now = now
         self._reads = reads
         self._wait_until_published = wait_until_published
         self._trusted_proxies = trusted_proxies
@@ -162,7 +163,7 @@ class RpcSubscriptions:
         return self._install(parse_subscription("newPendingTransactions", full))
 
     def _install(self, emit: Emitter, criteria: Any = None) -> str:
-        return self._filters.install(emit, time.monotonic(), self._client_address(), criteria)
+        return self._filters.install(emit, self._now(), self._client_address(), criteria)
 
     def _client_address(self) -> str:
         return CALLER.get().client_ip(self._trusted_proxies)
@@ -175,7 +176,7 @@ class RpcSubscriptions:
         if self._filters.follows_sealed_blocks(filter_id):
             await self._reads.block_number()
         await self._wait_until_published()  # a block becomes readable shortly before its updates are published
-        return self._filters.poll(filter_id, time.monotonic())
+        return self._filters.poll(filter_id, self._now())
 
     async def filter_logs(self, filter_id: Any) -> list[Any]:
         """eth_getFilterLogs."""

@@ -6,6 +6,7 @@ import structlog
 
 from flashblocks.actors.links.jsonrpc.execution_peers import ExecutionPeers
 from flashblocks.actors.links.jsonrpc.server import RpcServer
+from flashblocks.actors.links.platform import REAL_PLATFORM
 from flashblocks.actors.rpc_node.rewind import RpcRewind
 from flashblocks.rpc_node.events import BlockRef
 
@@ -31,7 +32,7 @@ async def test_rewind_waits_for_lagging_ingresses_and_clients():
     peers = ExecutionPeers([client.url])
     follower = SimpleNamespace(listeners=[], peers=peers, chain=SimpleNamespace(canonical_hash=lambda _: None))
     genesis = BlockRef(0, bytes(32))
-    rewinding = RpcRewind(follower, None, None, genesis, [ingress.url], [], None)
+    rewinding = RpcRewind(follower, None, None, genesis, [ingress.url], [], None, REAL_PLATFORM)
     await rewinding._wait_for_propagation(EPOCH, FIRST_REWOUND_NUMBER)
     assert responses == {"ingress": [], "client": []}
     await rewinding.close()
