@@ -51,6 +51,8 @@ class Platform:
     """Creates the stage tracer from component name, instance name, data directory and metrics registry."""
     fault_point: Callable[[str], None] = fault_points.crash_if_armed
     """Marks a named point at which a drill may kill the process."""
+    simulated: bool = False
+    """Whether the component shares its process with a simulation, and so must have no process-wide side effects."""
 
 
 REAL_PLATFORM: Final = Platform()

@@ -41,7 +41,7 @@ class EnginePort:
     def __init__(self, client: Client) -> None:
         self._methods = _methods_of(client)
 
-    def __call__(self, kind: str, method: str, params: Sequence[Any]) -> Any:
+    def __call__(self, kind: str, method: str, params: Sequence[Any], caller: object = None) -> Any:
         """Dispatch a request synchronously. Raises RpcError for an unknown method."""
         handler = self._methods.get(method)
         if handler is None:

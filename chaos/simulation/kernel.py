@@ -9,17 +9,20 @@ slow process's events are delayed while it is busy.
 from __future__ import annotations
 
 import asyncio
+import errno
 from asyncio.events import _get_running_loop, _set_running_loop
 from collections import deque
 from collections.abc import Callable, Coroutine
 from contextvars import Context
 from heapq import heappop, heappush
+from itertools import count
 from random import Random
 from typing import Any
 
 EVENTS_MAX = 1_000_000
 """More events than any schedule needs. Exceeding this indicates a busy loop."""
 TASK_PRUNE_THRESHOLD = 64
+EPHEMERAL_PORT_FIRST = 32_768
 
 
 class Killed(BaseException):
@@ -136,7 +139,9 @@ class VirtualClock(asyncio.AbstractEventLoop):
     def _run_ready(self) -> None:
         """Run the callbacks that are ready at the current time."""
         soon = self._soon
-        while soon:
+        for _ in range(EVENTS_MAX):
+            if not soon:
+                return
             process, function, arguments, context = soon.popleft()
             if process is None or process.alive:
                 self.current_process = process
@@ -149,6 +154,7 @@ class VirtualClock(asyncio.AbstractEventLoop):
                     pass
             if self.bug is not None:
                 raise self.bug
+        raise Livelock(f"probable busy loop: {EVENTS_MAX} callbacks at {self.now:.3f} s; the last one was {function!r}")
 
     def shut_down(self) -> None:
         """End the run: kill every process and discard all scheduled events."""
@@ -197,6 +203,20 @@ class VirtualClock(asyncio.AbstractEventLoop):
         self.at(max(when, self.now), self.current_process, handle)
         return handle
 
+    call_soon_threadsafe = call_soon  # type: ignore[assignment]
+
+    def run_in_executor(  # type: ignore[override]
+        self, executor: object, func: Callable[..., Any], *args: Any
+    ) -> asyncio.Future[Any]:
+        """Run `func` on this thread once the caller has yielded. It takes no virtual time."""
+        future = self.create_future()
+        self.call_soon(_run_inline, future, func, args)
+        return future
+
+    def is_closed(self) -> bool:
+        """Return False; a virtual clock holds nothing that needs closing."""
+        return False
+
     def create_future(self) -> asyncio.Future[Any]:
         """Create a future bound to this loop."""
         return asyncio.Future(loop=self)
@@ -220,6 +240,17 @@ class VirtualClock(asyncio.AbstractEventLoop):
             self.bug = context["exception"]
 
 
+def _run_inline(future: asyncio.Future[Any], function: Callable[..., Any], arguments: tuple[Any, ...]) -> None:
+    if future.cancelled():
+        return
+    try:
+        result = function(*arguments)
+    except Exception as error:
+        fail_future(future, error)
+    else:
+        resolve_future(future, result)
+
+
 class Process:
     """One simulated process of a component, from start to death. `host` names its machine."""
 
@@ -239,7 +270,16 @@ class Process:
         """Callback invoked with the name of each fault point that the process reaches."""
         self._tasks: list[asyncio.Task[Any]] = []
         self._tasks_max = TASK_PRUNE_THRESHOLD
+        self._ephemeral_ports = count(EPHEMERAL_PORT_FIRST)
         clock.processes.append(self)
+
+    def bind(self, port: int, handler: Any) -> int:
+        """Serve `handler` on `port`, or on a free port if it is 0, and return the port. Raises OSError if in use."""
+        port = port or next(self._ephemeral_ports)
+        if str(port) in self.ports:
+            raise OSError(errno.EADDRINUSE, f"cannot listen on {self.name}:{port}: address already in use")
+        self.ports[str(port)] = handler
+        return port
 
     def run_inside(self, function: Callable[..., Any], *arguments: Any) -> Any:
         """Call a function synchronously with this process as the current one."""

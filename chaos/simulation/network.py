@@ -30,6 +30,12 @@ LIFELINE_RETRY_S_MAX = 0.4
 DEATH_NOTICE_S = 0.001
 
 
+def split_url(url: str) -> tuple[str, str]:
+    """Return the slot and the port of `[scheme://]slot[:port[/path][?query]]`."""
+    slot, _, rest = url.rpartition("://")[2].partition(":")
+    return slot, rest.partition("/")[0].partition("?")[0]
+
+
 class PathImpairment:
     """Loss probability, duplication probability and extra delay on the path from one host to another."""
 
@@ -100,8 +106,10 @@ async def _run_component(startup: Coroutine[Any, Any, None], component: Any) -> 
 class Network:
     """The simulated network, which carries all traffic between component slots and applies network faults."""
 
-    def __init__(self, clock: VirtualClock) -> None:
+    def __init__(self, clock: VirtualClock, *, encodes_json: bool = False) -> None:
         self.clock = clock
+        self.encodes_json = encodes_json
+        """Whether JSON-RPC values are encoded and decoded, as on a socket. Passing the objects is faster."""
         self.slots: dict[str, ComponentSlot] = {}
         self.cut: dict[tuple[str, str], float] = {}
         self.impairments: dict[tuple[str, str], PathImpairment] = {}
@@ -260,6 +268,13 @@ class Network:
             if process in (connection.client, connection.server):
                 connection.on_process_death(process)
 
+    def close_port(self, process: Process, port: str) -> None:
+        """Stop serving a port and break the connections that it accepted."""
+        endpoint = process.ports.pop(port, None)
+        for connection in list(self.connections):
+            if connection.endpoint is endpoint:
+                connection.break_now()
+
     def on_pause(self, process: Process) -> None:
         """Break a paused process's links after LINK_SILENCE_S, because peers can detect a hang only by silence."""
         self.clock.after(LINK_SILENCE_S + 0.001, None, self._close_silent_connections)
@@ -357,7 +372,7 @@ class Connection:
         self.network = network
         self.client = client
         self.server = server
-        self._endpoint = endpoint
+        self.endpoint = endpoint
         self._link = link
         self.remote = client.name
         self.broken = False
@@ -384,7 +399,7 @@ class Connection:
         elif to_client:
             self._link.deliver(message)
         else:
-            self._endpoint.on_peer_frame(self, message)
+            self.endpoint.on_peer_frame(self, message)
 
     def to_client(self, message: Any) -> None:
         """Send a message from the server to the client."""
@@ -415,7 +430,7 @@ class Connection:
         self.broken = True
         self.network.connections.pop(self, None)
         self.client.after(DEATH_NOTICE_S, self._link.on_connection_lost, self)
-        self.server.after(DEATH_NOTICE_S, self._endpoint.on_peer_lost, self)
+        self.server.after(DEATH_NOTICE_S, self.endpoint.on_peer_lost, self)
 
 
 class ReconnectingLink:

@@ -1,30 +1,39 @@
 """The `Platform` of simulated components: the interfaces of `flashblocks.actors.links` on the in-memory network.
 
-Addresses have the form `slot:port`. JSON-RPC values and frames are passed as objects, without encoding.
+Addresses have the form `slot:port`, with an optional scheme and path. Frames are passed as objects, without encoding.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+import time
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import partial
+from http import HTTPStatus
+from itertools import groupby
 from typing import Any
 
+import orjson
+
+from flashblocks.actors.links.jsonrpc.caller import CALLER, Caller
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
-from flashblocks.actors.links.jsonrpc.server import Method, Probes
+from flashblocks.actors.links.jsonrpc.server import Method, Post, Probes, WebSocketEndpoint
 from flashblocks.actors.links.platform import Platform
 from flashblocks.actors.links.websocket.connections import Query
 from flashblocks.actors.links.websocket.frame_server import LinkCounters
+from flashblocks.chaos.simulation.forwarding import LOCAL_CALLER, SimulatedForwardingClient, WebSocketPort
 from flashblocks.chaos.simulation.kernel import Process
-from flashblocks.chaos.simulation.network import Connection, Network, ReconnectingLink
+from flashblocks.chaos.simulation.network import Connection, Network, ReconnectingLink, split_url
 from flashblocks.tracing.stages import StageRecorder
 from flashblocks.tracing.tracer import noop_tracer
 from flashblocks.wire.engine import Envelope
 from flashblocks.wire.frames import Frame
 from flashblocks.wire.hexadecimal import WireError
-from flashblocks.wire.jsonrpc import INVALID_PARAMS, METHOD_NOT_FOUND, RpcError
+from flashblocks.wire.jsonrpc import INVALID_PARAMS, METHOD_NOT_FOUND, RpcError, error_response, result_response
+from flashblocks.wire.jwt import bearer_header
 
 PEER_CALL_S_MAX = 0.5
+CALLER_HEADERS = ("x-forwarded-for", "traceparent", "authorization", "user-agent")
 NO_STAGES = StageRecorder(noop_tracer())
 
 
@@ -35,18 +44,24 @@ def create_platform(
     platform_class: Any = Platform  # the simulated classes match the field types only structurally
     return platform_class(  # type: ignore[no-any-return]
         rpc_client=partial(RpcClient, network, process, unknown),
-        rpc_server=partial(RpcServer, process),
+        rpc_server=partial(RpcServer, network, process),
         frame_client=partial(FrameClient, network, process),
-        frame_server=partial(FrameServer, process),
+        frame_server=partial(FrameServer, network, process),
         lifeline=partial(Lifeline, network, process),
         backfill=partial(Backfill, network, process),
+        forwarding_client=partial(SimulatedForwardingClient, network, process),
         monotonic=process.clock.time,
         cpu_time=process.clock.time,
         schedule_time=lambda: process.clock.now + clock_skew[0],
         random_float=process.clock.draw,
         stages=lambda *_: NO_STAGES,
         fault_point=process.reach_fault_point,
+        simulated=True,
     )
+
+
+def _over_the_wire(network: Network, value: Any) -> Any:
+    return orjson.loads(orjson.dumps(value)) if network.encodes_json else value
 
 
 class RpcClient:
@@ -59,15 +74,17 @@ class RpcClient:
         unknown: frozenset[str],
         url: str,
         *,
+        jwt_secret: bytes | None = None,
         timeout_s: float = 10.0,
         **ignored: Any,
     ) -> None:
         self.url = url
-        self._timeout_s = timeout_s
+        self.timeout_s = timeout_s
+        self._secret = jwt_secret
         self._unknown = unknown
         self._network = network
         self._process = process
-        self._slot, _, self._port = url.rpartition(":")
+        self._slot, self._port = split_url(url)
 
     async def call(
         self, method: str, *params: Any, timeout_s: float | None = None, headers: dict[str, str] | None = None
@@ -75,19 +92,23 @@ class RpcClient:
         """Call a method and return its result. Raises RpcRejected or RpcNoResponse."""
         if method in self._unknown:
             raise RpcRejected(METHOD_NOT_FOUND, f"the method {method} does not exist/is not available")
-        return await self._request(timeout_s, "call", method, params)
+        return await self._request(
+            timeout_s, "call", method, _over_the_wire(self._network, params), self._caller(headers)
+        )
 
     async def post_json(
         self, request: Any, timeout_s: float | None = None, headers: dict[str, str] | None = None
     ) -> Any:
         """Send a batch request and return the responses."""
-        return await self._request(timeout_s, "batch", request)
+        return await self._request(
+            timeout_s, "batch", _over_the_wire(self._network, request), (), self._caller(headers)
+        )
 
     async def post_binary(
         self, path: str, body: bytes, timeout_s: float | None = None, headers: dict[str, str] | None = None
     ) -> Any:
         """POST a binary body to a path and return the response."""
-        return await self._request(timeout_s, "call", path, (body,))
+        return await self._request(timeout_s, "post", path, (body,), self._caller(headers))
 
     async def get(self, path: str, timeout_s: float | None = None) -> tuple[int, bytes]:
         """GET a health probe and return (status code, body)."""
@@ -97,67 +118,127 @@ class RpcClient:
     async def close(self) -> None:
         """Do nothing; the simulated client holds no connection."""
 
+    def _caller(self, headers: dict[str, str] | None) -> Caller:
+        if not headers and self._secret is None:
+            return LOCAL_CALLER
+        # Servers check tokens against the system clock.
+        sent = {**(headers or {}), **bearer_header(self._secret, time.time())}
+        named = {name.lower(): value for name, value in sent.items()}
+        forwarded_for, traceparent, authorization, user_agent = [named.get(name, "") for name in CALLER_HEADERS]
+        return Caller(LOCAL_CALLER.address, forwarded_for, traceparent, authorization, user_agent, not forwarded_for)
+
     def _request(self, timeout_s: float | None, *arguments: Any) -> Awaitable[Any]:
-        limit_s = self._timeout_s if timeout_s is None else timeout_s
+        limit_s = self.timeout_s if timeout_s is None else timeout_s
         return self._network.call(self._process, self._slot, self._port, *arguments, timeout_s=limit_s)
 
 
 class RpcServer:
-    """Simulated JSON-RPC server on a port of its process."""
+    """Simulated JSON-RPC server on a port of its process. Every caller is local, and the port requires no JWT."""
 
     def __init__(
         self,
+        network: Network,
         process: Process,
         host: str,
         port: int,
         methods: Mapping[str, Method],
         *,
+        session_methods: Mapping[str, Method] | None = None,
+        posts: Mapping[str, Post] | None = None,
+        links: Mapping[str, WebSocketEndpoint] | None = None,
         probes: Callable[[], Probes] = Probes,
+        concurrent_methods: frozenset[str] = frozenset(),
         fallback: Callable[[str, list[Any]], Awaitable[Any]] | None = None,
+        admit: Callable[[str], None] | None = None,
         registry: Any = None,
         **ignored: Any,
     ) -> None:
         self.methods = dict(methods)
+        self.session_methods = dict(session_methods or {})
         self.registry = registry
-        self.url = f"{host}:{port}"
+        self.host = process.name
+        self.port = port
+        self._network = network
         self._process = process
-        self._port = str(port)
+        self._posts = posts or {}
+        self._links = links or {}
         self._probes = probes
+        self._concurrent_methods = concurrent_methods
         self._fallback = fallback
+        self._admit = admit
+        self._bound: list[str] = []
+
+    @property
+    def url(self) -> str:
+        """The server's HTTP address."""
+        return f"http://{self.host}:{self.port}"
 
     async def start(self) -> None:
-        """Start serving on the port."""
-        self._process.ports[self._port] = self._serve
+        """Start serving on the port; 0 picks a free port."""
+        self.port = self._process.bind(self.port, self._serve)
+        self._bound = [str(self.port)]
+        for path, endpoint in self._links.items():
+            self._bound.append(f"{self.port}{path}")
+            self._process.ports[self._bound[-1]] = WebSocketPort(self._process, endpoint)
 
-    def _serve(self, kind: str, request: Any, params: tuple[Any, ...] = ()) -> Any:
-        match kind:
-            case "call":
-                return self._call(request, params)
-            case "batch":
-                return self._batch(request)
-            case _:
-                return self._probes().health
+    async def close(self) -> None:
+        """Release the port and break its links. Idempotent."""
+        while self._bound:
+            self._network.close_port(self._process, self._bound.pop())
 
-    async def _call(self, method: str, params: Iterable[Any]) -> Any:
+    async def call(self, method: str, params: Sequence[Any], session: object = None) -> Any:
+        """Run one method as if a client had called it; raise RpcError on failure."""
+        if self._admit is not None:
+            self._admit(method)
         handler = self.methods.get(method)
         try:
             if handler is not None:
                 return await handler(*params)
+            if session is not None and method in self.session_methods:
+                return await self.session_methods[method](session, *params)
             if self._fallback is not None:
                 return await self._fallback(method, list(params))
         except WireError as error:
             raise RpcError(INVALID_PARAMS, str(error)) from None
         raise RpcError(METHOD_NOT_FOUND, f"the method {method} does not exist/is not available")
 
-    async def _batch(self, requests: list[dict[str, Any]]) -> list[dict[str, Any]]:
-        responses = []
-        for request in requests:
-            try:
-                response: dict[str, Any] = {"result": await self._call(request["method"], request["params"])}
-            except RpcError as error:
-                response = {"error": {"code": error.code, "message": error.message}}
-            responses.append({"id": request["id"], **response})
+    def _serve(self, kind: str, request: Any, params: Sequence[Any] = (), caller: Caller = LOCAL_CALLER) -> Any:
+        if kind == "probe":
+            probes = self._probes()
+            return probes.ready if request == "/readyz" else probes.health
+        return self._respond(kind, request, params, caller)
+
+    async def _respond(self, kind: str, request: Any, params: Sequence[Any], caller: Caller) -> Any:
+        CALLER.set(caller)
+        if kind == "post":
+            return await self._post(request, *params)
+        result = await (self._batch(request) if kind == "batch" else self.call(request, params))
+        return _over_the_wire(self._network, result)
+
+    async def _post(self, path: str, body: bytes) -> bytes:
+        if path not in self._posts:
+            raise RpcError(HTTPStatus.NOT_FOUND, HTTPStatus.NOT_FOUND.phrase)
+        response = await self._posts[path](body)
+        if response.status != HTTPStatus.OK:
+            raise RpcError(response.status, response.body.decode(errors="replace"))
+        return response.body
+
+    async def _batch(self, requests: Any) -> Any:
+        if isinstance(requests, dict):
+            return await self._response_to(requests)
+        responses: list[dict[str, Any]] = []
+        for concurrent, run in groupby(requests, lambda request: request["method"] in self._concurrent_methods):
+            if concurrent:
+                responses += await asyncio.gather(*map(self._response_to, run))
+            else:
+                responses += [await self._response_to(request) for request in run]
         return responses
+
+    async def _response_to(self, request: dict[str, Any]) -> dict[str, Any]:
+        try:
+            return result_response(request["id"], await self.call(request["method"], request.get("params", ())))
+        except RpcError as error:
+            return error_response(request["id"], error)
 
 
 class FrameClient:
@@ -173,12 +254,14 @@ class FrameClient:
         on_frame: Callable[[Any], None],
         on_change: Callable[[bool], None] | None = None,
         *,
-        start: Callable[[], tuple[int, int] | None] = lambda: None,
+        start: Callable[[], tuple[int, int] | None] | None = None,
         **ignored: Any,
     ) -> None:
         self.url = url
         self.counters = LinkCounters()
-        self._create_link = partial(ReconnectingLink, network, process, url, on_frame, on_change, start)
+        self._create_link = partial(
+            ReconnectingLink, network, process, ":".join(split_url(url)), on_frame, on_change, start or (lambda: None)
+        )
         self._link: ReconnectingLink | None = None
 
     @property
@@ -211,6 +294,7 @@ class FrameServer:
 
     def __init__(
         self,
+        network: Network,
         process: Process,
         host: str,
         port: int,
@@ -224,14 +308,20 @@ class FrameServer:
         self.port = port
         self.counters = LinkCounters()
         self.peers = list[Connection]()
+        self._network = network
         self._process = process
         self._greet = greet
         self._on_change = on_peer
         self.on_peer_frame = on_frame
 
     async def start(self) -> None:
-        """Start serving on the port."""
-        self._process.ports[str(self.port)] = self
+        """Start serving on the port; 0 picks a free port."""
+        self.port = self._process.bind(self.port, self)
+
+    async def close(self) -> None:
+        """Release the port and disconnect the subscribers. Idempotent."""
+        if self._process.ports.get(str(self.port)) is self:
+            self._network.close_port(self._process, str(self.port))
 
     async def run(self) -> None:
         """Wait until cancelled."""
@@ -265,11 +355,15 @@ class Lifeline:
     def __init__(self, network: Network, process: Process, url: str, on_change: Callable[[bool], None]) -> None:
         self.up = False
         self._on_change = on_change
-        self._watch = partial(network.watch, process, url.rpartition(":")[0], self._notify)
+        self._watch = partial(network.watch, process, split_url(url)[0], self._notify)
 
     def start(self) -> None:
         """Start watching the component."""
         self._watch()
+
+    async def close(self) -> None:
+        """Stop reporting changes."""
+        self._on_change = lambda up: None
 
     def _notify(self, up: bool) -> None:
         self.up = up
@@ -294,3 +388,6 @@ class Backfill:
             if block.envelope is not None:
                 return block.envelope  # type: ignore[no-any-return]
         return None
+
+    async def close(self) -> None:
+        """Do nothing; the simulated source holds no connection."""
