@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -56,9 +56,15 @@ async def call_batch(
 class ExecutionPeers:
     """The execution clients of all groups as one source of blocks and accounts; any of them may be down."""
 
-    def __init__(self, urls: Sequence[str]) -> None:
+    def __init__(
+        self,
+        urls: Sequence[str],
+        rpc_client: type[RpcClient] = RpcClient,
+        monotonic: Callable[[], float] = time.monotonic,
+    ) -> None:
+        self._monotonic = monotonic
         self.urls = tuple(urls)
-        self._clients = {url: RpcClient(url, timeout_s=RESPONSE_S_MAX) for url in self.urls}
+        self._clients = {url: rpc_client(url, timeout_s=RESPONSE_S_MAX) for url in self.urls}
         self._deprioritized_until: dict[str, float] = dict.fromkeys(self.urls, 0.0)
         self._rotation = 0
 
@@ -71,7 +77,7 @@ class ExecutionPeers:
         self._rotation += 1
         start = self._rotation % len(self.urls) if self.urls else 0
         rotated = self.urls[start:] + self.urls[:start]
-        now = time.monotonic()
+        now = self._monotonic()
         return sorted(rotated, key=lambda url: self._deprioritized_until[url] > now)
 
     async def call(self, method: str, *params: Any) -> Any:
@@ -116,7 +122,7 @@ class ExecutionPeers:
 
     def deprioritize(self, url: str) -> None:
         """Try this peer last for the next `DEPRIORITIZE_S` seconds."""
-        self._deprioritized_until[url] = time.monotonic() + DEPRIORITIZE_S
+        self._deprioritized_until[url] = self._monotonic() + DEPRIORITIZE_S
 
     async def close(self) -> None:
         """Close all connections."""
