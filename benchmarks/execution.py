@@ -1,6 +1,6 @@
 """Measure execution speed, with ratios to stock py-evm from the same run: `python benchmarks/execution.py [--json]`.
 
-Figures are medians of CPU time on one core. Sections: real blocks (if test vectors are available, see
+Figures are medians of CPU time on one core. Sections: real blocks (one, plus those in the directory
 FLASHBLOCKS_VECTORS), building flashblocks of mixed plain and ERC-20 transfers, state root and memory with 100,000
 accounts, and worst-case code.
 """
@@ -43,6 +43,7 @@ from flashblocks.execution.state.code import NO_CODE
 from flashblocks.execution.state.ordered_trie import ordered_root
 from flashblocks.execution.state.world import Account, WorldState
 from tests.execution.stock_py_evm import StockBlock, build_stock
+from tests.vectors import recorded_blocks
 
 STATE_ACCOUNTS = 100_000
 LONG_HASHES = "keccak of 100 kB"
@@ -65,11 +66,7 @@ def cpu_seconds(run: Callable[[], Any]) -> float:
 
 def real_blocks(repeats: int) -> dict[str, Any]:
     """Measure the test vectors, each as ten flashblocks: first run, repeated, interpreted, and on stock py-evm."""
-    default = Path(__file__).parents[2] / "shared" / "vectors"
-    paths = sorted(Path(os.environ.get("FLASHBLOCKS_VECTORS", default)).glob("**/block-*.json.gz"))
-    fixtures = [load_fixture(path) for path in paths]
-    if not fixtures:
-        return {"skipped": "no vectors"}
+    fixtures = [load_fixture(path) for path in recorded_blocks()]
     gas = 0
 
     def all_blocks() -> None:

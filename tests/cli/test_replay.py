@@ -1,22 +1,17 @@
 """Output and exit status of `flashblocks replay`."""
 
 import json
-import os
 from pathlib import Path
 
 import pytest
 
 from flashblocks.cli.main import main
+from tests.vectors import SMALL_BLOCK
 
 
 @pytest.fixture
 def block() -> str:
-    """The path of the smallest recorded block. Skips the test if the vectors are not available."""
-    default = Path(__file__).parents[2].parent / "shared" / "vectors"
-    found = sorted(Path(os.environ.get("FLASHBLOCKS_VECTORS", default)).glob("**/block-26207960.json.gz"))
-    if not found:
-        pytest.skip("no block vectors")
-    return str(found[0])
+    return str(SMALL_BLOCK)
 
 
 def replay(capsys: pytest.CaptureFixture[str], *arguments: str) -> list[dict[str, object]]:
