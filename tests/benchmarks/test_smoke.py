@@ -1,4 +1,4 @@
-"""Every benchmark of `make bench` completes a short run. `make test-all` and CI run these tests."""
+"""Every benchmark starts, and those of `make bench` complete a short run. `make test-all` and CI run these tests."""
 
 import subprocess
 import sys
@@ -40,6 +40,15 @@ def test_benchmark_runs_to_completion(name: str, words: str) -> None:
     done = subprocess.run(command, capture_output=True, text=True, timeout=RUN_S_MAX, check=False)
     assert done.returncode == 0, done.stderr[-3000:]
     assert done.stdout.strip()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", [*SHORT_RUN_ARGUMENTS, NEEDS_ROOT])
+def test_benchmark_prints_help(name: str) -> None:
+    command = [sys.executable, str(FOLDER / f"{name}.py"), "--help"]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=RUN_S_MAX, check=False)
+    assert done.returncode == 0, done.stderr[-3000:]
+    assert done.stdout.startswith("usage:")
 
 
 def test_every_benchmark_is_listed() -> None:
