@@ -16,26 +16,31 @@ PARALLEL := -n $(shell expr 3 \* $$(nproc)) --dist worksteal
 # Two clusters saturate two cores. The tests of one directory share a cluster.
 CLUSTERS := -n 2 --dist loadgroup
 
+# The seed of `make stalls`.
+SEED ?= 1
+
 # Tests of the cores, which must pass on every supported Python.
 CORE_TESTS := $(addprefix tests/,wire execution replicated_state conductor op_node rollup_boost builder ingress rpc_node websocket_proxy)
 
 # The Rust crate from which engine.wasm.gz is built.
 ENGINE := flashblocks/execution/evm/engine
 
-.PHONY: up test test-all pythons setup tools check compiled bench drill picture lock engine clean
+.PHONY: up test test-all stalls pythons setup tools check compiled bench drill picture lock engine clean
 
 up: setup  ## start five sequencers on this machine and watch them
 	$(BIN)/flashblocks up
 
 test: tools  ## format, lint, types, import contracts; unit and component tests, then cluster tests
 	@$(MAKE) --no-print-directory --jobs 2 --output-sync check compiled
-	$(BIN)/pytest $(PARALLEL) -m "$(QUICK) and not cluster"
-	$(BIN)/pytest $(CLUSTERS) -m "$(QUICK) and cluster"
+	@$(BIN)/python -m tests.summary '$(PARALLEL) -m "$(QUICK) and not cluster"' '$(CLUSTERS) -m "$(QUICK) and cluster"'
 
-test-all: test pythons  ## also the long tests: other Pythons, more seeds, differential runs, Jaeger, drills, many hosts (as root)
+test-all: test stalls pythons  ## also the long tests: event loop stalls, other Pythons, more seeds, differential runs, Jaeger, drills, many hosts (as root)
 	$(BIN)/pytest $(PARALLEL) -m "long and not cluster and not hosts and not slow and not soak"
 	$(BIN)/pytest -m "hosts and not slow" tests/hosts
 	$(BIN)/pytest -m "long and cluster and not slow and not soak"
+
+stalls: tools  ## the unit and component tests with random event loop stalls; choose others with SEED=2
+	$(BIN)/pytest $(PARALLEL) --stalls $(SEED) -m "$(QUICK) and not cluster"
 
 pythons: tools  ## the core tests on every other installed Python from 3.11 to 3.14
 	@PATH="$$(printf '%s:' $$HOME/.pyenv/versions/3.*/bin)$$PATH"; for version in $(filter-out $(shell $(BIN)/python -c "import sys; print('%d.%d' % sys.version_info[:2])"),3.11 3.12 3.13 3.14); do \
