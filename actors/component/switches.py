@@ -1,0 +1,104 @@
+"""Operator switches: settings that are changed by RPC while a component runs, and that survive its restart.
+
+Each component keeps its switches in one small JSON file in its data directory. The file holds only the switches that
+differ from their defaults, and is absent if none does.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import threading
+from pathlib import Path
+from typing import Any, Final, Generic, TypeVar
+
+import msgspec
+
+from flashblocks.tracing.logs import Logger
+from flashblocks.wire.files import FileError, read_json
+from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
+
+SWITCHES_FILE_SUFFIX: Final = "-switches.json"
+CONDUCTOR_USER_AGENT: Final = "flashblocks-conductor"
+"""Identifies a conductor's calls to methods that operators use too. Such a call sets no switch."""
+
+
+class Switches(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
+    """Base class of a component's switches. Every field has a default, which means "not set"."""
+
+
+S = TypeVar("S", bound=Switches)
+
+
+class SwitchNotSaved(RpcError):
+    """A switch is in effect, but could not be written to disk."""
+
+
+class SwitchStore(Generic[S]):
+    """The current switches of one component, loaded from `data_dir`. An empty `data_dir` stores nothing.
+
+    Raises:
+        FileError: If the file is damaged. Starting without it could restart a chain that an operator has halted.
+    """
+
+    def __init__(self, kind: type[S], data_dir: str, component: str, log: Logger) -> None:
+        self._path = Path(data_dir, component + SWITCHES_FILE_SUFFIX) if data_dir else None
+        self._log = log
+        self._write_lock = threading.Lock()
+        self.current = kind() if self._path is None else _load(kind, self._path)
+        self._saved = self.current
+        if restored := self.describe():
+            log.warning("operator switches restored", switches=restored, path=str(self._path))
+
+    def describe(self) -> dict[str, Any]:
+        """Return the switches that are set, as JSON values by name."""
+        described: dict[str, Any] = msgspec.json.decode(msgspec.json.encode(self.current))
+        return described
+
+    async def update(self, **changes: Any) -> None:
+        """Change `current` immediately, and return once the change is on disk. Raises SwitchNotSaved."""
+        previous = self.current
+        self.current = msgspec.structs.replace(previous, **changes)
+        if self._path is None or self.current == previous == self._saved:
+            return
+        try:
+            await asyncio.to_thread(self._save, self._path)
+        except OSError as error:
+            self._log.error("failed to save operator switches", path=str(self._path), error=str(error))
+            message = f"the change is in effect, but a restart would undo it: cannot write {self._path}"
+            raise SwitchNotSaved(SERVER_ERROR, f"{message}: {error.strerror}") from None
+
+    def _save(self, path: Path) -> None:
+        # Reading `current` under the lock lets the newest value win, in whichever order the threads run.
+        with self._write_lock:
+            switches = self.current
+            path.parent.mkdir(parents=True, exist_ok=True)
+            if switches == type(switches)():
+                path.unlink(missing_ok=True)
+            else:
+                temporary = path.with_suffix(".new")
+                with open(temporary, "wb") as file:
+                    file.write(msgspec.json.encode(switches) + b"\n")
+                    file.flush()
+                    os.fsync(file.fileno())
+                os.replace(temporary, path)
+            directory = os.open(path.parent, os.O_RDONLY)
+            try:
+                os.fsync(directory)
+            finally:
+                os.close(directory)
+            self._saved = switches
+
+
+def _load(kind: type[S], path: Path) -> S:
+    try:
+        return msgspec.convert(read_json(path), kind)
+    except FileNotFoundError:
+        return kind()
+    except FileError as error:
+        problem = str(error)
+    except msgspec.ValidationError as error:
+        problem = f"{path}: {error}"
+    raise FileError(
+        f"the file of operator switches is damaged: {problem}. Correct it, or delete it to start with no switch set"
+    )
