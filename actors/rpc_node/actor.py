@@ -197,7 +197,7 @@ class RpcNode:
             platform=platform,
         )
         self._trusted_proxies = trusted_proxies(settings.trusted_proxy_addresses, log)
-        self._background = CallExecutor(trusted_proxies=self._trusted_proxies)
+        self._background = CallExecutor(trusted_proxies=self._trusted_proxies, platform=platform)
         self._per_ip = RateLimiter(settings.per_ip_rate, settings.per_ip_burst)
         follower = self.follower
         past = None if follower.past is None else HistoricalStateReader(follower.chain, follower.past, self._background)
@@ -219,7 +219,9 @@ class RpcNode:
             platform=platform,
         )
         run = self._background.run_steps
-        reads = forked.wrap_methods(RpcReads(view, run, self._sender.pool_nonce, self._sender.find_queued_transaction))
+        reads = forked.wrap_methods(
+            RpcReads(view, run, self._sender.pool_nonce, self._sender.find_queued_transaction, platform.monotonic)
+        )
         calls = forked.wrap_methods(RpcCalls(view, self._background, settings))
         filler = TransactionFiller(view.spec.chain_id, reads, calls)
         self._deposit_injector = DepositInjector(
@@ -297,7 +299,7 @@ class RpcNode:
         """Follow the chain until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self.follower.run())
-            tasks.create_task(collect_between_blocks(lambda: self.follower.chain.head.number))
+            tasks.create_task(collect_between_blocks(lambda: self.follower.chain.head.number, self._platform))
 
     async def close(self) -> None:
         """Release all resources."""

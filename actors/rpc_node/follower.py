@@ -124,7 +124,7 @@ class PreconfFollower:
             agreeing_clients=min(2, max(1, len(execution_urls))),
         )
         self.listeners: list[Callable[[ChainUpdate], None]] = []
-        self.peers = ExecutionPeers(execution_urls)
+        self.peers = ExecutionPeers(execution_urls, platform.rpc_client, platform.monotonic)
         self._safe_and_finalized = (BlockRef(-1, self.chain.safe_hash), BlockRef(-1, self.chain.finalized_hash))
         self._snapshot: PendingSnapshot | None = None
         self._published_snapshots: dict[int, PendingSnapshot] = {}
@@ -161,8 +161,8 @@ class PreconfFollower:
     async def run(self) -> None:
         """Run the follower's tasks until cancelled. An exception is a bug."""
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self.run_in_evm_thread(lambda: warm_up(self.chain)))
-            tasks.create_task(load_interpreter_when_idle())
+            tasks.create_task(self.run_in_evm_thread(lambda: warm_up(self.chain, self._platform)))
+            tasks.create_task(load_interpreter_when_idle(self._platform))
             tasks.create_task(self._action_loop())
             tasks.create_task(self._tick_loop())
             tasks.create_task(self._confirm_loop())
