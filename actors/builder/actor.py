@@ -13,7 +13,9 @@ from typing import Annotated, Any, NoReturn
 import msgspec
 from msgspec import Meta
 
+from flashblocks.actors.builder.candidates import FlashblockFactory
 from flashblocks.actors.builder.metrics import builder_metrics
+from flashblocks.actors.builder.publisher import FlashblockPublisher
 from flashblocks.actors.builder.source import FlashblockSource
 from flashblocks.actors.component.options import BlockTimeS, FlashblockTimeMs, GenesisPath, Group, Host, LogLevel, Name
 from flashblocks.actors.component.tasks import Tasks
@@ -183,12 +185,16 @@ class Builder:
                 settings.send_offset_ms,
                 settings.end_buffer_ms,
             ),
-            self.stream,
-            self.bundles,
+            FlashblockFactory(
+                live,
+                self.bundles,
+                self.metrics,
+                gas_per_transaction=settings.max_gas_per_txn or None,
+                uncompressed_bytes_per_block=settings.max_uncompressed_block_size or None,
+            ),
+            FlashblockPublisher(live, self.stream, self.bundles, self.metrics),
             self.metrics,
-            self._tasks.fail,
-            gas_per_transaction=settings.max_gas_per_txn or None,
-            uncompressed_bytes_per_block=settings.max_uncompressed_block_size or None,
+            on_bug=self._tasks.fail,
             extra_deadline_s=settings.extra_block_deadline_secs,
             on_build_started=self._on_build_started,
         )
@@ -225,10 +231,11 @@ class Builder:
     def _on_peer_changed(self, peer: Peer, joined: bool) -> None:
         self.metrics.gauge("ws_connections_active", len(self.stream.peers))
         self.metrics.set_count("ws_publish_lagged", self.stream.counters.shed)
-        self.source.replay_to_subscriber(peer, joined)
+        if joined:
+            self.source.publisher.replay_to(peer)
 
     def _on_flashblock_applied(self, flashblock: Flashblock, committed: bool) -> None:
-        self.source.on_flashblock_applied(flashblock, committed)
+        self.source.on_flashblock_applied(flashblock)
 
     def _on_flashblock_validated(self, result: ValidationResult, took_s: float) -> None:
         """Record the validation result of another builder's flashblock in the metrics."""

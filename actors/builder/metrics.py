@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from flashblocks.builder.actions import CancelReason
+from flashblocks.builder.actions import CancelReason, PublishAction
 from flashblocks.builder.flashblock_builder import BuiltFlashblock, ExecutionStats
 from flashblocks.tracing.upstream_metrics import UpstreamMetrics
 
@@ -90,6 +90,25 @@ def observe_with_gauge(metrics: UpstreamMetrics, name: str, value: float) -> Non
     """Observe a value in a summary and set the summary's gauge."""
     metrics.observe(name, value)
     metrics.gauge(f"{name}_gauge", value)
+
+
+def record_candidate(metrics: UpstreamMetrics, took_s: float, fee_improvement: int | None) -> None:
+    """Record a sealed candidate. `fee_improvement` is its gain in wei over the previous one, or None for the first."""
+    metrics.observe("continuous_build_duration", took_s)
+    metrics.count("continuous_candidates_evaluated")
+    if fee_improvement is not None:
+        metrics.count("continuous_candidates_improved")
+        metrics.observe("continuous_fee_improvement", fee_improvement)
+
+
+def record_trigger(metrics: UpstreamMetrics, publish: PublishAction) -> None:
+    """Record whether a flashblock was ready at its trigger, and how late it was published."""
+    metrics.count("continuous_trigger_miss_total" if publish.waited else "continuous_trigger_ready_total")
+    if publish.waited:
+        metrics.observe("continuous_trigger_fallback_wait_duration", publish.late_s)
+    metrics.observe(
+        "flashblock_publish_timing_milliseconds", publish.late_s * 1000, flashblock_index=str(publish.index)
+    )
 
 
 def record_flashblock(

@@ -310,14 +310,14 @@ async def test_builder_survives_the_chain_passing_the_block_being_built(
         attributes = await driver.on_time_attributes()
         first = await driver.build(attributes)
         await until(lambda: [one.index for one in driver.frames] >= [0, 1], "the job runs")
-        source = driver.builder.source
+        publisher = driver.builder.source.publisher
         adopted = list[bool]()
-        adopt = source._adopt
-        monkeypatch.setattr(source, "_adopt", lambda built: adopted.append(adopt(built)) or adopted[-1])
+        adopt = publisher.adopt
+        monkeypatch.setattr(publisher, "adopt", lambda built: adopted.append(adopt(built)) or adopted[-1])
         driver.builder.client.live.follower.prune_below(100)  # as when blocks derived from L1 become the head
-        streamed = len(source.published)
+        streamed = len(publisher.published)
         await until(lambda: adopted, "another flashblock is built")
-        assert (adopted, len(source.published)) == ([False], streamed)
+        assert (adopted, len(publisher.published)) == ([False], streamed)
         second = await driver.build(driver.attributes(timestamp=attributes.timestamp, prev_randao=b"\1" * 32))
         await until(lambda: driver.frames[-1].payload_id == second != first, "the next payload is built")
         assert not driver.running.done()

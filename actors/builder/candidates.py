@@ -1,0 +1,302 @@
+"""Build the candidates of the next flashblock, in slices that yield to the event loop every few milliseconds.
+
+Between two triggers a candidate grows as directed by `flashblocks.builder.pacing`. At the trigger the source takes the
+last sealed candidate, whatever work is in progress.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable
+
+import msgspec
+
+from flashblocks.actors.builder.metrics import observe_with_gauge, record_candidate
+from flashblocks.actors.component import fault_points
+from flashblocks.actors.execution.live_chain import LiveChain
+from flashblocks.builder.actions import BuildFlashblockAction
+from flashblocks.builder.budget import BlockLimits, flashblock_budget
+from flashblocks.builder.bundles import BundlePool
+from flashblocks.builder.events import BuildFailedEvent, CandidateBuiltEvent, Event
+from flashblocks.builder.flashblock_builder import (
+    BuiltFlashblock,
+    FlashblockBuilder,
+    build_base_flashblock,
+    execute_forced,
+)
+from flashblocks.builder.pacing import (
+    BuildPacer,
+    CostEstimates,
+    DoneStep,
+    ExecutionAllowance,
+    FillStep,
+    SealStep,
+    SleepStep,
+)
+from flashblocks.builder.schedule import FlashblockTiming
+from flashblocks.execution.block.fees import read_l1_parameters
+from flashblocks.execution.block.open_block import OpenBlock
+from flashblocks.execution.errors import ExecutionError, InvalidAttributes
+from flashblocks.execution.primitives.transaction import Transaction
+from flashblocks.tracing.upstream_metrics import UpstreamMetrics
+from flashblocks.wire.engine import PayloadAttributes
+from flashblocks.wire.flashblock import encode_body
+
+FILL_AFTER_LONG_RUNNING_S_MIN = 0.040
+"""The fill time granted after a long-running transaction, so that transactions that arrived meanwhile fit too."""
+
+
+class Candidate(msgspec.Struct, frozen=True):
+    """A sealed and encoded flashblock that is ready to be published.
+
+    Attributes:
+        sealed_s: When it was sealed, in Unix seconds.
+        took_s: The time spent building it, of which `execution_s` went into executing transactions.
+        fees: Its priority fees, in wei.
+        builder: The builder that may have executed more since. None if it has only the forced transactions.
+    """
+
+    built: BuiltFlashblock
+    body: bytes
+    sealed_s: float
+    took_s: float
+    execution_s: float = 0.0
+    fees: int = 0
+    builder: FlashblockBuilder | None = None
+
+
+class FlashblockFactory:
+    """Finds the open block on which a flashblock is built, and its budget. A limit of None means unlimited."""
+
+    def __init__(
+        self,
+        live: LiveChain,
+        bundles: BundlePool,
+        metrics: UpstreamMetrics,
+        *,
+        gas_per_transaction: int | None,
+        uncompressed_bytes_per_block: int | None,
+    ) -> None:
+        self._live = live
+        self._bundles = bundles
+        self._metrics = metrics
+        self._gas_per_transaction = gas_per_transaction
+        self._uncompressed_bytes_per_block = uncompressed_bytes_per_block
+        self._block_after_forced: tuple[OpenBlock, tuple[Transaction, ...]] | None = None
+        """For a single-flashblock block: the open block after its forced transactions, and those transactions."""
+
+    @property
+    def revision(self) -> int:
+        """A counter that increases whenever the pool or the bundles change."""
+        return self._live.pool.revision + self._bundles.revision
+
+    def open_block(self, payload_id: bytes, parent_hash: bytes, attributes: PayloadAttributes) -> Candidate | None:
+        """Execute the forced transactions and return index 0.
+
+        Returns None for a single-flashblock block, whose index 0 is filled from the pool first: see `create_builder`.
+
+        Raises:
+            ExecutionError: If the attributes cannot be built on this parent.
+        """
+        began = time.perf_counter()
+        follower = self._live.follower
+        found = follower.header_and_state(parent_hash)
+        if found is None:
+            raise InvalidAttributes("the state of the parent block is not available")
+        header, state = found
+        hashes = follower.ancestor_hashes(header.hash)
+        built = None
+        try:
+            block = OpenBlock.start(self._live.spec, header, state, attributes, block_hashes=hashes)
+            if attributes.is_single_flashblock and not attributes.no_tx_pool:
+                self._block_after_forced = block, execute_forced(block, attributes.transactions)
+            else:
+                built = build_base_flashblock(block, payload_id, attributes.transactions)
+        except ExecutionError:
+            self._metrics.count("invalid_built_blocks_count")
+            raise
+        took_s = time.perf_counter() - began
+        observe_with_gauge(self._metrics, "sequencer_tx_duration", took_s)
+        if built is None:
+            return None
+        return Candidate(built, encode_body(built.flashblock), self._live.platform.schedule_time(), took_s)
+
+    def create_builder(self, build: BuildFlashblockAction) -> FlashblockBuilder | None:
+        """Create the builder of a flashblock, or return None if its predecessor is not the last one followed."""
+        live = self._live
+        followed = live.follower.followed_block(build.payload_id)
+        if (-1 if followed is None else followed.last_index) != build.index - 1:
+            live.log.error(
+                "cannot build flashblock: the previous index is not the last one followed", index=build.index
+            )
+            return None
+        if build.index:
+            assert followed is not None
+            block = followed.fork_open_block()
+            forced = tuple[Transaction, ...]()
+        else:
+            assert self._block_after_forced is not None, "the forced transactions were executed before index 0 is built"
+            block, forced = self._block_after_forced
+            self._block_after_forced = None
+        fault_points.diverge_if_armed(block.state.delta_balance)
+        return FlashblockBuilder(
+            build.payload_id,
+            build.index,
+            block,
+            live.pool,
+            self._bundles,
+            flashblock_budget(self._limits(block), build.share, build.shares),
+            clock=live.platform.schedule_time,
+            prefetcher=live.prefetcher,
+            forced=forced,
+        )
+
+    def _limits(self, block: OpenBlock) -> BlockLimits:
+        rules = block.state.environment.rules
+        scalar = read_l1_parameters(block.state, rules).da_footprint_gas_scalar if rules.jovian else 0
+        limits = BlockLimits(
+            gas_limit=block.gas_limit,
+            da_footprint_gas_scalar=scalar or None,
+            uncompressed_bytes_per_block=self._uncompressed_bytes_per_block,
+            gas_per_transaction=self._gas_per_transaction,
+        )
+        return limits.with_da_size(*self._live.max_da_size).with_gas_limit(self._live.gas_limit_override)
+
+
+class CandidateBuilder:
+    """Builds one flashblock at a time, and holds its latest candidate until it is taken.
+
+    Args:
+        on_event: Receives a `CandidateBuiltEvent` or a `BuildFailedEvent`, and may call `take` and `start` at once.
+        on_busy: Called once per flashblock interval while a long-running transaction executes.
+        on_bug: Receives an unexpected exception of the build task.
+    """
+
+    def __init__(
+        self,
+        live: LiveChain,
+        factory: FlashblockFactory,
+        timing: FlashblockTiming,
+        metrics: UpstreamMetrics,
+        *,
+        on_event: Callable[[Event], None],
+        on_busy: Callable[[], None],
+        on_bug: Callable[[BaseException], None],
+    ) -> None:
+        self.allowance = ExecutionAllowance(timing)
+        self._costs = CostEstimates()
+        self._platform = live.platform
+        self._log = live.log
+        self._factory = factory
+        self._flashblock_time_s = timing.flashblock_time_ms / 1000
+        self._metrics = metrics
+        self._on_event = on_event
+        self._on_busy = on_busy
+        self._on_bug = on_bug
+        self._task: asyncio.Task[None] | None = None
+        self._builder: FlashblockBuilder | None = None  # the task ends once this is no longer its own builder
+        self._candidate: Candidate | None = None
+
+    def open_block(self, payload_id: bytes, parent_hash: bytes, attributes: PayloadAttributes) -> Candidate | None:
+        """Like `FlashblockFactory.open_block`, and hold the result as the candidate."""
+        self._candidate = self._factory.open_block(payload_id, parent_hash, attributes)
+        return self._candidate
+
+    def start(self, build: BuildFlashblockAction) -> None:
+        """Start building a flashblock in the background, in place of any other."""
+        self.cancel()
+        self._task = asyncio.create_task(self._build(build), name=f"flashblock {build.index}")
+        self._task.add_done_callback(self._on_task_done)
+
+    def take(self) -> Candidate:
+        """Stop improving the candidate and return it. A `CandidateBuiltEvent` must have announced it."""
+        candidate = self._candidate
+        assert candidate is not None, "only an announced candidate is published"
+        self._builder = self._candidate = None
+        return candidate
+
+    def cancel(self) -> None:
+        """Stop building and discard the candidate."""
+        if self._task is not None and self._task is not asyncio.current_task():
+            self._task.cancel()
+        self._task = self._builder = self._candidate = None
+
+    async def close(self) -> None:
+        """Stop building and wait until the task has ended."""
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.wait([self._task])
+
+    def _on_task_done(self, task: asyncio.Task[None]) -> None:
+        if not task.cancelled() and (error := task.exception()) is not None:
+            self._on_bug(error)
+
+    async def _build(self, build: BuildFlashblockAction) -> None:
+        """Improve the candidate until its trigger. Ends early if the candidate is taken or discarded."""
+        builder = self._builder = self._factory.create_builder(build)
+        if builder is None:
+            self._on_event(BuildFailedEvent(build.payload_id, build.index))
+            return
+        now = self._platform.schedule_time
+        due_s = await self._run_long_running(builder, build.due_s) if build.may_be_late else build.due_s
+        pacer = BuildPacer(now(), due_s, self.allowance.seconds(last=build.last), self._costs, last=build.last)
+        while self._builder is builder:
+            began_s = now()
+            revision = self._factory.revision
+            match pacer.next_step(began_s, revision):
+                case FillStep(until_s, deadline_s, rescan):
+                    if rescan:
+                        self._scan(builder, pacer, began_s, revision)
+                    self._fill(builder, pacer, until_s, deadline_s)
+                    await asyncio.sleep(0)
+                case SealStep():
+                    self._seal(builder, pacer)
+                    self._on_event(CandidateBuiltEvent(build.payload_id, build.index))
+                case SleepStep(until_s):
+                    await asyncio.sleep(max(0.0, until_s - began_s))
+                case DoneStep():
+                    return
+
+    async def _run_long_running(self, builder: FlashblockBuilder, due_s: float) -> float:
+        """Execute a long-running transaction, if there is one, and return the flashblock's new due time.
+
+        It runs in a thread, so that the event loop stays responsive.
+        """
+        while self._builder is builder and (long_running := builder.next_long_running()) is not None:
+            tx = "0x" + long_running.hash.hex()
+            self._log.info("long-running transaction started", tx=tx)
+            running = asyncio.create_task(asyncio.to_thread(builder.run_long_running, long_running))
+            while not running.done():
+                self._on_busy()
+                await asyncio.wait((running,), timeout=self._flashblock_time_s)
+            await running
+            builder.report_to_pool()
+            self._log.info("long-running transaction finished", tx=tx, included=len(builder.packer.included))
+            due_s = max(due_s, self._platform.schedule_time() + FILL_AFTER_LONG_RUNNING_S_MIN)
+        return due_s
+
+    def _scan(self, builder: FlashblockBuilder, pacer: BuildPacer, began_s: float, revision: int) -> None:
+        builder.refresh_candidates()
+        ended_s = self._platform.schedule_time()
+        pacer.record_scan(began_s, ended_s, revision)
+        observe_with_gauge(self._metrics, "transaction_pool_fetch_duration", ended_s - began_s)
+
+    def _fill(self, builder: FlashblockBuilder, pacer: BuildPacer, until_s: float, deadline_s: float) -> None:
+        cpu_time = self._platform.cpu_time  # so that a busy machine does not shrink the flashblock
+        began_s = cpu_time()
+        exhausted = builder.run(until_s, deadline_s)
+        pacer.record_fill(cpu_time() - began_s, exhausted=exhausted, unsealed=builder.has_unsealed_changes)
+
+    def _seal(self, builder: FlashblockBuilder, pacer: BuildPacer) -> None:
+        now = self._platform.schedule_time
+        began_s = now()
+        built = builder.seal()
+        observe_with_gauge(self._metrics, "state_root_calculation_duration", now() - began_s)
+        body = encode_body(built.flashblock)
+        ended_s = now()
+        pacer.record_seal(began_s, ended_s)
+        took_s = pacer.executed_s + pacer.sealing_s
+        fees = builder.packer.fees
+        record_candidate(self._metrics, took_s, None if self._candidate is None else fees - self._candidate.fees)
+        self._candidate = Candidate(built, body, ended_s, took_s, pacer.executed_s, fees, builder)
