@@ -31,7 +31,7 @@ class ChainBackfill:
     def __init__(self, live: LiveChain, peer_urls: Sequence[str]) -> None:
         self._live = live
         self._log = live.log
-        self.peers = ExecutionPeers(peer_urls)
+        self.peers = ExecutionPeers(peer_urls, live.platform.rpc_client, live.platform.monotonic)
         self.target_number: int | None = None
         self._target: bytes | None = None
         self._forkchoice: ForkchoiceState | None = None

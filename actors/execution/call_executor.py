@@ -15,7 +15,6 @@ from collections.abc import Callable, Container
 from concurrent.futures import ThreadPoolExecutor
 from typing import TypeVar
 
-from flashblocks.actors.execution.process_tuning import is_simulated
 from flashblocks.actors.execution.time_slicing import Steps
 from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
@@ -51,7 +50,7 @@ class CallExecutor:
         self._trusted_proxies = trusted_proxies
         self._callers: defaultdict[str, _CallerState] = defaultdict(_CallerState)
         self._pending = 0
-        if not is_simulated(platform):
+        if not platform.simulated:
             sys.setswitchinterval(GIL_SWITCH_S)
 
     @property

@@ -13,7 +13,6 @@ import gc
 import time
 from collections.abc import Callable
 
-from flashblocks.actors.execution.process_tuning import is_simulated
 from flashblocks.actors.links.memory_budget import ClosedConnections
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 
@@ -64,7 +63,7 @@ class ManualCollector:
 
 async def collect_between_blocks(head: Callable[[], int], platform: Platform = REAL_PLATFORM) -> None:
     """Collect garbage whenever the head's number changes, until cancelled. Returns at once in a simulated process."""
-    if is_simulated(platform):
+    if platform.simulated:
         return
     seen = head()
     collected_at_s = time.monotonic()

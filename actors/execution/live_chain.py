@@ -17,7 +17,6 @@ from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram
 
 from flashblocks.actors.execution.cross_check import CrossChecker
 from flashblocks.actors.execution.fork_prefetch import ForkStatePrefetcher
-from flashblocks.actors.execution.process_tuning import is_simulated
 from flashblocks.actors.execution.time_slicing import Steps, run_in_slices
 from flashblocks.actors.fork.reader import ForkReader
 from flashblocks.actors.links.jsonrpc.caller import CALLER
@@ -115,7 +114,7 @@ class LiveChain:
         self.persistence = persistence
         self._sync_every_block = sync_every_block
         self._create_metrics(registry)
-        self._cross_checker = CrossChecker(chain, registry, log, enabled=cross_check and not is_simulated(platform))
+        self._cross_checker = CrossChecker(chain, registry, log, enabled=cross_check and not platform.simulated)
 
     def close(self) -> None:
         """Stop the threads and close the store. Idempotent."""

@@ -9,7 +9,6 @@ import asyncio
 import time
 
 from flashblocks.actors.execution.engine_cache import load_engine
-from flashblocks.actors.execution.process_tuning import is_simulated
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
@@ -32,7 +31,7 @@ def warm_up(chain: Chain, platform: Platform = REAL_PLATFORM) -> None:
     A simulated process only loads the EVM, because loading modules takes no virtual time.
     """
     load_engine()
-    if is_simulated(platform):
+    if platform.simulated:
         return
     backend.warm_up()
     head = chain.head
@@ -70,7 +69,7 @@ def warm_up_process() -> None:
 
 async def load_interpreter_when_idle(platform: Platform = REAL_PLATFORM) -> None:
     """Load py-evm once the process is idle, so that it delays no trace, cluster start or transaction."""
-    if is_simulated(platform):
+    if platform.simulated:
         return
     await asyncio.sleep(INTERPRETER_LOAD_DELAY_S)
     used_s = float("-inf")
