@@ -26,10 +26,9 @@ from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction
 from flashblocks.execution.rpc.arguments import parse_address
 from flashblocks.execution.rpc.serialization import block_json, raw_block, transaction_json
+from flashblocks.tracing.upstream_metrics import package_version
 from flashblocks.wire.hexadecimal import data, quantity, to_bytes, to_int
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, SERVER_ERROR, RpcError
-
-CLIENT_VERSION = "flashblocks/v0.1.0/python"
 
 
 class EthRpc:
@@ -58,7 +57,7 @@ class EthRpc:
             **calls.methods(),
             **self._fork_loader.wrap_methods(RpcDebugTrace(self._view, self._executor, limits, calls)).methods(),
             **RpcDebugRaw(self._view).methods(),
-            "web3_clientVersion": _constant_method(CLIENT_VERSION),
+            "web3_clientVersion": _constant_method(f"flashblocks/v{package_version()}/python"),
             "net_peerCount": _constant_method(quantity(len(self._backfill.peers.urls))),
             "eth_syncing": self.syncing,
             "eth_sendRawTransaction": self.send_raw_transaction,
