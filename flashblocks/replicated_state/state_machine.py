@@ -187,7 +187,8 @@ class StateMachine:
 
     def _rewind(self, command: Rewind) -> ApplyResult:
         state = self._state
-        if state.rewinds[-1:] == (_to_rewind_frame(command, state.era),) and state.owner == command.node:
+        owns_epoch = (command.epoch, command.node) == (state.epoch, state.owner)
+        if owns_epoch and state.rewinds[-1:] == (_to_rewind_frame(command, state.era),):
             return _DUPLICATE
         rejection = self._validate_new_epoch(command)
         if rejection is not None:

@@ -53,6 +53,15 @@ def test_rewind_drops_later_blocks_and_claims_epoch():
     machine.check_invariants()
 
 
+@pytest.mark.parametrize("next_owner", ["b", "c"])
+def test_repeated_rewind_is_fenced_once_its_epoch_has_ended(next_owner):
+    machine = machine_with_blocks()
+    rewind = rewind_to(3, epoch=4, node="b")
+    for command in (Claim(3, "b"), rewind, Claim(5, next_owner)):
+        assert machine.apply(command)[0] == Accepted()
+    assert_rejected(machine, rewind, RejectionReason.STALE_EPOCH)
+
+
 def test_rewind_can_drop_only_the_open_block():
     machine = machine_with(append(), append(1, 1))
     assert machine.apply(rewind_to(0, GENESIS))[0] == Accepted()
