@@ -14,7 +14,7 @@ import orjson
 
 from flashblocks.chaos.faults import Fault, Victim
 from flashblocks.chaos.history import HistoryEvent
-from flashblocks.chaos.target import ClusterClient, DrillError
+from flashblocks.chaos.target import DrillError, DrillTarget
 from flashblocks.execution.primitives.signing import sign_transaction
 
 SENDERS = 12
@@ -31,7 +31,7 @@ class BadRequestFlood(Fault):
 
     kind = "flood"
 
-    def __init__(self, target: ClusterClient, rng: random.Random) -> None:
+    def __init__(self, target: DrillTarget, rng: random.Random) -> None:
         self.hold_s = FLOOD_S
         endpoints = target.endpoints()
         groups = [group["actors"] for group in endpoints["groups"]]

@@ -34,7 +34,7 @@ from flashblocks.chaos.result_store import REPORT_FILE, SUMMARY_FILE, ResultStor
 from flashblocks.chaos.runner import DrillOptions, DrillRunner
 from flashblocks.chaos.simulation import cli as simulation
 from flashblocks.chaos.summary import catalogue_json, catalogue_table, format_result, results_table
-from flashblocks.chaos.target import ClusterClient, DrillError
+from flashblocks.chaos.target import DrillError, DrillTarget
 from flashblocks.execution.block.genesis_files import UPGRADES
 
 EXIT_FAILED = 1
@@ -250,10 +250,10 @@ def _run_drills(
         _sigterm_as_sigint(),
         drill_cluster(options.name, print_progress, options.block_time, getattr(options, "fork", "")) as directory,
     ):
-        logs = Path(ClusterClient(directory.endpoints).endpoints()["log_dir"])
+        logs = Path(DrillTarget(directory.endpoints).endpoints()["log_dir"])
         try:
             for drill in drills:
-                missing = drill.skip_reason(ClusterClient(directory.endpoints))
+                missing = drill.skip_reason(DrillTarget(directory.endpoints))
                 if missing is not None and len(drills) == 1:
                     raise DrillError(f"cannot run {drill.name} on this cluster: {missing}")
                 if missing is not None:
@@ -294,7 +294,7 @@ def _run_and_evaluate(
 ) -> tuple[str, list[HistoryEvent], DrillResult]:
     count = 1 if drill.destroys_cluster else options.count
     drill_options = DrillOptions(count=count, seed=options.seed, tps=options.tps)
-    target = ClusterClient(directory.endpoints)
+    target = DrillTarget(directory.endpoints)
     runner = DrillRunner(target, drill, drill_options, print_progress)
     finished = False
     try:
@@ -312,7 +312,7 @@ def _run_and_evaluate(
     return drill.name, runner.history, result
 
 
-async def _run_with_load(runner: DrillRunner, target: ClusterClient, drill_options: DrillOptions) -> None:
+async def _run_with_load(runner: DrillRunner, target: DrillTarget, drill_options: DrillOptions) -> None:
     def load(record: Callable[[HistoryEvent], None]) -> object:
         endpoints = target.endpoints()
         # The last account is reserved for faults that send their own transactions.

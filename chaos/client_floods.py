@@ -18,7 +18,7 @@ import orjson
 
 from flashblocks.chaos.faults import Fault, Victim
 from flashblocks.chaos.history import HistoryEvent
-from flashblocks.chaos.target import ClusterClient, DrillError
+from flashblocks.chaos.target import DrillError, DrillTarget
 from flashblocks.execution.primitives.signing import sign_transaction
 
 FLOOD_SOURCE_ADDRESS = "127.0.0.66"
@@ -193,7 +193,7 @@ class ClientFlood(Fault):
 
     hold_s = FLOOD_S
 
-    def __init__(self, target: ClusterClient, follower: dict[str, Any], kind: str, rng: random.Random) -> None:
+    def __init__(self, target: DrillTarget, follower: dict[str, Any], kind: str, rng: random.Random) -> None:
         self.kind = f"flood of {kind}"
         self.victims = list[Victim]()
         endpoints = target.endpoints()

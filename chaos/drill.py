@@ -10,13 +10,13 @@ import msgspec
 
 from flashblocks.chaos.expectation import RecoveryBound, StreamExpectation
 from flashblocks.chaos.faults import Fault
-from flashblocks.chaos.target import ClusterClient, DrillError
+from flashblocks.chaos.target import DrillError, DrillTarget
 
 
 class FaultContext(msgspec.Struct, frozen=True):
     """Inputs for creating a fault: the cluster, its current leader and followers, and the drill's seeded generator."""
 
-    target: ClusterClient
+    target: DrillTarget
     leader: dict[str, Any]
     followers: list[dict[str, Any]]
     random: random.Random
@@ -48,10 +48,10 @@ class Drill(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the drill kills a process that is never restarted, so that no other drill can follow on the cluster."""
     slow: bool = False
     """Whether the drill takes over a minute, which excludes it from `drill run all`."""
-    preconditions: tuple[Callable[[ClusterClient], str | None], ...] = ()
+    preconditions: tuple[Callable[[DrillTarget], str | None], ...] = ()
     """Checks that each return why the drill cannot run on this machine or cluster, or None if it can."""
 
-    def skip_reason(self, target: ClusterClient) -> str | None:
+    def skip_reason(self, target: DrillTarget) -> str | None:
         """Return why this drill cannot run on the cluster, or None if it can."""
         found = len(target.groups())
         if found < self.groups_min:

@@ -11,7 +11,7 @@ from flashblocks.actors.cluster.supervisor import wait_for_exit
 from flashblocks.actors.component.fault_points import DIVERGES, FAULT_POINTS, FAULT_POINTS_VARIABLE, arm
 from flashblocks.chaos.faults import HANG_S, Fault, Victim, select_victims, wait_until_restored
 from flashblocks.chaos.history import HistoryEvent
-from flashblocks.chaos.target import ClusterClient, DrillError
+from flashblocks.chaos.target import DrillError, DrillTarget
 
 TRIGGER_S_MAX = 20.0
 
@@ -19,7 +19,7 @@ TRIGGER_S_MAX = 20.0
 class CrashAtFaultPoint(Fault):
     """Crash a process when it next reaches a fault point. The fault is timed from the crash."""
 
-    def __init__(self, target: ClusterClient, victim: Victim, fault_point: str) -> None:
+    def __init__(self, target: DrillTarget, victim: Victim, fault_point: str) -> None:
         self.kind = fault_point
         self.victims = [victim]
         self._target = target
@@ -53,7 +53,7 @@ class BuilderDivergence(Fault):
 
     kind = "diverges"
 
-    def __init__(self, target: ClusterClient, group: dict[str, Any]) -> None:
+    def __init__(self, target: DrillTarget, group: dict[str, Any]) -> None:
         self.victims = select_victims([group], ["builder"])
         self.hold_s = HANG_S
         self._target = target
@@ -76,7 +76,7 @@ class BuilderDivergence(Fault):
             self._armed.unlink(missing_ok=True)
 
 
-def crash_at(target: ClusterClient, group: dict[str, Any], fault_point: str) -> CrashAtFaultPoint:
+def crash_at(target: DrillTarget, group: dict[str, Any], fault_point: str) -> CrashAtFaultPoint:
     """Return a fault that crashes the actor owning `fault_point` in `group`, an entry of endpoints.json."""
     (victim,) = select_victims([group], [FAULT_POINTS[fault_point]])
     return CrashAtFaultPoint(target, victim, fault_point)
@@ -92,7 +92,7 @@ def fault_point_directory(pid: int) -> Path | None:
     return next((Path(os.fsdecode(one.removeprefix(prefix))) for one in environment if one.startswith(prefix)), None)
 
 
-def fault_points_skip_reason(target: ClusterClient, actor: str = "conductor") -> str | None:
+def fault_points_skip_reason(target: DrillTarget, actor: str = "conductor") -> str | None:
     """Return why fault points cannot be armed in this actor of the cluster, or None if they can."""
     if uses_external_binary(target, actor):
         return f"a group runs an external binary as its {actor}, which has no fault points"
@@ -104,7 +104,7 @@ def fault_points_skip_reason(target: ClusterClient, actor: str = "conductor") ->
     return None
 
 
-def uses_external_binary(target: ClusterClient, actor: str) -> bool:
+def uses_external_binary(target: DrillTarget, actor: str) -> bool:
     """Return whether any group runs an external binary as this actor."""
     return any(_is_external_binary(int(group["actors"][actor]["pid"] or 0)) for group in target.groups())
 

@@ -17,7 +17,7 @@ import msgspec
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.chaos.history import ActorRestored, FaultInjected, HistoryEvent
 from flashblocks.chaos.signalling import signal_process
-from flashblocks.chaos.target import ClusterClient, DrillError
+from flashblocks.chaos.target import DrillError, DrillTarget
 
 ACTORS = ("conductor", "op-node", "rollup-boost", "builder", "fallback-el")
 WHOLE_GROUP = "group"
@@ -83,7 +83,7 @@ def select_victims(groups: Iterable[dict[str, Any]], actors: Sequence[str]) -> l
 class SignalFault(Fault):
     """Send SIGKILL, or send SIGSTOP followed by SIGCONT after `hold_s`."""
 
-    def __init__(self, target: ClusterClient, kind: str, affected: list[Victim], hold_s: float = HANG_S) -> None:
+    def __init__(self, target: DrillTarget, kind: str, affected: list[Victim], hold_s: float = HANG_S) -> None:
         self.kind = kind
         self.victims = affected
         self.hold_s = hold_s if kind == HANG else 0.0
@@ -117,7 +117,7 @@ class SignalFault(Fault):
 class KillAtFlashblock(SignalFault):
     """Kill the leader's conductor right after the first, middle or last flashblock of a block."""
 
-    def __init__(self, target: ClusterClient, leader: dict[str, Any], block_fraction: float) -> None:
+    def __init__(self, target: DrillTarget, leader: dict[str, Any], block_fraction: float) -> None:
         super().__init__(target, KILL, select_victims([leader], ["conductor"]))
         self._url = leader["actors"]["conductor"]["rpc"]
         self._block_fraction = block_fraction
@@ -144,7 +144,7 @@ class KeepDown(Fault):
 
     kind = DOWN
 
-    def __init__(self, target: ClusterClient, affected: list[Victim], hold_s: float) -> None:
+    def __init__(self, target: DrillTarget, affected: list[Victim], hold_s: float) -> None:
         self.victims = affected
         self.hold_s = hold_s
         self._target = target
@@ -199,7 +199,7 @@ class LeadershipTransfer(Fault):
 
     kind = TRANSFER
 
-    def __init__(self, target: ClusterClient, leader: dict[str, Any]) -> None:
+    def __init__(self, target: DrillTarget, leader: dict[str, Any]) -> None:
         self.victims = select_victims([leader], ["conductor"])
         self._url = leader["actors"]["conductor"]["rpc"]
         self._target = target
@@ -244,7 +244,7 @@ class CombinedFault(Fault):
             fault.abandon()
 
 
-async def wait_until_restored(target: ClusterClient, old_pids: dict[Victim, int], run: int) -> list[HistoryEvent]:
+async def wait_until_restored(target: DrillTarget, old_pids: dict[Victim, int], run: int) -> list[HistoryEvent]:
     """Wait until every victim runs under a pid other than its entry in `old_pids` and its group is in sync."""
     found: list[HistoryEvent] = []
     for victim, old in old_pids.items():

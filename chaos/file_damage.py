@@ -13,7 +13,7 @@ from pathlib import Path
 from flashblocks.chaos.faults import Fault, Victim, send_signal, wait_until_restored
 from flashblocks.chaos.history import HistoryEvent
 from flashblocks.chaos.signalling import signal_process
-from flashblocks.chaos.target import ClusterClient, DrillError
+from flashblocks.chaos.target import DrillError, DrillTarget
 
 TORN_BYTES = 37
 """Longer than a record header and shorter than any record, so the tear lands inside the last record."""
@@ -26,7 +26,7 @@ class FileDamage(Fault):
     """Kill some actors of a group and damage their files before they restart."""
 
     def __init__(
-        self, target: ClusterClient, kind: str, affected: Sequence[Victim], damage_files: DamageFunction
+        self, target: DrillTarget, kind: str, affected: Sequence[Victim], damage_files: DamageFunction
     ) -> None:
         self.kind = kind
         self.victims = list(affected)

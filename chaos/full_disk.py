@@ -12,7 +12,7 @@ from typing import Any
 
 from flashblocks.chaos.faults import ACTORS, HANG_S, Fault, select_victims, wait_until_restored
 from flashblocks.chaos.history import HistoryEvent
-from flashblocks.chaos.target import ClusterClient, DrillError
+from flashblocks.chaos.target import DrillError, DrillTarget
 
 DISK_SIZE_MIB = 768
 BALLAST_FILE = "ballast"
@@ -25,7 +25,7 @@ class FullDisk(Fault):
 
     kind = "full disk"
 
-    def __init__(self, target: ClusterClient, group: dict[str, Any]) -> None:
+    def __init__(self, target: DrillTarget, group: dict[str, Any]) -> None:
         self.victims = select_victims([group], ACTORS)
         self.hold_s = 2 * HANG_S
         self._target = target
@@ -91,7 +91,7 @@ def mount_group_disks(data_dir: Path, groups: int) -> Iterator[None]:
             subprocess.run(["umount", "-l", directory], capture_output=True, timeout=MOUNT_S_MAX, check=False)
 
 
-def full_disk_skip_reason(target: ClusterClient) -> str | None:
+def full_disk_skip_reason(target: DrillTarget) -> str | None:
     """Return why the full disk fault cannot run on this cluster, or None if it can."""
     endpoints = target.endpoints()
     if os.path.ismount(Path(endpoints["data_dir"]) / endpoints["groups"][0]["name"]):

@@ -17,6 +17,7 @@ from typing import Any
 
 import msgspec
 
+from flashblocks.actors.cluster.stream_reader import stream_messages
 from flashblocks.actors.links.backoff import Backoff
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.chaos import erc20
@@ -28,7 +29,7 @@ from flashblocks.chaos.history import (
     TransactionSent,
 )
 from flashblocks.chaos.senders import SenderPool
-from flashblocks.chaos.subscribers import stream_messages, transactions_of
+from flashblocks.chaos.subscribers import transactions_of
 from flashblocks.wire.external_stream import ExternalFlashblock
 from flashblocks.wire.frames import FlashblockFrame
 from flashblocks.wire.keccak import keccak256

@@ -22,7 +22,7 @@ import msgspec
 
 from flashblocks.chaos.faults import ACTORS, HANG_S, Fault, Victim, select_victims, wait_until_restored
 from flashblocks.chaos.history import HistoryEvent
-from flashblocks.chaos.target import ClusterClient, DrillError
+from flashblocks.chaos.target import DrillError, DrillTarget
 
 TABLE = "flashblocks_drill"
 NFT_S_MAX = 10.0
@@ -94,7 +94,7 @@ class NetworkPartition(Fault):
 
     def __init__(
         self,
-        target: ClusterClient,
+        target: DrillTarget,
         left: Sequence[dict[str, Any]],
         right: Sequence[dict[str, Any]],
         direction: str = BOTH,
@@ -157,7 +157,7 @@ class NetworkPartition(Fault):
 class FullIsolation(NetworkPartition):
     """Isolate every group from all other groups."""
 
-    def __init__(self, target: ClusterClient, groups: Sequence[dict[str, Any]], hold_s: float) -> None:
+    def __init__(self, target: DrillTarget, groups: Sequence[dict[str, Any]], hold_s: float) -> None:
         super().__init__(target, groups, [], BOTH, hold_s)
         self._machines = [[one.pid for one in select_victims([group], ACTORS)] for group in groups]
 
@@ -213,7 +213,7 @@ def remove_stale_tables() -> None:
             run_nft(f"delete table inet {name}\n")
 
 
-def partition_skip_reason(target: ClusterClient) -> str | None:
+def partition_skip_reason(target: DrillTarget) -> str | None:
     """Return why network partitions cannot be injected on this machine, or None if they can."""
     if os.geteuid() != 0 or shutil.which("nft") is None:
         return "network partitions require root and the nft command (apt-get install nftables)"

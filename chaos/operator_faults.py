@@ -14,7 +14,7 @@ import orjson
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.chaos.faults import HANG_S, TRANSFER_S_MAX, Fault, KeepDown, select_victims, wait_until_restored
 from flashblocks.chaos.history import HistoryEvent
-from flashblocks.chaos.target import ClusterClient, DrillError
+from flashblocks.chaos.target import DrillError, DrillTarget
 from flashblocks.wire.jwt import bearer_header
 
 HALTED_S_MAX = 10.0
@@ -23,7 +23,7 @@ UNDO_S_MAX = 2.0
 
 
 async def operator_call(
-    target: ClusterClient, group: dict[str, Any], actor: str, url: str, method: str, *params: Any
+    target: DrillTarget, group: dict[str, Any], actor: str, url: str, method: str, *params: Any
 ) -> Any:
     """Make an operator RPC call and return its result. Raises DrillError on rejection or timeout."""
     try:
@@ -32,7 +32,7 @@ async def operator_call(
         raise DrillError(f"{group['name']}/{actor} failed {method}: {error}") from None
 
 
-async def transfer_leadership(target: ClusterClient, leader: dict[str, Any], successor: dict[str, Any]) -> None:
+async def transfer_leadership(target: DrillTarget, leader: dict[str, Any], successor: dict[str, Any]) -> None:
     """Transfer leadership to `successor` with conductor_transferLeaderToServer. Raises DrillError on failure."""
     url = leader["actors"]["conductor"]["rpc"]
     membership = await operator_call(target, leader, "conductor", url, "conductor_clusterMembership")
@@ -45,7 +45,7 @@ async def transfer_leadership(target: ClusterClient, leader: dict[str, Any], suc
 class ReversibleCalls(Fault):
     """Base class of faults made of RPC calls that other calls undo, even if the drill is aborted."""
 
-    def __init__(self, target: ClusterClient, groups: Sequence[dict[str, Any]], actor: str, hold_s: float) -> None:
+    def __init__(self, target: DrillTarget, groups: Sequence[dict[str, Any]], actor: str, hold_s: float) -> None:
         self.victims = select_victims(groups, [actor])
         self.hold_s = hold_s
         self._target = target
@@ -74,7 +74,7 @@ class StandaloneOverride(KeepDown):
 
     def __init__(
         self,
-        target: ClusterClient,
+        target: DrillTarget,
         groups: Sequence[dict[str, Any]],
         survivors: Sequence[dict[str, Any]],
         hold_s: float,
@@ -126,7 +126,7 @@ def encode_request(method: str, *params: Any) -> bytes:
     return orjson.dumps({"jsonrpc": "2.0", "id": 1, "method": method, "params": params})
 
 
-def post_best_effort(target: ClusterClient, url: str, body: bytes) -> None:
+def post_best_effort(target: DrillTarget, url: str, body: bytes) -> None:
     """Send a request synchronously and ignore the outcome. Works without a running event loop."""
     headers = {"Content-Type": "application/json", **bearer_header(target.secret(), time.time())}
     request = urllib.request.Request(url, body, headers)
@@ -139,7 +139,7 @@ class OperatorRewind(Fault):
 
     kind = "rewind"
 
-    def __init__(self, target: ClusterClient, leader: dict[str, Any], blocks: int) -> None:
+    def __init__(self, target: DrillTarget, leader: dict[str, Any], blocks: int) -> None:
         self._target = target
         self._leader = leader
         self._blocks = blocks
@@ -162,7 +162,7 @@ class PauseConductors(ReversibleCalls):
 
     kind = "paused"
 
-    def __init__(self, target: ClusterClient, groups: Sequence[dict[str, Any]]) -> None:
+    def __init__(self, target: DrillTarget, groups: Sequence[dict[str, Any]]) -> None:
         super().__init__(target, groups, "conductor", HANG_S)
 
     async def prepare(self) -> None:
@@ -178,7 +178,7 @@ class TransferToPaused(PauseConductors):
 
     kind = "handed to who is paused"
 
-    def __init__(self, target: ClusterClient, leader: dict[str, Any], successor: dict[str, Any]) -> None:
+    def __init__(self, target: DrillTarget, leader: dict[str, Any], successor: dict[str, Any]) -> None:
         super().__init__(target, [successor])
         self._leader = leader
         self._successor = successor
@@ -193,7 +193,7 @@ class DisableBuilder(ReversibleCalls):
 
     kind = "builder switched off"
 
-    def __init__(self, target: ClusterClient, leader: dict[str, Any]) -> None:
+    def __init__(self, target: DrillTarget, leader: dict[str, Any]) -> None:
         super().__init__(target, [leader], "rollup-boost", HANG_S)
 
     async def inject(self) -> None:

@@ -17,7 +17,7 @@ from flashblocks.chaos.faults import HANG, TRANSFER_S_MAX, Fault, SignalFault, V
 from flashblocks.chaos.history import ActorRestored, HistoryEvent
 from flashblocks.chaos.operator_faults import transfer_leadership
 from flashblocks.chaos.senders import Sender
-from flashblocks.chaos.target import ClusterClient, DrillError
+from flashblocks.chaos.target import DrillError, DrillTarget
 
 FAILING_PAUSE_S = 0.1
 FAILING_S = 12.0
@@ -32,7 +32,7 @@ class TransferToUnready(SignalFault):
     Base halted for 33 minutes on 2025-08-05 because a new leader could not sequence but kept leadership.
     """
 
-    def __init__(self, target: ClusterClient, leader: dict[str, Any], successor: dict[str, Any]) -> None:
+    def __init__(self, target: DrillTarget, leader: dict[str, Any], successor: dict[str, Any]) -> None:
         super().__init__(target, HANG, select_victims([successor], ["op-node"]))
         self.kind = "handed to who is not ready"
         self._from = leader
@@ -55,7 +55,7 @@ class FailingTransactions(Fault):
 
     kind = "failing transactions"
 
-    def __init__(self, target: ClusterClient, sender: Sender) -> None:
+    def __init__(self, target: DrillTarget, sender: Sender) -> None:
         self.victims: list[Victim] = []
         self.hold_s = FAILING_S
         self._sender = sender
@@ -151,7 +151,7 @@ FAILING_CODES: Sequence[bytes] = (
 class RayProcessKilled(Fault):
     """Kill one of Ray's own processes, none of which is on the data path."""
 
-    def __init__(self, target: ClusterClient, process: str) -> None:
+    def __init__(self, target: DrillTarget, process: str) -> None:
         self.kind = f"kill {process}"
         self.hold_s = RAY_OUTAGE_S
         self.victims: list[Victim] = []

@@ -11,11 +11,12 @@ import orjson
 from websockets.asyncio.client import connect
 from websockets.exceptions import ConnectionClosed, InvalidHandshake
 
+from flashblocks.actors.cluster.stream_reader import RETRY_S
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import call_batch
 from flashblocks.actors.links.websocket.connections import LinkClientConnection
 from flashblocks.chaos.history import ConnectionChanged, PendingRead, PreconfirmationInvalidated
-from flashblocks.chaos.subscribers import RETRY_S, EventRecorder
+from flashblocks.chaos.subscribers import EventRecorder
 
 READ_PERIOD_S = 0.25
 READ_S_MAX = 2.0

@@ -32,7 +32,7 @@ from flashblocks.chaos.history import (
 )
 from flashblocks.chaos.rpc_observer import RpcObserver
 from flashblocks.chaos.subscribers import Subscriber
-from flashblocks.chaos.target import ClusterClient, DrillError
+from flashblocks.chaos.target import DrillError, DrillTarget
 
 STEADY_FLASHBLOCKS = 8
 STEADY_S_MAX = 90.0
@@ -94,7 +94,7 @@ class DrillRunner:
     """Runs one drill on one cluster, reporting each fault to `print_progress` and recording events in `history`."""
 
     def __init__(
-        self, target: ClusterClient, drill: Drill, options: DrillOptions, print_progress: Callable[[str], None]
+        self, target: DrillTarget, drill: Drill, options: DrillOptions, print_progress: Callable[[str], None]
     ) -> None:
         self.history: list[HistoryEvent] = []
         self._target = target

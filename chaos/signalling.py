@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.actors.hosts.signals import RemoteHosts, is_remote_pid
 from flashblocks.actors.hosts.start import MissingRayToken
-from flashblocks.chaos.target import ClusterClient, DrillError
+from flashblocks.chaos.target import DrillError, DrillTarget
 
 _remote_hosts: list[RemoteHosts] = []  # connection to the target cluster's remote hosts, if it has any
 
@@ -48,7 +48,7 @@ def connect_to_hosts(directory: RunDirectory) -> Iterator[RunDirectory]:
         remote.__exit__(None, None, None)
 
 
-def remote_hosts_skip_reason(target: ClusterClient) -> str | None:
+def remote_hosts_skip_reason(target: DrillTarget) -> str | None:
     """Return a skip reason if the cluster has processes on other hosts, whose files and sockets are out of reach."""
     pids = [int(actor["pid"] or 0) for group in target.groups() for actor in group["actors"].values()]
     if any(is_remote_pid(pid) for pid in pids):

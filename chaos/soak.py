@@ -36,7 +36,7 @@ from flashblocks.chaos.load import drill_load
 from flashblocks.chaos.result_store import ResultStore, pretty_json
 from flashblocks.chaos.runner import DrillOptions, DrillRunner
 from flashblocks.chaos.soak_resources import ResourceGrowth, ResourceMonitor, growth_table
-from flashblocks.chaos.target import ClusterClient
+from flashblocks.chaos.target import DrillTarget
 
 COUNT_DEFAULT: Final = 100
 TPS_DEFAULT: Final = 10.0
@@ -83,7 +83,7 @@ SOAK: Final = Drill(
 
 
 async def soak(
-    target: ClusterClient, options: DrillOptions, print_progress: Callable[[str], None]
+    target: DrillTarget, options: DrillOptions, print_progress: Callable[[str], None]
 ) -> tuple[SoakResult, DrillRunner]:
     """Run a soak test on a running cluster. Raises DrillError if a fault could not be completed."""
     runner = DrillRunner(target, SOAK, options, print_progress)
@@ -150,7 +150,7 @@ def run(options: argparse.Namespace, print_progress: Callable[[str], None]) -> i
     """Run the soak command. Return 0 on a pass and 1 on a violation; raise DrillError if it cannot complete."""
     drill_options = DrillOptions(count=options.count, seed=options.seed, tps=options.tps)
     with drill_cluster(options.name, print_progress) as directory:
-        soak_result, runner = asyncio.run(soak(ClusterClient(directory.endpoints), drill_options, print_progress))
+        soak_result, runner = asyncio.run(soak(DrillTarget(directory.endpoints), drill_options, print_progress))
     if soak_result.result.verdict != "pass":
         store = ResultStore(Path(f"soak-{os.getpid()}").absolute())
         print_progress(f"history: {store.save(SOAK.name, runner.history, soak_result.result)}")

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import msgspec
 
-from flashblocks.chaos.target import ClusterClient, DrillError
+from flashblocks.chaos.target import DrillError, DrillTarget
 
 SAMPLE_PERIOD_S: Final = 5.0
 WARMUP_S: Final = 30.0
@@ -52,7 +52,7 @@ class ResourceGrowth(msgspec.Struct, frozen=True):
 class ResourceMonitor:
     """Samples every process listed in endpoints.json, including processes that start later."""
 
-    def __init__(self, target: ClusterClient, proc: Path = PROC) -> None:
+    def __init__(self, target: DrillTarget, proc: Path = PROC) -> None:
         self._target = target
         self._proc = proc
         self._samples: dict[tuple[str, int], list[ResourceSample]] = {}

@@ -27,7 +27,7 @@ from flashblocks.chaos.faults import (
 )
 from flashblocks.chaos.history import ActorRestored, FaultInjected, HistoryEvent, UpgradeActivated
 from flashblocks.chaos.senders import Sender
-from flashblocks.chaos.target import ClusterClient, DrillError
+from flashblocks.chaos.target import DrillError, DrillTarget
 from flashblocks.conductor.health import UnhealthyReason
 from flashblocks.execution.block.genesis_files import UPGRADES, activation_time
 from flashblocks.wire.base_time import BLOCK_TIME_MS, GAS_LIMIT_DIVISOR
@@ -51,7 +51,7 @@ points. A node with different rules from the block's builder therefore finds the
 UPGRADE_PROBE_GAS = 7_000_000
 
 
-def next_upgrade(target: ClusterClient, wanted: str = "") -> str:
+def next_upgrade(target: DrillTarget, wanted: str = "") -> str:
     """Return `wanted`, or else the next upgrade that the chain can activate. Raises DrillError if it cannot."""
     genesis = orjson.loads(Path(target.endpoints()["genesis"]).read_bytes())
     active = {fork for fork in UPGRADES if (at := activation_time(genesis, fork)) is not None and at <= time.time()}
@@ -65,7 +65,7 @@ def next_upgrade(target: ClusterClient, wanted: str = "") -> str:
     return wanted or remaining[0]
 
 
-def upgrade_skip_reason(target: ClusterClient, wanted: str = "") -> str | None:
+def upgrade_skip_reason(target: DrillTarget, wanted: str = "") -> str | None:
     """Return why the upgrade drill cannot run on this cluster, or None if it can."""
     if uses_external_binary(target, "op-node") or uses_external_binary(target, "fallback-el"):
         return "external op-node and op-geth binaries take upgrades as flags; start the chain with --upgrade instead"
@@ -76,7 +76,7 @@ def upgrade_skip_reason(target: ClusterClient, wanted: str = "") -> str | None:
     return None
 
 
-def single_flashblock_skip_reason(target: ClusterClient) -> str | None:
+def single_flashblock_skip_reason(target: DrillTarget) -> str | None:
     """Return a skip reason if the chain has single-flashblock blocks, which have no first, middle and last index."""
     path = Path(target.endpoints().get("genesis", ""))
     activation = activation_time(orjson.loads(path.read_bytes()), DENIM) if path.is_file() else None
@@ -95,7 +95,7 @@ class UpgradeDay(Fault):
     kind = "upgrade and kill"
 
     def __init__(
-        self, target: ClusterClient, updated: Sequence[dict[str, Any]], outdated: dict[str, Any], rules: str = ""
+        self, target: DrillTarget, updated: Sequence[dict[str, Any]], outdated: dict[str, Any], rules: str = ""
     ) -> None:
         self.victims: list[Victim] = []
         self._target = target

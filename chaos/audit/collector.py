@@ -6,10 +6,11 @@ import asyncio
 import time
 from contextlib import aclosing
 
+from flashblocks.actors.cluster.stream_reader import stream_messages
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.chaos.audit.auditor import Audit
 from flashblocks.chaos.history import parse_sealed_block
-from flashblocks.chaos.subscribers import stream_messages, to_seen_event
+from flashblocks.chaos.subscribers import to_seen_event
 from flashblocks.wire.external_stream import ExternalFlashblock
 from flashblocks.wire.frames import FlashblockFrame
 from flashblocks.wire.hexadecimal import WireError, quantity

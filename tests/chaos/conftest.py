@@ -5,7 +5,7 @@ import json
 import pytest
 
 from flashblocks.chaos.faults import ACTORS
-from flashblocks.chaos.target import ClusterClient
+from flashblocks.chaos.target import DrillTarget
 
 
 @pytest.fixture
@@ -37,4 +37,4 @@ def target(tmp_path):
         "accounts": [{"address": "0x" + "11" * 20, "private_key": "0x" + "22" * 32}],
     }
     path.write_text(json.dumps(known))
-    return ClusterClient(path)
+    return DrillTarget(path)

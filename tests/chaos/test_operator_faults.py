@@ -10,13 +10,13 @@ from typing import Any
 import pytest
 
 from flashblocks.chaos.operator_faults import PauseConductors, TransferToPaused
-from flashblocks.chaos.target import ClusterClient, DrillError
+from flashblocks.chaos.target import DrillError, DrillTarget
 from tests.actors.group_under_test import Cluster, Group, cluster
 from tests.waiting import until
 
 
 @asynccontextmanager
-async def closing(target: ClusterClient) -> AsyncIterator[None]:
+async def closing(target: DrillTarget) -> AsyncIterator[None]:
     """Close the cluster client's connections on exit."""
     try:
         yield
@@ -30,7 +30,7 @@ def endpoints_entry(running: Cluster, group: Group) -> dict[str, Any]:
     return {"name": group.name, "actors": {"conductor": {"rpc": url, "pid": os.getpid()}}}
 
 
-async def test_abandon_resumes_paused_conductor(tmp_path: Path, target: ClusterClient) -> None:
+async def test_abandon_resumes_paused_conductor(tmp_path: Path, target: DrillTarget) -> None:
     async with closing(target), cluster(tmp_path) as running:
         (group,) = running.groups
         fault = PauseConductors(target, [endpoints_entry(running, group)])
@@ -41,7 +41,7 @@ async def test_abandon_resumes_paused_conductor(tmp_path: Path, target: ClusterC
         await asyncio.to_thread(fault.abandon)
 
 
-async def test_paused_conductor_passes_on_transferred_leadership(tmp_path: Path, target: ClusterClient) -> None:
+async def test_paused_conductor_passes_on_transferred_leadership(tmp_path: Path, target: DrillTarget) -> None:
     async with closing(target), cluster(tmp_path, 3) as running:
         leader = await until(lambda: running.leader, "a leader")
         successor = next(group for group in running.groups if group is not leader)
@@ -58,7 +58,7 @@ async def test_paused_conductor_passes_on_transferred_leadership(tmp_path: Path,
         await asyncio.to_thread(fault.abandon)
 
 
-async def test_rejected_operator_call_raises(tmp_path: Path, target: ClusterClient) -> None:
+async def test_rejected_operator_call_raises(tmp_path: Path, target: DrillTarget) -> None:
     async with closing(target), cluster(tmp_path, 3) as running:
         leader = await until(lambda: running.leader, "a leader")
         follower = next(group for group in running.groups if group is not leader)

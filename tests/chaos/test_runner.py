@@ -9,7 +9,7 @@ from flashblocks.chaos.catalogue import CATALOGUE
 from flashblocks.chaos.faults import Fault
 from flashblocks.chaos.history import DrillAborted, DrillStarted, FaultInjected, FaultLifted, ObservationEnded
 from flashblocks.chaos.runner import DrillOptions, DrillRunner, StreamProgress
-from flashblocks.chaos.target import ClusterClient, DrillError
+from flashblocks.chaos.target import DrillError, DrillTarget
 from tests.chaos.histories import seen
 
 
@@ -115,7 +115,7 @@ async def test_aborted_drill_is_recorded_in_history(target):
     assert [type(event) for event in runner.history][-1] is DrillAborted
 
 
-class StartingCluster(ClusterClient):
+class StartingCluster(DrillTarget):
     """A fake cluster whose last group is in sync only after a number of polls."""
 
     def __init__(self, polls):

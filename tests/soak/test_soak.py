@@ -9,7 +9,7 @@ import pytest
 from flashblocks.chaos.drill_cluster import drill_cluster
 from flashblocks.chaos.runner import DrillOptions
 from flashblocks.chaos.soak import COUNT_DEFAULT, format_soak_result, soak
-from flashblocks.chaos.target import ClusterClient
+from flashblocks.chaos.target import DrillTarget
 
 FAULTS = int(os.environ.get("FLASHBLOCKS_SOAK_FAULTS", COUNT_DEFAULT))
 SEED = int(os.environ.get("FLASHBLOCKS_SOAK_SEED", "1"))
@@ -28,7 +28,7 @@ def test_random_faults_violate_no_guarantee_and_leak_no_resources(monkeypatch):
     root.mkdir(mode=0o700)
     with drill_cluster(None, print) as directory:
         soak_result, _ = asyncio.run(
-            soak(ClusterClient(directory.endpoints), DrillOptions(count=FAULTS, seed=SEED, tps=10.0), print)
+            soak(DrillTarget(directory.endpoints), DrillOptions(count=FAULTS, seed=SEED, tps=10.0), print)
         )
     print(format_soak_result(soak_result))
     assert soak_result.result.violations == []

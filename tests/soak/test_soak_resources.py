@@ -6,7 +6,7 @@ from pathlib import Path
 import orjson
 
 from flashblocks.chaos.soak_resources import PAGE_BYTES, WARMUP_S, ResourceMonitor, cluster_processes, growth_table
-from flashblocks.chaos.target import ClusterClient
+from flashblocks.chaos.target import DrillTarget
 
 MIB_PAGES = 1024 * 1024 // PAGE_BYTES
 
@@ -20,7 +20,7 @@ def endpoints(tmp_path, pid, proxy_pid=0):
     }
     path = tmp_path / "endpoints.json"
     path.write_bytes(orjson.dumps(content))
-    return ClusterClient(path)
+    return DrillTarget(path)
 
 
 def process(proc: Path, pid: int, mib: int, descriptors: int) -> None:

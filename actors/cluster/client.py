@@ -1,0 +1,152 @@
+"""Client of a running cluster for CLI commands and drills, based on endpoints.json and the components' HTTP APIs."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+from typing import Any
+
+import orjson
+
+from flashblocks.actors.cluster.plan import JWT_FILE
+from flashblocks.actors.component.chain_files import read_jwt_secret
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
+from flashblocks.wire.jsonrpc import METHOD_NOT_FOUND
+from flashblocks.wire.jwt import TokenError
+
+POLL_S = 0.05
+STATUS_S_MAX = 1.0
+HTTP_OK = 200
+
+Group = dict[str, Any]
+"""A sequencer group's entry in ``endpoints.json``."""
+
+
+class ClusterError(RuntimeError):
+    """An operation on a running cluster failed. The message gives the cause and, where possible, a remedy."""
+
+
+class ClusterClient:
+    """Client of a running cluster. It rereads endpoints.json on every access, because pids change on restart.
+
+    Calls that change state on another host need a JWT. The secret is stored next to the chain data, or next to
+    endpoints.json on a host without chain data.
+    """
+
+    def __init__(self, endpoints_path: Path, secret_path: Path | None = None) -> None:
+        self.endpoints_path = endpoints_path
+        self._secret_path = secret_path
+        self._clients: dict[str, RpcClient] = {}
+
+    def endpoints(self) -> dict[str, Any]:
+        """Return the current contents of endpoints.json. Raises ClusterError if it cannot be read."""
+        try:
+            found: dict[str, Any] = orjson.loads(self.endpoints_path.read_bytes())
+        except (OSError, orjson.JSONDecodeError) as error:
+            raise ClusterError(f"no running cluster: {self.endpoints_path}: {error}") from None
+        return found
+
+    def groups(self) -> list[Group]:
+        """Return the groups of endpoints.json."""
+        groups: list[Group] = self.endpoints()["groups"]
+        return groups
+
+    def client(self, url: str) -> RpcClient:
+        """Return the cached RPC client for a URL, creating it on first use."""
+        if url not in self._clients:
+            self._clients[url] = RpcClient(url, jwt_secret=self.secret(), timeout_s=STATUS_S_MAX)
+        return self._clients[url]
+
+    def secret(self) -> bytes | None:
+        """Return the cluster's JWT secret, or None if this user cannot read it and commands work on the local host
+        only.
+        """
+        return find_secret(self.endpoints(), self.endpoints_path, self._secret_path)
+
+    async def status(self, url: str, component: str = "") -> dict[str, Any] | None:
+        """Return a component's status, or None if it does not respond."""
+        client = self.client(url)
+        try:
+            if component == "websocket-proxy":  # the proxy has no JSON-RPC API
+                code, body = await client.get("/status")
+                response = orjson.loads(body) if code == HTTP_OK else None
+            else:
+                response = await client.call("flashblocks_status", timeout_s=STATUS_S_MAX)
+        except RpcRejected as error:
+            return await external_binary_status(client, component) if error.code == METHOD_NOT_FOUND else None
+        except RpcNoResponse:
+            return None
+        return response if isinstance(response, dict) else None
+
+    async def find_leader(self, groups: Sequence[Group]) -> tuple[Group, dict[str, Any]] | None:
+        """Query the conductors of *groups* and return the leader's (group, conductor status), or None if none leads."""
+        urls = [group["actors"]["conductor"]["rpc"] for group in groups]
+        statuses = await asyncio.gather(*(self.status(url, "conductor") for url in urls))
+        return select_leader(zip(groups, statuses, strict=True))
+
+    async def active_leader(self) -> tuple[Group, dict[str, Any]] | None:
+        """Return the (group, conductor status) of the leader if it is sequencing, otherwise None."""
+        found = await self.find_leader(self.groups())
+        return found if found is not None and found[1].get("active") else None
+
+    async def wait_for_leader(self, timeout_s: float) -> tuple[Group, dict[str, Any]]:
+        """Wait until a leader is sequencing and return its (group, status). Raises ClusterError after `timeout_s`."""
+        deadline = time.monotonic() + timeout_s
+        while (found := await self.active_leader()) is None:
+            if time.monotonic() > deadline:
+                raise ClusterError(f"no leader is sequencing after {timeout_s:.0f} s; see `flashblocks status`")
+            await asyncio.sleep(POLL_S)
+        return found
+
+    async def head(self, url: str) -> int | None:
+        """Return a node's block number, or None if it does not respond."""
+        try:
+            return int(await self.client(url).call("eth_blockNumber", timeout_s=STATUS_S_MAX), 16)
+        except (RpcRejected, RpcNoResponse):
+            return None
+
+    async def close(self) -> None:
+        """Close every connection."""
+        await asyncio.gather(*(client.close() for client in self._clients.values()))
+
+
+async def external_binary_status(client: RpcClient, component: str) -> dict[str, Any] | None:
+    """Build a status for an external binary from the standard RPC methods of its component. Return None on failure."""
+    try:
+        if component == "conductor":
+            leads, healthy = await client.call("conductor_leader"), await client.call("conductor_sequencerHealthy")
+            active = leads and await client.call("admin_sequencerActive")
+            return {"role": "leader" if leads else "follower", "active": active, "healthy": healthy, "epoch": 0}
+        if component == "op-node":
+            active = await client.call("admin_sequencerActive")
+            head = (await client.call("optimism_syncStatus"))["unsafe_l2"]
+            return {"role": "sequencer" if active else "follower", "number": head["number"], "hash": head["hash"]}
+        return {"number": int(await client.call("eth_blockNumber"), 16)}
+    except (RpcRejected, RpcNoResponse, TypeError, KeyError, ValueError):
+        return None
+
+
+def find_secret(endpoints: dict[str, Any], endpoints_path: Path, named: Path | None = None) -> bytes | None:
+    """Read the JWT secret from the file *named*, or else from the default locations.
+
+    Return None if none is readable.
+    """
+    sibling = endpoints_path.with_name(JWT_FILE)
+    for path in (named,) if named is not None else (Path(endpoints.get("jwt_secret", sibling)), sibling):
+        with contextlib.suppress(OSError, TokenError):
+            return read_jwt_secret(str(path))
+    return None
+
+
+def select_leader(statuses: Iterable[tuple[Group, dict[str, Any] | None]]) -> tuple[Group, dict[str, Any]] | None:
+    """Return the (group, conductor status) pair of the leader, including a leader by operator override.
+
+    If two groups claim leadership, the higher epoch wins, because the replicated state rejects the other's entries.
+    """
+    claims = [
+        (group, status) for group, status in statuses if status and status.get("role") in ("leader", "overridden")
+    ]
+    return max(claims, key=lambda claim: claim[1].get("epoch") or 0, default=None)
