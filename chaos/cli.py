@@ -4,11 +4,9 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import contextlib
 import os
-import signal
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -133,7 +131,7 @@ def parser() -> argparse.ArgumentParser:
             "--history",
             type=Path,
             default=None,
-            help="save the drill's history to this file, whether it passes or fails",
+            help="save the drill's history to this file, whether it passes or fails (default: no file)",
         )
     return root
 
@@ -246,10 +244,7 @@ def _run_drills(
     found: list[tuple[str, list[HistoryEvent], DrillResult]] = []
     skipped: list[str] = []
     store = ResultStore((options.report or Path(f"drill-{os.getpid()}").absolute()) / subdirectory)
-    with (
-        _sigterm_as_sigint(),
-        drill_cluster(options.name, print_progress, options.block_time, getattr(options, "fork", "")) as directory,
-    ):
+    with drill_cluster(options.name, print_progress, options.block_time, getattr(options, "fork", "")) as directory:
         logs = Path(DrillTarget(directory.endpoints).endpoints()["log_dir"])
         try:
             for drill in drills:
@@ -272,16 +267,6 @@ def _run_drills(
             for text in skipped:
                 print_progress(f"skipped {text}")
     return [result for _, _, result in found]
-
-
-@contextlib.contextmanager
-def _sigterm_as_sigint() -> Iterator[None]:
-    """Treat SIGTERM like Ctrl-C, so that no stopped process or firewall rule is left behind."""
-    before = signal.signal(signal.SIGTERM, lambda number, frame: signal.raise_signal(signal.SIGINT))
-    try:
-        yield
-    finally:
-        signal.signal(signal.SIGTERM, before)
 
 
 def _run_and_evaluate(

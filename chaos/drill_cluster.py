@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import signal
 import tempfile
 import time
 from collections.abc import Callable, Iterator
@@ -33,7 +34,7 @@ def drill_cluster(
     """Yield the cluster to run drills on, starting a temporary one if none is running.
 
     A temporary cluster has the block time `block_time_s`, is configured so that it can later activate the upgrade
-    `fork`, and is stopped on exit.
+    `fork`, and is stopped on exit. Inside the context, SIGTERM acts like Ctrl-C.
 
     Raises:
         DrillError: If the named cluster is not running, or several are running and none is named.
@@ -44,11 +45,22 @@ def drill_cluster(
     if name is not None and name not in running:
         raise DrillError(f"no cluster named {name!r} is running; start one: flashblocks up --name {name}")
     with (
+        _sigterm_as_sigint(),
         connect_to_hosts(running[name or next(iter(running))])
         if running
-        else _temporary_cluster(print_progress, block_time_s, fork) as directory
+        else _temporary_cluster(print_progress, block_time_s, fork) as directory,
     ):
         yield directory
+
+
+@contextlib.contextmanager
+def _sigterm_as_sigint() -> Iterator[None]:
+    """Treat SIGTERM like Ctrl-C, so that no stopped process or firewall rule is left behind."""
+    before = signal.signal(signal.SIGTERM, lambda number, frame: signal.raise_signal(signal.SIGINT))
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGTERM, before)
 
 
 @contextlib.contextmanager

@@ -88,13 +88,16 @@ def configure(parser: argparse.ArgumentParser) -> None:
         "--mutant",
         choices=sorted(MUTANTS),
         default="",
-        help="simulate a system with this safety defect, which the checker must catch",
+        help="simulate a system with this safety defect, which the checker must catch (default: no defect)",
     )
     parser.add_argument(
         "--jobs", type=int, default=os.cpu_count() or 1, help="number of worker processes (default: one per CPU)"
     )
     parser.add_argument(
-        "--history", type=Path, default=None, help="when replaying a single seed, write its history to this file"
+        "--history",
+        type=Path,
+        default=None,
+        help="when replaying a single seed, write its history to this file (default: no file)",
     )
     parser.add_argument(
         "--json", action="store_true", help="print the summary as JSON on stdout and progress on stderr"
