@@ -10,7 +10,7 @@ from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, Rp
 from flashblocks.actors.links.jsonrpc.execution_peers import call_batch
 from flashblocks.conductor.candidates import format_fork_schedule
 from flashblocks.conductor.events import OpNodeStatus
-from flashblocks.conductor.sequencer import is_stopped
+from flashblocks.conductor.operations import is_stopped
 from flashblocks.tracing.logs import Logger
 from flashblocks.wire.engine import Envelope, ExecutionPayload
 from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes

@@ -92,11 +92,11 @@ _Unfenced = ClusterParts(
 
 
 class _PublishBeforeCommitRouter(FlashblockRouter):
-    def on_submitted(self, frame: FlashblockFrame) -> None:
+    def on_submitted(self, frame: FlashblockFrame, finalized_number: int, *, rewinding: bool) -> None:
         epoch = self.publisher.epoch
         if epoch is not None:
             self._publish(PublishAction(msgspec.structs.replace(frame, epoch=epoch), republished=True))
-        super().on_submitted(frame)
+        super().on_submitted(frame, finalized_number, rewinding=rewinding)
 
 
 def _replace_router(router_class: type[FlashblockRouter]) -> Callable[[Conductor], None]:
@@ -134,11 +134,11 @@ class _DeposedLeaderRouter(FlashblockRouter):
         else:
             super().send_leadership()
 
-    def on_submitted(self, frame: FlashblockFrame) -> None:
+    def on_submitted(self, frame: FlashblockFrame, finalized_number: int, *, rewinding: bool) -> None:
         if self.publisher.epoch is None and self._last_epoch:
             self._publish(PublishAction(msgspec.structs.replace(frame, epoch=self._last_epoch), republished=True))
         else:
-            super().on_submitted(frame)
+            super().on_submitted(frame, finalized_number, rewinding=rewinding)
 
 
 _DeposedLeaderPublishes = ClusterParts(patches={"conductor": _replace_router(_DeposedLeaderRouter)})

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from flashblocks.conductor.actions import ProposeAction, TransferLeadershipAction
-from flashblocks.conductor.context import StepContext
+from flashblocks.conductor.context import RequestSlot, StepContext
 from flashblocks.replicated_state.commands import Accepted, Claim, ProposalOutcome, Rejected, RejectionReason
 
 CLAIM_S_MAX: Final = 1.0
@@ -26,19 +26,19 @@ class EpochClaimer:
         """Whether this node is the Raft leader and has yet to claim an epoch."""
         self._leader_since = 0.0
         self._not_before = float("-inf")
-        self._pending: ProposeAction | TransferLeadershipAction | None = None
+        self._slot: RequestSlot[ProposeAction | TransferLeadershipAction] = RequestSlot(context)
 
     def on_leadership(self, leading: bool) -> None:
         """Reset after this node gained or lost Raft leadership."""
-        self.needed, self._leader_since = leading, self._context.now
+        self.needed = leading
+        self._leader_since = self._context.now
         self._not_before = float("-inf")
-        self._pending = None
+        self._slot.abandon()
 
     def on_result(self, request: ProposeAction | TransferLeadershipAction, outcome: ProposalOutcome | None) -> None:
         """Handle the result of a claim, or of a leadership transfer to a standalone peer."""
-        if request is not self._pending:
+        if not self._slot.complete(request):
             return  # the request belongs to an earlier leadership
-        self._pending = None
         # A duplicate is a claim that this node made before a restart; this process never saw that epoch start.
         self.needed = not isinstance(outcome, Accepted) or outcome.duplicate
         stale = isinstance(outcome, Rejected) and outcome.reason is RejectionReason.STALE_EPOCH
@@ -50,7 +50,7 @@ class EpochClaimer:
         """Propose the claim unless a request is in flight or the retry delay has not passed."""
         context = self._context
         raft_status = self._context.raft_status
-        if self._pending is not None or not raft_status.is_raft_leader:
+        if self._slot.in_flight or not raft_status.is_raft_leader:
             return
         if context.now < self._not_before:
             context.schedule_tick(self._not_before)
@@ -58,8 +58,7 @@ class EpochClaimer:
         if not raft_status.standalone and self._defer_to_standalone_peer():
             return
         claim = Claim(raft_status.epoch_min, context.node)
-        self._pending = ProposeAction(claim, CLAIM_S_MAX)
-        context.actions.append(self._pending)
+        self._slot.send(ProposeAction(claim, CLAIM_S_MAX))
 
     def _defer_to_standalone_peer(self) -> bool:
         """Return whether the claim must wait because a peer is, or may be, standalone.
@@ -74,6 +73,5 @@ class EpochClaimer:
         node = context.peers.standalone_node
         if node is None or context.now >= self._leader_since + STANDALONE_PRIORITY_S_MAX:
             return False
-        self._pending = TransferLeadershipAction(node, STANDALONE_TRANSFER_S_MAX, before_claim=True)
-        context.actions.append(self._pending)
+        self._slot.send(TransferLeadershipAction(node, STANDALONE_TRANSFER_S_MAX, before_claim=True))
         return True

@@ -71,7 +71,7 @@ class FlashblockRouter:
     def _announce_rewinds(self) -> None:
         """Announce rewinds. Every node does so, in case the leader dies before its subscribers are notified."""
         for frame in self._context.raft_status.replicated_state.rewinds:
-            self._context.actions.append(AnnounceRewindAction(frame))
+            self._context.emit(AnnounceRewindAction(frame))
 
     def _on_epoch_claimed(self, change: EpochClaimed | ChainRewound) -> None:
         raft_status = self._context.raft_status
@@ -89,16 +89,21 @@ class FlashblockRouter:
         self.publisher.on_leadership_lost()
         self.send_leadership()
 
-    def on_submitted(self, frame: FlashblockFrame) -> None:
-        """Propose a validated flashblock from rollup-boost in this node's epoch, or reject it."""
+    def on_submitted(self, frame: FlashblockFrame, finalized_number: int, *, rewinding: bool) -> None:
+        """Propose a validated flashblock from rollup-boost in this node's epoch, or reject it.
+
+        Args:
+            finalized_number: The finalized block number to record if the flashblock also seals its block.
+            rewinding: Whether the op-node has yet to follow a rewind, so that the flashblock is of the old chain.
+        """
         epoch = self.publisher.epoch
         if epoch is None:
             self._reject(frame, "not_leader")
-        elif self._context.rewinding:
+        elif rewinding:
             self._reject(frame, "rewinding")
         else:
-            command = append_command(epoch, self._context.node, frame, self._context.finalized_number)
-            self._context.actions.append(ProposeAction(command, APPEND_S_MAX, frame))
+            command = append_command(epoch, self._context.node, frame, finalized_number)
+            self._context.emit(ProposeAction(command, APPEND_S_MAX, frame))
 
     def on_proposal_result(self, event: ProposalResultEvent) -> None:
         """Report a submission's outcome to rollup-boost.
@@ -143,7 +148,7 @@ class FlashblockRouter:
         self._send_to_rollup_boost(RejectedFrame(frame.number, frame.index, frame.payload_id, reason))
 
     def _send_to_rollup_boost(self, frame: Frame) -> None:
-        self._context.actions.append(SendToRollupBoostAction(frame))
+        self._context.emit(SendToRollupBoostAction(frame))
 
     def _publish(self, publish: PublishAction) -> None:
-        self._context.actions.append(publish)
+        self._context.emit(publish)

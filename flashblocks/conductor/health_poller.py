@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 from flashblocks.conductor.actions import QueryOpNodeAction, QueryRollupBoostAction, RecordHealthCheckAction
-from flashblocks.conductor.context import StepContext
+from flashblocks.conductor.context import RequestSlot, StepContext
 from flashblocks.conductor.health import Health
 
 TICK_S: Final = 0.05
@@ -39,9 +39,8 @@ class HealthPoller:
         self._interval_s = interval_s
         self._silence_s_max = silence_s_max
         self._op_node_due_at = self._rollup_boost_due_at = float("-inf")
-        self.pending_op_node_query: QueryOpNodeAction | None = None
-        self.pending_rollup_boost_query: QueryRollupBoostAction | None = None
-        """The query in flight, if any."""
+        self.op_node_query: RequestSlot[QueryOpNodeAction] = RequestSlot(context)
+        self.rollup_boost_query: RequestSlot[QueryRollupBoostAction] = RequestSlot(context)
 
     def on_op_node_connected(self) -> None:
         """Make the next op-node query due immediately after a reconnect."""
@@ -49,13 +48,12 @@ class HealthPoller:
 
     def on_op_node_status(self, request: QueryOpNodeAction) -> None:
         """Clear the pending op-node query after a response or a timeout."""
-        if request is self.pending_op_node_query:
-            self.pending_op_node_query = None
+        self.op_node_query.complete(request)
 
     def on_rollup_boost_health(self, request: QueryRollupBoostAction | None) -> None:
         """Clear the pending query, or postpone the next one if the report was unsolicited (`request` is None)."""
         if request is not None:
-            self.pending_rollup_boost_query = None
+            self.rollup_boost_query.complete(request)
         else:
             self._rollup_boost_due_at = self._context.now + IDLE_FRACTION_BEFORE_POLL * self._silence_s_max
 
@@ -69,17 +67,15 @@ class HealthPoller:
             return
         follower_interval_s = self._silence_s_max / FOLLOWER_POLLS_PER_TIMEOUT if is_follower else 0.0
         self._op_node_due_at = self._next_due_at(max(self._interval_s, follower_interval_s))
-        context.actions.append(RecordHealthCheckAction(health))
-        if is_up and self.pending_op_node_query is None:
-            self.pending_op_node_query = QueryOpNodeAction(operation_count)
-            context.actions.append(self.pending_op_node_query)
+        context.emit(RecordHealthCheckAction(health))
+        if is_up and not self.op_node_query.in_flight:
+            self.op_node_query.send(QueryOpNodeAction(operation_count))
 
     def poll_rollup_boost(self) -> None:
         """Query rollup-boost if a poll is due."""
-        if self.pending_rollup_boost_query is None and self._context.now >= self._rollup_boost_due_at:
+        if not self.rollup_boost_query.in_flight and self._context.now >= self._rollup_boost_due_at:
             self._rollup_boost_due_at = self._next_due_at(self._interval_s)
-            self.pending_rollup_boost_query = QueryRollupBoostAction()
-            self._context.actions.append(self.pending_rollup_boost_query)
+            self.rollup_boost_query.send(QueryRollupBoostAction())
 
     def _next_due_at(self, interval_s: float) -> float:
         return self._context.now + interval_s - TICK_S / 2  # round to the nearest tick

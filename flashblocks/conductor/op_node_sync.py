@@ -1,7 +1,20 @@
-"""Keep the local op-node in sync with the committed head, across a gap of any size, one request at a time."""
+"""Keep the local op-node in sync with the committed head, across a gap of any size, one request at a time.
+
+The work is done in passes. `SyncSchedule` decides when a pass starts. A pass queries the op-node's head, sends the one
+request that this head calls for, and queries again:
+
+    IDLE -> QUERYING -> IDLE                        the op-node is in sync, or the pass failed
+            QUERYING -> PUSHING     -> QUERYING     the op-node lacks committed blocks
+            QUERYING -> BACKFILLING -> QUERYING     the op-node does not import the pushed blocks
+            QUERYING -> REWINDING   -> QUERYING     the op-node is on a chain that was rewound
+            QUERYING -> ADOPTING    -> QUERYING     the op-node has blocks that the quorum lacks
+    IDLE -> FAST_PUSHING -> IDLE                    the head is already known, so both queries are skipped
+"""
 
 from __future__ import annotations
 
+from dataclasses import dataclass
+from enum import Enum, auto
 from typing import Final
 
 from flashblocks.conductor.actions import (
@@ -12,13 +25,17 @@ from flashblocks.conductor.actions import (
     RewindOpNodeAction,
 )
 from flashblocks.conductor.catch_up import CATCH_UP_BATCH_BLOCKS, AheadOfLog, InSync, PushBlocks, plan_catch_up
-from flashblocks.conductor.context import StepContext
+from flashblocks.conductor.context import RequestSlot, StepContext
+from flashblocks.conductor.control_table import ControlState
 from flashblocks.conductor.events import (
     AdoptBlocksResultEvent,
+    BackfillFinishedEvent,
     OpNodeStatus,
+    OpNodeStatusEvent,
     PushBlockResultEvent,
     RewindOpNodeResultEvent,
 )
+from flashblocks.replicated_state.state import ReplicatedState
 
 CATCH_UP_BLOCKS_PER_PASS_MAX: Final = 4096
 SYNC_RETRY_S_FIRST: Final = 0.1
@@ -34,232 +51,358 @@ Upstream's op-node without peers stalls like this: it does not fetch missing blo
 has lost blocks.
 """
 
+SyncRequest = QueryOpNodeAction | PushBlockAction | BackfillOpNodeAction | RewindOpNodeAction | AdoptBlocksAction
 
-class OpNodeSync:
-    """Sync the op-node to the committed head in passes, retrying a failed pass with backoff."""
 
-    def __init__(self, context: StepContext) -> None:
+class SyncPhase(Enum):
+    """The request that a sync pass is waiting for."""
+
+    IDLE = auto()
+    QUERYING = auto()
+    PUSHING = auto()
+    FAST_PUSHING = auto()
+    BACKFILLING = auto()
+    REWINDING = auto()
+    ADOPTING = auto()
+
+
+class SyncResult(Enum):
+    """The effect of an event on the sync pass."""
+
+    UNDECIDED = auto()
+    """The pass continues, or the event did not belong to it."""
+    IN_SYNC = auto()
+    FAILED = auto()
+    """The pass ended without bringing the op-node to the committed head; another follows after a backoff."""
+
+
+class SyncSchedule:
+    """Decide when the next sync pass starts: after a backoff, a sequencer's grace period or a follower's batching."""
+
+    def __init__(self) -> None:
         self.needed = False
-        """Whether a sync pass is needed because the op-node or the committed head may have changed."""
-        self.pending: (
-            QueryOpNodeAction | PushBlockAction | BackfillOpNodeAction | RewindOpNodeAction | AdoptBlocksAction | None
-        ) = None
-        """The request that the current pass is waiting for."""
-        self._context = context
+        """Whether a pass is needed because the op-node or the committed head may have changed."""
+        self.required_number = 0
+        """The height that a sequencing op-node must have reached by now; 0 means the committed head."""
+        self._grace_given = False
         self._not_before = float("-inf")
         self._retry_s = SYNC_RETRY_S_FIRST
-        self._grace_given = False
-        self._required_number = 0
-        """The height that a sequencing op-node must have reached by now; 0 means the committed head."""
         self._in_sync_at = float("-inf")
-        self._pushed_in_pass = 0
-        self._head_at_last_push = b""
-        self._head_since: tuple[bytes, float] = b"", 0.0
-        self._reorg_depth = 0
-        self._head_before_batch = b""
-        self._batch = PushBlocks((), needs_backfill=False)
-        self._pushed_in_batch = 0
-        self._failed_rewinds = 0
-        self._cached_head: tuple[int, bytes] | None = None
-        """The last known head of a non-sequencing op-node, which saves a status query."""
-        self.on_fast_path = False
-        """Whether blocks are being pushed on top of the cached head, relying on push results instead of queries."""
 
-    def observe_status(self, status: OpNodeStatus | None) -> None:
-        """Cache the op-node's head from a status obtained elsewhere. None (no response, or a restart) clears it."""
-        if status is None or self.pending is None:
-            self._cached_head = None if status is None or status.active else (status.head_number, status.head_hash)
-
-    def on_rewind(self) -> None:
-        """Abandon the current pass after a chain rewind, so that the op-node is rewound immediately."""
-        self._cached_head = None
-        self.on_fast_path = False
-        self.needed = self._grace_given = self._context.rewinding = True
-        self.pending, self._not_before = None, float("-inf")
-
-    def advance(self, sequencing: bool, operation_count: int) -> None:
-        """Start the needed pass if it is due. `sequencing` is whether the op-node inserts its own blocks."""
-        now = self._context.now
-        if self.pending is not None:
-            return
-        if now >= self._not_before and sequencing and not self._grace_given:
-            # Blocks that it has not inserted by then are pushed.
+    def grant_grace(self, now: float, head_number: int) -> None:
+        """Give a sequencing op-node time to insert the blocks up to `head_number` itself, once per pass."""
+        if now >= self._not_before and not self._grace_given:
             self._grace_given = True
             self._not_before = now + SELF_INSERT_GRACE_S
-            self._required_number = self._context.raft_status.replicated_state.head_number
-        due = self._not_before
-        if not sequencing and not self._context.raft_status.is_leader and self._head_is_single_flashblock:
-            # Only followers batch; a new leader must sync immediately.
-            due = max(due, self._in_sync_at + FOLLOWER_BATCH_INTERVAL_S)
-        if now < due:
-            self._context.schedule_tick(due)
-            return
-        required_number = self._required_number if sequencing else 0
-        self.start_pass(operation_count)
-        self._required_number = required_number
+            self.required_number = head_number
+
+    def due_at(self, *, batching: bool) -> float:
+        """Return the earliest time for the next pass."""
+        return max(self._not_before, self._in_sync_at + FOLLOWER_BATCH_INTERVAL_S) if batching else self._not_before
+
+    def expedite(self) -> None:
+        """Make a pass due immediately, without backoff or grace period."""
+        self.needed = True
+        self._grace_given = True
+        self._not_before = float("-inf")
+
+    def on_pass_started(self, required_number: int) -> None:
+        """Record the start of a pass that must bring the op-node to this height (0: the committed head)."""
+        self.needed = False
+        self._grace_given = False
+        self.required_number = required_number
+
+    def on_in_sync(self, now: float) -> None:
+        """Reset the backoff after a successful pass."""
+        self._retry_s = SYNC_RETRY_S_FIRST
+        self._not_before = float("-inf")
+        self._in_sync_at = now
+
+    def on_failed(self, now: float) -> None:
+        """Schedule another pass after a backoff."""
+        self.needed = True
+        self._not_before = now + self._retry_s
+        self._retry_s = min(SYNC_RETRY_S_MAX, 2 * self._retry_s)
+
+
+@dataclass(slots=True)
+class _Batch:
+    """Blocks that are being pushed on top of the op-node's head `base_hash`, of which it has accepted `accepted`."""
+
+    plan: PushBlocks
+    base_hash: bytes
+    accepted: int = 0
+
+
+@dataclass(slots=True)
+class _PassProgress:
+    """What one pass has tried so far."""
+
+    batch: _Batch | None = None
+    pushed_blocks: int = 0
+    last_base_hash: bytes = b""
+    """The op-node's head before the last batch that it accepted. If this is still its head, it imported nothing."""
+    reorg_depth: int = 0
+    """How far below the op-node's head a batch starts if that head is not the committed block."""
+    failed_rewinds: int = 0
+
+
+class _StallTimer:
+    """Measure how long the op-node's head has stayed unchanged while it lacks blocks."""
+
+    def __init__(self) -> None:
+        self._head_hash = b""
+        self._since = 0.0
+
+    def observe(self, now: float, head_hash: bytes) -> None:
+        if head_hash != self._head_hash:
+            self._head_hash = head_hash
+            self.restart(now)
+
+    def restart(self, now: float) -> None:
+        self._since = now
+
+    def has_expired(self, now: float) -> bool:
+        return now - self._since >= STALL_S_MAX
+
+
+class OpNodeSync:
+    """Sync the op-node to the committed head in passes, retrying a failed pass with backoff.
+
+    `control` is only read: it says whether the op-node is sequencing.
+    """
+
+    def __init__(self, context: StepContext, control: ControlState) -> None:
+        self.phase = SyncPhase.IDLE
+        self.rewind_pending = False
+        """Whether the op-node has yet to follow a chain rewind, so that its output belongs to the old chain."""
+        self._context = context
+        self._control = control
+        self._slot: RequestSlot[SyncRequest] = RequestSlot(context)
+        self._schedule = SyncSchedule()
+        self._progress = _PassProgress()
+        self._stall_timer = _StallTimer()
+        self._cached_head: tuple[int, bytes] | None = None
+        """The last known head of a non-sequencing op-node, which saves a status query."""
 
     @property
-    def _head_is_single_flashblock(self) -> bool:
-        """Whether the newest sealed block has a single flashblock, as all sub-second blocks do."""
-        blocks = self._context.raft_status.replicated_state.sealed_blocks
-        return bool(blocks) and len(blocks[-1].entries) == 1
+    def _state(self) -> ReplicatedState:
+        return self._context.raft_status.replicated_state
 
-    def start_pass(self, operation_count: int) -> None:
-        """Start a sync pass immediately."""
-        self._required_number = 0
-        self.needed = self._grace_given = False
-        self._pushed_in_pass = 0
-        self._head_at_last_push = b""
-        self._reorg_depth = 0
-        self._failed_rewinds = 0
-        state = self._context.raft_status.replicated_state
-        plan = (
-            plan_catch_up(*self._cached_head, state)
-            if self._cached_head is not None and self._head_is_single_flashblock
-            else None
-        )
-        self.on_fast_path = isinstance(plan, PushBlocks) and _can_push_at_once(plan) and not self._context.rewinding
-        if self.on_fast_path:
-            assert isinstance(plan, PushBlocks)
-            self._send_request(PushBlockAction(plan.blocks[-1], len(plan.blocks), plan.blocks[:-1]))
+    # Starting a pass
+
+    def request_pass(self) -> None:
+        """Schedule a pass, because the op-node or the committed head may have changed."""
+        self._schedule.needed = True
+
+    def on_op_node_connection(self, up: bool) -> None:
+        """Forget the head of an op-node that may have restarted, and schedule a pass once it is connected."""
+        self._cached_head = None
+        if up:
+            self.request_pass()
+
+    def on_chain_rewound(self) -> None:
+        """Abandon the current pass after a chain rewind, so that the op-node is rewound immediately."""
+        self.rewind_pending = True
+        self.phase = SyncPhase.IDLE
+        self._slot.abandon()
+        self._cached_head = None
+        self._schedule.expedite()
+
+    def advance(self) -> None:
+        """Start a pass if one is needed and due."""
+        schedule = self._schedule
+        if not schedule.needed or self.phase is not SyncPhase.IDLE:
+            return
+        context = self._context
+        sequencing = self._control.active and self._control.leader
+        if sequencing:
+            schedule.grant_grace(context.now, self._state.head_number)
+        # Only followers batch; a new leader must sync immediately.
+        is_follower = not sequencing and not context.raft_status.is_leader
+        due_at = schedule.due_at(batching=is_follower and _has_sub_second_blocks(self._state))
+        if context.now < due_at:
+            context.schedule_tick(due_at)
         else:
-            self._send_request(QueryOpNodeAction(operation_count))
+            self._start_pass(schedule.required_number if sequencing else 0)
 
-    def on_status(self, status: OpNodeStatus | None, epoch: int | None, operation_count: int) -> bool | None:
-        """Continue the pass with the op-node's status.
+    def sync_now(self) -> None:
+        """Start a pass immediately, unless one is in progress."""
+        if self.phase is SyncPhase.IDLE:
+            self._start_pass()
+
+    def _start_pass(self, required_number: int = 0) -> SyncResult:
+        self._schedule.on_pass_started(required_number)
+        self._progress = _PassProgress()
+        if self._cached_head is not None and _has_sub_second_blocks(self._state) and not self.rewind_pending:
+            plan = plan_catch_up(*self._cached_head, self._state)
+            if isinstance(plan, PushBlocks) and _can_push_at_once(plan):
+                return self._enter(SyncPhase.FAST_PUSHING, _first_push(plan))
+        return self._query()
+
+    # Querying
+
+    def on_status(self, event: OpNodeStatusEvent, adoption_epoch: int | None) -> SyncResult:
+        """Handle the op-node's status, whether the pass or the health poller queried it.
 
         Args:
-            epoch: The claimed epoch in which the op-node's own blocks may be adopted, or None.
-
-        Returns:
-            True if the op-node is in sync, False if the pass failed, None if the pass continues.
+            adoption_epoch: The claimed epoch in which the op-node's own blocks may be adopted, or None.
         """
+        status = event.status
+        if not self._slot.complete(event.request):
+            self._on_polled_status(status)
+            return SyncResult.UNDECIDED
         if status is None:
-            return self._finish_pass(False)
+            return self._fail()
+        self._cache_head(status)
+        if status.head_hash in self._state.rewound_hashes or (self.rewind_pending and status.active):
+            return self._rewind(status)
+        self.rewind_pending = False
+        if 0 < self._schedule.required_number <= status.head_number:
+            return self._succeed()
+        match plan_catch_up(status.head_number, status.head_hash, self._state, self._progress.reorg_depth):
+            case InSync():
+                return self._succeed()
+            case AheadOfLog():
+                return self._adopt(status, adoption_epoch)
+            case PushBlocks() as plan:
+                return self._push(plan, status.head_hash)
+
+    def _on_polled_status(self, status: OpNodeStatus | None) -> None:
+        if status is None:
+            self._cached_head = None
+            return
+        if self.phase is SyncPhase.IDLE:  # otherwise the pass may have moved the head since
+            self._cache_head(status)
+        if status.head_number < self._state.head_number:
+            self.request_pass()
+
+    def _cache_head(self, status: OpNodeStatus) -> None:
         self._cached_head = None if status.active else (status.head_number, status.head_hash)
-        context = self._context
-        if status.head_hash in context.raft_status.replicated_state.rewound_hashes or (
-            context.rewinding and status.active
-        ):
-            return self._rewind_op_node(status)
-        context.rewinding = False
-        if 0 < self._required_number <= status.head_number:
-            return self._finish_pass(True)
-        plan = plan_catch_up(
-            status.head_number, status.head_hash, self._context.raft_status.replicated_state, self._reorg_depth
-        )
-        if isinstance(plan, InSync):
-            return self._finish_pass(True)
-        if isinstance(plan, AheadOfLog):
-            if epoch is None:
-                return self._finish_pass(False)
-            self._send_request(AdoptBlocksAction(epoch, status.head_number, status.head_hash))
-            return None
-        if status.head_hash != self._head_since[0]:
-            self._head_since = status.head_hash, context.now
-        if status.head_hash == self._head_at_last_push and not plan.replaces_head:
-            if context.now - self._head_since[1] < STALL_S_MAX:
-                return self._finish_pass(False)  # the op-node is waiting for blocks that it must fetch itself
-            self._head_since = status.head_hash, context.now
-            self._send_request(BackfillOpNodeAction(context.raft_status.replicated_state.sealed_blocks[0].number))
-            return None
-        self._head_before_batch = status.head_hash
-        self._batch = plan
-        self._pushed_in_batch = 0
-        if _can_push_at_once(plan):
-            self._send_request(PushBlockAction(plan.blocks[-1], len(plan.blocks), plan.blocks[:-1]))
-        else:
-            self._send_request(PushBlockAction(plan.blocks[0], len(plan.blocks)))
-        return None
 
-    def _rewind_op_node(self, status: OpNodeStatus) -> bool | None:
-        """Rewind the op-node to a block that is still canonical; it may have missed more than one rewind."""
-        state = self._context.raft_status.replicated_state
-        if self._failed_rewinds >= len(state.rewinds):
-            return self._finish_pass(False)
-        if status.head_hash in state.rewound_hashes:
-            target = state.rewinds[-1 - self._failed_rewinds]
-            self._send_request(RewindOpNodeAction(target.number, target.block_hash))
-        else:  # the op-node only has to drop the block that it is building
-            self._send_request(RewindOpNodeAction(status.head_number, status.head_hash))
-        return None
+    def _query(self) -> SyncResult:
+        return self._enter(SyncPhase.QUERYING, QueryOpNodeAction(self._control.operation_count))
 
-    def on_rewind_result(self, event: RewindOpNodeResultEvent, operation_count: int) -> None:
-        """Continue the pass after the op-node rewound, or failed to because it lacks the target block."""
-        if event.ok:
-            self._context.rewinding = False
-        else:
-            self._failed_rewinds += 1
-        self._send_request(QueryOpNodeAction(operation_count))
+    # Pushing and backfilling
 
-    def on_push_result(self, event: PushBlockResultEvent, operation_count: int) -> bool | None:
-        """Continue the pass with the result of a push; return values are as for `on_status`."""
-        if self.on_fast_path:
-            return self._on_fast_path_result(event, operation_count)
-        blocks = self._batch.blocks
+    def _push(self, plan: PushBlocks, head_hash: bytes) -> SyncResult:
+        now = self._context.now
+        self._stall_timer.observe(now, head_hash)
+        if head_hash != self._progress.last_base_hash or plan.replaces_head:
+            self._progress.batch = _Batch(plan, head_hash)
+            return self._enter(SyncPhase.PUSHING, _first_push(plan))
+        if not self._stall_timer.has_expired(now):
+            return self._fail()  # the op-node is waiting for blocks that it must fetch itself
+        self._stall_timer.restart(now)
+        return self._enter(SyncPhase.BACKFILLING, BackfillOpNodeAction(self._state.sealed_blocks[0].number))
+
+    def on_push_result(self, event: PushBlockResultEvent) -> SyncResult:
+        """Push the next block of the batch, or end the batch."""
+        if not self._slot.complete(event.request):
+            return SyncResult.UNDECIDED
+        if self.phase is SyncPhase.FAST_PUSHING:
+            return self._on_fast_push_result(event)
+        batch = self._progress.batch
+        assert batch is not None
         if event.ok:
             accepted = 1 + len(event.request.ancestors)
-            self._pushed_in_batch += accepted
-            self._pushed_in_pass += accepted
-            if self._pushed_in_batch < len(blocks):
-                self._send_request(PushBlockAction(blocks[self._pushed_in_batch], 0))
-                return None
-        if event.ok and self._head_before_batch != self._head_at_last_push:
-            self._head_at_last_push = self._head_before_batch
-        elif (
-            self._batch.replaces_head
-            and blocks[0].number > self._context.raft_status.replicated_state.sealed_blocks[0].number
-        ):
-            self._reorg_depth += (
-                CATCH_UP_BATCH_BLOCKS - 1
-            )  # the blocks that it built without a quorum reach deeper than this batch
-        else:
-            return self._finish_pass(False)
-        if self._pushed_in_pass >= CATCH_UP_BLOCKS_PER_PASS_MAX:
-            return self._finish_pass(False)
-        self._send_request(QueryOpNodeAction(operation_count))
-        return None
+            batch.accepted += accepted
+            self._progress.pushed_blocks += accepted
+            if batch.accepted < len(batch.plan.blocks):
+                return self._enter(SyncPhase.PUSHING, PushBlockAction(batch.plan.blocks[batch.accepted], 0))
+        return self._end_batch(batch, accepted=event.ok)
 
-    def _on_fast_path_result(self, event: PushBlockResultEvent, operation_count: int) -> bool | None:
-        state = self._context.raft_status.replicated_state
+    def _end_batch(self, batch: _Batch, *, accepted: bool) -> SyncResult:
+        progress = self._progress
+        if accepted and batch.base_hash != progress.last_base_hash:
+            progress.last_base_hash = batch.base_hash
+        elif batch.plan.replaces_head and batch.plan.blocks[0].number > self._state.sealed_blocks[0].number:
+            # The blocks that the op-node built without a quorum reach deeper than this batch.
+            progress.reorg_depth += CATCH_UP_BATCH_BLOCKS - 1
+        else:
+            return self._fail()
+        return self._query() if progress.pushed_blocks < CATCH_UP_BLOCKS_PER_PASS_MAX else self._fail()
+
+    def _on_fast_push_result(self, event: PushBlockResultEvent) -> SyncResult:
         last = event.request.block
         self._cached_head = (last.number, last.block_hash) if event.ok else None
-        if event.ok and (self._cached_head == state.head or not self._context.raft_status.is_leader):
-            self.on_fast_path = False
-            return self._finish_pass(True)
-        self.start_pass(operation_count)
-        return None
+        if event.ok and (self._cached_head == self._state.head or not self._context.raft_status.is_leader):
+            return self._succeed()
+        return self._start_pass()
 
-    def on_backfill_finished(self, operation_count: int) -> None:
-        """Continue the pass after a backfill by querying the op-node again."""
-        self._send_request(QueryOpNodeAction(operation_count))
+    def on_backfill_finished(self, event: BackfillFinishedEvent) -> SyncResult:
+        """Query the op-node again after a backfill."""
+        return self._query() if self._slot.complete(event.request) else SyncResult.UNDECIDED
 
-    def on_adopt_result(self, event: AdoptBlocksResultEvent, operation_count: int) -> bool | None:
-        """Continue the pass with the result of adopting blocks; return values are as for `on_status`."""
-        if not event.ok:
-            return self._finish_pass(False)
-        self._send_request(QueryOpNodeAction(operation_count))
-        return None
+    # Rewinding
 
-    def _send_request(
-        self,
-        request: QueryOpNodeAction | PushBlockAction | BackfillOpNodeAction | RewindOpNodeAction | AdoptBlocksAction,
-    ) -> None:
-        self.pending = request
-        self._context.actions.append(request)
+    def _rewind(self, status: OpNodeStatus) -> SyncResult:
+        """Rewind the op-node to a block that is still canonical; it may have missed more than one rewind."""
+        state = self._state
+        if self._progress.failed_rewinds >= len(state.rewinds):
+            return self._fail()
+        if status.head_hash in state.rewound_hashes:
+            target = state.rewinds[-1 - self._progress.failed_rewinds]
+            return self._enter(SyncPhase.REWINDING, RewindOpNodeAction(target.number, target.block_hash))
+        # The op-node only has to drop the block that it is building.
+        return self._enter(SyncPhase.REWINDING, RewindOpNodeAction(status.head_number, status.head_hash))
 
-    def _finish_pass(self, in_sync: bool) -> bool:
-        self.pending = None
-        if in_sync:
-            self._retry_s = SYNC_RETRY_S_FIRST
-            self._not_before, self._in_sync_at = float("-inf"), self._context.now
+    def on_rewind_result(self, event: RewindOpNodeResultEvent) -> SyncResult:
+        """Query the op-node again after it rewound, or failed to because it lacks the target block."""
+        if not self._slot.complete(event.request):
+            return SyncResult.UNDECIDED
+        if event.ok:
+            self.rewind_pending = False
         else:
-            self.needed = True
-            self._not_before = self._context.now + self._retry_s
-            self._retry_s = min(SYNC_RETRY_S_MAX, 2 * self._retry_s)
-        return in_sync
+            self._progress.failed_rewinds += 1
+        return self._query()
+
+    # Adopting
+
+    def _adopt(self, status: OpNodeStatus, epoch: int | None) -> SyncResult:
+        if epoch is None:
+            return self._fail()
+        return self._enter(SyncPhase.ADOPTING, AdoptBlocksAction(epoch, status.head_number, status.head_hash))
+
+    def on_adopt_result(self, event: AdoptBlocksResultEvent) -> SyncResult:
+        """Query the op-node again if its blocks were committed."""
+        if not self._slot.complete(event.request):
+            return SyncResult.UNDECIDED
+        return self._query() if event.ok else self._fail()
+
+    # Transitions
+
+    def _enter(self, phase: SyncPhase, request: SyncRequest) -> SyncResult:
+        self.phase = phase
+        self._slot.send(request)
+        return SyncResult.UNDECIDED
+
+    def _succeed(self) -> SyncResult:
+        self.phase = SyncPhase.IDLE
+        self._schedule.on_in_sync(self._context.now)
+        return SyncResult.IN_SYNC
+
+    def _fail(self) -> SyncResult:
+        self.phase = SyncPhase.IDLE
+        self._schedule.on_failed(self._context.now)
+        return SyncResult.FAILED
+
+    def check_invariants(self) -> None:
+        """Assert that a pass always waits for exactly one request."""
+        assert self._slot.in_flight == (self.phase is not SyncPhase.IDLE)
+
+
+def _has_sub_second_blocks(state: ReplicatedState) -> bool:
+    """Return whether the newest sealed block has a single flashblock, as all sub-second blocks do."""
+    return bool(state.sealed_blocks) and len(state.sealed_blocks[-1].entries) == 1
 
 
 def _can_push_at_once(plan: PushBlocks) -> bool:
     """Return whether the blocks fit in one push: each is a single flashblock that the engine has executed."""
     return not (plan.replaces_head or plan.needs_backfill) and all(len(block.entries) == 1 for block in plan.blocks)
+
+
+def _first_push(plan: PushBlocks) -> PushBlockAction:
+    if _can_push_at_once(plan):
+        return PushBlockAction(plan.blocks[-1], len(plan.blocks), plan.blocks[:-1])
+    return PushBlockAction(plan.blocks[0], len(plan.blocks))

@@ -10,9 +10,9 @@ from __future__ import annotations
 from typing import Final
 
 from flashblocks.conductor.actions import FindCommonAncestorAction, ProposeAction
-from flashblocks.conductor.context import StepContext
+from flashblocks.conductor.context import RequestSlot, StepContext
 from flashblocks.conductor.events import CommonAncestorResultEvent, OpNodeStatus
-from flashblocks.replicated_state.commands import Rewind
+from flashblocks.replicated_state.commands import ChainRewound, Rewind
 
 REWIND_S_MAX: Final = 1.0
 FORCED_REORG_REASON: Final = "derivation from L1 forces a reorg"
@@ -24,7 +24,7 @@ class ReorgRecovery:
     def __init__(self, context: StepContext, *, enabled: bool) -> None:
         self._context = context
         self._enabled = enabled
-        self._pending: FindCommonAncestorAction | ProposeAction | None = None
+        self._slot: RequestSlot[FindCommonAncestorAction | ProposeAction] = RequestSlot(context)
         self.adopting = False
         """Whether the quorum has rewound for a reorg, so that the op-node's newer blocks must be adopted."""
 
@@ -39,27 +39,27 @@ class ReorgRecovery:
         contradicts = bool(status.safe_hash) and (beyond or known not in (None, status.safe_hash))
         if not (self._enabled and contradicts) or status.head_hash in state.rewound_hashes:
             return
-        if self._pending is None and epoch is not None:
-            self._pending = FindCommonAncestorAction(min(status.safe_number, state.head_number + 1))
-            self._context.actions.append(self._pending)
+        if not self._slot.in_flight and epoch is not None:
+            self._slot.send(FindCommonAncestorAction(min(status.safe_number, state.head_number + 1)))
 
     def on_common_ancestor(self, event: CommonAncestorResultEvent, epoch: int | None) -> None:
         """Propose a rewind to the common ancestor of the two chains."""
-        if event.request is not self._pending:
-            return
-        self._pending = None
-        if event.block_hash is None or epoch is None:
+        if not self._slot.complete(event.request) or event.block_hash is None or epoch is None:
             return
         context = self._context
         rewind = Rewind(
             context.raft_status.epoch_min, context.node, event.number, event.block_hash, FORCED_REORG_REASON
         )
-        self._pending = ProposeAction(rewind, REWIND_S_MAX)
-        context.actions.append(self._pending)
+        self._slot.send(ProposeAction(rewind, REWIND_S_MAX))
 
     def on_proposal_result(self, request: ProposeAction) -> bool:
         """Return whether the finished proposal was the rewind. The next op-node status shows whether to retry."""
-        if request is not self._pending:
-            return False
-        self._pending = None
-        return True
+        return self._slot.complete(request)
+
+    def on_chain_rewound(self, change: ChainRewound) -> None:
+        """Start adopting the op-node's blocks if the committed rewind is the one that this node proposed."""
+        self.adopting = change.reason == FORCED_REORG_REASON and change.node == self._context.node
+
+    def on_blocks_adopted(self) -> None:
+        """End the recovery, because the committed chain has reached the op-node's head."""
+        self.adopting = False

@@ -52,8 +52,8 @@ from flashblocks.conductor.events import (
 from flashblocks.conductor.health import HealthLimits, Readiness, UnhealthyReason
 from flashblocks.conductor.health_poller import FOLLOWER_TICK_S
 from flashblocks.conductor.op_node_sync import FOLLOWER_BATCH_INTERVAL_S, STALL_S_MAX
+from flashblocks.conductor.operations import ALREADY_RUNNING, STALE_HEAD_ERRORS
 from flashblocks.conductor.publishing import open_block_frames
-from flashblocks.conductor.sequencer import ALREADY_RUNNING, STALE_HEAD_ERRORS
 from flashblocks.replicated_state.commands import (
     Accepted,
     BlockSealed,
@@ -283,7 +283,7 @@ def test_leader_whose_op_node_dies_transfers_and_stops_publishing() -> None:
 
 def test_polls_idle_rollup_boost_before_its_timeout() -> None:
     harness = CoreHarness()
-    harness.dispatch(RollupBoostHealthEvent(200, harness.core.poller.pending_rollup_boost_query))
+    harness.dispatch(RollupBoostHealthEvent(200, harness.core.poller.rollup_boost_query.request))
 
     def quiet_for_s(seconds: float) -> float | None:
         """Return the idle time after which rollup-boost is polled, or None if it is not."""
@@ -367,7 +367,7 @@ def test_pushes_single_flashblock_blocks_while_claim_is_pending() -> None:
     op_node_head = harness.chain.state_machine.head
     pushed = []
     for _ in range(9):
-        if (request := harness.core.poller.pending_op_node_query) is not None:
+        if (request := harness.core.poller.op_node_query.request) is not None:
             harness.report_op_node_status(request, op_node_head)
         harness.dispatch(RollupBoostHealthEvent(200))
         harness.chain.add_blocks(1, flashblocks=1)

@@ -66,7 +66,7 @@ class ReorgHarness(CoreHarness):
 def test_leader_rewinds_to_common_ancestor_and_adopts_derived_blocks(follows: bool) -> None:
     harness = ReorgHarness(follows)
     harness.become_leader()
-    request = harness.core.poller.pending_op_node_query
+    request = harness.core.poller.op_node_query.request
     assert request is not None
     harness.report_safe_head(request, 4, DERIVED_HASH)
     if not follows:
@@ -99,7 +99,7 @@ def test_leader_rewinds_to_common_ancestor_and_adopts_derived_blocks(follows: bo
 def test_safe_head_ahead_of_log_is_followed_from_committed_head() -> None:
     harness = ReorgHarness(True)
     harness.become_leader()
-    request = harness.core.poller.pending_op_node_query
+    request = harness.core.poller.op_node_query.request
     assert request is not None
     harness.report_safe_head(request, 9, DERIVED_HASH, head=9)
     search = harness.last_action(FindCommonAncestorAction)
@@ -120,7 +120,7 @@ def test_standalone_blocks_do_not_trigger_reorg_recovery() -> None:
     harness = ReorgHarness(True)
     harness.become_leader()
     harness.standalone = True
-    request = harness.core.poller.pending_op_node_query
+    request = harness.core.poller.op_node_query.request
     assert request is not None
     harness.report_safe_head(request, 9, DERIVED_HASH, head=9)
     assert FindCommonAncestorAction not in harness.action_types()

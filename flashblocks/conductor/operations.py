@@ -1,0 +1,217 @@
+"""Run the operations that the control table prescribes: start the sequencer, stop it, and transfer leadership."""
+
+from __future__ import annotations
+
+from enum import Enum, auto
+from typing import Final
+
+from flashblocks.conductor.actions import (
+    CancelStopSequencerAction,
+    CompleteTransferRequestAction,
+    RecordOperationEndAction,
+    RecordOperationStartAction,
+    StartSequencerAction,
+    StopSequencerAction,
+    TransferLeadershipAction,
+)
+from flashblocks.conductor.candidates import Candidate
+from flashblocks.conductor.context import RequestSlot, StepContext
+from flashblocks.conductor.control_table import ControlState, Operation, PlannedOperation
+from flashblocks.conductor.events import (
+    StartSequencerResultEvent,
+    StopSequencerResultEvent,
+    TransferRequestedEvent,
+    TransferResultEvent,
+)
+from flashblocks.conductor.health import Readiness
+from flashblocks.conductor.op_node_sync import OpNodeSync, SyncPhase, SyncResult
+
+ALREADY_RUNNING: Final = "sequencer already running"
+NOT_RUNNING: Final = "sequencer not running"
+STALE_HEAD_ERRORS: Final = ("block hash does not match", "no prestate")
+TRANSFER_S_MAX: Final = 0.5
+CONTROL_LOOP_TOKEN: Final = 0
+"""The token of leadership transfers that the control loop requests itself."""
+
+
+class StartPhase(Enum):
+    """Progress of a sequencer start. If the op-node is not at the committed head, it is synced and asked once more."""
+
+    IDLE = auto()
+    AWAITING_PUSH = auto()
+    """Blocks are on their way to the op-node, so the first request would fail."""
+    FIRST_REQUEST = auto()
+    AWAITING_SYNC = auto()
+    SECOND_REQUEST = auto()
+
+
+class OperationRunner:
+    """Run one control operation at a time and report its outcome to `control`."""
+
+    def __init__(self, context: StepContext, control: ControlState, sync: OpNodeSync) -> None:
+        self.transfers = TransferQueue(context)
+        self._context = context
+        self._control = control
+        self._sync = sync
+        self._start_phase = StartPhase.IDLE
+        self._start_slot: RequestSlot[StartSequencerAction] = RequestSlot(context)
+        self._stop_slot: RequestSlot[StopSequencerAction] = RequestSlot(context)
+
+    def run_control_table(self) -> None:
+        """Start the operations that the control table prescribes, until one has to wait or none is needed."""
+        control = self._control
+        context = self._context
+        while not control.is_steady and control.in_progress is None and not context.raft_status.override_changing:
+            can_transfer = control.leader and not context.raft_status.overridden
+            planned = control.next_operation(context.now, _ranked_candidates(context) if can_transfer else [])
+            if planned is None:
+                return
+            self._begin(planned)
+            self.advance_transfers()
+
+    def check_invariants(self) -> None:
+        """Assert that a start is in progress exactly when the control loop expects one."""
+        assert (self._start_phase is not StartPhase.IDLE) == self._is_running(Operation.START)
+
+    def _is_running(self, operation: Operation) -> bool:
+        in_progress = self._control.in_progress
+        return in_progress is not None and in_progress.operation is operation
+
+    def _begin(self, planned: PlannedOperation) -> None:
+        self._context.emit(RecordOperationStartAction(planned))
+        match planned.operation:
+            case Operation.START if self._sync.phase is SyncPhase.FAST_PUSHING:
+                self._start_phase = StartPhase.AWAITING_PUSH
+            case Operation.START:
+                self._request_start(StartPhase.FIRST_REQUEST)
+            case Operation.STOP:
+                self._stop_slot.send(StopSequencerAction())
+            case _:
+                self.transfers.enqueue(TransferRequestedEvent(CONTROL_LOOP_TOKEN, planned.target))
+
+    def _finish(self, ok: bool, *, timed_out: bool = False) -> None:
+        context = self._context
+        in_progress = self._control.in_progress
+        assert in_progress is not None
+        self._start_phase = StartPhase.IDLE
+        self._control.on_operation_finished(context.now, ok, context.random(), timed_out=timed_out)
+        context.emit(RecordOperationEndAction(in_progress, ok))
+
+    # Starting the sequencer
+
+    def _request_start(self, phase: StartPhase) -> None:
+        self._start_phase = phase
+        self._start_slot.send(StartSequencerAction(self._context.raft_status.replicated_state.head_hash))
+
+    def on_start_result(self, event: StartSequencerResultEvent) -> None:
+        """Finish the start, or sync the op-node if the first request found it at another head."""
+        if not self._start_slot.complete(event.request):
+            return
+        error = event.error
+        if error is None or ALREADY_RUNNING in error:
+            self._finish(True)
+            return
+        stale_head = not event.timed_out and any(text in error for text in STALE_HEAD_ERRORS)
+        if stale_head and self._start_phase is StartPhase.FIRST_REQUEST:
+            self._start_phase = StartPhase.AWAITING_SYNC
+            self._sync.sync_now()
+        else:
+            self._finish(False, timed_out=event.timed_out)
+
+    def on_sync_result(self, result: SyncResult) -> None:
+        """Continue a start that is waiting for the op-node to reach the committed head."""
+        match self._start_phase, result:
+            case StartPhase.AWAITING_PUSH, SyncResult.IN_SYNC:
+                self._request_start(StartPhase.FIRST_REQUEST)
+            case StartPhase.AWAITING_SYNC, SyncResult.IN_SYNC:
+                self._request_start(StartPhase.SECOND_REQUEST)
+            case StartPhase.AWAITING_PUSH | StartPhase.AWAITING_SYNC, SyncResult.FAILED:
+                self._finish(False)
+
+    # Stopping the sequencer
+
+    def on_stop_result(self, event: StopSequencerResultEvent, *, op_node_up: bool) -> None:
+        """Finish the stop. A dead op-node counts as stopped."""
+        if not self._stop_slot.complete(event.request):
+            return
+        stopped = event.ok or not op_node_up
+        if self._is_running(Operation.STOP_AND_TRANSFER):
+            self._control.on_active(not stopped)
+            self._finish(True)
+        else:
+            self._finish(stopped)
+
+    def cancel_stop(self) -> None:
+        """Abandon a stop in progress, so that a new leader does not wait for a hung op-node to time out."""
+        if self._is_running(Operation.STOP):
+            self._context.emit(CancelStopSequencerAction())
+            self._stop_slot.abandon()
+            self._finish(False)
+
+    # Transferring leadership
+
+    def advance_transfers(self) -> None:
+        """Start the next queued transfer, and finish the requests that need none."""
+        for token, ok in self.transfers.advance():
+            self._on_transfer_finished(token, ok)
+
+    def on_transfer_result(self, event: TransferResultEvent, *, moved: bool) -> None:
+        """Finish the transfer in flight. `moved` is whether this node no longer leads."""
+        self._on_transfer_finished(self.transfers.complete(event.request), moved)
+
+    def _on_transfer_finished(self, token: int, ok: bool) -> None:
+        if token != CONTROL_LOOP_TOKEN:
+            self._context.emit(CompleteTransferRequestAction(token, ok))
+        elif ok and self._is_running(Operation.STOP_AND_TRANSFER):
+            # Transfer first, then stop: the op-node can no longer commit, so the successor need not wait for it.
+            self._stop_slot.send(StopSequencerAction())
+        else:
+            self._finish(ok)
+
+
+class TransferQueue:
+    """Queue of leadership transfers requested by the control loop or by operators, run one at a time."""
+
+    def __init__(self, context: StepContext) -> None:
+        self._context = context
+        self._requests: list[TransferRequestedEvent] = []
+        self._slot: RequestSlot[TransferLeadershipAction] = RequestSlot(context)
+
+    @property
+    def no_eligible_target(self) -> bool:
+        """Whether all connected voters are known to be paused or unhealthy, so that a transfer needs a target."""
+        ranked = _ranked_candidates(self._context)
+        return bool(ranked) and ranked[0].readiness is Readiness.UNABLE
+
+    def enqueue(self, request: TransferRequestedEvent) -> None:
+        """Add a transfer request to the queue."""
+        self._requests.append(request)
+
+    def advance(self) -> list[tuple[int, bool]]:
+        """Start the next transfer. Return (token, ok) for each request that finished without needing one."""
+        finished: list[tuple[int, bool]] = []
+        while self._requests and not self._slot.in_flight:
+            target = self._requests[0].target
+            not_leader = not self._context.raft_status.is_raft_leader
+            if not_leader or (target is None and self.no_eligible_target):
+                finished.append((self._requests.pop(0).token, not_leader))
+                continue
+            if target is None and (ranked := _ranked_candidates(self._context)):
+                target = ranked[0].node
+            self._slot.send(TransferLeadershipAction(target, TRANSFER_S_MAX))
+        return finished
+
+    def complete(self, request: TransferLeadershipAction) -> int:
+        """Remove the transfer in flight from the queue and return its token."""
+        awaited = self._slot.complete(request)
+        assert awaited, "a transfer is never abandoned"
+        return self._requests.pop(0).token
+
+
+def is_stopped(error: str | None) -> bool:
+    """Return whether the sequencer is stopped, given the error from a stop request (None on success)."""
+    return error is None or NOT_RUNNING in error
+
+
+def _ranked_candidates(context: StepContext) -> list[Candidate]:
+    return context.peers.ranked_candidates(context.now, context.raft_status.voters)
