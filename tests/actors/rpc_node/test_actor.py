@@ -14,8 +14,8 @@ from websockets.asyncio.server import ServerConnection, serve
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
 from flashblocks.actors.rpc_node.actor import RpcNode
+from flashblocks.actors.rpc_node.forwarder import DIRECT_FORWARDS_MAX
 from flashblocks.actors.rpc_node.metrics import COUNTERS
-from flashblocks.actors.rpc_node.sender import DIRECT_FORWARDS_MAX
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.evm import backend
 from flashblocks.execution.pool.pool import LONG_RUNNING_GAS_MIN

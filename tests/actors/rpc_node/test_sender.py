@@ -61,7 +61,7 @@ async def test_ingress_drop_fails_sync_call_and_frees_nonce(sequencer: SingleSeq
     async with following_rpc_node(sequencer, ingress_urls=[ingress.server.url], stale_after_ms=60_000) as node:
         wallet = RpcClient(node.server.url, timeout_s=30)
         raw = data(sequencer.forge.transfer(0, 0))
-        await until(lambda: all(link.connected for link in node._sender._links.values()), "the link is connected")
+        await until(lambda: node._sender._forwarder.is_linked, "the link is connected")
         waiting = asyncio.create_task(wallet.call("eth_sendRawTransactionSync", raw))
         await until(lambda: ingress.received, "the ingress receives the transaction")
         assert await wallet.call("eth_getTransactionCount", ALICE, "pending") == "0x1"
@@ -102,7 +102,7 @@ async def test_rejects_transactions_when_forwarding_is_overloaded(
         monkeypatch.setattr(load_shedding, bound, 0.0)
     async with following_rpc_node(sequencer, ingress_urls=[ingress.server.url]) as node:
         wallet = RpcClient(node.server.url, timeout_s=30)
-        await until(lambda: all(link.connected for link in node._sender._links.values()), "the link is connected")
+        await until(lambda: node._sender._forwarder.is_linked, "the link is connected")
         rejected: list[RpcRejected] = []
 
         async def send(nonce: int) -> None:

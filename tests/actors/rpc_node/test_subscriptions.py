@@ -275,7 +275,7 @@ async def test_sync_send_errors_use_eip_7966_codes(
         await client.call("eth_sendRawTransactionSync", data(gap))
     assert (nonce_gap.value.code, nonce_gap.value.data) == (6, "0x1")
     assert keccak256(gap) not in sequencer.el.client.live.pool
-    monkeypatch.setattr("flashblocks.actors.rpc_node.sender.RECEIPT_WAITERS_MAX", 0)
+    monkeypatch.setattr("flashblocks.actors.rpc_node.inclusion_waiters.RECEIPT_WAITERS_MAX", 0)
     with pytest.raises(RpcRejected, match="was not added to the mempool") as busy:
         await client.call("eth_sendRawTransactionSync", data(sequencer.forge.transfer(0, 1)))
     assert (busy.value.code, busy.value.data) == (5, data(keccak256(sequencer.forge.transfer(0, 1))))
@@ -291,7 +291,7 @@ async def test_early_receipt_request_waits_for_flashblock(node: RpcNode, sequenc
     assert (
         await client.call("eth_getTransactionReceipt", data(bytes(32))) is None
     )  # an unknown transaction returns null without waiting
-    await until(lambda: node._sender._waiter_count == 1, "the receipt request is waiting")
+    await until(lambda: node._sender._waiters.count == 1, "the receipt request is waiting")
     sequencer.publish_flashblock()
     assert (await request)["transactionHash"] == tx_hash
     await client.close()
@@ -303,7 +303,7 @@ async def test_receipt_wait_is_bounded_from_send_time(sequencer: SingleSequencer
         sender = node._sender
         tx_hash = await client.call("eth_sendRawTransaction", data(sequencer.forge.transfer(0, 0)))
         request = asyncio.create_task(client.call("eth_getTransactionReceipt", tx_hash))
-        await until(lambda: sender._waiter_count, "the receipt request is waiting")
+        await until(lambda: sender._waiters.count, "the receipt request is waiting")
         assert await request is None
         # Sent an hour ago, with a one-hour wait: a wait counted from now instead would time the test out.
         transaction, sent_at = node._sent._sent[to_bytes(tx_hash)]
@@ -336,12 +336,12 @@ async def test_disconnect_while_waiting_for_receipt_logs_no_error(
     sequencer.start_block()
     tx_hash = await client.call("eth_sendRawTransaction", data(sequencer.forge.transfer(0, 0)))
     request = asyncio.create_task(client.call("eth_getTransactionReceipt", tx_hash))
-    await until(lambda: node._sender._waiter_count == 1, "the receipt request is waiting")
+    await until(lambda: node._sender._waiters.count == 1, "the receipt request is waiting")
     request.cancel()
     await client.close()
     sequencer.publish_flashblock()
     await until(lambda: (s := node.follower.pending()) and s.index == 1, "pending")
-    await until(lambda: node._sender._waiter_count == 0, "no receipt request is waiting")
+    await until(lambda: node._sender._waiters.count == 0, "no receipt request is waiting")
     await node.server.close()  # waits for its request handlers to finish
     assert [record for record in caplog.records if record.name == "aiohttp.server"] == []
 
@@ -349,7 +349,7 @@ async def test_disconnect_while_waiting_for_receipt_logs_no_error(
 async def test_receipt_waiters_are_bounded_per_client(
     node: RpcNode, sequencer: SingleSequencer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("flashblocks.actors.rpc_node.sender.RECEIPT_WAITERS_PER_CLIENT_MAX", 2)
+    monkeypatch.setattr("flashblocks.actors.rpc_node.inclusion_waiters.RECEIPT_WAITERS_PER_CLIENT_MAX", 2)
     client = RpcClient(node.server.url, timeout_s=10)
     sequencer.start_block()
     tx_hash = await client.call("eth_sendRawTransaction", data(sequencer.forge.transfer(0, 0)))

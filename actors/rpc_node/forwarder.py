@@ -1,0 +1,216 @@
+"""Forwarding of an rpc-node's transactions: to the first ingress that responds, or else to the execution clients."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter, OrderedDict
+from collections.abc import Callable, Sequence
+from functools import partial
+
+from flashblocks.actors.component.tasks import Tasks
+from flashblocks.actors.links.deadlines import Deadlines
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
+from flashblocks.actors.links.jsonrpc.execution_peers import ExecutionPeers
+from flashblocks.actors.links.platform import Platform
+from flashblocks.execution.pool.load_shedding import BUSY_MESSAGE, LoadShedder
+from flashblocks.execution.primitives.transaction import Transaction
+from flashblocks.rpc_node.sent_transactions import SentTransactions
+from flashblocks.tracing.context import transaction_root
+from flashblocks.tracing.logs import Logger
+from flashblocks.wire.hexadecimal import data
+from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED, SERVER_ERROR, RpcError
+from flashblocks.wire.transactions import CODE_ACCEPTED
+
+LINK_RESPONSE_S_MAX = 6.0
+"""Longer than over HTTP: a linked ingress is alive, and falling back to ten clients would slow a loaded machine."""
+DIRECT_FORWARDS_MAX = 32
+"""Concurrent transactions per execution client that bypass an unresponsive ingress.
+
+More would add load when everything is slow, and a merely slow ingress has the transactions anyway.
+"""
+BYPASSED_TRANSACTIONS_MAX = 10_000
+LATENCY_SAMPLE_S = 0.1  # how often forwarding latencies are passed to the load shedder
+
+
+class TransactionForwarder:
+    """Forwards transactions until an ingress or a pool accepts or rejects them.
+
+    Args:
+        ingresses: HTTP clients of the ingresses, in order of preference. Each is used while its link is down.
+        on_dropped: Called with the hash and the reason when an ingress drops a transaction that it had accepted.
+        secret: The JWT secret, with which an ingress trusts the sender addresses that this node has recovered.
+    """
+
+    def __init__(
+        self,
+        ingresses: Sequence[RpcClient],
+        peers: ExecutionPeers,
+        sent: SentTransactions,
+        on_dropped: Callable[[bytes, str], None],
+        secret: bytes | None,
+        log: Logger,
+        platform: Platform,
+    ) -> None:
+        self._ingresses = ingresses
+        self._pools = _DirectForwarder(peers)
+        self._sent = sent
+        self._log = log
+        self._now = platform.monotonic
+        self._links = {
+            url: platform.forwarding_client(
+                url, partial(self._on_link_change, url), secret=secret, on_dropped=on_dropped, is_paced=True
+            )
+            for url in (ingress.url for ingress in ingresses)
+        }
+        self._bypassed = OrderedDict[bytes, Transaction]()  # forwarded to the pools because no ingress responded
+        self._load = _ForwardingLoad(sent)
+        self._tasks = Tasks()
+        self._deadlines = Deadlines()
+
+    @property
+    def is_linked(self) -> bool:
+        """Whether the links to all ingresses are connected."""
+        return all(link.connected for link in self._links.values())
+
+    def start(self) -> None:
+        """Start connecting to the ingresses."""
+        for link in self._links.values():
+            link.start()
+
+    async def close(self) -> None:
+        """Close the links."""
+        await self._tasks.close()
+        await asyncio.gather(*(link.close() for link in self._links.values()))
+
+    async def forward(self, transaction: Transaction, client_ip: str) -> None:
+        """Forward a transaction from the client at `client_ip`, and return once it is accepted.
+
+        Raises:
+            RpcError: If it is rejected, nothing responds, or transactions arrive faster than they are accepted.
+        """
+        started_at = self._now()
+        self._load.admit(started_at, transaction)
+        try:
+            await self._forward_with_failover(transaction, client_ip)
+        finally:
+            self._load.on_completed(started_at, self._now())
+
+    async def _forward_with_failover(self, transaction: Transaction, client_ip: str) -> None:
+        """Try each ingress in turn, then all pools at once. A rejection is final; a missing response is not."""
+        maybe_sent = False
+        for ingress in self._ingresses:
+            try:
+                await self._forward_to_ingress(ingress, transaction, client_ip)
+                return
+            except RpcRejected as rejected:
+                if maybe_sent and "already known" in rejected.message:
+                    return
+                raise RpcError(rejected.code, rejected.message, rejected.data) from None
+            except RpcNoResponse as unknown:
+                maybe_sent = True
+                self._log.warning("ingress did not respond", error=str(unknown))
+        await self._pools.forward(transaction, bypasses_ingress=maybe_sent)
+        if self._links:
+            self._bypassed[transaction.hash] = transaction
+            if len(self._bypassed) > BYPASSED_TRANSACTIONS_MAX:
+                self._bypassed.popitem(last=False)
+
+    async def _forward_to_ingress(self, ingress: RpcClient, transaction: Transaction, client_ip: str) -> None:
+        """Forward over the link, or over HTTP if the link is down. Raise RpcRejected or RpcNoResponse on failure."""
+        link = self._links[ingress.url]
+        if not link.connected:
+            headers = _trace_header(transaction) | ({"X-Forwarded-For": client_ip} if client_ip else {})
+            await ingress.call("eth_sendRawTransaction", data(transaction.raw), headers=headers)
+            return
+        try:
+            response = link.forward([(transaction.raw, transaction.sender, client_ip, True)])
+            (outcome,) = await self._deadlines.wait(response, self._now() + LINK_RESPONSE_S_MAX)
+        except TimeoutError:
+            raise RpcNoResponse(f"{ingress.url}: no response") from None
+        if outcome.code != CODE_ACCEPTED:
+            raise RpcRejected(outcome.code, outcome.message)
+
+    def _on_link_change(self, url: str, up: bool) -> None:
+        """When an ingress reconnects, forward the transactions that bypassed it, so that it tracks them from now on."""
+        if up and self._bypassed:
+            unsealed = [tx for tx_hash, tx in self._bypassed.items() if self._sent.get(tx_hash) is not None]
+            self._bypassed.clear()
+            self._tasks.spawn(self._forward_bypassed(url, unsealed), "forward bypassed transactions")
+
+    async def _forward_bypassed(self, url: str, transactions: Sequence[Transaction]) -> None:
+        for transaction in transactions:
+            try:
+                await self._links[url].forward([(transaction.raw, transaction.sender, "", True)])
+            except RpcNoResponse:
+                self._bypassed[transaction.hash] = transaction
+
+
+class _DirectForwarder:
+    """Forwards a transaction to the pool of every execution client, because any of them may build the next block."""
+
+    def __init__(self, peers: ExecutionPeers) -> None:
+        self._peers = peers
+        self._in_flight = Counter[str]()  # execution client URL → transactions without a response
+
+    async def forward(self, transaction: Transaction, *, bypasses_ingress: bool) -> None:
+        """Return at the first acceptance. Without one, raise RpcError with the first rejection, if there is any."""
+        urls = [url for url in self._peers.urls if not bypasses_ingress or self._in_flight[url] < DIRECT_FORWARDS_MAX]
+        raw = data(transaction.raw)
+        headers = _trace_header(transaction)
+        tasks = [asyncio.create_task(self._forward_to(url, raw, headers)) for url in urls]
+        rejection: RpcRejected | None = None
+        for done in asyncio.as_completed(tasks):
+            error = await done
+            if error is None:
+                return
+            if isinstance(error, RpcRejected):
+                rejection = rejection or error
+        if rejection is not None:
+            raise RpcError(rejection.code, rejection.message, rejection.data)
+        text = "no ingress and no execution client responds"
+        raise RpcError(SERVER_ERROR, f"{text}; the transaction may have been sent" if bypasses_ingress else text)
+
+    async def _forward_to(self, url: str, raw: str, headers: dict[str, str]) -> RpcRejected | RpcNoResponse | None:
+        """Forward to one execution client, and return its error, or None if it accepted the transaction."""
+        self._in_flight[url] += 1
+        try:
+            await self._peers.client(url).call("eth_sendRawTransaction", raw, headers=headers)
+        except RpcRejected as rejected:
+            return None if "already known" in rejected.message else rejected
+        except RpcNoResponse as unknown:
+            return unknown
+        finally:
+            self._in_flight[url] -= 1
+        return None
+
+
+class _ForwardingLoad:
+    """Sheds load by the latency of forwarding. An ingress sheds load too, but sees only its own part of the latency."""
+
+    def __init__(self, sent: SentTransactions) -> None:
+        self._sent = sent
+        self._shedder = LoadShedder()
+        self._in_flight = 0
+        self._sampled_at = 0.0
+        self._latencies_s: list[float] = []  # since `_sampled_at`
+
+    def admit(self, now: float, transaction: Transaction) -> None:
+        """Count a transaction as in flight, or raise RpcError if it must be shed."""
+        if self._shedder.is_shedding(now):
+            sender = transaction.sender
+            if not self._shedder.try_admit(now, sender, transaction.nonce, self._sent.highest_nonce(sender)):
+                raise RpcError(LIMIT_EXCEEDED, BUSY_MESSAGE)
+        self._in_flight += 1
+
+    def on_completed(self, started_at: float, now: float) -> None:
+        """Record the latency of an admitted transaction, whatever its outcome."""
+        self._in_flight -= 1
+        self._latencies_s.append(now - started_at)
+        if started_at >= self._sampled_at + LATENCY_SAMPLE_S:
+            self._sampled_at = started_at
+            self._shedder.record_completed(now, self._latencies_s, self._in_flight)
+            self._latencies_s = []
+
+
+def _trace_header(transaction: Transaction) -> dict[str, str]:
+    return {"traceparent": transaction_root(transaction.hash).traceparent}
