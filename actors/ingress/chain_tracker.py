@@ -66,7 +66,7 @@ class ChainTracker:
         self._log = log
         self._now = platform.monotonic
         self._accounts = AccountCache()
-        self._peers = ExecutionPeers(execution_urls)
+        self._peers = ExecutionPeers(execution_urls, platform.rpc_client, platform.monotonic)
         self._streams = [
             platform.frame_client(url, self._on_frame, on_foreign=self._on_foreign_message, secret=own_secret)
             for url in stream_urls
