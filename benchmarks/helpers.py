@@ -12,7 +12,7 @@ from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction
-from flashblocks.ingress.outbox import BATCH_INTERVAL_S, BATCH_TRANSACTIONS_MAX
+from flashblocks.ingress.target_queues import BATCH_INTERVAL_S, BATCH_TRANSACTIONS_MAX
 
 QUEUED_MAX = 20_000
 

@@ -39,14 +39,13 @@ from flashblocks.execution.pool.load_shedding import LoadShedder
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.ingress import validation
 from flashblocks.ingress.actions import Action, ForwardAction, LookUpReceiptAction, ReplyAction, ReportRemovalAction
-from flashblocks.ingress.outbox import (
-    Outbox,
-)
+from flashblocks.ingress.outbox import Outbox
 from flashblocks.ingress.rejections import Rejection
+from flashblocks.ingress.transaction_table import OutboxLimits
 from flashblocks.tracing import names
 from flashblocks.tracing.logs import Logger
 from flashblocks.tracing.transaction_spans import SendTrace
-from flashblocks.wire import transactions as handover
+from flashblocks.wire import transactions as forwarding
 from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes, to_int
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 from flashblocks.wire.jwt import derive_stream_secret
@@ -66,10 +65,12 @@ class Ingress:
         self._log = log
         self._outbox = Outbox(
             settings.target_urls,
-            transactions_max=settings.transactions_max,
-            per_sender_max=settings.per_sender_max,
-            size_bytes_max=settings.size_bytes_max,
-            size_bytes_per_sender_max=settings.size_bytes_per_sender_max,
+            OutboxLimits(
+                transactions_max=settings.transactions_max,
+                per_sender_max=settings.per_sender_max,
+                size_bytes_max=settings.size_bytes_max,
+                size_bytes_per_sender_max=settings.size_bytes_per_sender_max,
+            ),
             resend_after_s=settings.resend_after_ms / 1000,
             lifetime_s=settings.lifetime_s,
         )
@@ -94,8 +95,8 @@ class Ingress:
         }
         admin = IngressAdmin(self._outbox, tuple(self._targets.values()), self._execute_actions, self._compact_journal)
         self._tasks = Tasks()
-        port = platform.forwarding_endpoint(self._on_forwarded, secret, dropped=self._outbox.drop_reasons)
-        self._drop_notifier = DropNotifier(tuple(self._targets.values()), port.notify_dropped, self._tasks, log)
+        endpoint = platform.forwarding_endpoint(self._on_forwarded, secret, dropped=lambda: self._outbox.drop_reasons)
+        self._drop_notifier = DropNotifier(tuple(self._targets.values()), endpoint.notify_dropped, self._tasks, log)
         self._flush_timer: asyncio.TimerHandle | None = None
         registry = CollectorRegistry()
         self._stages = platform.stages("ingress", settings.name, settings.data_dir, registry)
@@ -128,7 +129,7 @@ class Ingress:
         queued = Gauge(
             "ingress_transactions_held", "Transactions in the outbox that are not yet sealed", registry=registry
         )
-        queued.set_function(lambda: len(self._outbox))
+        queued.set_function(lambda: len(self._outbox.table))
         self.server = platform.rpc_server(
             settings.host,
             settings.port,
@@ -144,7 +145,7 @@ class Ingress:
             },
             name="ingress",
             log=log,
-            links={handover.PATH: port},
+            links={forwarding.PATH: endpoint},
             concurrent_methods=frozenset({"eth_sendRawTransaction"}),
             probes=self._probes,
             registry=registry,
@@ -189,10 +190,10 @@ class Ingress:
             "pid": os.getpid(),
             "health": "ready" if self._probes().ready[0] == 200 else "not ready",
             "number": chain.stream_number if chain.stream_number >= 0 else chain.sealed_number,
-            "held": len(self._outbox),
+            "held": len(self._outbox.table),
             "rewound": chain.rewind_epoch,
             "targets": {
-                url: {"up": target.is_up, "waiting": self._outbox.queue_length(url)}
+                url: {"up": target.is_up, "waiting": self._outbox.queues.length(url)}
                 for url, target in self._targets.items()
             },
         }
@@ -234,7 +235,7 @@ class Ingress:
 
     def _enqueue(self, transaction: Transaction) -> None:
         """Journal and enqueue a transaction. Those that arrive in one event loop iteration are forwarded together."""
-        self._journal_transaction(self._unix_time(), transaction.raw)
+        self._write_journal(lambda journal: journal.add(self._unix_time(), transaction.raw))
         self._execute_actions(self._outbox.enqueue(self._now(), transaction))
 
     async def _chain_id(self) -> str:
@@ -248,11 +249,11 @@ class Ingress:
 
     async def _next_nonce(self, address: str, from_nonce: str) -> str:
         """Return the account's first nonce at or after `from_nonce` that no queued transaction has."""
-        return quantity(self._outbox.next_nonce(to_bytes(address, 20), to_int(from_nonce)))
+        return quantity(self._outbox.table.next_nonce(to_bytes(address, 20), to_int(from_nonce)))
 
     async def _get_transaction(self, tx_hash: str) -> str | None:
         """Return the raw bytes of a queued transaction, or null."""
-        transaction = self._outbox.get(to_bytes(tx_hash, 32))
+        transaction = self.get_queued(to_bytes(tx_hash, 32))
         return None if transaction is None else data(transaction.raw)
 
     async def _status(self) -> dict[str, Any]:
@@ -270,13 +271,14 @@ class Ingress:
 
     def get_queued(self, tx_hash: bytes) -> Transaction | None:
         """Return the transaction if it is in the outbox, else None."""
-        return self._outbox.get(tx_hash)
+        entry = self._outbox.table.get(tx_hash)
+        return None if entry is None else entry.transaction
 
     def on_preconfirmed(self, context: str, number: int, index: int, hashes: Sequence[bytes]) -> None:
         """Mark the transactions of a flashblock as included, and update the load shedder and the traces."""
         at = self._now()
-        waited_s = self._outbox.inclusion_delays_s(at, hashes)
-        self._overload.record_completed(at, waited_s, self._outbox.unincluded_count)
+        waited_s = self._outbox.table.inclusion_delays_s(at, hashes)
+        self._overload.record_completed(at, waited_s, self._outbox.table.unincluded_count)
         self._execute_actions(self._outbox.on_included(number, hashes, waited_s))
         now = time.time()
         self._trace.on_included(context, number, index, hashes, now, now)
@@ -307,18 +309,15 @@ class Ingress:
             except InvalidTransaction as error:  # written by another version; skip it and restore the rest
                 self._log.warning("skipping undecodable journal record", error=str(error))
                 continue
-            if self._outbox.enqueue_rejection(transaction) is None:
-                self._execute_actions(
-                    self._outbox.enqueue_and_flush(arrived_at - clock_offset_s, transaction, replied=True)
-                )
-        if len(self._outbox):
-            self._log.info("transactions restored", count=len(self._outbox))
-
-    def _journal_transaction(self, arrived_at: float, raw: bytes) -> None:
-        """Journal a transaction before replying to its sender. A full disk is not fatal: the pools have a copy."""
-        self._write_journal(lambda journal: journal.add(arrived_at, raw))
+            if self._outbox.validate(transaction) is None:
+                arrived_at_monotonic = arrived_at - clock_offset_s
+                self._execute_actions(self._outbox.enqueue(arrived_at_monotonic, transaction, replied=True))
+                self._execute_actions(self._outbox.flush(arrived_at_monotonic))
+        if len(self._outbox.table):
+            self._log.info("transactions restored", count=len(self._outbox.table))
 
     def _write_journal(self, write: Callable[[OutboxJournal], None]) -> None:
+        """Append to the journal. A full disk is not fatal: the pools have a copy."""
         if self._journal is None:
             return
         try:
@@ -332,11 +331,8 @@ class Ingress:
         clock_offset_s = self._unix_time() - self._now()
         try:
             if self._journal is not None:
-                entries = (
-                    (arrived_at + clock_offset_s, transaction.raw)
-                    for arrived_at, transaction in self._outbox.transactions()
-                )
-                self._journal.compact(entries, self._outbox.drop_reasons())
+                entries = ((entry.arrived_at + clock_offset_s, entry.transaction.raw) for entry in self._outbox.table)
+                self._journal.compact(entries, self._outbox.drop_reasons)
         except OSError as error:
             self._log.error("journal compaction failed", error=str(error))
             return False
@@ -359,7 +355,7 @@ class Ingress:
         self._execute_actions(self._outbox.on_unincludable(tx_hash, Rejection(SERVER_ERROR, rejection)))
 
     async def _look_up_receipt(self, tx_hash: bytes) -> None:
-        transaction = self._outbox.get(tx_hash)
+        transaction = self.get_queued(tx_hash)
         if transaction is None:
             return
         # The transaction is resent, which triggers another lookup.
@@ -389,7 +385,7 @@ class Ingress:
         """Schedule a flush for the earliest due target, so that one waiting for a retry delays no other."""
         loop = asyncio.get_running_loop()
         planned = math.inf if self._flush_timer is None else self._flush_timer.when()
-        due = None if planned <= loop.time() else self._outbox.next_flush_at()
+        due = None if planned <= loop.time() else self._outbox.queues.next_flush_at()
         if due is not None and due < planned:
             if self._flush_timer is not None:
                 self._flush_timer.cancel()
@@ -401,7 +397,7 @@ class Ingress:
 
     async def _forward_batch(self, action: ForwardAction) -> None:
         """Forward one batch to one target, in order, and report the outcome to the outbox."""
-        queued = (self._outbox.get(tx_hash) for tx_hash in action.hashes)
+        queued = (self.get_queued(tx_hash) for tx_hash in action.hashes)
         transactions = [transaction for transaction in queued if transaction is not None]
         if not transactions:
             self._execute_actions(self._outbox.on_response(self._now(), action.target, {}))

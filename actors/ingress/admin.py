@@ -45,14 +45,14 @@ class IngressAdmin(DropMethods):
 
     async def drop_sender_transactions(self, account: str) -> list[str]:
         """Drop an account's transactions and return their hashes: the outbox's by nonce, then those only pools had."""
-        from_outbox = self._drop_from_outbox(self._outbox.hashes_by_nonce(parse_address(account)))
+        from_outbox = self._drop_from_outbox(self._outbox.table.hashes_by_nonce(parse_address(account)))
         responses = await self._call_all_pools("admin_dropSenderTransactions", account)
         from_pools = (tx_hash for response in responses if isinstance(response, list) for tx_hash in response)
         return list(dict.fromkeys([*from_outbox, *from_pools]))
 
     async def clear(self) -> int:
         """Drop all transactions, and return the largest number dropped from the outbox or any one pool."""
-        from_outbox = self._drop_from_outbox([transaction.hash for _, transaction in self._outbox.transactions()])
+        from_outbox = self._drop_from_outbox([entry.transaction.hash for entry in self._outbox.table])
         responses = await self._call_all_pools("admin_clearTxpool")
         return max([len(from_outbox), *(response for response in responses if isinstance(response, int))])
 

@@ -143,10 +143,12 @@ class AdmissionController:
         tx = request.transaction
         now = self._now()
         try:
-            validation.validate_transaction(tx, parameters, account, self._outbox.queued_cost(tx.sender, tx.nonce))
+            validation.validate_transaction(
+                tx, parameters, account, self._outbox.table.queued_cost(tx.sender, tx.nonce)
+            )
         except InvalidTransaction as error:
             return self._reply(request, self._reject_invalid(request.started_at, request.traceparent, error))
-        rejection = self._outbox.enqueue_rejection(tx) or self._throttle(now, tx)
+        rejection = self._outbox.validate(tx) or self._throttle(now, tx)
         if rejection is not None:
             return self._record_and_reply(request, rejection)
         # Reply to an earlier request for it, if it left the outbox before any pool responded.
@@ -161,7 +163,7 @@ class AdmissionController:
         if not _is_within_rate(self._per_sender, sender, tx.raw, now):
             return Rejection(LIMIT_EXCEEDED, "rate limit exceeded: too many transactions from this sender")
         if overload.is_shedding(now) and not overload.try_admit(
-            now, sender, tx.nonce, self._outbox.highest_nonce(sender)
+            now, sender, tx.nonce, self._outbox.table.highest_nonce(sender)
         ):
             return OVERLOADED
         return None

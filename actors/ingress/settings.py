@@ -6,7 +6,7 @@ from msgspec import Meta
 
 from flashblocks.actors.component.options import Group, Host, LogLevel, Name
 from flashblocks.actors.links.jsonrpc.limits import ServerLimits
-from flashblocks.ingress.outbox import SIZE_BYTES_MAX, SIZE_BYTES_PER_SENDER_MAX
+from flashblocks.ingress.transaction_table import DEFAULT_LIMITS
 
 
 class Settings(ServerLimits, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -55,18 +55,22 @@ class Settings(ServerLimits, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         int,
         Meta(description="Maximum total size of transactions being validated or awaiting a pool's response, in bytes"),
     ] = 64 << 20
-    transactions_max: Annotated[int, Meta(description="Maximum number of queued transactions")] = 20_000
-    per_sender_max: Annotated[int, Meta(description="Maximum number of queued transactions per sender")] = 1_024
+    transactions_max: Annotated[int, Meta(description="Maximum number of queued transactions")] = (
+        DEFAULT_LIMITS.transactions_max
+    )
+    per_sender_max: Annotated[int, Meta(description="Maximum number of queued transactions per sender")] = (
+        DEFAULT_LIMITS.per_sender_max
+    )
     size_bytes_max: Annotated[
         int,
         Meta(
             description="Maximum total size of queued transactions, in bytes; at the limit, transactions of the "
             "sender that uses the most are evicted"
         ),
-    ] = SIZE_BYTES_MAX
+    ] = DEFAULT_LIMITS.size_bytes_max
     size_bytes_per_sender_max: Annotated[
         int, Meta(description="Maximum total size of one sender's queued transactions, in bytes")
-    ] = SIZE_BYTES_PER_SENDER_MAX
+    ] = DEFAULT_LIMITS.size_bytes_per_sender_max
     resend_after_ms: Annotated[
         int, Meta(description="Time after which an unincluded transaction is forwarded again, in milliseconds")
     ] = 4_000

@@ -4,7 +4,7 @@ import msgspec
 
 from flashblocks.execution.pool.load_shedding import BUSY_MESSAGE
 from flashblocks.execution.pool.validation import DROPPED_PREFIX
-from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED
+from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED, SERVER_ERROR
 
 ALREADY_KNOWN_TEXTS = ("already known", "alreadyknown", "already imported", "known transaction")
 TRANSIENT_TEXTS = (
@@ -51,6 +51,13 @@ class Rejection(msgspec.Struct, frozen=True):
 
 
 OVERLOADED = Rejection(LIMIT_EXCEEDED, BUSY_MESSAGE)
-POOL_FULL = Rejection(-32000, "txpool is full")
-DROPPED_BY_OPERATOR = Rejection(-32000, "dropped by the operator")
+ALREADY_KNOWN = Rejection(SERVER_ERROR, "already known")
+REPLACEMENT_UNDERPRICED = Rejection(SERVER_ERROR, "replacement transaction underpriced")
+POOL_FULL = Rejection(SERVER_ERROR, "txpool is full")
+DROPPED_BY_OPERATOR = Rejection(SERVER_ERROR, "dropped by the operator")
 """The rejection of a transaction that was removed with an `admin_drop…` method."""
+
+
+def account_limit(detail: str) -> Rejection:
+    """Return the rejection of a transaction whose sender has too much queued."""
+    return Rejection(SERVER_ERROR, f"account limit exceeded: {detail}")

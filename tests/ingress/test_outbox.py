@@ -10,8 +10,10 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.ingress.actions import Action, ForwardAction, LookUpReceiptAction, ReplyAction, ReportRemovalAction
-from flashblocks.ingress.outbox import BATCH_BYTES_MAX, BATCH_TRANSACTIONS_MAX, Outbox
+from flashblocks.ingress.outbox import Outbox
 from flashblocks.ingress.rejections import DROPPED_BY_OPERATOR, Rejection
+from flashblocks.ingress.target_queues import BATCH_BYTES_MAX, BATCH_TRANSACTIONS_MAX
+from flashblocks.ingress.transaction_table import OutboxLimits
 from flashblocks.ingress.validation import decode_with_sender
 
 TARGETS = ("builder-0", "el-0", "el-1")
@@ -37,6 +39,10 @@ def transaction(key: int, nonce: int, tip: int = 1, size_bytes: int = 0) -> Tran
     return decode_with_sender(bytes(signed.raw_transaction))
 
 
+def enqueue_and_flush(outbox: Outbox, now: float, tx: Transaction) -> list[Action]:
+    return outbox.enqueue(now, tx) + outbox.flush(now)
+
+
 def forwarded_batches(actions: list[Action]) -> dict[str, tuple[bytes, ...]]:
     return {action.target: action.hashes for action in actions if isinstance(action, ForwardAction)}
 
@@ -48,10 +54,10 @@ def replies(actions: list[Action]) -> list[ReplyAction]:
 def test_forwards_to_every_target_and_replies_on_first_acceptance() -> None:
     outbox = Outbox(TARGETS, batch_interval_s=0.0)
     tx = transaction(0, 0)
-    assert forwarded_batches(outbox.enqueue_and_flush(0.0, tx)) == dict.fromkeys(TARGETS, (tx.hash,))
+    assert forwarded_batches(enqueue_and_flush(outbox, 0.0, tx)) == dict.fromkeys(TARGETS, (tx.hash,))
     assert replies(outbox.on_response(0.1, "el-0", {tx.hash: None})) == [ReplyAction(tx.hash, None)]
     assert replies(outbox.on_response(0.1, "builder-0", {tx.hash: Rejection(-32000, "nonce too low")})) == []
-    assert len(outbox) == 1
+    assert len(outbox.table) == 1
 
 
 def test_forwards_to_active_builder_first_and_broadcasts_if_not_included() -> None:
@@ -61,11 +67,11 @@ def test_forwards_to_active_builder_first_and_broadcasts_if_not_included() -> No
     for target in TARGETS:
         outbox.on_target_up(0.0, target)
     assert outbox.on_target_building(0.0, "builder-0") == []
-    assert forwarded_batches(outbox.enqueue_and_flush(0.0, preconfirmed)) == {"builder-0": (preconfirmed.hash,)}
+    assert forwarded_batches(enqueue_and_flush(outbox, 0.0, preconfirmed)) == {"builder-0": (preconfirmed.hash,)}
     assert replies(outbox.on_response(0.1, "builder-0", {preconfirmed.hash: None})) == [
         ReplyAction(preconfirmed.hash, None)
     ]
-    outbox.enqueue_and_flush(0.1, left)
+    enqueue_and_flush(outbox, 0.1, left)
     outbox.on_response(0.2, "builder-0", {left.hash: None})
     outbox.on_included(7, [preconfirmed.hash])
     assert forwarded_batches(outbox.tick(1.0)) == {}
@@ -80,9 +86,9 @@ def test_slow_inclusion_delays_broadcast_and_resend() -> None:
         outbox.on_target_up(0.0, target)
     outbox.on_target_building(0.0, "builder-0")
     for tx in (preconfirmed, left):
-        outbox.enqueue_and_flush(0.0, tx)
+        enqueue_and_flush(outbox, 0.0, tx)
         outbox.on_response(0.0, "builder-0", {tx.hash: None})
-    assert outbox.inclusion_delays_s(0.9, [preconfirmed.hash]) == [0.9]
+    assert outbox.table.inclusion_delays_s(0.9, [preconfirmed.hash]) == [0.9]
     outbox.on_included(7, [preconfirmed.hash], [0.9])
     assert forwarded_batches(outbox.tick(2.7)) == {}
     assert forwarded_batches(outbox.tick(2.9)) == {"el-0": (left.hash,), "el-1": (left.hash,)}
@@ -98,7 +104,7 @@ def test_unlinked_target_receives_transactions_immediately() -> None:
     for target in ("builder-0", "el-0"):
         outbox.on_target_up(0.0, target)
     outbox.on_target_building(0.0, "builder-0")
-    assert forwarded_batches(outbox.enqueue_and_flush(0.0, tx)) == {"builder-0": (tx.hash,), "el-1": (tx.hash,)}
+    assert forwarded_batches(enqueue_and_flush(outbox, 0.0, tx)) == {"builder-0": (tx.hash,), "el-1": (tx.hash,)}
 
 
 def test_forwards_to_all_targets_when_builder_is_silent() -> None:
@@ -108,7 +114,7 @@ def test_forwards_to_all_targets_when_builder_is_silent() -> None:
         outbox.on_target_up(0.0, target)
     outbox.on_target_building(0.0, "builder-0")
     outbox.tick(11.0)
-    assert forwarded_batches(outbox.enqueue_and_flush(11.0, tx)) == dict.fromkeys(TARGETS, (tx.hash,))
+    assert forwarded_batches(enqueue_and_flush(outbox, 11.0, tx)) == dict.fromkeys(TARGETS, (tx.hash,))
 
 
 @pytest.mark.parametrize("how", ["builder dies", "builder changes", "builder rejects"])
@@ -118,7 +124,7 @@ def test_broadcasts_immediately_when_builder_fails_or_changes(how: str) -> None:
     for target in TARGETS:
         outbox.on_target_up(0.0, target)
     outbox.on_target_building(0.0, "builder-0")
-    outbox.enqueue_and_flush(0.0, tx)
+    enqueue_and_flush(outbox, 0.0, tx)
     if how == "builder dies":
         assert forwarded_batches(outbox.on_target_down(0.1, "builder-0")) == {"el-0": (tx.hash,), "el-1": (tx.hash,)}
     elif how == "builder changes":
@@ -132,7 +138,7 @@ def test_broadcasts_immediately_when_builder_fails_or_changes(how: str) -> None:
 def test_rejection_by_all_targets_replies_with_first_error() -> None:
     outbox = Outbox(TARGETS, batch_interval_s=0.0)
     tx = transaction(0, 0)
-    outbox.enqueue_and_flush(0.0, tx)
+    enqueue_and_flush(outbox, 0.0, tx)
     first = Rejection(-32000, "insufficient funds")
     other = Rejection(-32000, "other")
     assert outbox.on_response(0.1, "el-1", {tx.hash: first}) == []
@@ -141,13 +147,13 @@ def test_rejection_by_all_targets_replies_with_first_error() -> None:
         ReplyAction(tx.hash, first),
         ReportRemovalAction(tx.hash, "refused"),
     ]
-    assert len(outbox) == 0
+    assert len(outbox.table) == 0
 
 
 def test_unincludable_transaction_is_dropped_with_its_reason() -> None:
     outbox = Outbox(TARGETS, batch_interval_s=0.0, resend_after_s=1.0)
     tx = transaction(0, 0)
-    outbox.enqueue_and_flush(0.0, tx)
+    enqueue_and_flush(outbox, 0.0, tx)
     for target in TARGETS:
         outbox.on_response(0.1, target, {tx.hash: None})
     assert forwarded_batches(outbox.tick(1.0)) == dict.fromkeys(TARGETS, (tx.hash,))
@@ -155,14 +161,14 @@ def test_unincludable_transaction_is_dropped_with_its_reason() -> None:
     assert outbox.on_response(1.1, "builder-0", {tx.hash: detail}) == [
         ReportRemovalAction(tx.hash, "refused", detail.message)
     ]
-    assert outbox.enqueue_rejection(tx) == detail
-    assert outbox.drop_reasons() == {tx.hash: detail.message}
+    assert outbox.validate(tx) == detail
+    assert outbox.drop_reasons == {tx.hash: detail.message}
 
 
 def test_already_known_counts_as_accepted() -> None:
     outbox = Outbox(TARGETS, batch_interval_s=0.0)
     tx = transaction(0, 0)
-    outbox.enqueue_and_flush(0.0, tx)
+    enqueue_and_flush(outbox, 0.0, tx)
     results = {tx.hash: Rejection(-32000, "already known")}
     assert replies(outbox.on_response(0.1, "el-0", results)) == [ReplyAction(tx.hash, None)]
 
@@ -171,8 +177,8 @@ def test_batch_without_response_is_resent_in_order() -> None:
     outbox = Outbox(TARGETS, batch_interval_s=0.0)
     one = transaction(0, 0)
     two = transaction(0, 1)
-    outbox.enqueue_and_flush(0.0, one)
-    outbox.enqueue_and_flush(0.0, two)
+    enqueue_and_flush(outbox, 0.0, one)
+    enqueue_and_flush(outbox, 0.0, two)
     assert "el-0" not in forwarded_batches(outbox.on_no_response(0.1, "el-0"))
     assert forwarded_batches(outbox.tick(0.35)) == {"el-0": (one.hash, two.hash)}
 
@@ -181,11 +187,11 @@ def test_restarted_target_receives_all_transactions_immediately() -> None:
     outbox = Outbox(TARGETS, batch_interval_s=0.0)
     one, two, three = (transaction(0, nonce) for nonce in range(3))
     for tx in (one, two):
-        outbox.enqueue_and_flush(0.0, tx)
+        enqueue_and_flush(outbox, 0.0, tx)
         for target in TARGETS:
             outbox.on_response(0.0, target, {tx.hash: None})
     outbox.on_included(7, [one.hash])
-    outbox.enqueue_and_flush(0.5, three)
+    enqueue_and_flush(outbox, 0.5, three)
     outbox.on_no_response(0.6, "builder-0")
     assert forwarded_batches(outbox.on_target_up(0.61, "builder-0")) == {"builder-0": (two.hash, three.hash)}
 
@@ -193,7 +199,7 @@ def test_restarted_target_receives_all_transactions_immediately() -> None:
 def test_unincluded_transaction_is_resent_then_expires() -> None:
     outbox = Outbox(TARGETS, batch_interval_s=0.0, resend_after_s=4.0, lifetime_s=10.0)
     tx = transaction(0, 0)
-    outbox.enqueue_and_flush(0.0, tx)
+    enqueue_and_flush(outbox, 0.0, tx)
     for target in TARGETS:
         outbox.on_response(0.0, target, {tx.hash: None})
     assert outbox.tick(3.9) == []
@@ -205,7 +211,7 @@ def test_unincluded_transaction_is_resent_then_expires() -> None:
 
 def outbox_with_accepted(tx: Transaction) -> Outbox:
     outbox = Outbox(TARGETS, batch_interval_s=0.0)
-    outbox.enqueue_and_flush(0.0, tx)
+    enqueue_and_flush(outbox, 0.0, tx)
     for target in TARGETS:
         outbox.on_response(0.0, target, {tx.hash: None})
     outbox.tick(4.0)
@@ -223,10 +229,10 @@ def test_used_nonce_triggers_receipt_lookup_before_removal(number: int | None, r
     assert reject_at_all_targets(outbox, tx, "nonce too low: next nonce 1, tx nonce 0") == [
         LookUpReceiptAction(tx.hash)
     ]
-    assert outbox.next_nonce(tx.sender, 0) == 1
+    assert outbox.table.next_nonce(tx.sender, 0) == 1
     detail = "another transaction has used its nonce, 0" if number is None else ""
     assert outbox.on_receipt_lookup(tx.hash, number) == [ReportRemovalAction(tx.hash, reason, detail)]  # type: ignore[arg-type]
-    assert outbox.next_nonce(tx.sender, 0) == 0
+    assert outbox.table.next_nonce(tx.sender, 0) == 0
     assert outbox.on_receipt_lookup(tx.hash, number) == []
 
 
@@ -238,8 +244,8 @@ def test_accepted_transaction_survives_transient_but_not_permanent_rejection() -
     assert reject_at_all_targets(outbox, tx, "exceeds block gas limit") == [
         ReportRemovalAction(tx.hash, "refused", "exceeds block gas limit")
     ]
-    outbox.enqueue_and_flush(9.0, tx)
-    assert outbox.drop_reasons() == {}, "resending clears the drop reason"
+    enqueue_and_flush(outbox, 9.0, tx)
+    assert outbox.drop_reasons == {}, "resending clears the drop reason"
 
 
 def test_replaced_transaction_is_restored_when_replacement_is_rejected() -> None:
@@ -247,7 +253,7 @@ def test_replaced_transaction_is_restored_when_replacement_is_rejected() -> None
     new = transaction(0, 0, tip=2 * 10**9)
     outbox = outbox_with_accepted(old)
     reject_at_all_targets(outbox, old, "already known")  # complete the in-flight batch
-    assert not [each for each in outbox.enqueue_and_flush(5.0, new) if isinstance(each, ReportRemovalAction)], (
+    assert not [each for each in enqueue_and_flush(outbox, 5.0, new) if isinstance(each, ReportRemovalAction)], (
         "no pool has accepted the replacement yet"
     )
     assert [
@@ -257,8 +263,8 @@ def test_replaced_transaction_is_restored_when_replacement_is_rejected() -> None
         ReportRemovalAction(new.hash, "refused"),
     ]
     outbox.check()
-    assert outbox.hashes_by_nonce(old.sender) == [old.hash]
-    assert outbox.drop_reasons() == {}
+    assert outbox.table.hashes_by_nonce(old.sender) == [old.hash]
+    assert outbox.drop_reasons == {}
 
 
 def test_sealed_transaction_is_removed_and_unsealed_preconfirmation_is_resent() -> None:
@@ -266,7 +272,7 @@ def test_sealed_transaction_is_removed_and_unsealed_preconfirmation_is_resent() 
     one = transaction(0, 0)
     two = transaction(1, 0)
     for tx in (one, two):
-        outbox.enqueue_and_flush(0.0, tx)
+        enqueue_and_flush(outbox, 0.0, tx)
     for target in TARGETS:
         outbox.on_response(0.0, target, {one.hash: None})
         outbox.on_response(0.0, target, {two.hash: None})
@@ -280,16 +286,16 @@ def test_sealed_transaction_is_removed_and_unsealed_preconfirmation_is_resent() 
 def test_reply_timeout_without_responses_accepts_transaction() -> None:
     outbox = Outbox(TARGETS, batch_interval_s=0.0)
     tx = transaction(0, 0)
-    outbox.enqueue_and_flush(0.0, tx)
+    enqueue_and_flush(outbox, 0.0, tx)
     assert outbox.on_reply_timeout(tx.hash) == [ReplyAction(tx.hash, None)]
-    assert len(outbox) == 1
+    assert len(outbox.table) == 1
     assert outbox.on_reply_timeout(tx.hash) == []
 
 
 def test_reply_timeout_with_only_rejections_rejects_transaction() -> None:
     outbox = Outbox(TARGETS, batch_interval_s=0.0)
     tx = transaction(0, 0)
-    outbox.enqueue_and_flush(0.0, tx)
+    enqueue_and_flush(outbox, 0.0, tx)
     rejection = Rejection(-32000, "exceeds block gas limit")
     outbox.on_response(0.1, "el-0", {tx.hash: rejection})
     assert outbox.on_reply_timeout(tx.hash) == [
@@ -299,11 +305,11 @@ def test_reply_timeout_with_only_rejections_rejects_transaction() -> None:
 
 
 def test_batch_size_is_bounded_and_one_batch_is_in_flight() -> None:
-    outbox = Outbox(("only",), batch_interval_s=0.0, per_sender_max=1_000)
-    first = outbox.enqueue_and_flush(0.0, transaction(0, 0))
+    outbox = Outbox(("only",), OutboxLimits(per_sender_max=1_000), batch_interval_s=0.0)
+    first = enqueue_and_flush(outbox, 0.0, transaction(0, 0))
     assert forwarded_batches(first) == {"only": (transaction(0, 0).hash,)}
     for nonce in range(1, BATCH_TRANSACTIONS_MAX + 31):
-        assert outbox.enqueue_and_flush(0.0, transaction(0, nonce)) == []
+        assert enqueue_and_flush(outbox, 0.0, transaction(0, nonce)) == []
     batch = forwarded_batches(outbox.on_response(0.1, "only", {transaction(0, 0).hash: None}))["only"]
     assert batch == tuple(transaction(0, nonce).hash for nonce in range(1, BATCH_TRANSACTIONS_MAX + 1))
 
@@ -311,55 +317,53 @@ def test_batch_size_is_bounded_and_one_batch_is_in_flight() -> None:
 def test_batch_interval_grows_batches_under_load() -> None:
     outbox = Outbox(("only",), batch_interval_s=0.02)
     first, *more = (transaction(0, nonce) for nonce in range(4))
-    assert forwarded_batches(outbox.enqueue_and_flush(0.0, first)) == {"only": (first.hash,)}
+    assert forwarded_batches(enqueue_and_flush(outbox, 0.0, first)) == {"only": (first.hash,)}
     assert outbox.on_response(0.005, "only", {first.hash: None}) == [ReplyAction(first.hash, None)]
     for tx in more:
-        assert outbox.enqueue_and_flush(0.01, tx) == []
-    assert outbox.next_flush_at() == 0.02
+        assert enqueue_and_flush(outbox, 0.01, tx) == []
+    assert outbox.queues.next_flush_at() == 0.02
     assert outbox.flush(0.019) == []
     assert forwarded_batches(outbox.flush(0.02)) == {"only": tuple(tx.hash for tx in more)}
-    assert outbox.next_flush_at() is None
+    assert outbox.queues.next_flush_at() is None
 
 
 def test_replacement_rules_and_capacity_limits() -> None:
-    outbox = Outbox(TARGETS, batch_interval_s=0.0, per_sender_max=2, transactions_max=3)
+    outbox = Outbox(TARGETS, OutboxLimits(per_sender_max=2, transactions_max=3), batch_interval_s=0.0)
     cheap = transaction(0, 0, tip=1)
     expensive = transaction(0, 0, tip=2 * 10**9)
-    outbox.enqueue_and_flush(0.0, cheap)
-    assert outbox.enqueue_rejection(cheap) == Rejection(-32000, "already known")
-    assert outbox.enqueue_rejection(transaction(0, 0, tip=2)) == Rejection(
-        -32000, "replacement transaction underpriced"
-    )
-    assert outbox.enqueue_rejection(expensive) is None
-    outbox.enqueue_and_flush(0.1, expensive)
+    enqueue_and_flush(outbox, 0.0, cheap)
+    assert outbox.validate(cheap) == Rejection(-32000, "already known")
+    assert outbox.validate(transaction(0, 0, tip=2)) == Rejection(-32000, "replacement transaction underpriced")
+    assert outbox.validate(expensive) is None
+    enqueue_and_flush(outbox, 0.1, expensive)
     assert outbox.on_reply_timeout(expensive.hash) == [
         ReplyAction(expensive.hash, None),
         ReportRemovalAction(cheap.hash, "replaced", f"replaced by 0x{expensive.hash.hex()}"),
     ]
-    outbox.enqueue_and_flush(0.1, transaction(0, 1))
-    limited = outbox.enqueue_rejection(transaction(0, 2))
+    enqueue_and_flush(outbox, 0.1, transaction(0, 1))
+    limited = outbox.validate(transaction(0, 2))
     assert limited is not None and limited.message.startswith("account limit exceeded")
-    outbox.enqueue_and_flush(0.1, transaction(1, 0))
-    assert outbox.enqueue_rejection(transaction(2, 0)) == Rejection(-32000, "txpool is full")
-    assert outbox.next_nonce(expensive.sender, 0) == 2
-    assert outbox.queued_cost(expensive.sender, 1) == 21_000 * expensive.max_fee_per_gas + 5
+    enqueue_and_flush(outbox, 0.1, transaction(1, 0))
+    assert outbox.validate(transaction(2, 0)) == Rejection(-32000, "txpool is full")
+    assert outbox.table.next_nonce(expensive.sender, 0) == 2
+    assert outbox.table.queued_cost(expensive.sender, 1) == 21_000 * expensive.max_fee_per_gas + 5
 
 
 def test_operator_drop_stops_forwarding_and_replies_to_waiting_sender() -> None:
     outbox = Outbox(TARGETS, batch_interval_s=0.0)
     replied, waiting, preconfirmed = (transaction(0, nonce) for nonce in range(3))
     for each in (replied, waiting, preconfirmed):
-        outbox.enqueue_and_flush(0.0, each)
+        enqueue_and_flush(outbox, 0.0, each)
     outbox.on_response(0.1, "el-0", {replied.hash: None})
     outbox.on_included(1, (preconfirmed.hash,))
-    assert outbox.hashes_by_nonce(waiting.sender) == [replied.hash, waiting.hash, preconfirmed.hash]
+    assert outbox.table.hashes_by_nonce(waiting.sender) == [replied.hash, waiting.hash, preconfirmed.hash]
     assert outbox.drop((replied.hash, waiting.hash, preconfirmed.hash, b"unknown")) == [
         ReportRemovalAction(replied.hash, "dropped", DROPPED_BY_OPERATOR.message),
         ReplyAction(waiting.hash, DROPPED_BY_OPERATOR),
         ReportRemovalAction(waiting.hash, "dropped", DROPPED_BY_OPERATOR.message),
     ]
     outbox.check()
-    assert outbox.next_nonce(waiting.sender, 0) == 0
+    assert outbox.table.next_nonce(waiting.sender, 0) == 0
     assert forwarded_batches(outbox.on_no_response(5.0, "el-1")) == {}
     assert forwarded_batches(outbox.on_target_up(5.0, "builder-0")) == {}
     assert forwarded_batches(outbox.on_sealed(6.0, 1, ())) == {"el-1": (preconfirmed.hash,)}, (
@@ -368,23 +372,23 @@ def test_operator_drop_stops_forwarding_and_replies_to_waiting_sender() -> None:
 
 
 def test_byte_limits_apply_and_heaviest_sender_is_evicted() -> None:
-    outbox = Outbox(TARGETS, size_bytes_max=10_000, size_bytes_per_sender_max=8_000, batch_interval_s=0.0)
+    outbox = Outbox(TARGETS, OutboxLimits(size_bytes_max=10_000, size_bytes_per_sender_max=8_000), batch_interval_s=0.0)
     flood = [transaction(0, 5 + nonce, size_bytes=1_800) for nonce in range(4)]
     for each in flood:
-        assert outbox.enqueue_rejection(each) is None
-        outbox.enqueue_and_flush(0.0, each)
-    rejection = outbox.enqueue_rejection(transaction(0, 10, size_bytes=1_800))
+        assert outbox.validate(each) is None
+        enqueue_and_flush(outbox, 0.0, each)
+    rejection = outbox.validate(transaction(0, 10, size_bytes=1_800))
     assert rejection is not None and rejection.message.startswith("account limit exceeded: 9")
-    assert outbox.enqueue_rejection(transaction(0, 5, tip=2 * 10**9, size_bytes=1_800)) is None, (
+    assert outbox.validate(transaction(0, 5, tip=2 * 10**9, size_bytes=1_800)) is None, (
         "a replacement frees the old transaction's bytes"
     )
     outbox.on_response(0.1, "el-0", {flood[0].hash: None})
     outbox.on_response(0.1, "el-0", {each.hash: None for each in flood})
-    outbox.enqueue_and_flush(0.2, transaction(1, 0, size_bytes=1_800))
-    assert outbox.enqueue_rejection(transaction(2, 0, size_bytes=2_000)) == Rejection(-32000, "txpool is full")
+    enqueue_and_flush(outbox, 0.2, transaction(1, 0, size_bytes=1_800))
+    assert outbox.validate(transaction(2, 0, size_bytes=2_000)) == Rejection(-32000, "txpool is full")
     honest = transaction(2, 0, size_bytes=700)
-    assert outbox.enqueue_rejection(honest) is None
-    actions = outbox.enqueue_and_flush(0.3, honest)
+    assert outbox.validate(honest) is None
+    actions = enqueue_and_flush(outbox, 0.3, honest)
     evicted = [each.hash for each in actions if isinstance(each, ReportRemovalAction) and each.reason == "crowded out"]
     assert evicted == [flood[-1].hash], "evicting the highest nonce leaves no gap"
     assert replies(actions) == [], "the evicted transaction's sender already has a reply"
@@ -395,7 +399,7 @@ def test_batch_bytes_are_bounded() -> None:
     outbox = Outbox(TARGETS, batch_interval_s=0.0)
     large = [transaction(0, nonce, size_bytes=BATCH_BYTES_MAX // 9) for nonce in range(12)]
     for each in large:
-        outbox.enqueue_and_flush(0.0, each)
+        enqueue_and_flush(outbox, 0.0, each)
     for target in TARGETS:
         assert forwarded_batches(outbox.on_response(0.1, target, {large[0].hash: None})) == {
             target: tuple(each.hash for each in large[1:9])
@@ -410,7 +414,7 @@ class OutboxMachine(RuleBasedStateMachine):
 
     def __init__(self) -> None:
         super().__init__()
-        self.outbox = Outbox(TARGETS, per_sender_max=6, transactions_max=8)
+        self.outbox = Outbox(TARGETS, OutboxLimits(per_sender_max=6, transactions_max=8))
         self.now = 0.0
         self.pools: dict[str, set[bytes]] = {target: set() for target in TARGETS}
         self.in_flight: dict[str, tuple[bytes, ...]] = {}
@@ -425,8 +429,8 @@ class OutboxMachine(RuleBasedStateMachine):
     @rule(key=st.integers(0, 2), nonce=st.integers(0, 5), tip=st.sampled_from([1, 2 * 10**9]))
     def enqueue(self, key: int, nonce: int, tip: int) -> None:
         tx = transaction(key, nonce, tip)
-        if self.outbox.enqueue_rejection(tx) is None:
-            self.execute_actions(self.outbox.enqueue_and_flush(self.now, tx))
+        if self.outbox.validate(tx) is None:
+            self.execute_actions(enqueue_and_flush(self.outbox, self.now, tx))
 
     @precondition(lambda self: self.in_flight)
     @rule(data=st.data(), lost=st.booleans())
@@ -455,7 +459,7 @@ class OutboxMachine(RuleBasedStateMachine):
 
     @rule(data=st.data(), preconfirmed=st.booleans(), sealed=st.booleans())
     def produce_block(self, data: st.DataObject, preconfirmed: bool, sealed: bool) -> None:
-        known = sorted(self.outbox._entries)
+        known = sorted(entry.transaction.hash for entry in self.outbox.table)
         chosen = data.draw(st.sets(st.sampled_from(known))) if known else set()
         if preconfirmed:
             self.execute_actions(self.outbox.on_included(self.block, chosen))
@@ -465,13 +469,10 @@ class OutboxMachine(RuleBasedStateMachine):
 
     @rule(data=st.data())
     def operator_drops(self, data: st.DataObject) -> None:
-        known = sorted(self.outbox._entries)
+        known = sorted(entry.transaction.hash for entry in self.outbox.table)
         chosen = data.draw(st.sets(st.sampled_from(known))) if known else set()
         self.execute_actions(self.outbox.drop(chosen))
-        assert all(
-            self.outbox._entries[tx_hash].included_in is not None
-            for tx_hash in chosen & set(known) & set(self.outbox._entries)
-        )
+        assert all(entry.included_in is not None for entry in self.outbox.table if entry.transaction.hash in chosen)
 
     @rule(seconds=st.sampled_from([0.05, 0.3, 4.5]))
     def wait(self, seconds: float) -> None:
@@ -490,9 +491,9 @@ class OutboxMachine(RuleBasedStateMachine):
                 hashes = self.in_flight.pop(target)
                 self.pools[target].update(hashes)
                 self.execute_actions(self.outbox.on_response(self.now, target, dict.fromkeys(hashes)))
-        for tx_hash, entry in self.outbox._entries.items():
+        for entry in self.outbox.table:
             if entry.included_in is None:
-                assert all(tx_hash in pool for pool in self.pools.values())
+                assert all(entry.transaction.hash in pool for pool in self.pools.values())
 
 
 OutboxMachine.TestCase.settings = settings(max_examples=60, stateful_step_count=30, deadline=None)
@@ -505,7 +506,7 @@ def test_rewind_resends_transactions_unless_outbox_is_cleared() -> None:
         kept = transaction(0, 0)
         rewound = transaction(0, 1)
         for tx in (kept, rewound):
-            outbox.enqueue_and_flush(0.0, tx)
+            enqueue_and_flush(outbox, 0.0, tx)
         for target in (*TARGETS, *TARGETS):  # two rounds, one per batch
             outbox.on_response(0.1, target, {kept.hash: None, rewound.hash: None})
         outbox.on_included(7, [kept.hash])
@@ -513,4 +514,4 @@ def test_rewind_resends_transactions_unless_outbox_is_cleared() -> None:
         actions = outbox.on_rewind(0.2, 7, clear=clear)
         outbox.check()
         assert (rewound.hash in {each for sent in forwarded_batches(actions).values() for each in sent}) is not clear
-        assert len(outbox) == (0 if clear else 2)
+        assert len(outbox.table) == (0 if clear else 2)

@@ -103,7 +103,7 @@ async def test_active_builder_receives_transaction_first(
     builder.forwarding.notify_building()
     if linked:
         await until(
-            lambda: not ingress._outbox._router.immediate_targets([other.server.url]),
+            lambda: not ingress._outbox.router.immediate_targets([other.server.url]),
             "the ingress knows the active builder",
         )
     tx_hash = to_bytes(await wallet.call("eth_sendRawTransaction", signed_transfer_hex()))
@@ -332,8 +332,8 @@ async def test_claimed_sender_is_trusted_only_with_jwt_secret(
     await until(lambda: link.connected, "the rpc-node link is connected")
     signer, claimed = (account.address for account in TEST_ACCOUNTS[:2])
     await asyncio.wait_for(link.forward([(to_bytes(signed_transfer_hex()), claimed, "", True)]), 20)
-    assert ingress._outbox.next_nonce(claimed if believed else signer, 0) == 1
-    assert ingress._outbox.next_nonce(signer if believed else claimed, 0) == 0
+    assert ingress._outbox.table.next_nonce(claimed if believed else signer, 0) == 1
+    assert ingress._outbox.table.next_nonce(signer if believed else claimed, 0) == 0
     await link.close()
     running.cancel()
     await asyncio.gather(running, return_exceptions=True)

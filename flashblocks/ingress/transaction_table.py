@@ -1,0 +1,211 @@
+"""The outbox's transactions, indexed by hash, by sender and by preconfirming block, and the limits on their number.
+
+The table is bounded in transactions and bytes. When it is full, the sender that uses the most loses a transaction.
+"""
+
+from collections import OrderedDict
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
+
+import msgspec
+
+from flashblocks.execution.primitives.transaction import Transaction
+from flashblocks.ingress.actions import PoolResult
+from flashblocks.ingress.rejections import ALREADY_KNOWN, POOL_FULL, REPLACEMENT_UNDERPRICED, Rejection, account_limit
+from flashblocks.ingress.sender_usage import UsageTracker
+from flashblocks.ingress.validation import can_replace, max_cost_wei
+
+
+class OutboxLimits(msgspec.Struct, frozen=True, kw_only=True):
+    """The outbox's capacity, in total and per sender."""
+
+    transactions_max: int = 20_000
+    per_sender_max: int = 1_024
+    size_bytes_max: int = 64 << 20
+    size_bytes_per_sender_max: int = 2 << 20
+
+
+DEFAULT_LIMITS = OutboxLimits()
+
+
+@dataclass(slots=True)
+class OutboxEntry:
+    """A queued transaction and its progress."""
+
+    transaction: Transaction
+    arrived_at: float
+    forwarded_at: float  # when it was last queued for all targets
+    replied: bool  # whether its sender has been told that it is accepted
+    replaces: Transaction | None = None  # restored if this transaction is rejected
+    included_in: int | None = None  # the block whose flashblock includes it; only the table changes this
+    pool_results: dict[str, PoolResult] = field(default_factory=dict)  # by target
+
+    def rejections(self) -> list[Rejection]:
+        """Return the rejections among the targets' latest results."""
+        return [result for result in self.pool_results.values() if result is not None]
+
+
+class TransactionTable:
+    """The entries of the outbox. Iteration is in order of arrival."""
+
+    def __init__(self, limits: OutboxLimits) -> None:
+        self._limits = limits
+        self._entries: OrderedDict[bytes, OutboxEntry] = OrderedDict()
+        self._by_sender: dict[bytes, dict[int, OutboxEntry]] = {}  # sender → nonce → entry
+        self._included: dict[int, set[bytes]] = {}  # block number → hashes
+        self._usage = UsageTracker(limits.size_bytes_max // limits.transactions_max)
+        self._size_bytes = 0
+
+    # Lookups
+
+    def __len__(self) -> int:
+        return len(self._entries)
+
+    def __iter__(self) -> Iterator[OutboxEntry]:
+        return iter(self._entries.values())
+
+    def __getitem__(self, tx_hash: bytes) -> OutboxEntry:
+        return self._entries[tx_hash]
+
+    def get(self, tx_hash: bytes) -> OutboxEntry | None:
+        """Return the transaction's entry, or None."""
+        return self._entries.get(tx_hash)
+
+    def get_unincluded(self, tx_hash: bytes) -> OutboxEntry | None:
+        """Return the transaction's entry, or None if it has none or a flashblock includes it."""
+        entry = self._entries.get(tx_hash)
+        return entry if entry is not None and entry.included_in is None else None
+
+    def get_by_nonce(self, sender: bytes, nonce: int) -> OutboxEntry | None:
+        """Return the entry of the sender's transaction with this nonce, or None."""
+        return self._by_sender.get(sender, {}).get(nonce)
+
+    def hashes_by_nonce(self, sender: bytes) -> list[bytes]:
+        """Return the hashes of one sender's transactions, ordered by nonce."""
+        queue = self._by_sender.get(sender, {})
+        return [queue[nonce].transaction.hash for nonce in sorted(queue)]
+
+    def next_nonce(self, sender: bytes, from_nonce: int) -> int:
+        """Return the sender's first nonce at or after `from_nonce` that no transaction in the table has."""
+        queue = self._by_sender.get(sender, {})
+        while from_nonce in queue:
+            from_nonce += 1
+        return from_nonce
+
+    def highest_nonce(self, sender: bytes) -> int | None:
+        """Return the sender's highest nonce in the table, or None if it has no transaction there."""
+        return max(self._by_sender.get(sender, ()), default=None)
+
+    def queued_cost(self, sender: bytes, nonce: int) -> int:
+        """Return the maximum cost in wei of the sender's unincluded transactions, except the one with `nonce`."""
+        replaced = self.get_by_nonce(sender, nonce)
+        left_out = 0 if replaced is None or replaced.included_in is not None else max_cost_wei(replaced.transaction)
+        return self._usage.get(sender).cost_wei - left_out
+
+    # Adding and removing
+
+    def validate(self, transaction: Transaction) -> Rejection | None:
+        """Return why the replacement rules or the limits forbid adding the transaction, or None if they allow it."""
+        if transaction.hash in self._entries:
+            return ALREADY_KNOWN
+        queue = self._by_sender.get(transaction.sender, {})
+        replaced = queue.get(transaction.nonce)
+        size_bytes = self._usage.get(transaction.sender).size_bytes + len(transaction.raw)
+        if replaced is not None:
+            if replaced.included_in is not None or not can_replace(transaction, replaced.transaction):
+                return REPLACEMENT_UNDERPRICED
+            size_bytes -= len(replaced.transaction.raw)
+        elif len(queue) >= self._limits.per_sender_max:
+            return account_limit(f"{len(queue)} transactions of this sender are queued, the maximum")
+        if size_bytes > (size_bytes_max := self._limits.size_bytes_per_sender_max):
+            return account_limit(f"{size_bytes} bytes queued for this sender, limit {size_bytes_max}")
+        if replaced is None and self._is_full_for(transaction) and not self._usage.should_evict_for(transaction):
+            return POOL_FULL
+        return None
+
+    def eviction_candidate(self, transaction: Transaction) -> OutboxEntry | None:
+        """Return the entry to evict before adding `transaction`: the heaviest sender's last unincluded one; or None."""
+        if not self._is_full_for(transaction) or not self._usage.should_evict_for(transaction):
+            return None
+        sender = self._usage.heaviest_sender()
+        assert sender is not None
+        queue = self._by_sender[sender]
+        return queue[max(nonce for nonce, entry in queue.items() if entry.included_in is None)]
+
+    def add(self, entry: OutboxEntry) -> None:
+        """Add an unincluded entry whose nonce is free."""
+        transaction = entry.transaction
+        self._entries[transaction.hash] = entry
+        self._by_sender.setdefault(transaction.sender, {})[transaction.nonce] = entry
+        self._size_bytes += len(transaction.raw)
+        self._usage.add(transaction)
+
+    def remove(self, entry: OutboxEntry) -> None:
+        """Remove an entry of this table."""
+        transaction = entry.transaction
+        del self._entries[transaction.hash]
+        queue = self._by_sender[transaction.sender]
+        del queue[transaction.nonce]
+        if not queue:
+            del self._by_sender[transaction.sender]
+        self._size_bytes -= len(transaction.raw)
+        self._release(entry)
+
+    # Inclusion
+
+    @property
+    def unincluded_count(self) -> int:
+        """The number of transactions that no flashblock has included yet."""
+        return len(self._entries) - sum(map(len, self._included.values()))
+
+    def inclusion_delays_s(self, now: float, hashes: Iterable[bytes]) -> list[float]:
+        """Return the seconds since arrival for each of these transactions that no earlier flashblock included."""
+        return [now - entry.arrived_at for entry in map(self.get_unincluded, hashes) if entry is not None]
+
+    def preconfirming_blocks(self) -> list[int]:
+        """Return the numbers of the blocks whose flashblocks include transactions of this table."""
+        return list(self._included)
+
+    def preconfirmed_in(self, number: int) -> list[OutboxEntry]:
+        """Return the entries that the flashblocks of block `number` include, ordered by hash."""
+        return [self._entries[tx_hash] for tx_hash in sorted(self._included.get(number, ()))]
+
+    def set_included_in(self, entry: OutboxEntry, number: int | None) -> None:
+        """Record the block whose flashblock includes the entry, or with None that no block does any more."""
+        self._release(entry)
+        entry.included_in = number
+        if number is None:
+            self._usage.add(entry.transaction)
+        else:
+            self._included.setdefault(number, set()).add(entry.transaction.hash)
+
+    def check(self) -> None:
+        """Assert the invariants."""
+        assert len(self._entries) <= self._limits.transactions_max
+        assert self._size_bytes == sum(len(entry.transaction.raw) for entry in self)
+        assert sum(map(len, self._by_sender.values())) == len(self._entries)
+        for sender, queue in self._by_sender.items():
+            assert queue
+            for nonce, entry in queue.items():
+                assert self._entries[entry.transaction.hash] is entry
+                assert (entry.transaction.sender, entry.transaction.nonce) == (sender, nonce)
+            unincluded = [entry.transaction for entry in queue.values() if entry.included_in is None]
+            assert self._usage.get(sender).cost_wei == sum(map(max_cost_wei, unincluded))
+            assert self._usage.get(sender).size_bytes == sum(len(transaction.raw) for transaction in unincluded)
+        assert self._usage.senders() <= self._by_sender.keys()
+        for number, hashes in self._included.items():
+            assert all(self._entries[tx_hash].included_in == number for tx_hash in hashes)
+
+    def _release(self, entry: OutboxEntry) -> None:
+        """Stop counting the entry: in its sender's usage if it is unincluded, otherwise in its block."""
+        if entry.included_in is None:
+            self._usage.remove(entry.transaction)
+            return
+        hashes = self._included[entry.included_in]
+        hashes.remove(entry.transaction.hash)
+        if not hashes:
+            del self._included[entry.included_in]
+
+    def _is_full_for(self, transaction: Transaction) -> bool:
+        size_bytes = self._size_bytes + len(transaction.raw)
+        return len(self._entries) >= self._limits.transactions_max or size_bytes > self._limits.size_bytes_max
