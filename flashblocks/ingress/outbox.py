@@ -34,7 +34,7 @@ LIFETIME_S = 600.0
 DROPPED_REMEMBERED_MAX = 4_096
 PRUNE_AFTER_BLOCKS = 320
 """Blocks after which a preconfirmed transaction is pruned if its seal was not seen; about a minute of 200 ms blocks."""
-EVICTED_DETAIL = "others needed the room: its sender has most that waits"
+EVICTED_DETAIL = "evicted: the queue is full, and this sender uses the largest share of it"
 
 
 class Outbox:
@@ -196,7 +196,7 @@ class Outbox:
             return []
         if number is not None:
             return [self._remove(entry, "included")]
-        return [self._remove(entry, "refused", f"another transaction has used its nonce, {entry.transaction.nonce}")]
+        return [self._remove(entry, "refused", f"another transaction has used nonce {entry.transaction.nonce}")]
 
     # Timers
 
@@ -211,7 +211,7 @@ class Outbox:
         resend_until = now - self._resend_after_s - self.router.extra_delay_s
         for entry in list(takewhile(lambda each: each.arrived_at <= old, self.table)):
             if entry.arrived_at <= now - self._lifetime_s:
-                actions.append(self._remove(entry, "expired", f"no block took it within {self._lifetime_s:.0f} s"))
+                actions.append(self._remove(entry, "expired", f"not included within {self._lifetime_s:.0f} s"))
             elif entry.included_in is None and entry.forwarded_at <= resend_until:
                 entry.forwarded_at = now
                 self._queue_for(entry, self.queues.targets)

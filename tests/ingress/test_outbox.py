@@ -206,7 +206,7 @@ def test_unincluded_transaction_is_resent_then_expires() -> None:
     assert forwarded_batches(outbox.tick(4.0)) == dict.fromkeys(TARGETS, (tx.hash,))
     for target in TARGETS:
         outbox.on_response(4.0, target, {tx.hash: Rejection(-32000, "already known")})
-    assert outbox.tick(10.0) == [ReportRemovalAction(tx.hash, "expired", "no block took it within 10 s")]
+    assert outbox.tick(10.0) == [ReportRemovalAction(tx.hash, "expired", "not included within 10 s")]
 
 
 def outbox_with_accepted(tx: Transaction) -> Outbox:
@@ -230,7 +230,7 @@ def test_used_nonce_triggers_receipt_lookup_before_removal(number: int | None, r
         LookUpReceiptAction(tx.hash)
     ]
     assert outbox.table.next_nonce(tx.sender, 0) == 1
-    detail = "another transaction has used its nonce, 0" if number is None else ""
+    detail = "another transaction has used nonce 0" if number is None else ""
     assert outbox.on_receipt_lookup(tx.hash, number) == [ReportRemovalAction(tx.hash, reason, detail)]  # type: ignore[arg-type]
     assert outbox.table.next_nonce(tx.sender, 0) == 0
     assert outbox.on_receipt_lookup(tx.hash, number) == []
