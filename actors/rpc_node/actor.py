@@ -40,6 +40,7 @@ from flashblocks.actors.rpc_node.deposit_injector import DepositInjector, no_pre
 from flashblocks.actors.rpc_node.development import RpcDevelopment
 from flashblocks.actors.rpc_node.follower import PreconfFollower
 from flashblocks.actors.rpc_node.keys import RpcKeys, unlocked_accounts
+from flashblocks.actors.rpc_node.local_chain import LocalChain
 from flashblocks.actors.rpc_node.rewind import RpcRewind
 from flashblocks.actors.rpc_node.sender import RpcSender
 from flashblocks.actors.rpc_node.simulate import RpcSimulation
@@ -181,10 +182,10 @@ class RpcNode:
         genesis = load_genesis(read_genesis(settings.genesis_path))
         self._sent = SentTransactions()
         secret = read_jwt_secret(settings.jwt_secret_path)
+        data_dir = Path(settings.data_dir) if settings.data_dir else None
+        self._local = LocalChain(genesis, data_dir, log, archive=settings.archive, known_transaction=self._sent.get)
         self.follower = PreconfFollower(
-            genesis,
-            data_dir=Path(settings.data_dir) if settings.data_dir else None,
-            archive=settings.archive,
+            self._local,
             stream_urls=settings.stream_urls,
             execution_urls=settings.execution_urls,
             stale_after_s=self._stale_after_ms / 1000,
@@ -192,7 +193,6 @@ class RpcNode:
             registry=self._registry,
             log=log,
             trace=PendingTrace(self._stages, sends),
-            known_transaction=self._sent.get,
             own_secret=derive_stream_secret(secret),
             platform=platform,
         )
@@ -200,7 +200,8 @@ class RpcNode:
         self._background = CallExecutor(trusted_proxies=self._trusted_proxies, platform=platform)
         self._per_ip = RateLimiter(settings.per_ip_rate, settings.per_ip_burst)
         follower = self.follower
-        past = None if follower.past is None else HistoricalStateReader(follower.chain, follower.past, self._background)
+        archive = self._local.historical_states
+        past = None if archive is None else HistoricalStateReader(follower.chain, archive, self._background)
         self._reader = open_reader(settings.genesis_path)
         forked = ForkStateLoader(self._reader)
         view = PreconfView(follower, past, forked.with_fork_state, self._trusted_proxies)
@@ -298,6 +299,7 @@ class RpcNode:
     async def run(self) -> None:
         """Follow the chain until cancelled."""
         async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._local.warm_up(self._platform))
             tasks.create_task(self.follower.run())
             tasks.create_task(collect_between_blocks(lambda: self.follower.chain.head.number, self._platform))
 
@@ -312,6 +314,7 @@ class RpcNode:
         if self._reader is not None:
             await self._reader.close()
         await self.follower.close()
+        self._local.close()
         await asyncio.to_thread(self._stages.close)
 
     def status(self) -> dict[str, Any]:

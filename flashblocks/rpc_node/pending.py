@@ -97,6 +97,53 @@ class PreconfirmedBlock:
         return same or tuple(self.transactions[begin:end]) == arrival.transactions
 
 
+class EpochFence:
+    """Tracks the newest leader epoch, to tell the flashblocks of a deposed leader from committed ones."""
+
+    def __init__(self) -> None:
+        self.epoch = 0
+        self._first_number = 0  # the lowest block that the newest epoch is known to have worked on
+
+    def observe(self, epoch: int, number: int) -> None:
+        """Record that the leader of `epoch` worked on block `number`."""
+        if epoch > self.epoch:
+            self.reset(epoch, number)
+        elif epoch == self.epoch:
+            self._first_number = min(self._first_number, number)
+
+    def is_superseded(self, arrival: FlashblockEvent) -> bool:
+        """Return whether a newer leader has worked on this flashblock's block or a lower one."""
+        return arrival.epoch < self.epoch and arrival.number >= self._first_number
+
+    def reset(self, epoch: int, number: int) -> None:
+        """Make `epoch` the newest one, starting at block `number`."""
+        self.epoch = epoch
+        self._first_number = number
+
+
+Requests = tuple[RequestResendAction | BackfillAction, ...]
+
+
+class RequestPacer:
+    """Holds back the requests for missing data during a grace period, then repeats them at an interval."""
+
+    def __init__(self) -> None:
+        self.wanted: Requests = ()
+        self._wanted_since = 0.0
+        self._requested_at = float("-inf")
+
+    def due(self, now: float, wanted: Requests) -> Requests:
+        """Record what is missing now, and return the requests if it is time to send them."""
+        if wanted != self.wanted:
+            self.wanted = wanted
+            self._wanted_since = now
+            self._requested_at = float("-inf")
+        if now - self._wanted_since < GAP_GRACE_S or now - self._requested_at < REQUEST_RETRY_S:
+            return ()
+        self._requested_at = now
+        return wanted
+
+
 class PendingStateMachine:
     """Tracks the head, the open block on top of it, and the buffered flashblocks that cannot be executed yet.
 
@@ -113,7 +160,6 @@ class PendingStateMachine:
         agreeing_clients: int = 2,
     ) -> None:
         self.head = head
-        self.epoch = 0
         self.open_block: PreconfirmedBlock | None = None
         self.last_appended_at: float | None = None
         self.confirmed = head
@@ -121,15 +167,13 @@ class PendingStateMachine:
         self._stale_after_s = stale_after_s
         self._max_unconfirmed_blocks = max_unconfirmed_blocks
         self._agreeing_clients = agreeing_clients
-        self._epoch_first_number = 0
+        self._fence = EpochFence()
         self._executing: FlashblockEvent | None = None
         self._buffer = ReorderBuffer()
         self._preconfirmed: dict[int, PreconfirmedBlock] = {}
         self._canonical: dict[int, bytes] = {head.number: head.hash}
         self._unfillable: tuple[int, int] | None = None
-        self._missing: object = None
-        self._missing_since = 0.0
-        self._requested_at = float("-inf")
+        self._pacer = RequestPacer()
         self._polled_at = float("-inf")
         self._disputes: dict[tuple[int, bytes], set[str]] = {}
         self._rewind_epoch = 0
@@ -175,7 +219,7 @@ class PendingStateMachine:
         else:
             # The executor lost the block's state (after a restart, for example): invalidate the block and request all
             # of it again.
-            actions += self._invalidate(block, sealed_hash=None, sealed_transactions=())
+            actions += self._invalidate(block)
             self.open_block = None
         return actions + self._step(now)
 
@@ -200,7 +244,7 @@ class PendingStateMachine:
             if self.open_block.number == block.number:
                 actions += self._compare_with_sealed(self.open_block, block, reorg=False)
             else:
-                actions += self._invalidate(self.open_block, sealed_hash=None, sealed_transactions=())
+                actions += self._invalidate(self.open_block)
             self.open_block = None
         self._set_head(BlockRef(block.number, block.hash))
         self._confirm(self.head)
@@ -248,14 +292,13 @@ class PendingStateMachine:
             return []
         self._rewind_epoch = rewind.epoch
         if rewind.epoch > self.epoch:
-            self.epoch = rewind.epoch
-            self._epoch_first_number = rewind.number + 1
+            self._fence.reset(rewind.epoch, rewind.number + 1)
         self._buffer.discard_older_epochs(rewind.epoch)
         target = BlockRef(rewind.number, rewind.block_hash)
         actions = list[Action]()
         if self.open_block is not None and self.open_block.number > rewind.number:
             self._rewound_hashes[self.open_block.block_hash] = None  # an execution client may have sealed it
-            actions += self._invalidate(self.open_block, sealed_hash=None, sealed_transactions=())
+            actions += self._invalidate(self.open_block)
             self.open_block = None
         if self.head.number <= rewind.number:
             return actions + self._step(now)
@@ -267,7 +310,7 @@ class PendingStateMachine:
                 self._rewound_hashes[self._canonical[number]] = None
             preconfirmed = self._preconfirmed.pop(number, None)
             if preconfirmed is not None:
-                actions += self._invalidate(preconfirmed, sealed_hash=None, sealed_transactions=(), reorg=True)
+                actions += self._invalidate(preconfirmed, reorg=True)
         if first_rewound_hash is not None:
             self._rewound_hashes[first_rewound_hash] = None
         for oldest in list(self._rewound_hashes)[:-MAX_REWOUND_HASHES]:
@@ -296,9 +339,14 @@ class PendingStateMachine:
     # Queries
 
     @property
+    def epoch(self) -> int:
+        """The newest leader epoch seen, or 0 if the stream carries none."""
+        return self._fence.epoch
+
+    @property
     def has_gap(self) -> bool:
         """Whether a buffered flashblock waits for missing data, which is requested after a short grace period."""
-        return self._missing is not None
+        return bool(self._pacer.wanted)
 
     def view(self, now: float) -> PendingView:
         """Return what `pending` refers to now. Without an open block that is `latest`, with the reason."""
@@ -365,10 +413,7 @@ class PendingStateMachine:
             if not done:
                 break
             actions += done
-        if self._executing is None:
-            actions += self._request_missing(now)
-        else:
-            self._missing = None
+        actions += self._pacer.due(now, self._find_missing() if self._executing is None else ())
         return actions
 
     def _advance(self) -> list[Action]:
@@ -383,7 +428,7 @@ class PendingStateMachine:
         other = self._buffer.get(block.number, 0)
         if other is not None and other.payload_id != block.first.payload_id and other.parent_hash == self.head.hash:
             self.open_block = PreconfirmedBlock(other)
-            return [*self._invalidate(block, sealed_hash=None, sealed_transactions=()), *self._execute(other)]
+            return [*self._invalidate(block), *self._execute(other)]
         following = self._buffer.get(block.number, block.next_index)
         if following is not None and following.payload_id == block.first.payload_id and not block.failed:
             return self._execute(following)
@@ -403,25 +448,11 @@ class PendingStateMachine:
         self._set_head(sealed)
         return [SealAction(sealed, block.first.payload_id, block.next_index - 1)]
 
-    def _request_missing(self, now: float) -> list[Action]:
-        missing = self._find_missing()
-        if missing is None:
-            self._missing = None
-            return []
-        if missing != self._missing:
-            self._missing = missing
-            self._missing_since = now
-            self._requested_at = float("-inf")
-        if now - self._missing_since < GAP_GRACE_S or now - self._requested_at < REQUEST_RETRY_S:
-            return []
-        self._requested_at = now
-        return list(missing)
-
-    def _find_missing(self) -> tuple[RequestResendAction | BackfillAction, ...] | None:
-        """Return the requests for the data that the lowest buffered flashblock depends on, or None."""
+    def _find_missing(self) -> Requests:
+        """Return the requests for the data that the lowest buffered flashblock depends on."""
         numbers = self._buffer.numbers()
         if not numbers:
-            return None
+            return ()
         lowest = numbers[0]
         highest = numbers[-1]
         wanted: list[RequestResendAction | BackfillAction] = []
@@ -438,25 +469,20 @@ class PendingStateMachine:
             wanted.append(BackfillAction(self.head.number + 1, highest - 1, self._buffer.parent_hash(highest)))
         elif self._buffer.parent_hash(lowest) != self.head.hash:
             wanted.append(BackfillAction(self.head.number, self.head.number, self._buffer.parent_hash(lowest)))
-        return tuple(wanted) or None
+        return tuple(wanted)
 
     # Helpers
 
     def _drop_reason(self, arrival: FlashblockEvent, now: float) -> str | None:
         """Return the reason to drop this flashblock, or None to keep it. Also updates the current epoch."""
-        if arrival.epoch > self.epoch:
-            self.epoch = arrival.epoch
-            self._epoch_first_number = arrival.number
-        elif arrival.epoch == self.epoch:
-            self._epoch_first_number = min(self._epoch_first_number, arrival.number)
-        elif arrival.number >= self._epoch_first_number and not self._buffer.is_continued_by_newer_epoch(arrival):
+        self._fence.observe(arrival.epoch, arrival.number)
+        if self._fence.is_superseded(arrival) and not self._buffer.is_continued_by_newer_epoch(arrival):
             age = self.stream_age_s(now)
             if age is not None and age < EPOCH_RESET_S:
                 return STALE_EPOCH
             # The epoch counter restarted because the Raft log was wiped. Following it is safe: this node executes every
             # flashblock itself.
-            self.epoch = arrival.epoch
-            self._epoch_first_number = arrival.number
+            self._fence.reset(arrival.epoch, arrival.number)
         executing = self._executing
         if executing is not None and (executing.digest, executing.index) == (arrival.digest, arrival.index):
             return DUPLICATE
@@ -509,7 +535,7 @@ class PendingStateMachine:
         if preconfirmed is not None and number == replacement.number:
             return self._compare_with_sealed(preconfirmed, replacement, reorg=True)
         if preconfirmed is not None:
-            return self._invalidate(preconfirmed, sealed_hash=None, sealed_transactions=(), reorg=True)
+            return self._invalidate(preconfirmed, reorg=True)
         if old_hash is None:
             return []
         sealed_hash = replacement.hash if number == replacement.number else None
@@ -522,18 +548,14 @@ class PendingStateMachine:
         kept = tuple(preconfirmed.transactions) == sealed.transactions[: len(preconfirmed.transactions)]
         if kept and not reorg:
             return []
-        return self._invalidate(
-            preconfirmed, sealed_hash=sealed.hash, sealed_transactions=sealed.transactions, reorg=reorg
-        )
+        return self._invalidate(preconfirmed, sealed, reorg=reorg)
 
     def _invalidate(
-        self,
-        preconfirmed: PreconfirmedBlock,
-        *,
-        sealed_hash: bytes | None,
-        sealed_transactions: tuple[bytes, ...],
-        reorg: bool = False,
+        self, preconfirmed: PreconfirmedBlock, sealed: CanonicalBlockEvent | None = None, *, reorg: bool = False
     ) -> list[Action]:
+        """Forget a preconfirmed block and report what was lost. `sealed` is its replacement, if that is known."""
+        sealed_hash = None if sealed is None else sealed.hash
+        sealed_transactions = () if sealed is None else sealed.transactions
         self._preconfirmed.pop(preconfirmed.number, None)
         if preconfirmed.next_index == 0:
             return []

@@ -1,0 +1,174 @@
+"""What the rpc-node reads from execution clients: their heads, sealed blocks and flashblock execution results."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+from flashblocks.actors.component.tasks import Tasks
+from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
+from flashblocks.actors.links.jsonrpc.execution_peers import (
+    EXECUTION_RESULT_METHOD,
+    BatchResponse,
+    ExecutionPeers,
+    call_batch,
+)
+from flashblocks.actors.rpc_node.local_chain import LocalChain
+from flashblocks.execution.chain.execution_result import EMPTY_RESULT, ExecutionResult
+from flashblocks.execution.errors import ExecutionError
+from flashblocks.execution.primitives.header import Block
+from flashblocks.rpc_node.actions import BackfillAction
+from flashblocks.rpc_node.events import BlockRef, CanonicalBlockEvent
+from flashblocks.tracing.logs import Logger
+from flashblocks.wire.flashblock import Flashblock
+from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes, to_int
+
+CONFIRMING_CLIENTS = 2
+BACKFILL_BATCH_BLOCKS = 8
+BACKFILL_RESPONSE_S_MAX = 15.0  # full blocks are megabytes, and a busy client is slow
+BACKFILL_TRIES_MAX = 4
+FORK_DEPTH_BLOCKS_MAX = 64
+EXECUTION_RESULT_S_MAX = 0.1  # executing the flashblock locally takes about as long
+
+
+class ClientHeads(NamedTuple):
+    """The blocks that one execution client labels `latest`, `safe` and `finalized`."""
+
+    url: str
+    latest: BlockRef
+    safe: BlockRef | None
+    finalized: BlockRef | None
+
+
+class ClientSync:
+    """Polls the execution clients' heads and imports their blocks into the local chain.
+
+    Args:
+        on_heads: Called with each response to a poll.
+        on_imported: Called for each imported block, oldest first.
+    """
+
+    def __init__(
+        self,
+        peers: ExecutionPeers,
+        local: LocalChain,
+        on_heads: Callable[[ClientHeads], None],
+        on_imported: Callable[[CanonicalBlockEvent], None],
+        tasks: Tasks,
+        log: Logger,
+    ) -> None:
+        self._peers = peers
+        self._local = local
+        self._on_heads = on_heads
+        self._on_imported = on_imported
+        self._tasks = tasks
+        self._log = log
+        self._backfill_task: asyncio.Task[None] | None = None
+
+    # Heads
+
+    async def poll_heads(self) -> None:
+        """Poll the heads of the next few clients in rotation, so that no single one is trusted."""
+        await asyncio.gather(*(self._poll_client(url) for url in self._peers.round_robin()[:CONFIRMING_CLIENTS]))
+
+    async def _poll_client(self, url: str) -> None:
+        calls = [("eth_getBlockByNumber", (tag, False)) for tag in ("latest", "safe", "finalized")]
+        try:
+            latest, safe, finalized = map(_parse_block_ref, await call_batch(self._peers.client(url), calls))
+        except (RpcNoResponse, RpcRejected):
+            latest = None
+        if latest is None:
+            self._peers.deprioritize(url)
+        else:
+            self._on_heads(ClientHeads(url, latest, safe, finalized))
+
+    # Execution results
+
+    async def fetch_execution_result(self, flashblock: Flashblock) -> ExecutionResult:
+        """Fetch the validator's execution result for a flashblock with a long transaction, to avoid re-executing it."""
+        if not self._local.is_long_running(flashblock):
+            return EMPTY_RESULT
+        position = data(flashblock.payload_id), flashblock.index
+        raw = await self._peers.query_all(EXECUTION_RESULT_METHOD, *position, timeout_s=EXECUTION_RESULT_S_MAX)
+        try:
+            return EMPTY_RESULT if raw is None else ExecutionResult.from_bytes(to_bytes(raw))
+        except (ExecutionError, WireError) as error:
+            self._log.warning("shared execution result is malformed", error=str(error))
+            return EMPTY_RESULT
+
+    # Backfill
+
+    def start_backfill(self, request: BackfillAction) -> None:
+        """Start importing a block range, unless a backfill is still running."""
+        if self._backfill_task is None or self._backfill_task.done():
+            self._backfill_task = self._tasks.spawn(self._backfill(request), "backfill")
+
+    async def _backfill(self, request: BackfillAction) -> None:
+        """Try the execution clients in turn until one has the block range, and import it, oldest first."""
+        for url in self._peers.round_robin()[:BACKFILL_TRIES_MAX]:
+            try:
+                if await self._fetch_from(url, request):
+                    return
+            except (RpcNoResponse, RpcRejected):
+                self._peers.deprioritize(url)
+            except (WireError, ExecutionError) as error:
+                self._log.warning("backfill returned invalid data", url=url, error=str(error))
+                self._peers.deprioritize(url)
+
+    async def _fetch_from(self, url: str, request: BackfillAction) -> bool:
+        """Fetch and import the range from one execution client, and return whether that succeeded."""
+        client = self._peers.client(url)
+        last = request.last
+        if last is None:
+            last = to_int(await client.call("eth_blockNumber"))
+            if last < request.first:
+                return False
+        for start in range(request.first, last + 1, BACKFILL_BATCH_BLOCKS):
+            numbers = range(start, min(start + BACKFILL_BATCH_BLOCKS, last + 1))
+            calls = [("debug_getRawBlock", (quantity(number),)) for number in numbers]
+            responses = await call_batch(client, calls, BACKFILL_RESPONSE_S_MAX)
+            for number, response in zip(numbers, responses, strict=True):
+                if response is None or response[1] is not None or not isinstance(response[0], str):
+                    return False
+                block = Block.from_rlp(to_bytes(response[0]))
+                if number == request.last and request.tip_hash not in (None, block.hash):
+                    return False
+                if not await self._import_with_ancestors(url, block):
+                    return False
+        return True
+
+    async def _import_with_ancestors(self, url: str, block: Block) -> bool:
+        """Import a block, preceded by its missing ancestors if it is on another branch.
+
+        Return whether that succeeded.
+        """
+        branch = [block]
+        while not await self._local.can_build_on(branch[-1].header.parent_hash):
+            if len(branch) >= FORK_DEPTH_BLOCKS_MAX:
+                return False
+            parent_hash = branch[-1].header.parent_hash
+            raw = await self._peers.client(url).call("debug_getRawBlock", "0x" + parent_hash.hex())
+            parent = Block.from_rlp(to_bytes(raw))
+            if parent.hash != parent_hash:
+                return False
+            branch.append(parent)
+        for each in reversed(branch):
+            imported = await self._local.import_block(each)
+            if imported.status != "VALID":
+                self._log.warning("fetched block is invalid", block=each.header.number, error=imported.error, url=url)
+                return False
+            known = self._local.chain.block(each.hash)
+            assert known is not None
+            hashes = tuple(transaction.hash for transaction in known.transactions)
+            self._on_imported(CanonicalBlockEvent(known.number, each.hash, each.header.parent_hash, hashes))
+        return True
+
+
+def _parse_block_ref(response: BatchResponse | None) -> BlockRef | None:
+    """Return the block in an `eth_getBlockByNumber` response, or None if it has none."""
+    block: Any = response[0] if response is not None else None
+    try:
+        return BlockRef(to_int(block["number"]), to_bytes(block["hash"], 32))
+    except (WireError, TypeError, KeyError):
+        return None

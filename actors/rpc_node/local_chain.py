@@ -1,0 +1,171 @@
+"""The rpc-node's own copy of the chain, and the thread that executes transactions and modifies it."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import TypeVar
+
+from flashblocks.actors.execution.chain_loader import Genesis, open_chain
+from flashblocks.actors.execution.warm_up import load_interpreter_when_idle, warm_up
+from flashblocks.actors.links.platform import Platform
+from flashblocks.execution.chain.chain import HeadChange, ImportResult
+from flashblocks.execution.chain.execution_result import ExecutionResult
+from flashblocks.execution.chain.follower import PayloadFollower, ValidationResult, run_to_completion
+from flashblocks.execution.errors import InvalidTransaction
+from flashblocks.execution.pool.pool import LONG_RUNNING_GAS_MIN
+from flashblocks.execution.primitives.header import Block
+from flashblocks.execution.primitives.transaction import Transaction, decode_transaction
+from flashblocks.rpc_node.events import BlockRef, FlashblockEvent
+from flashblocks.rpc_node.pending_snapshot import PendingSnapshot
+from flashblocks.tracing.logs import Logger
+from flashblocks.wire.flashblock import Flashblock
+
+T = TypeVar("T")
+
+CACHED_TRANSACTIONS_MAX = 50_000  # high, because clients query this node for receipts and logs of older blocks
+MAINTENANCE_SLICES_PER_BLOCK = 4  # each takes a few milliseconds, for state snapshots and the index
+
+
+class LocalChain:
+    """Executes flashblocks, imports blocks and moves the head, all in one thread, so the event loop stays responsive.
+
+    The event loop may read `chain` at any time. It sees a new head slightly before `set_head` returns.
+
+    Args:
+        data_dir: None keeps the chain in memory only.
+        archive: Whether the state after every block can be rebuilt.
+        known_transaction: Returns an already decoded transaction by hash, which saves recovering its sender.
+    """
+
+    def __init__(
+        self,
+        genesis: Genesis,
+        data_dir: Path | None,
+        log: Logger,
+        *,
+        archive: bool,
+        known_transaction: Callable[[bytes], Transaction | None],
+    ) -> None:
+        self._persistence, self.chain = open_chain(genesis, data_dir, log, archive=archive)
+        self.chain.decoded_transactions_max = CACHED_TRANSACTIONS_MAX
+        self.historical_states = None if self._persistence is None else self._persistence.historical_states
+        self._known_transaction = known_transaction
+        self._payloads = PayloadFollower(self.chain, hashes_optional=True)
+        self._safe = BlockRef(-1, self.chain.safe_hash)
+        self._finalized = BlockRef(-1, self.chain.finalized_hash)
+        self._evm_thread = ThreadPoolExecutor(1, thread_name_prefix="evm")
+
+    async def warm_up(self, platform: Platform) -> None:
+        """Load the EVM now, and the interpreter for traces once the process is idle."""
+        await self._run_in_evm_thread(lambda: warm_up(self.chain, platform))
+        await load_interpreter_when_idle(platform)
+
+    def close(self) -> None:
+        """Release the EVM thread and the chain's files. Idempotent."""
+        self._evm_thread.shutdown(wait=True, cancel_futures=True)
+        if self._persistence is not None:
+            self._persistence.close()
+            self._persistence = None
+
+    # Flashblocks
+
+    def is_long_running(self, flashblock: Flashblock) -> bool:
+        """Return whether the flashblock has a transaction that may take long to execute."""
+        return self._payloads.max_transaction_gas(flashblock) >= LONG_RUNNING_GAS_MIN
+
+    async def execute(
+        self, arrival: FlashblockEvent, shared_result: ExecutionResult, before: PendingSnapshot | None
+    ) -> tuple[ValidationResult, PendingSnapshot | None]:
+        """Execute a flashblock, and return the result and the open block after it.
+
+        There is no snapshot if the flashblock is not valid, or if it is an entire block.
+
+        Args:
+            shared_result: An execution client's result for this flashblock, or `EMPTY_RESULT`.
+            before: The previous snapshot, of any block.
+        """
+        flashblock = arrival.flashblock
+        assert flashblock is not None
+        known = [self._known_transaction(tx_hash) for tx_hash in arrival.transactions]
+
+        def work() -> tuple[ValidationResult, PendingSnapshot | None]:
+            decoded = _decode_transactions(flashblock.diff.transactions, known)
+            result = run_to_completion(
+                self._payloads.apply_steps(
+                    flashblock, committed=arrival.epoch > 0, decoded=decoded, shared_result=shared_result
+                )
+            )
+            followed = self._payloads.followed_block(flashblock.payload_id)
+            if result.status not in ("VALID", "DUPLICATE") or followed is None or arrival.is_single_flashblock:
+                return result, None
+            return result, PendingSnapshot(followed, flashblock.index, before)
+
+        return await self._run_in_evm_thread(work)
+
+    # Blocks
+
+    async def can_build_on(self, block_hash: bytes) -> bool:
+        """Return whether the state after this block is available, so that its child can be imported."""
+        return await self._run_in_evm_thread(
+            lambda: self.chain.state(block_hash) is not None or self._payloads.insert_into_chain(block_hash)
+        )
+
+    async def import_block(self, block: Block) -> ImportResult:
+        """Execute and store a sealed block, without moving the head."""
+        return await self._run_in_evm_thread(lambda: self._payloads.import_block(block))
+
+    async def set_head(self, block_hash: bytes) -> HeadChange:
+        """Make an executed or imported block the head, store the safe and finalized labels, and run maintenance."""
+
+        def work() -> HeadChange:
+            self._payloads.insert_into_chain(block_hash)
+            self._restore_archived_state(block_hash)
+            change = self.chain.set_head(block_hash, self._safe.hash, self._finalized.hash)
+            self._payloads.prune_below(self.chain.head.number)
+            for _ in range(MAINTENANCE_SLICES_PER_BLOCK):
+                if self._persistence is None or not self._persistence.maintain(self.chain):
+                    break
+            return change
+
+        return await self._run_in_evm_thread(work)
+
+    def _restore_archived_state(self, block_hash: bytes) -> None:
+        """Rebuild a pruned block's state from the archive, so that an archive node can rewind to any block."""
+        known = self.chain.block(block_hash)
+        if known is not None and self.chain.state(block_hash) is None and self.historical_states is not None:
+            self.chain.restore_state(known, run_to_completion(self.historical_states.rebuild_steps(self.chain, known)))
+
+    async def _run_in_evm_thread(self, work: Callable[[], T]) -> T:
+        return await asyncio.get_running_loop().run_in_executor(self._evm_thread, work)
+
+    # The safe and finalized labels, which take effect with the next `set_head`
+
+    def advance_labels(self, safe: BlockRef | None, finalized: BlockRef | None) -> bool:
+        """Adopt a client's labels unless they are older or not canonical, and return whether either changed."""
+        before = (self._safe, self._finalized)
+        self._safe = self._newer_label(self._safe, safe)
+        self._finalized = self._newer_label(self._finalized, finalized)
+        return (self._safe, self._finalized) != before
+
+    def rewind_labels(self, target: BlockRef) -> None:
+        """Move the labels back to `target` if they are above it."""
+        if self._safe.number >= target.number:
+            self._safe = target
+        if self._finalized.number >= target.number:
+            self._finalized = target
+
+    def _newer_label(self, old: BlockRef, new: BlockRef | None) -> BlockRef:
+        if new is None or new.number < old.number or self.chain.canonical_hash(new.number) != new.hash:
+            return old
+        return new
+
+
+def _decode_transactions(raws: Sequence[bytes], known: Sequence[Transaction | None]) -> list[Transaction] | None:
+    """Decode the transactions not in `known`. Return None if one is malformed; execution then reports the error."""
+    try:
+        return [tx or decode_transaction(raw) for raw, tx in zip(raws, known, strict=True)]
+    except InvalidTransaction:
+        return None
