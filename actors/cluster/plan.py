@@ -455,10 +455,11 @@ class _PlanBuilder:
         if not self.is_placed and is_loopback(host):
             settings |= {"op_node_urls": [http_url(host, own.op_node_rpc) for own in self.ports.groups]}
         if self.options.rewindable:
-            groups = zip(self.placement.groups, self.ports.groups, strict=True)
+            groups = list(zip(self.placement.groups, self.ports.groups, strict=True))
             settings |= {
                 **self._admin_settings(),
                 "conductor_urls": [http_url(at, own.conductor_rpc) for at, own in groups],
+                "rewind_op_node_urls": [http_url(at, own.op_node_rpc) for at, own in groups],
             }
         addresses = {"http": http_url(host, port), "ws": ws_url(host, port)}
         return self._plan("rpc-node", f"rpc-{index}", index, host, addresses, settings)

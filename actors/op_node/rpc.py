@@ -77,7 +77,9 @@ class OpNodeRpc:
             "flashblocks_injectDeposit": self.inject_deposit,
             "flashblocks_placeDeposit": self.place_deposit,
             "flashblocks_forceDeposits": self.force_deposits,
+            "flashblocks_forcedDeposits": self.forced_deposits,
             "flashblocks_deposits": self.deposits,
+            **self._deposits.methods(),
             "flashblocks_status": self.status,
             "flashblocks_story": self.story,
         }
@@ -261,6 +263,10 @@ class OpNodeRpc:
         response = await self._driver.force_deposits(tuple(map(to_bytes, transactions)))
         if response.error:
             raise RpcError(SERVER_ERROR, response.error)
+
+    async def forced_deposits(self) -> list[str]:
+        """Return the raw deposits that are queued for the next block."""
+        return [data(raw) for raw in self._core.driver.forced.for_next_block()]
 
     async def deposits(self, number: Any) -> list[dict[str, Any]]:
         """Return the deposits of L1 block `number` and later."""
