@@ -95,7 +95,7 @@ def read_endpoints(run: RunDirectory) -> dict[str, Any] | None:
 
 def read_cluster_secret(directory: RunDirectory, found: dict[str, Any], path: str | None) -> bytes:
     """Return the cluster's JWT secret, which admin methods require. *path* overrides its default location."""
-    from flashblocks.chaos.target import find_secret
+    from flashblocks.actors.cluster.client import find_secret
 
     secret = find_secret(found, directory.endpoints, Path(path) if path else None)
     if secret is None:

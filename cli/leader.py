@@ -69,7 +69,7 @@ def _print_leader(leader: Mapping[str, Any], as_json: bool, verb: str) -> int:
 async def _with_target(
     directory: RunDirectory, operation: Callable[[Any], Awaitable[dict[str, Any]]]
 ) -> dict[str, Any]:
-    from flashblocks.chaos.target import ClusterClient
+    from flashblocks.actors.cluster.client import ClusterClient
 
     target = ClusterClient(directory.endpoints)
     try:
@@ -105,14 +105,14 @@ async def _transfer(target: Any, groups: Sequence[Any], wanted: str | None) -> d
 
 
 async def _kill(target: Any, groups: Sequence[Any]) -> dict[str, Any]:
+    from flashblocks.actors.cluster.client import ClusterError
     from flashblocks.chaos.faults import send_signal
-    from flashblocks.chaos.target import DrillError
 
     try:
         group, _ = await target.wait_for_leader(TRANSFER_S_MAX)
         old, started = await _current_leader(target, groups), time.monotonic()
         send_signal(group["actors"]["conductor"]["pid"], signal.SIGKILL)
-    except DrillError as error:
+    except ClusterError as error:
         raise CommandError(str(error)) from None
     return await _wait_for_new_leader(target, groups, old, started)
 

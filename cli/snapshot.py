@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from flashblocks.chaos.target import ClusterClient, select_leader
+from flashblocks.actors.cluster.client import ClusterClient, select_leader
 
 MULTI_HOST_KEYS = ("hosts", "keeper", "listens", "remarks", "ray_address")
 # The address at which each group member serves `flashblocks_status`. rollup-boost's engine port requires a JWT.

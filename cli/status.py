@@ -23,7 +23,7 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Print the status. Exit with 0 if there is an active leader and all components respond, else with 3."""
-    from flashblocks.chaos.target import ClusterClient
+    from flashblocks.actors.cluster.client import ClusterClient
     from flashblocks.cli.snapshot import describe_upgrades, iter_components, take_snapshot_and_close
 
     directory = find_cluster(options.name)

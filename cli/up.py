@@ -527,7 +527,7 @@ async def _show_until_exit(
     cluster: LocalClusterHandle | MultiHostClusterHandle, stream: Any, command_at: float, *, plain_output: bool
 ) -> int:
     """Show the live view, or periodic status lines without a terminal, until the cluster exits."""
-    from flashblocks.chaos.target import ClusterClient
+    from flashblocks.actors.cluster.client import ClusterClient
     from flashblocks.cli.snapshot import take_snapshot
     from flashblocks.cli.view import live_panel, status_line
 

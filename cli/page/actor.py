@@ -19,7 +19,7 @@ from flashblocks.actors.links.jsonrpc.limits import ServerLimits
 from flashblocks.actors.links.jsonrpc.operator_methods import require_token
 from flashblocks.actors.links.jsonrpc.server import Method, RpcServer
 from flashblocks.actors.links.jsonrpc.session import RpcSession
-from flashblocks.chaos.target import ClusterClient, DrillError
+from flashblocks.chaos.target import DrillError, DrillTarget
 from flashblocks.cli.output import CommandError
 from flashblocks.cli.page.drill_runner import DrillRunner
 from flashblocks.cli.page.fault_injector import FaultInjector
@@ -71,7 +71,7 @@ class Page:
     def __init__(self, settings: Settings, log: Logger) -> None:
         self.settings = settings
         self._log = log
-        self._target = ClusterClient(Path(settings.endpoints_path))
+        self._target = DrillTarget(Path(settings.endpoints_path))
         self._event_log = EventLog()
         self._encode = msgspec.json.Encoder().encode
         self._subscribers: set[RpcSession] = set()

@@ -18,7 +18,7 @@ import orjson
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.chaos.result_store import HISTORY_SUFFIX
 from flashblocks.chaos.summary import catalogue_json
-from flashblocks.chaos.target import ClusterClient, DrillError
+from flashblocks.chaos.target import DrillError, DrillTarget
 from flashblocks.page.events import DrillEvent
 
 SAVED_HISTORIES_MAX = 20
@@ -32,7 +32,7 @@ STOP_S_MAX = 2.0
 class DrillRunner:
     """Runs one drill at a time on the cluster, and keeps the last `SAVED_HISTORIES_MAX` histories in `directory`."""
 
-    def __init__(self, target: ClusterClient, directory: Path, publish: Callable[[DrillEvent], None]) -> None:
+    def __init__(self, target: DrillTarget, directory: Path, publish: Callable[[DrillEvent], None]) -> None:
         self._target = target
         self._directory = directory
         self._publish = publish

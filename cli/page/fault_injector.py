@@ -23,7 +23,7 @@ from flashblocks.chaos.faults import (
     send_signal,
 )
 from flashblocks.chaos.operator_faults import transfer_leadership
-from flashblocks.chaos.target import ClusterClient, DrillError
+from flashblocks.chaos.target import DrillError, DrillTarget
 from flashblocks.cli.snapshot import iter_components
 from flashblocks.page.events import FaultEvent
 
@@ -63,7 +63,7 @@ class TransferToGroup(Fault):
 
     kind = TRANSFER
 
-    def __init__(self, target: ClusterClient, leader: dict[str, Any], chosen: dict[str, Any]) -> None:
+    def __init__(self, target: DrillTarget, leader: dict[str, Any], chosen: dict[str, Any]) -> None:
         self.victims = []
         self._target = target
         self._leader = leader
@@ -77,7 +77,7 @@ class TransferToGroup(Fault):
 class FaultInjector:
     """Injects the faults requested from the page, and lifts them after their duration or at shutdown."""
 
-    def __init__(self, target: ClusterClient, publish: Callable[[FaultEvent], None]) -> None:
+    def __init__(self, target: DrillTarget, publish: Callable[[FaultEvent], None]) -> None:
         self._target = target
         self._publish = publish
         self._tasks = Tasks()

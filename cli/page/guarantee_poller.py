@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.chaos.rpc_observer import RpcObserver
-from flashblocks.chaos.target import ClusterClient, DrillError
+from flashblocks.chaos.target import DrillError, DrillTarget
 from flashblocks.cli.page.guarantees import GuaranteeTracker
 from flashblocks.page.events import GuaranteeEvent
 
@@ -21,7 +21,7 @@ class GuaranteePoller:
     """Fetches blocks and evaluates the cluster's guarantees every few seconds."""
 
     def __init__(
-        self, target: ClusterClient, guarantees: GuaranteeTracker, publish: Callable[[GuaranteeEvent], None]
+        self, target: DrillTarget, guarantees: GuaranteeTracker, publish: Callable[[GuaranteeEvent], None]
     ) -> None:
         self._target = target
         self._guarantees = guarantees

@@ -12,10 +12,11 @@ import time
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from flashblocks.actors.cluster.stream_reader import stream_messages
 from flashblocks.actors.hosts.signals import is_remote_pid
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse
-from flashblocks.chaos.subscribers import stream_messages, to_seen_event
-from flashblocks.chaos.target import ClusterClient
+from flashblocks.chaos.subscribers import to_seen_event
+from flashblocks.chaos.target import DrillTarget
 from flashblocks.cli.page.guarantee_poller import GuaranteePoller
 from flashblocks.cli.page.guarantees import GuaranteeTracker
 from flashblocks.cli.snapshot import GOOD, health, health_grade, iter_components, role
@@ -52,7 +53,7 @@ STARTING = "starting"
 class ClusterMonitor:
     """Publishes cluster events while it runs, and reads previously published state from the event log."""
 
-    def __init__(self, target: ClusterClient, event_log: EventLog, publish: Callable[[Event], None]) -> None:
+    def __init__(self, target: DrillTarget, event_log: EventLog, publish: Callable[[Event], None]) -> None:
         self._target = target
         self._event_log = event_log
         self._publish = publish
