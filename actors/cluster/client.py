@@ -36,8 +36,11 @@ class ClusterClient:
     endpoints.json on a host without chain data.
     """
 
-    def __init__(self, endpoints_path: Path, secret_path: Path | None = None) -> None:
+    def __init__(
+        self, endpoints_path: Path, secret_path: Path | None = None, rpc_client: type[RpcClient] = RpcClient
+    ) -> None:
         self.endpoints_path = endpoints_path
+        self._rpc_client = rpc_client
         self._secret_path = secret_path
         self._clients: dict[str, RpcClient] = {}
 
@@ -57,7 +60,7 @@ class ClusterClient:
     def client(self, url: str) -> RpcClient:
         """Return the cached RPC client for a URL, creating it on first use."""
         if url not in self._clients:
-            self._clients[url] = RpcClient(url, jwt_secret=self.secret(), timeout_s=STATUS_S_MAX)
+            self._clients[url] = self._rpc_client(url, jwt_secret=self.secret(), timeout_s=STATUS_S_MAX)
         return self._clients[url]
 
     def secret(self) -> bytes | None:

@@ -22,6 +22,7 @@ from flashblocks.actors.component.process import CannotStart
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.external.bootstrap import BootstrapSpec, bootstrap_cluster
 from flashblocks.actors.external.readiness import wait_until_ready
+from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.tracing.logs import Logger
 
 PARENT_DEATH_WRAPPER = (
@@ -79,10 +80,11 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
 class ExternalBinary:
     """Runs an external binary in place of one built-in component."""
 
-    def __init__(self, settings: Settings, log: Logger) -> None:
+    def __init__(self, settings: Settings, log: Logger, platform: Platform = REAL_PLATFORM) -> None:
         self.settings = settings
         self._program = settings.program
         self._log = log
+        self._platform = platform
         self._process: subprocess.Popen[bytes] | None = None
         self._tasks = Tasks()
         self._prepared = os.path.join(settings.data_dir, PREPARED_MARKER)
@@ -102,7 +104,7 @@ class ExternalBinary:
             await self._wait_until_ready(None)
             os.mkdir(self._prepared)
         if self._program.after:
-            await wait_until_ready(self._program.after)
+            await wait_until_ready(self._program.after, self._platform)
         self._spawn(await asyncio.to_thread(self._drop_unsupported_flags, self._program.command))
         await self._wait_until_ready(URL(self._program.url))
         self._log.info(
@@ -113,7 +115,7 @@ class ExternalBinary:
         """Monitor the binary, and raise CannotStart when it exits."""
         assert self._process is not None
         if self._program.founding is not None:
-            self._tasks.spawn(bootstrap_cluster(self._program.founding, self._log), "found")
+            self._tasks.spawn(bootstrap_cluster(self._program.founding, self._log, self._platform), "found")
         while self._process.poll() is None:  # noqa: ASYNC110 – Popen has no awaitable exit
             await asyncio.sleep(POLL_S)
         raise CannotStart(self._exit_message(self._program.command))

@@ -11,9 +11,9 @@ import msgspec
 import orjson
 from msgspec import Meta
 
-from flashblocks.actors.component.clock import schedule_time
 from flashblocks.actors.component.options import Group, Host, LogLevel, Name
-from flashblocks.actors.links.jsonrpc.server import Method, RpcServer
+from flashblocks.actors.links.jsonrpc.server import Method
+from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.execution.block.genesis_files import read_genesis
 from flashblocks.execution.rpc.arguments import parse_proof_keys
 from flashblocks.execution.rpc.arguments import parse_slot as read_slot
@@ -50,14 +50,15 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
 class L1:
     """The only node of the simulated L1."""
 
-    def __init__(self, settings: Settings, log: Logger) -> None:
+    def __init__(self, settings: Settings, log: Logger, platform: Platform = REAL_PLATFORM) -> None:
         self.settings = settings
         self._log = log
+        self._clock = platform.schedule_time
         genesis = read_genesis(settings.genesis_path, with_state=False)
         self._file = Path(settings.data_dir) / TRANSACTIONS_FILE if settings.data_dir else None
         genesis_time = to_int(genesis.get("timestamp"), "timestamp")
         self.chain = L1Chain(genesis_time, settings.block_time_s, settings.seed, load_transactions(self._file))
-        self.server = RpcServer(settings.host, settings.port, self.methods(), name="l1", log=log)
+        self.server = platform.rpc_server(settings.host, settings.port, self.methods(), name="l1", log=log)
 
     async def start(self) -> None:
         """Produce the blocks up to the current time and bind the RPC port."""
@@ -76,7 +77,7 @@ class L1:
         await self.server.close()
 
     def _advance(self) -> None:
-        for block in self.chain.advance(schedule_time()):
+        for block in self.chain.advance(self._clock()):
             if self._file is not None:
                 self._file.parent.mkdir(parents=True, exist_ok=True)
                 with open(self._file, "ab") as file:

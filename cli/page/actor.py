@@ -17,8 +17,9 @@ from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.limits import ServerLimits
 from flashblocks.actors.links.jsonrpc.operator_methods import require_token
-from flashblocks.actors.links.jsonrpc.server import Method, RpcServer
+from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.actors.links.jsonrpc.session import RpcSession
+from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.chaos.target import DrillError, DrillTarget
 from flashblocks.cli.output import CommandError
 from flashblocks.cli.page.drill_runner import DrillRunner
@@ -68,19 +69,20 @@ class Settings(ServerLimits, frozen=True, kw_only=True, forbid_unknown_fields=Tr
 class Page:
     """The live page server of one cluster. It monitors the cluster only while a browser is connected."""
 
-    def __init__(self, settings: Settings, log: Logger) -> None:
+    def __init__(self, settings: Settings, log: Logger, platform: Platform = REAL_PLATFORM) -> None:
         self.settings = settings
         self._log = log
-        self._target = DrillTarget(Path(settings.endpoints_path))
+        self._clock = platform.schedule_time
+        self._target = DrillTarget(Path(settings.endpoints_path), rpc_client=platform.rpc_client)
         self._event_log = EventLog()
         self._encode = msgspec.json.Encoder().encode
         self._subscribers: set[RpcSession] = set()
         self._tasks = Tasks()
         self._monitor_task: asyncio.Task[None] | None = None
         self._linger_timer: asyncio.TimerHandle | None = None
-        self._faults = FaultInjector(self._target, self._publish)
+        self._faults = FaultInjector(self._target, self._publish, self._clock)
         self._drills = DrillRunner(
-            self._target, Path(settings.data_dir or tempfile.gettempdir()) / "drills", self._publish
+            self._target, Path(settings.data_dir or tempfile.gettempdir()) / "drills", self._publish, self._clock
         )
         secret = read_jwt_secret(settings.jwt_secret_path)
         buttons: dict[str, Method] = {
@@ -88,7 +90,7 @@ class Page:
             "page_drill": self._start_drill,
             "page_load": self._start_load,
         }
-        self.server = RpcServer(
+        self.server = platform.rpc_server(
             settings.host,
             settings.port,
             {
@@ -163,7 +165,7 @@ class Page:
     async def _monitor(self) -> None:
         """Monitor the cluster until cancelled or until the cluster stops."""
         try:
-            await ClusterMonitor(self._target, self._event_log, self._publish).run()
+            await ClusterMonitor(self._target, self._event_log, self._publish, self._clock).run()
         except* DrillError as errors:
             self._log.info("cluster stopped; monitoring ends", error=str(errors.exceptions[0]))
             self._monitor_task = None

@@ -32,10 +32,13 @@ STOP_S_MAX = 2.0
 class DrillRunner:
     """Runs one drill at a time on the cluster, and keeps the last `SAVED_HISTORIES_MAX` histories in `directory`."""
 
-    def __init__(self, target: DrillTarget, directory: Path, publish: Callable[[DrillEvent], None]) -> None:
+    def __init__(
+        self, target: DrillTarget, directory: Path, publish: Callable[[DrillEvent], None], clock: Callable[[], float]
+    ) -> None:
         self._target = target
         self._directory = directory
         self._publish = publish
+        self._clock = clock
         self._processes: dict[str, asyncio.subprocess.Process] = {}
         self._tasks = Tasks()
         self._running = False
@@ -105,9 +108,9 @@ class DrillRunner:
         return self._processes[slot]
 
     async def _run(self, name: str) -> None:
-        kept = f"{name}-{time.strftime('%H%M%S')}"
+        kept = f"{name}-{time.strftime('%H%M%S', time.localtime(self._clock()))}"
         directory = self._directory / kept
-        self._publish(DrillEvent(time.time(), name, RUNNING, "waiting for a steady stream", ""))
+        self._publish(DrillEvent(self._clock(), name, RUNNING, "waiting for a steady stream", ""))
         arguments = ("drill", "run", name, "--json", "--report", str(directory))
         process = await self._spawn("drill", *arguments, output=asyncio.subprocess.PIPE)
         assert process.stdout is not None
@@ -116,20 +119,22 @@ class DrillRunner:
         text = ""
         async for line in process.stderr:
             text = line.decode(errors="replace").strip()
-            self._publish(DrillEvent(time.time(), name, RUNNING, text, ""))
+            self._publish(DrillEvent(self._clock(), name, RUNNING, text, ""))
         await process.wait()
         self._running = False
         shutil.rmtree(directory / "logs", ignore_errors=True)  # copies of the logs of a cluster that is still running
-        self._publish(_final_event(name, await result, text, kept if kept in self.saved_histories() else ""))
+        self._publish(
+            _final_event(self._clock(), name, await result, text, kept if kept in self.saved_histories() else "")
+        )
         for old in self.saved_histories()[SAVED_HISTORIES_MAX:]:
             shutil.rmtree(self._directory / old, ignore_errors=True)
 
 
-def _final_event(name: str, stdout: bytes, last_line: str, kept: str) -> DrillEvent:
+def _final_event(at: float, name: str, stdout: bytes, last_line: str, kept: str) -> DrillEvent:
     try:
         (result,) = orjson.loads(stdout)
     except ValueError:
-        return DrillEvent(time.time(), name, ABORTED, last_line, kept)
+        return DrillEvent(at, name, ABORTED, last_line, kept)
     text = f"next flashblock after {result['gap_ms_max']:.0f} ms, lost {result['lost']}, gaps {result['gaps']}"
     broken = "; ".join(result["violations"][:3])
-    return DrillEvent(time.time(), name, result["verdict"], broken or text, kept)
+    return DrillEvent(at, name, result["verdict"], broken or text, kept)

@@ -77,9 +77,12 @@ class TransferToGroup(Fault):
 class FaultInjector:
     """Injects the faults requested from the page, and lifts them after their duration or at shutdown."""
 
-    def __init__(self, target: DrillTarget, publish: Callable[[FaultEvent], None]) -> None:
+    def __init__(
+        self, target: DrillTarget, publish: Callable[[FaultEvent], None], clock: Callable[[], float] = time.time
+    ) -> None:
         self._target = target
         self._publish = publish
+        self._clock = clock
         self._tasks = Tasks()
         self._numbers = itertools.count(1)
         self._active: set[Fault] = set()
@@ -108,7 +111,7 @@ class FaultInjector:
         self._active.add(fault)
         try:
             await fault.prepare()
-            at = time.time()
+            at = self._clock()
             await fault.inject()
         except BaseException:
             self._active.discard(fault)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Callable
 
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
@@ -21,11 +20,16 @@ class GuaranteePoller:
     """Fetches blocks and evaluates the cluster's guarantees every few seconds."""
 
     def __init__(
-        self, target: DrillTarget, guarantees: GuaranteeTracker, publish: Callable[[GuaranteeEvent], None]
+        self,
+        target: DrillTarget,
+        guarantees: GuaranteeTracker,
+        publish: Callable[[GuaranteeEvent], None],
+        clock: Callable[[], float],
     ) -> None:
         self._target = target
         self._guarantees = guarantees
         self._publish = publish
+        self._clock = clock
 
     async def run(self, majority: Callable[[], bool], errors: Callable[[], int]) -> None:
         """Poll the nodes and publish guarantee changes until cancelled."""
@@ -42,7 +46,7 @@ class GuaranteePoller:
                 if self._guarantees.newest:
                     await asyncio.gather(*(self._fetch_blocks(name, url) for name, url in nodes.items()))
                     await asyncio.gather(*(observer.read() for observer in observers), return_exceptions=True)
-                for event in self._guarantees.evaluate(time.time(), majority=majority(), internal_errors=errors()):
+                for event in self._guarantees.evaluate(self._clock(), majority=majority(), internal_errors=errors()):
                     self._publish(event)
         finally:
             await asyncio.gather(*(observer.close() for observer in observers))

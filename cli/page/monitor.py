@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import re
-import time
 from collections.abc import Callable, Mapping
 from typing import Any
 
@@ -53,10 +52,13 @@ STARTING = "starting"
 class ClusterMonitor:
     """Publishes cluster events while it runs, and reads previously published state from the event log."""
 
-    def __init__(self, target: DrillTarget, event_log: EventLog, publish: Callable[[Event], None]) -> None:
+    def __init__(
+        self, target: DrillTarget, event_log: EventLog, publish: Callable[[Event], None], clock: Callable[[], float]
+    ) -> None:
         self._target = target
         self._event_log = event_log
         self._publish = publish
+        self._clock = clock
         self._guarantees = GuaranteeTracker()
         self._internal_errors = self._connections = 0
         self._tasks = asyncio.TaskGroup()
@@ -69,8 +71,8 @@ class ClusterMonitor:
     async def run(self) -> None:
         """Monitor the cluster until cancelled."""
         self._pids.clear()
-        self._publish(MonitoringEvent(time.time(), True))
-        poller = GuaranteePoller(self._target, self._guarantees, self._publish)
+        self._publish(MonitoringEvent(self._clock(), True))
+        poller = GuaranteePoller(self._target, self._guarantees, self._publish, self._clock)
         try:
             async with asyncio.TaskGroup() as self._tasks:
                 for loop in (
@@ -83,7 +85,7 @@ class ClusterMonitor:
                 errors = lambda: self._internal_errors  # noqa: E731
                 self._tasks.create_task(poller.run(self._has_quorum, errors))
         finally:
-            self._publish(MonitoringEvent(time.time(), False))
+            self._publish(MonitoringEvent(self._clock(), False))
 
     def _has_quorum(self) -> bool:
         """Return whether a majority of the conductors are neither dead nor suspended."""
@@ -102,7 +104,7 @@ class ClusterMonitor:
             self._connections += up
 
         async for frame in stream_messages(streams, on_link=on_link):
-            at = time.time()
+            at = self._clock()
             if isinstance(frame, AnnounceGapFrame):
                 self._publish(GapEvent(at, frame.number, frame.index_from, frame.index_to))
             # Rewinds from older epochs are only replays.
@@ -170,9 +172,9 @@ class ClusterMonitor:
             if (
                 isinstance(before, ComponentStateEvent) and before.state != DOWN
             ):  # the process died and was restarted between two polls
-                self._publish(ComponentStateEvent(time.time(), name, DOWN, "no such process"))
+                self._publish(ComponentStateEvent(self._clock(), name, DOWN, "no such process"))
         if not isinstance(before, ComponentStateEvent) or (before.state, before.words) != (state, words):
-            self._publish(ComponentStateEvent(time.time(), name, state, words))
+            self._publish(ComponentStateEvent(self._clock(), name, state, words))
 
     async def _poll_latencies(self) -> None:
         """Poll the rpc-nodes' metrics for send-to-preconfirmation latency and internal errors."""
@@ -192,7 +194,7 @@ class ClusterMonitor:
                 self._latency[node["name"]] = now
                 if now[1] > count:
                     fresh = int(now[1] - count)
-                    self._publish(LatencyEvent(time.time(), fresh, round((now[0] - seconds) / fresh * 1000, 1)))
+                    self._publish(LatencyEvent(self._clock(), fresh, round((now[0] - seconds) / fresh * 1000, 1)))
             await asyncio.sleep(LATENCY_POLL_INTERVAL_S)
 
 
