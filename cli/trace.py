@@ -129,7 +129,14 @@ class _TraceFiles:
         return read_files(self._directory, trace_id)
 
     def find_send_span(self, tx_hash: str) -> Any:
-        """Return None: in files, a transaction's trace is always found by its id."""
+        """Return the root span of a transaction's newest trace, or None, searching by its hash attribute.
+
+        This finds traces whose ids are derived differently: early releases did not include the run in them.
+        """
+        from flashblocks.tracing import names, reader
+
+        spans = reader.read_files(self._directory, tx_hash)
+        return reader.newest_root([span for span in spans if span.attributes.get(names.TX_HASH) == tx_hash], names.SEND)
 
     def find_root_candidates(self, operation: str, tag: str, value: str) -> Sequence[Any]:
         """Return candidate root spans: those in the trace files that mention *value*."""

@@ -1,0 +1,46 @@
+"""`flashblocks trace` finds the traces in the stored data directories of earlier releases."""
+
+import json
+import tarfile
+from pathlib import Path
+
+import pytest
+
+from flashblocks.cli.main import main
+from flashblocks.cli.trace import read_trace
+from flashblocks.tracing import names
+from flashblocks.tracing.context import run_name, set_run_name
+from flashblocks.tracing.reader import TRACE_FILES, read_files
+
+STORED = Path(__file__).parents[1] / "promises" / "stored"
+WITHOUT_TRACES = {"data-7b23bf9.tar.xz"}
+
+
+@pytest.mark.parametrize("archive", sorted({path.name for path in STORED.glob("*.tar.xz")} - WITHOUT_TRACES))
+def test_transactions_blocks_and_failovers_are_found(
+    archive: str, tmp_path: Path, capsys: pytest.CaptureFixture[str], request: pytest.FixtureRequest
+) -> None:
+    run = run_name()
+    request.addfinalizer(lambda: set_run_name(run))
+    with tarfile.open(STORED / archive) as file:
+        file.extractall(tmp_path, filter="data")
+    roots = {span.name: span for span in read_files(tmp_path) if not span.parent_id}
+    transaction = roots[names.SEND]
+    block = roots[names.BLOCK]
+    subjects = {
+        transaction.attributes[names.TX_HASH]: transaction,
+        "0x" + transaction.attributes[names.TX_HASH][2:].upper(): transaction,
+        block.attributes[names.BLOCK_HASH]: block,
+        str(block.attributes[names.BLOCK_NUMBER]): block,
+    }
+    for subject, root in subjects.items():
+        assert main(["trace", subject, "--data-dir", str(tmp_path), "--json"]) == 0
+        trace = json.loads(capsys.readouterr().out)
+        assert (trace["trace_id"], trace["name"]) == (root.trace_id, root.name)
+        assert len(trace["spans"]) > 1
+
+    # The stored clusters had one group. Their only failover trace is of the start, which `last-failover` skips.
+    assert read_trace(tmp_path, "last-failover") is None
+    for path in tmp_path.glob(TRACE_FILES):
+        path.write_bytes(path.read_bytes().replace(b'{"stringValue":"start"}', b'{"stringValue":"lost"}'))
+    assert read_trace(tmp_path, "last-failover")["trace_id"] == roots[names.FAILOVER].trace_id
