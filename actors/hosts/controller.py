@@ -98,6 +98,7 @@ class Controller:
         self._spec = settings.order
         self._seed_files = {name: text.encode() for name, text in settings.brought.items()}
         self._events: list[dict[str, Any]] = []
+        self._event_count = 0
         self._address = ray_cluster.own_address()
         port = CONTROLLER_PORT + self._spec.port_offset
         self._server = endpoints_server(self._address, port, self._handle_endpoints, log)
@@ -149,7 +150,8 @@ class Controller:
             "renewed": self._rolled_out,
             "ready": self._is_ready,
             "hosts": {address: address in self._registry.reachable for address in self._spec.placement.hosts()},
-            "events": self._events,
+            "events": list(self._events),  # a copy, because Ray serializes the status on another thread
+            "event_count": self._event_count,
             "endpoints": self._endpoints.decode(),
         }
 
@@ -373,6 +375,7 @@ class Controller:
     def _emit(self, event: str, **details: Any) -> None:
         after_s = round(time.time() - self._spec.command_at, 3)
         self._events.append({"event": event, "after_s": after_s, **details})
+        self._event_count += 1
         del self._events[:-EVENTS_MAX]
         self._log.info(event, **details)
 

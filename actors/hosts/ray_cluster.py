@@ -233,8 +233,10 @@ def poll_controller(
         status = results[CONTROLLER_NAME]["status"] if results else None
         if status and status["order_version"] == version:
             seen = seen if status["pid"] == controller_pid else 0
-            yield status, status["events"][seen:]
-            seen = len(status["events"])
+            events = status["events"]  # only the newest ones
+            count = status.get("event_count", len(events))  # the controller of an earlier release has no count
+            yield status, events[max(0, len(events) - (count - seen)) :]
+            seen = count
             controller_pid = status["pid"]
             last_status_at = time.monotonic()
         time.sleep(STATUS_POLL_S)
