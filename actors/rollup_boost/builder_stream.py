@@ -132,7 +132,8 @@ class BuilderStream:
         self._metrics.count("flashblocks_ws_inbound_messages_received")
         try:
             external = self._json_decoder.read(message)
+            event = FlashblockReceivedEvent(external.frame, external.flashblock)  # decodes the remaining fields
         except WireError as error:
             self._dispatch(MalformedMessageEvent(str(error)))
             return
-        self._dispatch(FlashblockReceivedEvent(external.frame, external.flashblock))
+        self._dispatch(event)
