@@ -1,4 +1,4 @@
-"""The ingress's `admin_drop…` methods, which remove stuck transactions from the outbox and from every pool."""
+"""The ingress's admin methods, which list the outbox and remove stuck transactions from it and from every pool."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from typing import Any
 from flashblocks.actors.ingress.targets import PoolTarget
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.operator_methods import DropMethods
+from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.execution.rpc.arguments import parse_address
 from flashblocks.ingress.actions import Action, ReportRemovalAction
 from flashblocks.ingress.outbox import Outbox
@@ -37,6 +38,14 @@ class IngressAdmin(DropMethods):
         self._targets = targets
         self._execute_actions = execute_actions
         self._compact_journal = compact_journal
+
+    def methods(self) -> dict[str, Method]:
+        """Return the handlers by RPC method name. Serve them only behind a token check."""
+        return {**super().methods(), "admin_queuedTransactions": self.queued_transactions}
+
+    async def queued_transactions(self) -> list[str]:
+        """Return the raw transactions that are not yet sealed, oldest first."""
+        return [data(entry.transaction.raw) for entry in self._outbox.table]
 
     async def drop_transaction(self, tx_hash: str) -> bool:
         """Drop one transaction, and return whether the outbox or any pool had it."""

@@ -98,6 +98,7 @@ async def test_drop_at_the_ingress_reaches_every_pool_and_survives_restart(tmp_p
         async with running_ingress(tmp_path, url) as ingress, operator_client(ingress.server.url) as operator:
             raws = [data(FORGE.transfer(account, nonce)) for account, nonce in ((0, 0), (0, 1), (1, 0), (2, 0))]
             hashes = [await operator.call("eth_sendRawTransaction", raw) for raw in raws]
+            assert await operator.call("admin_queuedTransactions") == raws
             pool_only = (await driver.send(FORGE.transfer(0, 2)))[0]  # bypasses the ingress
             assert await operator.call("admin_dropTransaction", hashes[0]) is True
             assert await operator.call("admin_dropTransaction", hashes[0]) is False
