@@ -73,6 +73,7 @@ class ChainTracker:
         ]
         self._new_block = asyncio.Event()
         self.rewind_epoch = 0  # leader epoch of the last rewind seen
+        self._stream_epoch = 0  # highest leader epoch of a flashblock seen
         self._seen_digests: dict[bytes, None] = {}
         self._account_fetches: dict[bytes, asyncio.Task[AccountState | None]] = {}
 
@@ -180,6 +181,9 @@ class ChainTracker:
         if isinstance(frame, RewindFrame) and frame.epoch > self.rewind_epoch:
             self._on_rewind_frame(frame)
         if isinstance(frame, FlashblockFrame) and frame.digest not in self._seen_digests:
+            if 0 < frame.epoch < self.rewind_epoch:
+                return  # from a proxy that has not yet seen the rewind
+            self._stream_epoch = max(self._stream_epoch, frame.epoch)
             try:
                 self._on_flashblock(decode_body(frame.body), frame.traceparent)
             except WireError as error:
@@ -190,10 +194,9 @@ class ChainTracker:
                 del self._seen_digests[next(iter(self._seen_digests))]
 
     def _on_rewind_frame(self, rewind: RewindFrame) -> None:
-        # A rewind from before this ingress started changes nothing.
-        affects_us = self.rewind_epoch or self.stream_number > rewind.number
         self.rewind_epoch = rewind.epoch
-        if not affects_us:
+        # Proxies replay earlier rewinds on every new connection. Only one that is newer than the stream takes effect.
+        if self.stream_number < 0 or self._stream_epoch >= rewind.epoch:
             return
         self.stream_number = min(self.stream_number, rewind.number)
         if self.sealed_number is not None:

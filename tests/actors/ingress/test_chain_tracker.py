@@ -1,0 +1,54 @@
+"""Tests of how the ingress tells a new rewind from the earlier ones that proxies replay."""
+
+import asyncio
+from collections.abc import Sequence
+
+import pytest
+import structlog
+
+from flashblocks.actors.ingress.chain_tracker import ChainTracker
+from flashblocks.wire.flashblock import Flashblock, FlashblockDiff, FlashblockMetadata, encode_body
+from flashblocks.wire.frames import Frame, RewindFrame, build_frame
+from tests.virtual_clock import World, on_virtual_clock
+
+
+class Listener:
+    def __init__(self) -> None:
+        self.calls: list[str] = []
+
+    def on_preconfirmed(self, context: str, number: int, index: int, hashes: Sequence[bytes]) -> None:
+        self.calls.append(f"block {number}")
+
+    def on_rewind(self, number: int) -> None:
+        self.calls.append(f"rewind {number}")
+
+
+def flashblock(number: int, *, epoch: int) -> Frame:
+    diff = FlashblockDiff(bytes(32), bytes(32), bytes(256), 0, bytes(32), (), bytes(32))
+    created = Flashblock(bytes(8), 1, None, diff, FlashblockMetadata(number, {}, {}))
+    return build_frame(created, encode_body(created), bytes(32), epoch=epoch)
+
+
+def rewind(number: int, *, epoch: int) -> Frame:
+    return RewindFrame(epoch, number, bytes(32), 1, "test")
+
+
+@pytest.mark.parametrize(
+    ("frames", "expected"),
+    [
+        ([flashblock(9, epoch=2), rewind(5, epoch=3), rewind(5, epoch=3)], ["block 9", "rewind 5"]),
+        ([rewind(2, epoch=2), rewind(5, epoch=3), flashblock(9, epoch=3)], ["block 9"]),
+        ([flashblock(9, epoch=3), rewind(2, epoch=2), rewind(5, epoch=3)], ["block 9"]),
+        ([flashblock(9, epoch=2), rewind(5, epoch=3), flashblock(10, epoch=2)], ["block 9", "rewind 5"]),
+    ],
+    ids=["new", "replayed before the stream", "replayed after the stream", "lagging proxy"],
+)
+@on_virtual_clock
+async def test_only_a_new_rewind_takes_effect(world: World, frames: list[Frame], expected: list[str]) -> None:
+    stream = await world.start(world.platform.frame_server("127.0.0.1", 0, greet=lambda query: frames))
+    listener = Listener()
+    urls = [f"ws://127.0.0.1:{stream.port}"]
+    tracker = await world.start(ChainTracker(urls, [], listener, structlog.get_logger(), world.platform))
+    await asyncio.sleep(1)
+    assert listener.calls == expected
+    assert tracker.rewind_epoch == 3
