@@ -36,6 +36,7 @@ from flashblocks.op_node.deposits import DepositRejected
 from flashblocks.op_node.driver import PREFIX_MISMATCH, Phase, SequencerDriver, StartRejected
 from flashblocks.op_node.events import (
     DepositAddedEvent,
+    DepositsDroppedEvent,
     DepositsForcedEvent,
     Event,
     HeadInvalidatedEvent,
@@ -126,6 +127,9 @@ class OpNodeCore:
                 self.l1.add_deposit(number, deposit_id, deposit)
             case DepositsForcedEvent(token, transactions):
                 self._force_deposits(token, transactions)
+            case DepositsDroppedEvent(deposit_ids):
+                self.l1.remove_deposits(deposit_ids)
+                self.driver.forced.clear()
             case HeadInvalidatedEvent():
                 self._refresh_head_at_s = now
             case LeaderOverriddenEvent():
@@ -296,6 +300,7 @@ class OpNodeCore:
             self._clear_in_flight(self._step)
             self._actions.append(CancelStepAction())
         self.labels.rewind_to(head)
+        self.driver.forced.clear()  # otherwise the deposits of a discarded open block would return
         self.driver.head = None  # forces a restart of the next block even if the head is unchanged
         self._set_head(head)
 

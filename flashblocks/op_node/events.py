@@ -65,6 +65,12 @@ class DepositsForcedEvent(BaseEvent, frozen=True):
     transactions: tuple[bytes, ...]
 
 
+class DepositsDroppedEvent(BaseEvent, frozen=True):
+    """evm_revert dropped these L1 deposits and every queued forced deposit."""
+
+    deposit_ids: tuple[bytes, ...]
+
+
 class HeadInvalidatedEvent(BaseEvent, frozen=True):
     """The head must be read from the engine again, because the engine has connected or an operator asked for it."""
 
@@ -115,6 +121,7 @@ Event = (
     | RewindEvent
     | DepositAddedEvent
     | DepositsForcedEvent
+    | DepositsDroppedEvent
     | HeadInvalidatedEvent
     | LeaderOverriddenEvent
     | RecoverModeSetEvent

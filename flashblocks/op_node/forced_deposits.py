@@ -40,6 +40,10 @@ class ForcedDeposits:
         if keccak256(transaction) not in self._seen:
             self._waiting[transaction] = gas
 
+    def clear(self) -> None:
+        """Drop all queued deposits."""
+        self._waiting.clear()
+
     def for_next_block(self) -> tuple[bytes, ...]:
         """Return the oldest queued deposits that fit within one block's gas and size limits."""
         selected = []

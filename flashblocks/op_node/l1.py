@@ -6,7 +6,7 @@ to a future L1 block, so that they reach all op-nodes before any of them uses th
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 import msgspec
@@ -173,6 +173,13 @@ class SimulatedL1:
         self._deposits.setdefault(number, existing)[deposit_id] = deposit
         self._deposits_bytes = total_bytes
         return True
+
+    def remove_deposits(self, deposit_ids: Iterable[bytes]) -> None:
+        """Remove the deposits with these ids from their blocks. Unknown ids are ignored."""
+        unwanted = set(deposit_ids)
+        for existing in self._deposits.values():
+            for deposit_id in existing.keys() & unwanted:
+                self._deposits_bytes -= DEPOSIT_OVERHEAD_BYTES + len(existing.pop(deposit_id).data)
 
     def _timestamp(self, number: int) -> int:
         return self.genesis_time + (number - self._first_number) * self._block_time_s

@@ -23,6 +23,8 @@ from flashblocks.op_node.attributes import next_attributes
 from flashblocks.op_node.core import HEAD_REFRESH_RETRY_S, STOP_S_MAX, OpNodeCore
 from flashblocks.op_node.driver import NoOpenBlock
 from flashblocks.op_node.events import (
+    DepositsDroppedEvent,
+    DepositsForcedEvent,
     HeadInvalidatedEvent,
     LeaderOverriddenEvent,
     PayloadReceivedEvent,
@@ -38,6 +40,7 @@ from flashblocks.op_node.payload_queue import PayloadDisposition
 from flashblocks.op_node.references import block_ref_from_payload
 from flashblocks.wire.payload_id import payload_id
 from tests.op_node.chain import CONFIG, GENESIS, GENESIS_TIME, L1, envelope
+from tests.op_node.test_forced_deposits import deposit
 
 NOW = float(GENESIS_TIME)
 
@@ -390,3 +393,15 @@ def test_rewind_fails_if_engine_has_different_block():
     harness = following_harness()
     (rewind,) = harness.dispatch(RewindEvent(9, 5, b"\5" * 32))
     assert harness.dispatch(RequestFailedEvent(rewind, "another block")) == [RespondAction(9, "another block")]
+
+
+def test_forced_deposits_are_dropped_on_request_and_by_a_rewind():
+    harness = following_harness()
+    forced = harness.core.driver.forced
+    harness.dispatch(DepositsForcedEvent(1, (deposit(1),)))
+    harness.dispatch(DepositsDroppedEvent(()))
+    harness.dispatch(DepositsForcedEvent(2, (deposit(2),)))
+    assert forced.for_next_block() == (deposit(2),)
+    (rewind,) = harness.dispatch(RewindEvent(9, 0, GENESIS.hash))
+    harness.dispatch(RequestSucceededEvent(rewind, GENESIS))
+    assert forced.for_next_block() == ()

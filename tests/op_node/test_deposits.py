@@ -1,6 +1,5 @@
 import gzip
 import json
-import os
 from pathlib import Path
 
 import pytest
@@ -18,8 +17,7 @@ from flashblocks.op_node.deposits import (
 )
 from flashblocks.wire.hexadecimal import WireError
 from flashblocks.wire.keccak import keccak256
-
-VECTORS = Path(os.environ.get("FLASHBLOCKS_VECTORS", Path(__file__).parents[3] / "shared" / "vectors"))
+from tests.vectors import recorded_blocks
 
 # Transaction 0 of OP-Sepolia block 26207960 (Ecotone format).
 OP_SEPOLIA_26207960 = bytes.fromhex(
@@ -67,7 +65,7 @@ def test_a_real_deposit_is_encoded_byte_for_byte() -> None:
     assert encode_deposit(OP_SEPOLIA_26207960[4:36], deposit) == OP_SEPOLIA_26207960
 
 
-@pytest.mark.parametrize("path", sorted(VECTORS.glob("op-sepolia/*.gz")), ids=lambda path: path.name)
+@pytest.mark.parametrize("path", recorded_blocks(), ids=lambda path: path.name)
 def test_source_hash_matches_every_vector(path: Path) -> None:
     first = json.loads(gzip.decompress(path.read_bytes()))["payload_attributes"]["transactions"][0]
     raw = bytes.fromhex(first[2:])

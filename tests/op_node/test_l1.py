@@ -71,3 +71,12 @@ def test_deposit_count_per_block_is_bounded(monkeypatch: pytest.MonkeyPatch) -> 
         l1.add_deposit(5, b"b", DEPOSIT)
     assert l1.add_deposit(6, b"b", DEPOSIT)
     assert L1_BLOCK_TIME_S == 12
+
+
+def test_removed_deposits_free_their_capacity(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(l1_module, "DEPOSITS_TOTAL_BYTES_MAX", l1_module.DEPOSIT_OVERHEAD_BYTES + len(DEPOSIT.data))
+    l1 = SimulatedL1(b"", GENESIS_TIME)
+    l1.add_deposit(5, b"a", DEPOSIT)
+    l1.remove_deposits([b"a", b"unknown"])
+    assert l1.add_deposit(6, b"b", DEPOSIT)
+    assert l1.deposits_from(0) == [(6, b"b", DEPOSIT)]
