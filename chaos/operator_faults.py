@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import time
+import urllib.error
 import urllib.request
 from collections.abc import Sequence
 from typing import Any
@@ -20,6 +20,9 @@ from flashblocks.wire.jwt import bearer_header
 HALTED_S_MAX = 10.0
 HALTED_POLL_S = 0.02
 UNDO_S_MAX = 2.0
+UNDO_RETRY_S = 0.25
+UNDO_RESTART_S_MAX = 15.0
+"""How long the undo calls of one fault wait for processes that are restarting."""
 
 
 async def operator_call(
@@ -62,9 +65,12 @@ class ReversibleCalls(Fault):
         return await wait_until_restored(self._target, dict.fromkeys(self.victims, 0), run)
 
     def abandon(self) -> None:
-        """Send the undo calls. They are harmless for a process that has restarted and lost the setting."""
+        """Send the undo calls. The settings survive a restart, so a process that is down is waited for."""
+        deadline = time.monotonic() + UNDO_RESTART_S_MAX
         while self._undo:
-            post_best_effort(self._target, *self._undo.pop())
+            url, body = self._undo.pop()
+            while not post_best_effort(self._target, url, body) and time.monotonic() < deadline:
+                time.sleep(UNDO_RETRY_S)
 
 
 class StandaloneOverride(KeepDown):
@@ -126,12 +132,15 @@ def encode_request(method: str, *params: Any) -> bytes:
     return orjson.dumps({"jsonrpc": "2.0", "id": 1, "method": method, "params": params})
 
 
-def post_best_effort(target: DrillTarget, url: str, body: bytes) -> None:
-    """Send a request synchronously and ignore the outcome. Works without a running event loop."""
+def post_best_effort(target: DrillTarget, url: str, body: bytes) -> bool:
+    """Send a request synchronously and return whether it got a response. Works without a running event loop."""
     headers = {"Content-Type": "application/json", **bearer_header(target.secret(), time.time())}
     request = urllib.request.Request(url, body, headers)
-    with contextlib.suppress(OSError):
+    try:
         urllib.request.urlopen(request, timeout=UNDO_S_MAX).close()
+    except OSError as error:
+        return isinstance(error, urllib.error.HTTPError)
+    return True
 
 
 class OperatorRewind(Fault):

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from flashblocks.actors.component.switches import CONDUCTOR_USER_AGENT
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import call_batch
 from flashblocks.conductor.candidates import format_fork_schedule
@@ -90,8 +91,9 @@ class OpNodeClient:
 
     async def stop(self) -> bool:
         """Stop the sequencer, with a timeout, and return whether it is stopped."""
+        headers = {"User-Agent": CONDUCTOR_USER_AGENT}  # the op-node persists only an operator's stop
         try:
-            head = await self.client.call("admin_stopSequencer", timeout_s=STOP_S_MAX)
+            head = await self.client.call("admin_stopSequencer", timeout_s=STOP_S_MAX, headers=headers)
         except (RpcRejected, RpcNoResponse) as error:
             if isinstance(error, RpcRejected) and is_stopped(error.message):
                 return True

@@ -228,6 +228,7 @@ class ConductorCore:
                 if active is not None:
                     control.on_active(active)
                 control.paused = False
+                control.stopped = False
             case ConductorStoppedEvent():
                 control.stopped = True
             case OverrideStartedEvent():

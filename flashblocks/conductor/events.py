@@ -227,7 +227,7 @@ class ConductorResumedEvent(BaseEvent, frozen=True):
 
 
 class ConductorStoppedEvent(BaseEvent, frozen=True):
-    """An operator stopped the control loop permanently."""
+    """An operator stopped the control loop. It can be resumed only after a restart."""
 
 
 class OverrideStartedEvent(BaseEvent, frozen=True):

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from flashblocks.chaos import operator_faults
 from flashblocks.chaos.operator_faults import PauseConductors, TransferToPaused
 from flashblocks.chaos.target import DrillError, DrillTarget
 from tests.actors.group_under_test import Cluster, Group, cluster
@@ -67,3 +68,13 @@ async def test_rejected_operator_call_raises(tmp_path: Path, target: DrillTarget
             DrillError, match=f"{follower.name}/conductor failed conductor_transferLeaderToServer: node"
         ):
             await fault.inject()
+
+
+def test_undo_is_repeated_until_a_restarting_process_responds(target: DrillTarget, monkeypatch) -> None:
+    responses = [False, False, True, True]
+    monkeypatch.setattr(operator_faults, "post_best_effort", lambda *_: responses.pop(0))
+    monkeypatch.setattr(operator_faults, "UNDO_RETRY_S", 0.0)
+    fault = PauseConductors(target, target.groups()[:1])
+    fault.register_undo("unused", "conductor_resume")
+    fault.abandon()
+    assert responses == [True]
