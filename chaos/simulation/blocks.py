@@ -13,6 +13,8 @@ from functools import lru_cache
 from hashlib import sha256
 from typing import NamedTuple
 
+import msgspec
+
 from flashblocks.wire.assembly import assemble
 from flashblocks.wire.engine import Envelope, PayloadAttributes
 from flashblocks.wire.flashblock import (
@@ -181,6 +183,13 @@ def build_flashblock(
 def encode_flashblock(flashblock: Flashblock, parent_hash: bytes) -> FlashblockFrame:
     """Encode a flashblock with the real codec and wrap it in a frame."""
     return build_frame(flashblock, encode_body(flashblock), parent_hash)
+
+
+def with_wrong_root(frame: FlashblockFrame) -> FlashblockFrame:
+    """Return the frame with a state root that its transactions do not produce."""
+    flashblock = decode_cached(frame.body)
+    diff = msgspec.structs.replace(flashblock.diff, state_root=flashblock.diff.state_root[::-1])
+    return encode_flashblock(msgspec.structs.replace(flashblock, diff=diff), frame.parent_hash)
 
 
 def assemble_envelope(flashblocks: Sequence[Flashblock]) -> Envelope:

@@ -6,8 +6,6 @@ the base of the next one; a different flashblock committed at the same index rep
 
 from __future__ import annotations
 
-import msgspec
-
 from flashblocks.builder.actions import (
     BuildBaseFlashblockAction,
     BuildFlashblockAction,
@@ -30,9 +28,9 @@ from flashblocks.chaos.simulation.blocks import (
     Block,
     assemble_envelope,
     build_flashblock,
-    decode_cached,
     encode_flashblock,
     header_from_attributes,
+    with_wrong_root,
 )
 from flashblocks.chaos.simulation.execution import (
     TRANSACTIONS_PER_FLASHBLOCK_MAX,
@@ -223,16 +221,10 @@ class SimulatedBuilder(SimulatedExecutionClient):
         assert ready is not None, "publish was requested before a flashblock was built"
         if not self._adopt(ready):
             return
-        frame = self._with_wrong_root(ready[2]) if self.publishes_wrong_roots else ready[2]
+        frame = with_wrong_root(ready[2]) if self.publishes_wrong_roots else ready[2]
         self._published.append(frame)
         for peer in self._subscribers:
             peer.to_client(frame)
-
-    @staticmethod
-    def _with_wrong_root(frame: FlashblockFrame) -> FlashblockFrame:
-        flashblock = decode_cached(frame.body)
-        diff = msgspec.structs.replace(flashblock.diff, state_root=flashblock.diff.state_root[::-1])
-        return encode_flashblock(msgspec.structs.replace(flashblock, diff=diff), frame.parent_hash)
 
     def _adopt(self, ready: tuple[FollowedBlock, ExecutedFlashblock, FlashblockFrame]) -> bool:
         followed, step, _ = ready

@@ -10,12 +10,14 @@ import time
 import traceback
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 import msgspec
 
 from flashblocks.chaos.history import write
+from flashblocks.chaos.simulation.builder import SimulatedBuilder
 from flashblocks.chaos.simulation.cluster import SimulatedCluster, SimulationOptions, SimulationRun
 from flashblocks.chaos.simulation.mutants import MUTANTS
 from flashblocks.chaos.simulation.schedule import KINDS
@@ -25,6 +27,11 @@ SEEDS_DEFAULT: Final = 1000
 PROGRESS_S: Final = 2.0
 SEEDS_PER_CHUNK: Final = 8
 EXIT_FAILED = 1
+EXIT_USAGE = 2
+MIXED: Final = "mixed"
+REAL: Final = "real"
+MODEL: Final = "model"
+REAL_EXECUTION_PERIOD: Final = 4
 SHOWN_VIOLATIONS_MAX: Final = 20
 
 
@@ -56,17 +63,43 @@ class Summary(msgspec.Struct, frozen=True):
     mutant: str
 
 
+class Selection(msgspec.Struct, frozen=True, kw_only=True):
+    """The command-line choices that, together with a seed, determine a run. No `kinds` means the default ones."""
+
+    kinds: tuple[str, ...] = ()
+    mutant: str = ""
+    execution: str = MIXED
+
+    def options_for(self, seed: int) -> SimulationOptions:
+        """Return the options with which `seed` is simulated."""
+        mutant = MUTANTS.get(self.mutant)
+        options = SimulationOptions() if mutant is None else mutant.options
+        in_mixed_share = mutant is None and seed % REAL_EXECUTION_PERIOD == REAL_EXECUTION_PERIOD - 1
+        real = self.execution == REAL or (self.execution == MIXED and in_mixed_share)
+        return msgspec.structs.replace(options, kinds=self.kinds or options.kinds, real_execution=real)
+
+    def create_cluster(self, seed: int) -> SimulatedCluster:
+        """Create the cluster that simulates `seed`."""
+        return SimulatedCluster(seed, self.options_for(seed), MUTANTS[self.mutant].parts if self.mutant else None)
+
+    def as_arguments(self) -> str:
+        """Return the options that repeat this selection, each preceded by a space."""
+        execution = "" if self.execution == MIXED else self.execution
+        chosen = {"faults": ",".join(self.kinds), "mutant": self.mutant, "execution": execution}
+        return "".join(f" --{name} {value}" for name, value in chosen.items() if value)
+
+
 def run(options: argparse.Namespace, _: object = None) -> int:
-    """Run the simulate command. Return 0 if every seed passed, otherwise 1."""
-    kinds = tuple(options.faults)
+    """Run the simulate command. Return 0 if every seed passed, 1 if one failed, and 2 if the options conflict."""
+    selection = Selection(kinds=options.faults, mutant=options.mutant, execution=options.execution)
+    if options.execution == REAL and options.mutant and MUTANTS[options.mutant].parts.builder is not SimulatedBuilder:
+        _print_progress(f"--mutant {options.mutant} changes the modelled builder; run it without --execution {REAL}")
+        return EXIT_USAGE
     if options.seed is not None and options.seeds is None:
-        return _replay_seed(options.seed, kinds, options.mutant, options.history)
+        return _replay_seed(options.seed, selection, options.history, as_json=options.json)
     first = options.seed or 0
-    summary = run_seeds(range(first, first + (options.seeds or SEEDS_DEFAULT)), kinds, options.mutant, options.jobs)
-    if options.json:
-        print(msgspec.json.format(msgspec.json.encode(summary), indent=2).decode())
-    else:
-        print(format_summary(summary))
+    summary = run_seeds(range(first, first + (options.seeds or SEEDS_DEFAULT)), selection, options.jobs)
+    print(_format_json(summary) if options.json else format_summary(summary, selection))
     return EXIT_FAILED if summary.failed else 0
 
 
@@ -82,13 +115,23 @@ def configure(parser: argparse.ArgumentParser) -> None:
         default=None,
         help="first seed (default 0); without --seeds, simulate only this seed and print its schedule and violations",
     )
-    text = f"comma-separated fault kinds to inject, from: {', '.join(KINDS)} (default: all)"
-    parser.add_argument("--faults", type=_parse_fault_kinds, default=tuple(KINDS), metavar="KIND,…", help=text)
+    text = (
+        f"comma-separated fault kinds to inject, from: {', '.join(KINDS)} (default: all, or those that expose --mutant)"
+    )
+    parser.add_argument("--faults", type=_parse_fault_kinds, default=(), metavar="KIND,…", help=text)
     parser.add_argument(
         "--mutant",
         choices=sorted(MUTANTS),
         default="",
         help="simulate a system with this safety defect, which the checker must catch (default: no defect)",
+    )
+    parser.add_argument(
+        "--execution",
+        choices=(MIXED, REAL, MODEL),
+        default=MIXED,
+        help=f"`{REAL}` runs the production builders, fallback ELs, rpc-nodes and ingress with the real EVM; `{MODEL}` "
+        f"runs faster models instead; `{MIXED}` (default) uses `{REAL}` for one seed in {REAL_EXECUTION_PERIOD}, "
+        "except with --mutant",
     )
     parser.add_argument(
         "--jobs", type=int, default=os.cpu_count() or 1, help="number of worker processes (default: one per CPU)"
@@ -112,75 +155,82 @@ def _parse_fault_kinds(text: str) -> tuple[str, ...]:
     return kinds
 
 
-def run_seeds(seeds: Sequence[int], kinds: tuple[str, ...], mutant: str = "", jobs: int = 1) -> Summary:
+def run_seeds(seeds: Sequence[int], selection: Selection, jobs: int = 1) -> Summary:
     """Simulate every seed, printing failures and, every PROGRESS_S, a progress line to stderr."""
     started_at = time.monotonic()
     reported_at = time.monotonic()
-    rules: Counter[str] = Counter()
     outcomes: list[SeedOutcome] = []
-    for outcome in _outcomes(seeds, kinds, mutant, jobs):
+    for outcome in _outcomes(seeds, selection, jobs):
         outcomes.append(outcome)
         if not outcome.passed:
-            rules.update(outcome.rules)
             _print_progress(f"seed {outcome.seed}: {', '.join(outcome.rules)}{outcome.crash and ': ' + outcome.crash}")
         if time.monotonic() - reported_at > PROGRESS_S:
             reported_at = time.monotonic()
             _print_progress(
                 f"{len(outcomes)}/{len(seeds)} seeds, {60 * len(outcomes) / (reported_at - started_at):.0f} per minute"
             )
+    return _summarize(outcomes, selection, time.monotonic() - started_at)
+
+
+def _summarize(outcomes: Sequence[SeedOutcome], selection: Selection, wall_s: float) -> Summary:
     cpu_s = sum(outcome.cpu_s for outcome in outcomes)
     return Summary(
         seeds=len(outcomes),
         failed=sorted(outcome.seed for outcome in outcomes if not outcome.passed),
-        rules=dict(rules),
+        rules=dict(Counter(rule for outcome in outcomes for rule in outcome.rules)),
         flashblocks=sum(outcome.flashblocks for outcome in outcomes),
         leader_changes=sum(max(0, outcome.leaders - 1) for outcome in outcomes),
         simulated_s=round(sum(outcome.simulated_s for outcome in outcomes), 1),
         cpu_s=round(cpu_s, 2),
-        wall_s=round(time.monotonic() - started_at, 2),
+        wall_s=round(wall_s, 2),
         seeds_per_cpu_minute=round(60 * len(outcomes) / cpu_s) if cpu_s else 0,
-        mutant=mutant,
+        mutant=selection.mutant,
     )
 
 
-def _outcomes(seeds: Sequence[int], kinds: tuple[str, ...], mutant: str, jobs: int) -> Iterator[SeedOutcome]:
-    work = [(seed, kinds, mutant) for seed in seeds]
-    if jobs <= 1 or len(work) <= SEEDS_PER_CHUNK:
-        yield from map(run_seed, work)
+def _outcomes(seeds: Sequence[int], selection: Selection, jobs: int) -> Iterator[SeedOutcome]:
+    work = partial(run_seed, selection=selection)
+    if jobs <= 1 or len(seeds) <= SEEDS_PER_CHUNK:
+        yield from map(work, seeds)
         return
     with multiprocessing.get_context("spawn").Pool(jobs) as pool:
-        yield from pool.imap_unordered(run_seed, work, chunksize=SEEDS_PER_CHUNK)
+        yield from pool.imap_unordered(work, seeds, chunksize=SEEDS_PER_CHUNK)
 
 
-def run_seed(work: tuple[int, tuple[str, ...], str]) -> SeedOutcome:
-    """Simulate one (seed, fault kinds, mutant) job. An exception is an internal bug and counts as a failure."""
-    seed, kinds, mutant = work
+def run_seed(seed: int, selection: Selection) -> SeedOutcome:
+    """Simulate one seed. An exception is an internal bug and counts as a failure."""
     started_at = time.process_time()
     try:
-        run = _create_cluster(seed, kinds, mutant).run()
+        return _outcome_of(selection.create_cluster(seed).run())
     except Exception:
         crash = traceback.format_exc(limit=-3)
         return SeedOutcome(seed, False, ("crash",), 0, 0, 0.0, time.process_time() - started_at, crash)
+
+
+def _outcome_of(run: SimulationRun) -> SeedOutcome:
     rules = tuple(sorted({violation.rule for violation in run.report.violations}))
-    return SeedOutcome(seed, run.passed, rules, run.report.flashblocks, run.leaders, run.simulated_s, run.cpu_s)
+    return SeedOutcome(run.seed, run.passed, rules, run.report.flashblocks, run.leaders, run.simulated_s, run.cpu_s)
 
 
-def _create_cluster(seed: int, kinds: tuple[str, ...], mutant: str) -> SimulatedCluster:
-    if mutant:
-        return SimulatedCluster(seed, MUTANTS[mutant].options, MUTANTS[mutant].parts)
-    return SimulatedCluster(seed, SimulationOptions(kinds=kinds))
-
-
-def _replay_seed(seed: int, kinds: tuple[str, ...], mutant: str, history: Path | None) -> int:
-    cluster = _create_cluster(seed, kinds, mutant)
+def _replay_seed(seed: int, selection: Selection, history: Path | None, *, as_json: bool) -> int:
+    started_at = time.monotonic()
+    cluster = selection.create_cluster(seed)
     try:
         run = cluster.run()
     finally:
         if history is not None:
             write(history, cluster.history)
             _print_progress(f"history: {history}")
-    print(format_run(run))
+    if as_json:
+        _print_progress(format_run(run))
+        print(_format_json(_summarize([_outcome_of(run)], selection, time.monotonic() - started_at)))
+    else:
+        print(format_run(run))
     return 0 if run.passed else EXIT_FAILED
+
+
+def _format_json(summary: Summary) -> str:
+    return msgspec.json.format(msgspec.json.encode(summary), indent=2).decode()
 
 
 def format_run(run: SimulationRun) -> str:
@@ -188,7 +238,8 @@ def format_run(run: SimulationRun) -> str:
     shape = run.shape
     report = run.report
     lines = [
-        f"seed {run.seed}: {shape.groups} groups, blocks of {shape.block_s} s, flashblocks of {shape.flashblock_ms} ms",
+        f"seed {run.seed}: {shape.groups} groups, blocks of {shape.block_s} s, flashblocks of {shape.flashblock_ms} ms"
+        f", {REAL if run.real_execution else MODEL} execution",
         *(f"  {plan}" for plan in run.schedule),
         f"{'PASS' if run.passed else 'FAIL'}: {report.flashblocks} flashblocks, {report.blocks} blocks, "
         f"{report.transactions} transactions, {run.leaders} epochs; {run.simulated_s:.1f} s in {run.cpu_s:.3f} s",
@@ -197,7 +248,7 @@ def format_run(run: SimulationRun) -> str:
     return "\n".join(lines)
 
 
-def format_summary(summary: Summary) -> str:
+def format_summary(summary: Summary, selection: Selection) -> str:
     """Format the summary of many seeds as text."""
     verdict = "FAIL" if summary.failed else "PASS"
     lines = [
@@ -208,8 +259,8 @@ def format_summary(summary: Summary) -> str:
     ]
     if summary.failed:
         lines.append("rules: " + ", ".join(f"{rule} {count}" for rule, count in sorted(summary.rules.items())))
-        mutant = f" --mutant {summary.mutant}" if summary.mutant else ""
-        lines.append(f"to replay a failure: flashblocks drill simulate --seed {summary.failed[0]}{mutant}")
+        arguments = f"--seed {summary.failed[0]}{selection.as_arguments()}"
+        lines.append(f"to replay a failure: flashblocks drill simulate {arguments}")
     return "\n".join(lines)
 
 

@@ -6,7 +6,7 @@ import gc
 import itertools
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from functools import partial
 from random import Random
 from typing import Any, Final
@@ -28,26 +28,23 @@ from flashblocks.chaos.simulation.components import (
     create_proxy,
     create_rollup_boost,
 )
-from flashblocks.chaos.simulation.consensus import GENESIS_HASH, RaftVariant
-from flashblocks.chaos.simulation.edge import EDGE, SimulatedRpcNode, SimulatedSenders, StreamObserver
+from flashblocks.chaos.simulation.consensus import RaftVariant
+from flashblocks.chaos.simulation.edge import EDGE, StreamObserver
 from flashblocks.chaos.simulation.evaluation import evaluate
-from flashblocks.chaos.simulation.execution import ChainDisk, SimulatedExecutionClient, SimulatedFallbackEl
+from flashblocks.chaos.simulation.execution_layer import GENESIS_TIME_S, ExecutionLayer, l1_view
 from flashblocks.chaos.simulation.fault_injector import FaultInjector
 from flashblocks.chaos.simulation.kernel import Process, VirtualClock
+from flashblocks.chaos.simulation.model_execution import ModelExecution
 from flashblocks.chaos.simulation.network import Network
 from flashblocks.chaos.simulation.proxy import PUBLIC_PORT
 from flashblocks.chaos.simulation.raft_disk import RaftDisk
+from flashblocks.chaos.simulation.real_execution import RealExecution
 from flashblocks.chaos.simulation.schedule import FaultPlan, random_schedule
-from flashblocks.op_node.l1 import SimulatedL1
-from flashblocks.op_node.rollup import RollupConfig, SystemConfig
 from flashblocks.story import NullStory
 from flashblocks.wire.base_time import read_millis_part
 from flashblocks.wire.engine import has_only_deposits
 from flashblocks.wire.hexadecimal import data
 
-GENESIS_TIME_S: Final = 1_700_000_000
-"""Wall clock at the start of a run, in Unix seconds."""
-L1_BLOCK_S: Final = 2
 L1_DELAY_S_MAX: Final = 1.5
 """Longest delay with which one op-node sees a new L1 block after another."""
 UPSTREAM_OP_NODE_SHARES: Final = (0.0, 0.5, 1.0)
@@ -58,6 +55,7 @@ STEADY_S: Final = 1.6
 """Time before the first fault, which allows for an election, an epoch claim and the first flashblocks."""
 SETTLE_STEP_S: Final = 0.5
 SETTLE_S_MAX: Final = 25.0
+SENDING_AFTER_HEALING_S_MAX: Final = 5.0
 SETTLED_BLOCKS: Final = 2
 RUNS_PER_GC: Final = 32
 CHECK_PERIOD_S: Final = 0.5
@@ -83,6 +81,13 @@ SHAPES: Final = (
     ClusterShape(5, 1, 250, -70, 3.0, 3),
     ClusterShape(5, 2, 250, -110, 4.0, 4),
 )
+REAL_EXECUTION_SHAPES: Final = (
+    ClusterShape(3, 1, 250, -70, 3.0, 4),
+    ClusterShape(3, 1, 200, -110, 4.0, 6),
+    ClusterShape(3, 2, 200, -110, 4.0, 5),
+    ClusterShape(5, 1, 250, -70, 3.0, 5),
+)
+"""More faults than in SHAPES, because there are more processes to hit and each run costs more."""
 
 
 class ClusterParts(msgspec.Struct, frozen=True, kw_only=True):
@@ -110,6 +115,8 @@ class SimulationOptions(msgspec.Struct, frozen=True, kw_only=True):
     """Unix time from which the chain has single-flashblock blocks, one every 200 ms."""
     stories: bool = False
     """Whether the cores record their recent events and actions as stories."""
+    real_execution: bool = False
+    """Whether the production builders, fallback ELs, rpc-nodes and ingress run, rather than their fast models."""
 
 
 class SimulationRun(msgspec.Struct, frozen=True, kw_only=True):
@@ -124,6 +131,7 @@ class SimulationRun(msgspec.Struct, frozen=True, kw_only=True):
     cpu_s: float
     events: int
     leaders: int
+    real_execution: bool
 
     @property
     def passed(self) -> bool:
@@ -137,9 +145,9 @@ class SimulatedCluster:
     def __init__(self, seed: int, options: SimulationOptions, parts: ClusterParts | None = None) -> None:
         random = Random(f"schedule {seed}")
         self.seed = seed
-        self.shape = options.shape or random.choice(SHAPES)
+        self.shape = options.shape or random.choice(REAL_EXECUTION_SHAPES if options.real_execution else SHAPES)
         self.clock = VirtualClock(seed)  # type: ignore[abstract]
-        self.network = Network(self.clock)
+        self.network = Network(self.clock, encodes_json=options.real_execution)
         self.history: list[HistoryEvent] = []
         self.groups = [f"sequencer-{number}" for number in range(self.shape.groups)]
         self.skews: dict[str, list[float]] = {group: [float(GENESIS_TIME_S)] for group in self.groups}
@@ -156,50 +164,48 @@ class SimulatedCluster:
             else options.single_flashblock_from
         )
         """Unix time from which the chain has 200 ms single-flashblock blocks; 0 means from genesis, None never."""
+        mix = faults.REAL_EXECUTION_MIX if options.real_execution else faults.MODEL_MIX
         self.schedule = (
             list(options.schedule)
             if options.schedule is not None
-            else random_schedule(random, self.groups, options.kinds, STEADY_S, end_s, self.shape.faults)
+            else random_schedule(random, self.groups, options.kinds, STEADY_S, end_s, self.shape.faults, mix)
         )
         if options.lasts_s is not None:
             lasting = {"lasts_s": options.lasts_s}
             self.schedule = [msgspec.structs.replace(plan, **lasting) for plan in self.schedule]
+        self._execution = self._create_execution(options.real_execution)
         self._build()
 
     # Construction
 
-    def _build(self) -> None:
+    def _create_execution(self, real: bool) -> ExecutionLayer:
         shape = self.shape
+        timing = FlashblockTiming(shape.block_s * 1000, shape.flashblock_ms, shape.send_offset_ms)
+        shared = (self.network, self.groups, timing, self.fork_at, self.single_flashblock_from)
+        return RealExecution(*shared) if real else ModelExecution(*shared, self._parts.builder)
+
+    def _build(self) -> None:
         network = self.network
         parts = self._parts
-        config = RollupConfig(
-            l2_chain_id=901,
-            genesis_hash=GENESIS_HASH,
-            genesis_time=GENESIS_TIME_S,
-            genesis_l1=l1_view(0.0).first_block.id,
-            system_config=SystemConfig(gas_limit=140_000_000),
-            block_time_s=shape.block_s,
-            karst_time=self.fork_at,
-            denim_time=self.single_flashblock_from,
-        )
-        timing = FlashblockTiming(shape.block_s * 1000, shape.flashblock_ms, shape.send_offset_ms)
-        clients = [f"{group}/{kind}" for group in self.groups for kind in ("fallback-el", "builder")]
+        execution = self._execution
         fleet = Random(f"op-nodes {self.seed}")
         upstreams_share = fleet.choice(UPSTREAM_OP_NODE_SHARES)
         for name in self.groups:
             l1 = l1_view(fleet.uniform(0, L1_DELAY_S_MAX))
             upstreams = fleet.random() < upstreams_share or parts.upstream_op_nodes_only
-            group = GroupConfig(name, tuple(self.groups), config, l1, shape.flashblock_ms, self.skews[name], upstreams)
-            others = [client for client in clients if not client.startswith(name)]
-            make_builder = partial(self._create_builder, others, timing, self.skews[name])
-            voted = partial(self._injector.on_voted, name)
-            network.add(
-                f"{name}/fallback-el",
+            builder_stream = f"{name}/builder{execution.builder_stream_port}"
+            group = GroupConfig(
                 name,
-                partial(self._create_fallback_el, others),
-                ChainDisk().with_genesis(GENESIS_TIME_S),
+                tuple(self.groups),
+                execution.config,
+                l1,
+                self.shape.flashblock_ms,
+                self.skews[name],
+                upstreams,
+                builder_stream,
             )
-            network.add(f"{name}/builder", name, make_builder, ChainDisk().with_genesis(GENESIS_TIME_S))
+            voted = partial(self._injector.on_voted, name)
+            execution.add_clients(group)
             network.add(
                 f"{name}/rollup-boost",
                 name,
@@ -210,7 +216,7 @@ class SimulatedCluster:
             )
             conductor = partial(create_conductor, network, group, parts.variant, voted)
             network.add(f"{name}/conductor", name, self._patched_factory("conductor", conductor), RaftDisk())
-        self._build_edge(clients)
+        self._build_edge()
 
     def _patched_factory(self, kind: str, make: Callable[[Process, Any], Any]) -> Callable[[Process, Any], Any]:
         patch = self._parts.patches.get(kind, lambda component: None)
@@ -224,15 +230,7 @@ class SimulatedCluster:
 
         return create
 
-    def _create_fallback_el(self, others: list[str], process: Process, disk: ChainDisk) -> SimulatedFallbackEl:
-        return SimulatedFallbackEl(self.network, process, disk, others)
-
-    def _create_builder(
-        self, others: list[str], timing: FlashblockTiming, skew: list[float], process: Process, disk: ChainDisk
-    ) -> SimulatedBuilder:
-        return self._parts.builder(self.network, process, disk, others, timing, skew)
-
-    def _build_edge(self, clients: list[str]) -> None:
+    def _build_edge(self) -> None:
         network = self.network
         record = self.history.append
         proxies = {f"proxy-{number}": f"proxy-{number}:{PUBLIC_PORT}" for number in range(2)}
@@ -240,19 +238,10 @@ class SimulatedCluster:
         for proxy in proxies:
             network.add(proxy, EDGE, self._patched_factory("proxy", partial(create_proxy, network, conductor_streams)))
         addresses = list(proxies.values())
-        rpc_disk = ChainDisk().with_genesis(GENESIS_TIME_S)
-        network.add(
-            "rpc-node",
-            EDGE,
-            lambda process, disk: SimulatedRpcNode(network, process, disk, addresses, clients, record),
-            rpc_disk,
-        )
+        self._execution.add_rpc_nodes(addresses, record)
         all_streams = [(address, True) for address in addresses] + [(stream, False) for stream in conductor_streams]
         network.add("witness", EDGE, lambda process, _: StreamObserver(network, process, all_streams, record))
-        period_s = self.shape.flashblock_ms / 1000 / 2
-        network.add(
-            "clients", EDGE, lambda process, _: SimulatedSenders(network, process, clients, period_s, 4, record)
-        )
+        self._execution.add_users(record)
         for slot in network.slots.values():
             self.clock.at(0.02 * self.clock.draw(), None, slot.start)
         for number, plan in enumerate(self.schedule):
@@ -263,18 +252,15 @@ class SimulatedCluster:
     def run(self) -> SimulationRun:
         """Run through steady state, faults and healing, then evaluate the history."""
         started_at = time.process_time()
-        with _gc_disabled():
+        with _gc_disabled(), closing(self), self.clock.as_running_loop():
             end_s = max([STEADY_S + self.shape.chaos_s, *(plan.at + plan.lasts_s for plan in self.schedule)]) + 0.2
             self._run_to(end_s)
             self._injector.heal()
-            settled = self._wait_for_recovery(end_s)
+            violations = [*self._wait_for_recovery(end_s), *self._execution.violations()]
             self._read_chain()
             simulated_s = self.clock.now
-            self.clock.shut_down()
         report = evaluate(self.history, self.shape.groups, self.shape.block_s)
-        if not settled:
-            stuck = Violation(NO_RECOVERY, self._describe())
-            report = msgspec.structs.replace(report, violations=(*report.violations, stuck))
+        report = msgspec.structs.replace(report, violations=(*report.violations, *violations))
         return SimulationRun(
             seed=self.seed,
             shape=self.shape,
@@ -282,10 +268,16 @@ class SimulatedCluster:
             history=self.history,
             report=report,
             simulated_s=simulated_s,
+            real_execution=isinstance(self._execution, RealExecution),
             cpu_s=time.process_time() - started_at,
             events=self.clock.events,
             leaders=len({event.epoch for event in self.history if isinstance(event, FlashblockSeen) and event.epoch}),
         )
+
+    def close(self) -> None:
+        """Kill every process and delete its files."""
+        self.clock.shut_down()
+        self._execution.close()
 
     def _run_to(self, end_s: float) -> None:
         while self.clock.now < end_s:
@@ -295,46 +287,33 @@ class SimulatedCluster:
     def check(self) -> None:
         """Assert the invariants of every running component."""
         for slot in self.network.slots.values():
-            if slot.component is not None:
+            if hasattr(slot.component, "check"):
                 slot.component.check()
 
-    def _wait_for_recovery(self, since_s: float) -> bool:
-        """Run until every execution client's chain has grown by SETTLED_BLOCKS. Return False on timeout."""
-        target = max(client.head.number for client in self._clients()) + SETTLED_BLOCKS
+    def _wait_for_recovery(self, since_s: float) -> list[Violation]:
+        """Run until every component is SETTLED_BLOCKS past the present head and no transaction is waiting."""
+        target = max(self._execution.heads().values()) + SETTLED_BLOCKS
+        behind: dict[str, int] = {}
         while self.clock.now < since_s + SETTLE_S_MAX:
             self._run_to(self.clock.now + SETTLE_STEP_S)
-            if all(client.head.number >= target for client in self._clients()):
-                return True
-        return False
-
-    def _clients(self) -> Iterator[SimulatedExecutionClient]:
-        for slot in self.network.slots.values():
-            if isinstance(slot.component, SimulatedExecutionClient):
-                yield slot.component
+            behind = {name: number for name, number in self._execution.heads().items() if number < target}
+            sent_enough = not behind or self.clock.now > since_s + SENDING_AFTER_HEALING_S_MAX
+            if sent_enough and self._execution.drain() and not behind:
+                break
+        return [Violation(NO_RECOVERY, self._describe(target, behind))] if behind else []
 
     def _read_chain(self) -> None:
-        for slot in self.network.slots.values():
-            client = slot.component.chain if isinstance(slot.component, SimulatedRpcNode) else slot.component
-            if not isinstance(client, SimulatedExecutionClient):
-                continue
-            for number in range(1, client.head.number + 1):
-                block = client.block(number)
+        for name, chain in self._execution.chains():
+            for number, (parent, block) in enumerate(itertools.pairwise(chain), 1):
                 hashes = tuple(data(transaction_hash(raw)) for raw in block.transactions)
-                parent_time = client.block(number - 1).timestamp
-                begins_fork = self.fork_at is not None and parent_time < self.fork_at <= block.timestamp
+                begins_fork = self.fork_at is not None and parent.timestamp < self.fork_at <= block.timestamp
                 single_flashblock = read_millis_part(block.transactions) is not None
                 deposits_only = has_only_deposits(block.transactions) and (begins_fork or not single_flashblock)
-                sealed = SealedBlock(
-                    slot.name, number, data(block.hash), data(block.parent_hash), hashes, deposits_only
+                self.history.append(
+                    SealedBlock(name, number, data(block.hash), data(block.parent_hash), hashes, deposits_only)
                 )
-                self.history.append(sealed)
 
-    def _describe(self) -> str:
-        heads = {
-            slot.name: slot.component.head.number
-            for slot in self.network.slots.values()
-            if isinstance(slot.component, SimulatedExecutionClient)
-        }
+    def _describe(self, target: int, behind: dict[str, int]) -> str:
         raft = {
             group: (
                 conductor.raft.is_leader,
@@ -346,12 +325,7 @@ class SimulatedCluster:
             for group in self.groups
             if (conductor := self.network.slots[f"{group}/conductor"].component) is not None
         }
-        return f"not every chain grew within {SETTLE_S_MAX:.0f} s of healing: heads {heads}, conductors {raft}"
-
-
-def l1_view(late_s: float) -> SimulatedL1:
-    """Return one op-node's view of L1, in which blocks appear `late_s` seconds late."""
-    return SimulatedL1(b"simulation", GENESIS_TIME_S, L1_BLOCK_S, late_s=late_s)
+        return f"not at block {target} within {SETTLE_S_MAX:.0f} s of healing: {behind}; conductors {raft}"
 
 
 def random_fork_time(seed: int, end_s: float) -> int | None:

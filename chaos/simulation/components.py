@@ -55,6 +55,7 @@ class GroupConfig(NamedTuple):
     flashblock_ms: int
     skew: list[float]
     upstream_op_node: bool
+    builder_stream: str
 
     def address(self, component: str, port: int | str, group: str = "") -> str:
         """Return the address of a component's port in this group, or in `group` if given."""
@@ -74,7 +75,7 @@ def create_conductor(
     disk: RaftDisk,
 ) -> Conductor:
     """Create a production conductor backed by the Raft model."""
-    raft = SimulatedRaftNode(network, process, group.name, list(group.groups), disk, variant)
+    raft = SimulatedRaftNode(network, process, group.name, list(group.groups), disk, variant, group.config.genesis_hash)
     raft.on_voted = on_voted
     settings = ConductorSettings(
         name=group.name,
@@ -113,14 +114,14 @@ def create_op_node(network: Network, group: GroupConfig, process: Process, _: ob
 
 
 def create_rollup_boost(network: Network, group: GroupConfig, process: Process, _: object) -> RollupBoost:
-    """Create a production rollup-boost connected to the group's two simulated execution clients."""
+    """Create a production rollup-boost connected to the group's two execution clients."""
     settings = BoostSettings(
         name=group.name,
         engine_port=RPC_PORT,
         ws_port=STREAM_PORT,
         l2_url=group.address("fallback-el", ENGINE_PORT),
         builder_url=group.address("builder", ENGINE_PORT),
-        builder_ws_url=f"{group.name}/builder",
+        builder_ws_url=group.builder_stream,
         flashblock_time_ms=group.flashblock_ms,
     )
     return RollupBoost(settings, NULL_LOGGER, create_platform(network, process, group.skew))

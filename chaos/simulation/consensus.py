@@ -72,7 +72,14 @@ class SimulatedRaftNode(ElectionsMixin):
     """The model has no slow disks and records no traces."""
 
     def __init__(
-        self, network: Network, process: Process, name: str, members: list[str], disk: RaftDisk, variant: RaftVariant
+        self,
+        network: Network,
+        process: Process,
+        name: str,
+        members: list[str],
+        disk: RaftDisk,
+        variant: RaftVariant,
+        genesis_hash: bytes = GENESIS_HASH,
     ) -> None:
         self.name = self.node_id = name
         self.disk = disk
@@ -84,7 +91,7 @@ class SimulatedRaftNode(ElectionsMixin):
         self._others = [member for member in members if member != name]
         self._slots = {other: network.slots[f"{other}/conductor"] for other in self._others}
         self._majority = len(members) // 2 + 1
-        self._state_machine = variant.state_machine(0, GENESIS_HASH)
+        self._state_machine = variant.state_machine(0, genesis_hash)
         self.commit = self.applied = 0
         self.role_leader = False
         self._leader = ""

@@ -132,9 +132,6 @@ class StreamObserver:
             self._last[slot] = frame.key
             self._record(to_seen_event(self.process.clock.now, source, frame, edge))
 
-    def check(self) -> None:
-        """Do nothing; the observer has no invariants."""
-
 
 class SimulatedRpcNode:
     """A simulated rpc-node: the production pending-state core on top of a fake chain."""
@@ -363,6 +360,3 @@ class SimulatedSenders:
         for sent_at, raw in self._waiting:
             if self.process.clock.now - sent_at > RESEND_S:
                 self._broadcast(raw)
-
-    def check(self) -> None:
-        """Do nothing; the senders have no invariants."""

@@ -82,7 +82,7 @@ class FaultInjector:
         return max(leading)[1] if leading else self._groups[0]
 
     def _slots_of(self, plan: FaultPlan, group: str) -> list[str]:
-        if plan.group in faults.EDGE_COMPONENTS:
+        if plan.group in self._network.slots:
             return [plan.group]
         if plan.component == faults.GROUP:
             return [f"{group}/{component}" for component in faults.COMPONENTS]

@@ -12,7 +12,8 @@ import asyncio
 import errno
 from asyncio.events import _get_running_loop, _set_running_loop
 from collections import deque
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import Context
 from heapq import heappop, heappush
 from itertools import count
@@ -97,10 +98,16 @@ class VirtualClock(asyncio.AbstractEventLoop):
 
     def run(self, until: float) -> None:
         """Run all events due up to the virtual time `until`. Exceptions from the simulated code propagate."""
+        with self.as_running_loop():
+            self._run(until)
+
+    @contextmanager
+    def as_running_loop(self) -> Iterator[None]:
+        """Make this clock the result of `asyncio.get_running_loop()` within the context."""
         outside = _get_running_loop()
         _set_running_loop(self)
         try:
-            self._run(until)
+            yield
         finally:
             self.current_process = None
             _set_running_loop(outside)
@@ -159,11 +166,9 @@ class VirtualClock(asyncio.AbstractEventLoop):
     def shut_down(self) -> None:
         """End the run: kill every process and discard all scheduled events."""
         self._heap.clear()
-        outside = _get_running_loop()
-        _set_running_loop(self)
-        for process in self.processes:
-            process.kill()
-        _set_running_loop(outside)
+        with self.as_running_loop():
+            for process in self.processes:
+                process.kill()
         self._soon.clear()
 
     # asyncio event loop interface
@@ -268,6 +273,8 @@ class Process:
         """The handlers that the process serves, by port."""
         self.on_fault_point: Callable[[str], None] | None = None
         """Callback invoked with the name of each fault point that the process reaches."""
+        self.killing: Callable[[], AbstractContextManager[None]] = nullcontext
+        """Creates the context in which the process's tasks are discarded when it is killed."""
         self._tasks: list[asyncio.Task[Any]] = []
         self._tasks_max = TASK_PRUNE_THRESHOLD
         self._ephemeral_ports = count(EPHEMERAL_PORT_FIRST)
@@ -339,12 +346,15 @@ class Process:
 
     def kill(self) -> None:
         """Kill the process, like SIGKILL."""
+        if not self.alive:
+            return
         self.alive = self.paused = False
         self.deferred.clear()
         self.ports.clear()
         tasks = self._tasks
         self._tasks = []
-        self.run_inside(_discard_tasks, tasks)
+        with self.killing():
+            self.run_inside(_discard_tasks, tasks)
 
 
 def _discard_tasks(tasks: list[asyncio.Task[Any]]) -> None:

@@ -17,6 +17,7 @@ import orjson
 
 from flashblocks.actors.links.jsonrpc.caller import CALLER, Caller
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
+from flashblocks.actors.links.jsonrpc.execution_peers import ExecutionPeers, PayloadBackfill
 from flashblocks.actors.links.jsonrpc.server import Method, Post, Probes, WebSocketEndpoint
 from flashblocks.actors.links.platform import Platform
 from flashblocks.actors.links.websocket.connections import Query
@@ -41,14 +42,17 @@ def create_platform(
     network: Network, process: Process, clock_skew: list[float], unknown: frozenset[str] = frozenset()
 ) -> Platform:
     """Create the platform of a simulated process. RPC calls to the methods in `unknown` fail as not found."""
+    rpc_client = partial(RpcClient, network, process, unknown)
     platform_class: Any = Platform  # the simulated classes match the field types only structurally
     return platform_class(  # type: ignore[no-any-return]
-        rpc_client=partial(RpcClient, network, process, unknown),
+        rpc_client=rpc_client,
         rpc_server=partial(RpcServer, network, process),
         frame_client=partial(FrameClient, network, process),
         frame_server=partial(FrameServer, network, process),
         lifeline=partial(Lifeline, network, process),
-        backfill=partial(Backfill, network, process),
+        backfill=partial(Backfill, rpc_client, process)
+        if network.encodes_json
+        else partial(ModelBackfill, network, process),
         forwarding_client=partial(SimulatedForwardingClient, network, process),
         monotonic=process.clock.time,
         cpu_time=process.clock.time,
@@ -313,6 +317,8 @@ class FrameServer:
         self._greet = greet
         self._on_change = on_peer
         self.on_peer_frame = on_frame
+        self.corrupt: Callable[[Frame], Frame] = lambda frame: frame
+        """Applied to every published frame; a fault may replace it."""
 
     async def start(self) -> None:
         """Start serving on the port; 0 picks a free port."""
@@ -329,6 +335,7 @@ class FrameServer:
 
     def publish(self, frame: Frame, *, known: bool = False) -> None:
         """Send a frame to every subscriber."""
+        frame = self.corrupt(frame)
         for peer in self.peers:
             peer.to_client(frame)
 
@@ -370,8 +377,16 @@ class Lifeline:
         self._on_change(up)
 
 
-class Backfill:
-    """Simulated source of blocks from the other groups' execution clients."""
+class Backfill(PayloadBackfill):
+    """The production source of blocks from execution clients, over simulated RPC clients."""
+
+    def __init__(self, rpc_client: Any, process: Process, urls: list[str], log: Any) -> None:
+        super().__init__([], log)
+        self._peers = ExecutionPeers(urls, rpc_client, process.clock.time)
+
+
+class ModelBackfill:
+    """Source of blocks from modelled execution clients, whose blocks are objects without an encoding."""
 
     def __init__(self, network: Network, process: Process, urls: list[str], log: Any) -> None:
         self._network = network

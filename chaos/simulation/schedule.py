@@ -11,7 +11,10 @@ import msgspec
 from flashblocks.actors.component.fault_points import FAULT_POINTS
 
 COMPONENTS: Final = ("conductor", "op-node", "rollup-boost", "builder", "fallback-el")
-EDGE_COMPONENTS: Final = ("proxy-0", "proxy-1", "rpc-node")
+PROXIES: Final = ("proxy-0", "proxy-1")
+RPC_NODES: Final = ("rpc-0", "rpc-1")
+INGRESS: Final = "ingress-0"
+ANY_EDGE: Final = "edge"
 GROUP: Final = "group"
 
 CRASH = "crash"
@@ -92,6 +95,23 @@ LEADER: Final = "leader"
 """Placeholder group name for whichever group leads when the fault starts."""
 
 
+class FaultMix(msgspec.Struct, frozen=True):
+    """The weight of each fault kind, and the targets of process faults. A repeated target is more likely."""
+
+    weights: dict[str, int]
+    components: tuple[str, ...]
+    edge_components: tuple[str, ...]
+
+
+MODEL_MIX: Final = FaultMix(WEIGHTS, (*COMPONENTS, *COMPONENTS, GROUP, ANY_EDGE), (*PROXIES, "rpc-node"))
+REAL_EXECUTION_MIX: Final = FaultMix(
+    WEIGHTS | {CRASH: 36, HANG: 8, REWIND: 12},
+    (*COMPONENTS, "builder", "fallback-el", GROUP, *[ANY_EDGE] * 8),
+    (*PROXIES, *RPC_NODES, *RPC_NODES, INGRESS, INGRESS, INGRESS),
+)
+"""Favours what the models cannot show: restarts from stored data, combined with rewinds."""
+
+
 class FaultPlan(msgspec.Struct, frozen=True):
     """A scheduled fault: start time in run seconds, kind, target (`leader`, a group or an edge component), duration."""
 
@@ -109,24 +129,30 @@ class FaultPlan(msgspec.Struct, frozen=True):
 
 
 def random_schedule(
-    random: Random, groups: Sequence[str], kinds: Sequence[str], begin_s: float, end_s: float, count: int
+    random: Random,
+    groups: Sequence[str],
+    kinds: Sequence[str],
+    begin_s: float,
+    end_s: float,
+    count: int,
+    mix: FaultMix = MODEL_MIX,
 ) -> list[FaultPlan]:
     """Return `count` random faults that start between `begin_s` and `end_s`, sorted by time."""
-    weights = [WEIGHTS[kind] for kind in kinds]
+    weights = [mix.weights[kind] for kind in kinds]
     moments = sorted(begin_s + (end_s - begin_s) * random.random() for _ in range(count))
     return [
-        _random_fault(random, groups, kind, at)
+        _random_fault(random, groups, kind, at, mix)
         for at, kind in zip(moments, random.choices(kinds, weights, k=count), strict=True)
     ]
 
 
-def _random_fault(random: Random, groups: Sequence[str], kind: str, at: float) -> FaultPlan:
+def _random_fault(random: Random, groups: Sequence[str], kind: str, at: float, mix: FaultMix) -> FaultPlan:
     group = LEADER if random.random() < 0.65 else random.choice(groups)
     component = ""
     if kind in (CRASH, HANG, SLOW, BREAK_CONNECTIONS):
-        component = random.choice((*COMPONENTS, *COMPONENTS, GROUP, "edge"))
-        if component == "edge":
-            group = random.choice(EDGE_COMPONENTS)
+        component = random.choice(mix.components)
+        if component == ANY_EDGE:
+            group = random.choice(mix.edge_components)
             component = ""
     lasts_s = round(random.choice((0.02, 0.1, 0.3, 0.6, 1.2, 2.5)) * (0.5 + random.random()), 3)
     return FaultPlan(round(at, 4), kind, group, component, lasts_s, round(random.random(), 6))

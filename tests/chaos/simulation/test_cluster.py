@@ -10,7 +10,7 @@ import pytest
 
 from flashblocks.chaos.history import FaultInjected, FlashblockSeen, GapAnnounced, SealedBlock
 from flashblocks.chaos.simulation import schedule as faults
-from flashblocks.chaos.simulation.cli import run_seed
+from flashblocks.chaos.simulation.cli import MODEL, Selection, run_seed
 from flashblocks.chaos.simulation.cluster import ClusterShape, SimulationOptions, simulate
 
 GATE_SEEDS = 192
@@ -26,7 +26,7 @@ NEVER = 1 << 40
     [0, *(pytest.param(each, marks=pytest.mark.long) for each in range(SEEDS_PER_TEST, GATE_SEEDS, SEEDS_PER_TEST))],
 )
 def test_guarantees_hold_under_random_schedules(first):
-    outcomes = [run_seed((seed, tuple(faults.KINDS), "")) for seed in range(first, first + SEEDS_PER_TEST)]
+    outcomes = [run_seed(seed, Selection(execution=MODEL)) for seed in range(first, first + SEEDS_PER_TEST)]
     broken = {outcome.seed: outcome.crash or outcome.rules for outcome in outcomes if not outcome.passed}
     assert not broken
     assert sum(outcome.leaders > 1 for outcome in outcomes) > SEEDS_PER_TEST / 4, "most schedules must move leadership"
@@ -37,7 +37,7 @@ def test_guarantees_hold_under_random_schedules(first):
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("first", range(10_000, 10_000 + MANY_SEEDS, 500))
 def test_thousands_of_schedules(first):
-    outcomes = [run_seed((seed, tuple(faults.KINDS), "")) for seed in range(first, first + 500)]
+    outcomes = [run_seed(seed, Selection(execution=MODEL)) for seed in range(first, first + 500)]
     assert not {outcome.seed: outcome.crash or outcome.rules for outcome in outcomes if not outcome.passed}
 
 

@@ -1,0 +1,169 @@
+"""Users of the production rpc-nodes, and the rules that their transactions must satisfy.
+
+A wallet keeps no nonce of its own: before each transaction it asks an rpc-node for the `pending` nonce, as most client
+libraries do.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Container, Iterator, Sequence
+from contextlib import suppress
+from itertools import count, cycle
+from typing import Final
+
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
+from flashblocks.actors.links.jsonrpc.execution_peers import call_batch
+from flashblocks.actors.links.platform import Platform
+from flashblocks.chaos.checker import Violation
+from flashblocks.chaos.history import (
+    ConnectionChanged,
+    PendingRead,
+    TransactionAcknowledged,
+    TransactionPreconfirmed,
+    TransactionSent,
+)
+from flashblocks.chaos.simulation.edge import EventRecorder
+from flashblocks.chaos.simulation.network import Network, split_url
+from flashblocks.execution.accounts import TEST_ACCOUNTS, FundedAccount
+from flashblocks.execution.block.genesis import DEFAULT_CHAIN_ID
+from flashblocks.execution.primitives.signing import sign_transaction
+from flashblocks.wire.hexadecimal import data, to_int
+from flashblocks.wire.keccak import keccak256
+
+NONCE_REUSED: Final = "nonce reused"
+VANISHED_TRANSACTION: Final = "vanished transaction"
+
+WALLETS: Final = 2
+PAUSE_S_MAX: Final = 0.4
+"""Longest pause between two transactions of one wallet. The mean is a third of it, so bursts are common."""
+RETRY_S: Final = 0.1
+READ_S: Final = 0.25
+CALL_S_MAX: Final = 1.0
+RECEIPT_SHARE: Final = 0.2
+"""Share of the transactions whose receipt the wallet requests before it sends the next one."""
+FINAL_REJECTIONS: Final = ("nonce too low", "underpriced")
+
+
+class Wallets:
+    """Sends signed transfers through the rpc-nodes in turn, reads `pending`, and listens for drop notices."""
+
+    def __init__(
+        self, network: Network, platform: Platform, rpc_urls: Sequence[str], ingress_url: str, record: EventRecorder
+    ) -> None:
+        self.sending = True
+        """Whether the wallets start new transactions."""
+        self._network = network
+        self._platform = platform
+        self._record = record
+        self._nodes = [platform.rpc_client(url, timeout_s=CALL_S_MAX) for url in rpc_urls]
+        self._drop_notices = platform.forwarding_client(ingress_url, lambda up: None, on_dropped=self._on_dropped)
+        self._accepted: dict[str, str] = {}  # transaction hash → description
+        self._dropped: set[str] = set()
+        self._reuses: list[tuple[str, str]] = []  # (hash of the transaction that has the nonce, description)
+
+    async def start(self) -> None:
+        """Subscribe to the ingress's drop notices."""
+        self._drop_notices.start()
+
+    async def run(self) -> None:
+        """Run the wallets and the readers until the simulation ends."""
+        await asyncio.gather(*map(self._run_wallet, TEST_ACCOUNTS[:WALLETS]), *map(self._read_pending, self._nodes))
+
+    def unresolved(self, sealed: Container[str]) -> list[str]:
+        """Describe the accepted transactions that are neither in `sealed` nor reported as dropped."""
+        return [text for each, text in self._accepted.items() if each not in sealed and each not in self._dropped]
+
+    def violations(self, sealed: Container[str]) -> Iterator[Violation]:
+        """Check the wallets' rules against the hashes of the finally sealed transactions."""
+        for tx_hash, text in self._reuses:
+            if tx_hash not in self._dropped or tx_hash in sealed:  # a reported drop frees the nonce
+                yield Violation(NONCE_REUSED, text)
+        for text in self.unresolved(sealed):
+            yield Violation(VANISHED_TRANSACTION, f"{text} was neither included nor reported as dropped")
+
+    def _on_dropped(self, tx_hash: bytes, reason: str) -> None:
+        self._dropped.add(data(tx_hash))
+
+    async def _run_wallet(self, account: FundedAccount) -> None:
+        draw = self._platform.random_float
+        now = self._platform.monotonic
+        used: dict[int, str] = {}  # nonce → hash of the accepted transaction
+        nodes = cycle(self._nodes)
+        values = count(1)  # makes two transactions with one nonce differ
+        while self.sending:
+            await asyncio.sleep(PAUSE_S_MAX * draw() ** 2)
+            node = next(nodes)
+            try:
+                nonce = to_int(await node.call("eth_getTransactionCount", data(account.address), "pending"))
+            except (RpcNoResponse, RpcRejected):
+                continue
+            if nonce in used and used[nonce] not in self._dropped:
+                text = f"at {now():.3f} s {_name_of(node)} offered the nonce of {self._accepted[used[nonce]]}"
+                self._reuses.append((used[nonce], text))
+                continue
+            raw = sign_transaction(
+                account.private_key, chain_id=DEFAULT_CHAIN_ID, nonce=nonce, to=account.address, value=next(values)
+            )
+            tx_hash = data(keccak256(raw))
+            self._record(TransactionSent(now(), tx_hash))
+            accepted_by = await self._send(raw, node)
+            if accepted_by is None:
+                continue
+            used[nonce] = tx_hash
+            self._accepted[tx_hash] = (
+                f"{tx_hash} (nonce {nonce} of {data(account.address)[:8]}, "
+                f"accepted by {_name_of(accepted_by)} at {now():.3f} s)"
+            )
+            self._record(TransactionAcknowledged(now(), tx_hash))
+            if draw() < RECEIPT_SHARE:
+                await self._request_receipt(accepted_by, tx_hash)
+
+    async def _send(self, raw: bytes, node: RpcClient) -> RpcClient | None:
+        """Send a transaction until its outcome is known. Return the node that accepted it, or None if rejected."""
+        while True:
+            try:
+                await node.call("eth_sendRawTransaction", data(raw))
+                return node
+            except RpcRejected as rejected:
+                if "already known" in rejected.message:
+                    return node
+                if any(text in rejected.message for text in FINAL_REJECTIONS):
+                    return None
+            except RpcNoResponse:
+                pass
+            await asyncio.sleep(RETRY_S)
+            node = self._nodes[(self._nodes.index(node) + 1) % len(self._nodes)]
+
+    async def _request_receipt(self, node: RpcClient, tx_hash: str) -> None:
+        with suppress(RpcNoResponse, RpcRejected):
+            receipt = await node.call("eth_getTransactionReceipt", tx_hash)
+            if receipt is not None:
+                number = to_int(receipt["blockNumber"])
+                self._record(TransactionPreconfirmed(self._platform.monotonic(), tx_hash, number))
+
+    async def _read_pending(self, node: RpcClient) -> None:
+        name = _name_of(node)
+        slot = self._network.slots[name]
+        process = None
+        while True:
+            await asyncio.sleep(READ_S)
+            try:
+                responses = await call_batch(
+                    node, [("eth_getBlockByNumber", (t, False)) for t in ("latest", "pending")]
+                )
+            except RpcNoResponse:
+                continue
+            now = self._platform.monotonic()
+            if slot.process is not process:  # a real client sees its connection close
+                process = slot.process
+                self._record(ConnectionChanged(now, name, False))
+            latest, pending = [response and response[0] for response in responses]
+            assert latest, f"{name} returned no latest block: {responses[0]}"
+            number = to_int(pending["number"]) if pending else None
+            hashes = tuple(pending["transactions"]) if pending else ()
+            self._record(PendingRead(now, name, to_int(latest["number"]), number, hashes))
+
+
+def _name_of(node: RpcClient) -> str:
+    return split_url(node.url)[0]
