@@ -1,10 +1,11 @@
-"""Tests that every command in the README and docs parses, and that every link resolves."""
+"""Tests of the documentation: commands parse, links and paths resolve, and the manual stays short."""
 
 import argparse
 import ast
 import importlib
 import re
 import shlex
+import tomllib
 from functools import cache
 from pathlib import Path
 
@@ -16,7 +17,9 @@ from flashblocks.cli.main import COMMANDS
 
 ROOT = Path(__file__).parents[2]
 STANDALONE_PARSERS = {"drill": drill_parser, "ray": ray_parser}
-PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").glob("*.md"))]
+MANUAL = [ROOT / "README.md", *sorted((ROOT / "docs").glob("*.md"))]
+PAGES = [*MANUAL, ROOT / "CONTRIBUTING.md", ROOT / "SECURITY.md", ROOT / "CHANGELOG.md"]
+MANUAL_WORDS_MAX = 22_000
 
 
 def code_blocks(page: Path, language: str) -> list[str]:
@@ -38,7 +41,9 @@ def test_documented_command_parses(page: str, line: str) -> None:
         return
     if program.startswith(".venv/bin/"):
         assert program in (".venv/bin/pytest", ".venv/bin/python"), program
-        assert (ROOT / tokens[-1]).exists(), f"{page}: {tokens[-1]}"
+        path, _, test = tokens[-1].partition("::")
+        assert (ROOT / path).exists(), f"{page}: {path}"
+        assert not test or f"def {test}(" in (ROOT / path).read_text(), f"{page}: {test}"
         return
     if program == "make":
         targets = re.findall(r"^([a-z-]+):", (ROOT / "Makefile").read_text(), re.M)
@@ -67,6 +72,22 @@ def check_ray(page: str, tokens: list[str]) -> None:
 
 def test_the_docs_are_not_empty() -> None:
     assert len(commands()) > 10
+
+
+def test_manual_stays_under_the_word_limit() -> None:
+    """Words are counted as `wc -w` counts them."""
+    words = {page.name: len(page.read_text().split()) for page in MANUAL}
+    assert sum(words.values()) < MANUAL_WORDS_MAX, words
+
+
+def test_readme_links_to_every_page() -> None:
+    linked = {ROOT / target for target in re.findall(r"\]\(([^)#]+)", (ROOT / "README.md").read_text())}
+    assert set(PAGES) - linked == {ROOT / "README.md"}
+
+
+def test_changelog_starts_with_the_current_version() -> None:
+    version = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
+    assert re.findall(r"^## (.*)$", (ROOT / "CHANGELOG.md").read_text(), re.M)[0] == version
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
