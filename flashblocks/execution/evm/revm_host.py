@@ -66,10 +66,10 @@ class RevmInstance:
         )
         self._engine = instance.function("create")()
         self._reserve_message, self._run, self._fastlz_size = (
-            instance.function(name) for name in ("room", "run", "fastlz_size")
+            instance.function(name) for name in ("reserve_input", "run", "fastlz_size")
         )
         self._memory = instance.memory
-        self._exchange_buffer = instance.function("desk")(self._engine) & 0xFFFFFFFF
+        self._exchange_buffer = instance.function("exchange_buffer")(self._engine) & 0xFFFFFFFF
         self._state: BlockState
         self._codes: dict[bytes, Code] = {}
         self._pending_bytes = b""
@@ -107,7 +107,7 @@ class RevmInstance:
         try:
             location = self._run(self._engine, size)
         except WasmTrap as error:
-            location = self._instance.function("last_words")()
+            location = self._instance.function("panic_message")()
             raise WasmTrap(f"{error}: {self._read(location).decode(errors='replace')}") from None
         finally:
             del self._state

@@ -2,7 +2,7 @@
 //!
 //! Input: rounds (4 bytes), h (8 words), m (16), t (2), final-block flag (1 byte).
 
-use crate::host::{Host, Stopped};
+use crate::host::{Host, Aborted};
 
 const INPUT_BYTES: usize = 213;
 const ROUNDS_BETWEEN_LOOKS: usize = 10_000; // a whole number of SIGMA cycles
@@ -29,7 +29,7 @@ pub fn rounds(input: &[u8]) -> Option<u64> {
 }
 
 /// Return the new state h. The input must have been validated by `rounds`.
-pub fn run(input: &[u8], host: &mut Host) -> Result<Vec<u8>, Stopped> {
+pub fn run(input: &[u8], host: &mut Host) -> Result<Vec<u8>, Aborted> {
     let word = |index: usize| u64::from_le_bytes(input[4 + 8 * index..12 + 8 * index].try_into().unwrap());
     let (h, m): ([u64; 8], [u64; 16]) = (std::array::from_fn(word), std::array::from_fn(|index| word(8 + index)));
     let mut v: [u64; 16] = std::array::from_fn(|index| if index < 8 { h[index] } else { INITIAL[index - 8] });
@@ -45,7 +45,7 @@ pub fn run(input: &[u8], host: &mut Host) -> Result<Vec<u8>, Stopped> {
             ten_rounds(&mut v, &m, SIGMA.len());
         }
         ten_rounds(&mut v, &m, left % SIGMA.len());
-        host.look_at_clock()?;
+        host.check_deadline()?;
     }
     Ok((0..8).flat_map(|index| (h[index] ^ v[index] ^ v[index + 8]).to_le_bytes()).collect())
 }

@@ -17,7 +17,7 @@ const TABLE: InstructionTable<EthInterpreter, Environment> = {
 };
 
 /// Units of work between deadline checks by the host. An instruction is one unit; long-running ones count as more.
-const WORK_BETWEEN_LOOKS: u64 = 1 << 15;
+const WORK_PER_DEADLINE_CHECK: u64 = 1 << 15;
 /// Instructions whose work grows with their gas: hashes, copies, logs, creations and EXP.
 const LONG: [u8; 14] = [0x20, 0x37, 0x39, 0x3c, 0x3e, 0x5e, 0xa0, 0xa1, 0xa2, 0xa3, 0xa4, 0xf0, 0xf5, 0x0a];
 const GAS_PER_WORK: u64 = 4;
@@ -58,10 +58,10 @@ pub fn run(
             break error;
         }
         work += 1;
-        if work >= WORK_BETWEEN_LOOKS {
+        if work >= WORK_PER_DEADLINE_CHECK {
             work = 0;
-            if let Err(stopped) = host.journaled_state.database.look_at_clock() {
-                host.error = Err(stopped.into());
+            if let Err(aborted) = host.journaled_state.database.check_deadline() {
+                host.error = Err(aborted.into());
                 break InstructionResult::FatalExternalError;
             }
         }

@@ -14,10 +14,10 @@ mod keccak;
 mod message;
 mod precompiles;
 
-use calls::Calls;
-use host::{Host, Stopped};
+use calls::CallTracer;
+use host::{Host, Aborted};
 use message::{Message, Reader, Target};
-use precompiles::Precompiled;
+use precompiles::Precompiles;
 use revm::{
     Context, Database,
     context::{BlockEnv, CfgEnv, Journal, LocalContext, TxEnv},
@@ -37,32 +37,32 @@ pub type Environment = Context<BlockEnv, TxEnv, CfgEnv, Host, Journal<Host>, (),
 pub struct Engine {
     environment: Environment,
     frames: FrameStack<EthFrame>,
-    precompiles: Precompiled,
-    calls: Calls,
+    precompiles: Precompiles,
+    calls: CallTracer,
     gas_table: GasTable,
     input: Vec<u8>,
     output: Vec<u8>,
 }
 
-static LAST_WORDS: std::sync::Mutex<String> = std::sync::Mutex::new(String::new());
+static PANIC_MESSAGE: std::sync::Mutex<String> = std::sync::Mutex::new(String::new());
 
 /// Return the last panic message as a pointer (upper 32 bits) and length (lower 32 bits).
 #[unsafe(no_mangle)]
-pub extern "C" fn last_words() -> u64 {
-    let text = LAST_WORDS.lock().unwrap();
+pub extern "C" fn panic_message() -> u64 {
+    let text = PANIC_MESSAGE.lock().unwrap();
     (text.as_ptr() as u64) << 32 | text.len() as u64
 }
 
 /// Create an EVM instance. The host keeps the returned pointer.
 #[unsafe(no_mangle)]
 pub extern "C" fn create() -> *mut Engine {
-    std::panic::set_hook(Box::new(|panic| *LAST_WORDS.lock().unwrap() = panic.to_string()));
+    std::panic::set_hook(Box::new(|panic| *PANIC_MESSAGE.lock().unwrap() = panic.to_string()));
     let spec = SpecId::CANCUN;
     Box::into_raw(Box::new(Engine {
         environment: Context::new(Host::default(), spec),
         frames: FrameStack::new_prealloc(8),
-        precompiles: Precompiled::default(),
-        calls: Calls::default(),
+        precompiles: Precompiles::default(),
+        calls: CallTracer::default(),
         gas_table: gas_table_spec(spec),
         input: Vec::new(),
         output: Vec::new(),
@@ -74,7 +74,7 @@ pub extern "C" fn create() -> *mut Engine {
 /// # Safety
 /// `engine` must be a pointer returned by `create`.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn room(engine: *mut Engine, size: usize) -> *mut u8 {
+pub unsafe extern "C" fn reserve_input(engine: *mut Engine, size: usize) -> *mut u8 {
     let engine = unsafe { &mut *engine };
     engine.input.resize(size.max(engine.input.len()), 0);
     engine.input.as_mut_ptr()
@@ -85,8 +85,8 @@ pub unsafe extern "C" fn room(engine: *mut Engine, size: usize) -> *mut u8 {
 /// # Safety
 /// `engine` must be a pointer returned by `create`.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn desk(engine: *mut Engine) -> *mut u8 {
-    unsafe { &mut *engine }.environment.journaled_state.database.desk()
+pub unsafe extern "C" fn exchange_buffer(engine: *mut Engine) -> *mut u8 {
+    unsafe { &mut *engine }.environment.journaled_state.database.exchange_buffer()
 }
 
 /// Run the message in the first `size` bytes of the buffer. Return the result's pointer (upper 32 bits) and length
@@ -100,7 +100,7 @@ pub unsafe extern "C" fn run(engine: *mut Engine, size: usize) -> u64 {
     let input = std::mem::take(&mut engine.input);
     engine.output.clear();
     if let Ok(result) = engine.execute(Message::read(&mut Reader(&input[..size]))) {
-        message::write(&mut engine.output, engine.calls.told(), &result, &engine.environment);
+        message::write(&mut engine.output, engine.calls.trace(), &result, &engine.environment);
     }
     engine.input = input;
     engine.environment.journaled_state.finalize();
@@ -120,19 +120,19 @@ pub unsafe extern "C" fn fastlz_size(engine: *mut Engine, size: usize) -> usize 
 }
 
 impl Engine {
-    fn execute(&mut self, message: Message) -> Result<FrameResult, ContextError<Stopped>> {
+    fn execute(&mut self, message: Message) -> Result<FrameResult, ContextError<Aborted>> {
         self.prepare(&message);
-        self.calls.begin(message.tells_calls);
+        self.calls.begin(message.trace_calls);
         let first = self.first_frame(message)?;
         self.run_frames(first)
     }
 
     fn prepare(&mut self, message: &Message) {
         let Engine { environment, precompiles, gas_table, .. } = self;
-        if environment.cfg.spec != message.spec || !precompiles.are_of(message.precompiles) {
+        if environment.cfg.spec != message.spec || !precompiles.is_selected(message.precompiles) {
             environment.cfg.set_spec_and_mainnet_gas_params(message.spec);
             *gas_table = gas_table_spec(message.spec);
-            precompiles.choose(message.precompiles);
+            precompiles.select(message.precompiles);
             environment.journaled_state.warm_precompiles(&precompiles.addresses);
         }
         environment.cfg.chain_id = message.chain_id;
@@ -146,15 +146,15 @@ impl Engine {
         journal.database.begin(message.known.clone());
     }
 
-    fn first_frame(&mut self, message: Message) -> Result<FrameInit, Stopped> {
+    fn first_frame(&mut self, message: Message) -> Result<FrameInit, Aborted> {
         let memory = SharedMemory::new_with_buffer(self.environment.local().shared_memory_buffer().clone());
         let journal = &mut self.environment.journaled_state;
         let (caller, value, gas_limit) = (message.origin, message.value, message.gas);
         journal.load_account(caller)?;
         let frame_input = match message.target {
-            Target::Call { to, code_at } => {
+            Target::Call { to, code_address } => {
                 journal.load_account(to)?;
-                let code = &journal.load_account_with_code(code_at)?.info;
+                let code = &journal.load_account_with_code(code_address)?.info;
                 let known_bytecode = (code.code_hash, code.code.clone().unwrap_or_default());
                 FrameInput::Call(Box::new(CallInputs {
                     input: CallInput::Bytes(message.data),
@@ -180,12 +180,12 @@ impl Engine {
     }
 
     /// Run revm's frame loop (`Handler::run_exec_loop`) with this crate's instruction dispatch.
-    fn run_frames(&mut self, first: FrameInit) -> Result<FrameResult, ContextError<Stopped>> {
+    fn run_frames(&mut self, first: FrameInit) -> Result<FrameResult, ContextError<Aborted>> {
         let Engine { environment, frames, precompiles, calls, gas_table, .. } = self;
         let mut next = first;
         loop {
             calls.enter(&next, environment);
-            let taken = mark_taken(&next, environment)?;
+            let colliding = mark_collision(&next, environment)?;
             let is_first = frames.index().is_none();
             let place = if is_first { frames.start_init() } else { frames.get_next() };
             let mut result = match EthFrame::init_with_context(place, environment, precompiles, next)? {
@@ -196,7 +196,7 @@ impl Engine {
                 }
                 ItemOrResult::Result(result) => Some(result),
             };
-            if let Some(account) = taken.and_then(|address| environment.journaled_state.state.get_mut(&address)) {
+            if let Some(account) = colliding.and_then(|address| environment.journaled_state.state.get_mut(&address)) {
                 account.info.nonce = 0;
             }
             next = loop {
@@ -205,13 +205,13 @@ impl Engine {
                     if frames.index().is_none() {
                         return Ok(result);
                     }
-                    frames.get().return_result::<_, ContextError<Stopped>>(environment, result)?;
+                    frames.get().return_result::<_, ContextError<Aborted>>(environment, result)?;
                 }
                 let frame = frames.get();
                 let action = dispatch::run(&mut frame.interpreter, gas_table, environment);
                 std::mem::replace(&mut environment.error, Ok(()))?;
-                calls.ran(&action, environment);
-                match frame.process_next_action::<_, ContextError<Stopped>>(environment, action)? {
+                calls.record_logs(&action, environment);
+                match frame.process_next_action::<_, ContextError<Aborted>>(environment, action)? {
                     ItemOrResult::Item(init) => break init,
                     ItemOrResult::Result(finished) => {
                         frames.pop();
@@ -225,7 +225,7 @@ impl Engine {
 
 /// Enforce EIP-7610: creating a contract at an address with storage fails. revm checks only code and nonce, so such an
 /// account gets a temporary nonce until that check has run.
-fn mark_taken(frame: &FrameInit, environment: &mut Environment) -> Result<Option<Address>, Stopped> {
+fn mark_collision(frame: &FrameInit, environment: &mut Environment) -> Result<Option<Address>, Aborted> {
     let FrameInput::Create(create) = &frame.frame_input else { return Ok(None) };
     let journal = &mut environment.journaled_state;
     let caller = &journal.load_account(create.caller())?.info;
@@ -234,7 +234,7 @@ fn mark_taken(frame: &FrameInit, environment: &mut Environment) -> Result<Option
     }
     let address = create.created_address(caller.nonce);
     journal.database.basic(address)?;
-    if !journal.database.known[&address].is_taken {
+    if !journal.database.known[&address].create_collides {
         return Ok(None);
     }
     journal.load_account(address)?;

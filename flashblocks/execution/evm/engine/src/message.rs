@@ -1,6 +1,6 @@
 //! Byte formats exchanged with the host. Integers are little-endian; EVM words, addresses and hashes are unchanged.
 
-use crate::{Environment, host::Known};
+use crate::{Environment, host::HostAccount};
 use revm::{
     context::{BlockEnv, JournalEntry},
     context_interface::block::BlobExcessGasAndPrice,
@@ -40,8 +40,8 @@ impl<'a> Reader<'a> {
 }
 
 pub enum Target {
-    /// `code_at` is `to`, or the account to which `to` delegates.
-    Call { to: Address, code_at: Address },
+    /// `code_address` is `to`, or the account to which `to` delegates.
+    Call { to: Address, code_address: Address },
     Create { address: Address },
 }
 
@@ -56,9 +56,9 @@ pub struct Message {
     pub gas_price: u128,
     pub value: U256,
     pub origin: Address,
-    pub tells_calls: bool,
+    pub trace_calls: bool,
     pub target: Target,
-    pub known: AddressMap<Known>,
+    pub known: AddressMap<HostAccount>,
     pub warm: AddressMap<HashSet<StorageKey>>,
     pub data: Bytes,
 }
@@ -70,7 +70,7 @@ impl Message {
         let flags = reader.byte();
         let is_create = flags & 1 != 0;
         let (gas, gas_price) = (reader.number(), u128::from_le_bytes(reader.take(16).try_into().unwrap()));
-        let (value, origin, to, code_at) = (reader.word(), reader.address(), reader.address(), reader.address());
+        let (value, origin, to, code_address) = (reader.word(), reader.address(), reader.address(), reader.address());
         Message {
             spec,
             precompiles,
@@ -80,9 +80,9 @@ impl Message {
             gas_price,
             value,
             origin,
-            tells_calls: flags & 2 != 0,
-            target: if is_create { Target::Create { address: to } } else { Target::Call { to, code_at } },
-            known: (0..reader.byte()).map(|_| (reader.address(), Known::read(reader))).collect(),
+            trace_calls: flags & 2 != 0,
+            target: if is_create { Target::Create { address: to } } else { Target::Call { to, code_address } },
+            known: (0..reader.byte()).map(|_| (reader.address(), HostAccount::read(reader))).collect(),
             warm: warm(reader),
             data: Bytes::copy_from_slice(reader.0),
         }
@@ -134,9 +134,9 @@ pub fn write(out: &mut Vec<u8>, calls: &[u8], result: &FrameResult, environment:
     journal.logs.iter().for_each(|one| log(out, one));
     let mut written = written(&journal.journal);
     // The host removes touched empty accounts, after the fees are paid.
-    let is_swept = |address: &Address| before.get(address).is_some_and(|known| known.exists);
+    let existed = |address: &Address| before.get(address).is_some_and(|known| known.exists);
     written.extend(
-        journal.state.iter().filter(|(at, it)| it.is_touched() && it.is_empty() && is_swept(at)).map(|(at, _)| *at),
+        journal.state.iter().filter(|(at, it)| it.is_touched() && it.is_empty() && existed(at)).map(|(at, _)| *at),
     );
     count(out, written.len());
     for address in &written {
@@ -149,7 +149,7 @@ pub fn write(out: &mut Vec<u8>, calls: &[u8], result: &FrameResult, environment:
         out.extend(info.nonce.to_le_bytes());
         out.extend(info.balance.to_be_bytes::<32>());
         if has_new_code {
-            blob(out, &info.code.as_ref().expect("new code is at hand").original_bytes());
+            blob(out, &info.code.as_ref().expect("new code is loaded").original_bytes());
         }
         let slots_at = out.len();
         count(out, 0);

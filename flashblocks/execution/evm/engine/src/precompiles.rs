@@ -3,7 +3,7 @@
 
 use crate::{
     Environment, blake2f, bn254,
-    host::{Host, Stopped},
+    host::{Host, Aborted},
 };
 use ripemd::{Digest, Ripemd160};
 use revm::{
@@ -24,26 +24,26 @@ const P256_VERIFY: u64 = 0x100;
 
 /// The active precompiles. The host encodes them as the highest consecutive address, plus `P256_VERIFY` if present.
 #[derive(Default)]
-pub struct Precompiled {
-    chosen: u16,
+pub struct Precompiles {
+    selection: u16,
     pub addresses: AddressSet,
 }
 
-impl Precompiled {
-    pub fn are_of(&self, chosen: u16) -> bool {
-        self.chosen == chosen
+impl Precompiles {
+    pub fn is_selected(&self, selection: u16) -> bool {
+        self.selection == selection
     }
 
-    pub fn choose(&mut self, chosen: u16) {
-        self.chosen = chosen;
-        self.addresses = (1..=u64::from(chosen & 0xff)).map(u64_to_address).collect();
-        if u64::from(chosen) & P256_VERIFY != 0 {
+    pub fn select(&mut self, selection: u16) {
+        self.selection = selection;
+        self.addresses = (1..=u64::from(selection & 0xff)).map(u64_to_address).collect();
+        if u64::from(selection) & P256_VERIFY != 0 {
             self.addresses.insert(u64_to_address(P256_VERIFY));
         }
     }
 }
 
-impl PrecompileProvider<Environment> for Precompiled {
+impl PrecompileProvider<Environment> for Precompiles {
     type Output = InterpreterResult;
 
     fn set_spec(&mut self, _: SpecId) -> bool {
@@ -58,14 +58,14 @@ impl PrecompileProvider<Environment> for Precompiled {
         let number = u16::from_be_bytes([address[18], address[19]]);
         let input = inputs.input.as_bytes_local(&environment.local);
         let host = &mut environment.journaled_state.database;
-        let found = match own(number, inputs.gas_limit, &input, host) {
+        let found = match run_native(number, inputs.gas_limit, &input, host) {
             Ok(None) => host.precompile(number, inputs.gas_limit, &input),
             Ok(Some(found)) => Ok(found),
-            Err(stopped) => Err(stopped),
+            Err(aborted) => Err(aborted),
         };
         drop(input);
-        let found = found.unwrap_or_else(|stopped| {
-            environment.error = Err(ContextError::Db(stopped));
+        let found = found.unwrap_or_else(|aborted| {
+            environment.error = Err(ContextError::Db(aborted));
             None
         });
         let mut gas = Gas::new(inputs.gas_limit);
@@ -91,10 +91,10 @@ impl PrecompileProvider<Environment> for Precompiled {
     }
 }
 
-type Found = Option<(u64, Vec<u8>)>;
+type Output = Option<(u64, Vec<u8>)>;
 
 /// Return gas left and output. The inner None means that the call failed; the outer None that the host must run it.
-fn own(number: u16, gas: u64, input: &[u8], host: &mut Host) -> Result<Option<Found>, Stopped> {
+fn run_native(number: u16, gas: u64, input: &[u8], host: &mut Host) -> Result<Option<Output>, Aborted> {
     let words = (input.len() as u64).div_ceil(32);
     let paid = |price: u64, run: &dyn Fn() -> Vec<u8>| gas.checked_sub(price).map(|left| (left, run()));
     Ok(Some(match number {
