@@ -33,12 +33,13 @@ EXECUTION_RESULT_S_MAX = 0.1  # executing the flashblock locally takes about as 
 
 
 class ClientHeads(NamedTuple):
-    """The blocks that one execution client labels `latest`, `safe` and `finalized`."""
+    """The blocks that one execution client labels `latest`, `safe` and `finalized`, and the one asked for by number."""
 
     url: str
     latest: BlockRef
     safe: BlockRef | None
     finalized: BlockRef | None
+    at_number: BlockRef | None = None
 
 
 class ClientSync:
@@ -68,20 +69,21 @@ class ClientSync:
 
     # Heads
 
-    async def poll_heads(self) -> None:
-        """Poll the heads of the next few clients in rotation, so that no single one is trusted."""
-        await asyncio.gather(*(self._poll_client(url) for url in self._peers.round_robin()[:CONFIRMING_CLIENTS]))
+    async def poll_heads(self, number: int | None) -> None:
+        """Ask the next few clients for their heads and block `number`. They rotate, so that none is trusted alone."""
+        tags = ["latest", "safe", "finalized", *(() if number is None else (quantity(number),))]
+        await asyncio.gather(*(self._poll_client(url, tags) for url in self._peers.round_robin()[:CONFIRMING_CLIENTS]))
 
-    async def _poll_client(self, url: str) -> None:
-        calls = [("eth_getBlockByNumber", (tag, False)) for tag in ("latest", "safe", "finalized")]
+    async def _poll_client(self, url: str, tags: list[str]) -> None:
+        calls = [("eth_getBlockByNumber", (tag, False)) for tag in tags]
         try:
-            latest, safe, finalized = map(_parse_block_ref, await call_batch(self._peers.client(url), calls))
+            latest, *others = map(_parse_block_ref, await call_batch(self._peers.client(url), calls))
         except (RpcNoResponse, RpcRejected):
             latest = None
         if latest is None:
             self._peers.deprioritize(url)
         else:
-            self._on_heads(ClientHeads(url, latest, safe, finalized))
+            self._on_heads(ClientHeads(url, latest, *others))
 
     # Execution results
 

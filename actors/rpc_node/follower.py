@@ -100,6 +100,7 @@ class PreconfFollower:
             stale_after_s=stale_after_s,
             max_unconfirmed_blocks=max_unconfirmed_blocks,
             agreeing_clients=min(2, max(1, len(execution_urls))),
+            stored_hash=self.chain.canonical_hash,
         )
         self.peers = ExecutionPeers(execution_urls, platform.rpc_client, platform.monotonic)
         self.rewind_epoch = 0
@@ -121,6 +122,7 @@ class PreconfFollower:
         )
         self._foreign = ExternalStreamDecoder()
         self._queue = asyncio.Queue[_QueueEntry]()
+        self._queued_rewind_epoch = 0
         self._gap_opened = asyncio.Event()
         self.metrics = FollowerMetrics(
             registry,
@@ -192,8 +194,7 @@ class PreconfFollower:
             case FlashblockFrame():
                 self._on_flashblock_frame(now, frame)
             case RewindFrame():
-                self._enqueue(self.machine.on_rewind(now, frame, self.chain.canonical_hash(frame.number + 1)))
-                self._queue.put_nowait(_CompleteRewind(frame.epoch))
+                self._enqueue(self.machine.on_rewind(now, frame))
             case SealedFrame():
                 self._enqueue(self.machine.on_sealed(now, BlockRef(frame.number, frame.block_hash)))
             case AnnounceGapFrame():
@@ -231,7 +232,9 @@ class PreconfFollower:
     # Inputs from the execution clients
 
     def _on_client_heads(self, heads: ClientHeads) -> None:
-        self._enqueue(self.machine.on_client_block(self._now(), heads.url, heads.latest))
+        for block in (heads.latest, heads.at_number):
+            if block is not None:
+                self._enqueue(self.machine.on_client_block(self._now(), heads.url, block))
         if self._local.advance_labels(heads.safe, heads.finalized):
             self._queue.put_nowait(_SetHead(self.machine.head.hash))
 
@@ -259,7 +262,7 @@ class PreconfFollower:
     async def _confirm_loop(self) -> None:
         while True:
             await asyncio.sleep(CONFIRM_INTERVAL_S)
-            await self._clients.poll_heads()
+            await self._clients.poll_heads(self.machine.disputable_number)
 
     # Actions
 
@@ -268,6 +271,9 @@ class PreconfFollower:
             self._gap_opened.set()
         for action in actions:
             self._queue.put_nowait(action)
+        if self.machine.settled_rewind_epoch > self._queued_rewind_epoch:
+            self._queued_rewind_epoch = self.machine.settled_rewind_epoch
+            self._queue.put_nowait(_CompleteRewind(self._queued_rewind_epoch))
 
     async def _action_loop(self) -> None:
         while True:
@@ -289,7 +295,7 @@ class PreconfFollower:
                 self._local.rewind_labels(block)
                 await self._set_head(block.hash)
             case _CompleteRewind(epoch):
-                self.rewind_epoch = max(self.rewind_epoch, epoch)
+                self.rewind_epoch = epoch
                 self._publisher.publish(ChainRewound(epoch))
             case InvalidateAction():
                 self._invalidate(action)

@@ -54,8 +54,8 @@ class LocalChain:
         self.historical_states = None if self._persistence is None else self._persistence.historical_states
         self._known_transaction = known_transaction
         self._payloads = PayloadFollower(self.chain, hashes_optional=True)
-        self._safe = BlockRef(-1, self.chain.safe_hash)
-        self._finalized = BlockRef(-1, self.chain.finalized_hash)
+        self._safe = self._stored_label(self.chain.safe_hash)
+        self._finalized = self._stored_label(self.chain.finalized_hash)
         self._evm_thread = ThreadPoolExecutor(1, thread_name_prefix="evm")
 
     async def warm_up(self, platform: Platform) -> None:
@@ -156,6 +156,10 @@ class LocalChain:
             self._safe = target
         if self._finalized.number >= target.number:
             self._finalized = target
+
+    def _stored_label(self, block_hash: bytes) -> BlockRef:
+        block = self.chain.block(block_hash)
+        return BlockRef(-1 if block is None else block.number, block_hash)
 
     def _newer_label(self, old: BlockRef, new: BlockRef | None) -> BlockRef:
         if new is None or new.number < old.number or self.chain.canonical_hash(new.number) != new.hash:

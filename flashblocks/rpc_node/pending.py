@@ -9,6 +9,7 @@ state: it executes the next flashblock, seals a block when its child names it as
 missing. A preconfirmed flashblock is removed only when it has provably been replaced.
 """
 
+from collections.abc import Callable
 from typing import Literal
 
 import msgspec
@@ -148,7 +149,8 @@ class PendingStateMachine:
     """Tracks the head, the open block on top of it, and the buffered flashblocks that cannot be executed yet.
 
     `now` is monotonic time in seconds. Input methods return the actions to execute, in order. After an `ExecuteAction`,
-    no other flashblock is executed until `on_executed` reports the outcome.
+    no other flashblock is executed until `on_executed` reports the outcome. `stored_hash` looks up the hash of a
+    local block by number; it is used for blocks older than the remembered ones.
     """
 
     def __init__(
@@ -158,6 +160,7 @@ class PendingStateMachine:
         stale_after_s: float = STALE_AFTER_FLASHBLOCKS * FLASHBLOCK_TIME_MS / 1000,
         max_unconfirmed_blocks: int = MAX_UNCONFIRMED_BLOCKS,
         agreeing_clients: int = 2,
+        stored_hash: Callable[[int], bytes | None] = lambda number: None,
     ) -> None:
         self.head = head
         self.open_block: PreconfirmedBlock | None = None
@@ -167,6 +170,7 @@ class PendingStateMachine:
         self._stale_after_s = stale_after_s
         self._max_unconfirmed_blocks = max_unconfirmed_blocks
         self._agreeing_clients = agreeing_clients
+        self._stored_hash = stored_hash
         self._fence = EpochFence()
         self._executing: FlashblockEvent | None = None
         self._buffer = ReorderBuffer()
@@ -177,6 +181,8 @@ class PendingStateMachine:
         self._polled_at = float("-inf")
         self._disputes: dict[tuple[int, bytes], set[str]] = {}
         self._rewind_epoch = 0
+        self._unverified_rewind: RewindFrame | None = None
+        """A rewind to a local block below the head, when it is unknown whether the blocks above it are the old ones."""
         self._rewound_hashes: dict[bytes, None] = {}
         """Hashes of rewound blocks. An execution client that still reports one does not dispute the head."""
 
@@ -184,12 +190,13 @@ class PendingStateMachine:
 
     def on_flashblock(self, now: float, arrival: FlashblockEvent) -> list[Action]:
         """Handle a flashblock from a proxy. Flashblocks may arrive from any proxy, in any order, and repeatedly."""
+        actions = self._apply_unverified_rewind() if self._contradicts_unverified_blocks(arrival) else []
         reason = self._drop_reason(arrival, now)
         if reason is None:
             reason = self._buffer.put(arrival)
         if reason is not None:
-            return [ReportDropAction(reason, arrival.number, arrival.index)]
-        return self._step(now)
+            return [*actions, ReportDropAction(reason, arrival.number, arrival.index)]
+        return actions + self._step(now)
 
     def on_executed(
         self, now: float, arrival: FlashblockEvent, outcome: ExecutionStatus, block_hash: bytes = b""
@@ -207,6 +214,8 @@ class PendingStateMachine:
             block.add(arrival, block_hash or arrival.block_hash)
             self._record_preconfirmed(block)
             self.last_appended_at = now
+            if self._unverified_rewind is not None and arrival.epoch >= self._unverified_rewind.epoch:
+                self._unverified_rewind = None  # the chain after the rewind builds on the local blocks
             actions.append(PublishAction(arrival))
             if arrival.is_single_flashblock:
                 actions += self._seal(block)
@@ -270,7 +279,7 @@ class PendingStateMachine:
         sources = self._disputes.setdefault((block.number, block.hash), set())
         sources.add(source)
         if len(sources) >= self._agreeing_clients:
-            return [BackfillAction(block.number, block.number, block.hash)]
+            return self._apply_unverified_rewind() or [BackfillAction(block.number, block.number, block.hash)]
         return []
 
     def on_sealed(self, now: float, block: BlockRef) -> list[Action]:
@@ -282,11 +291,12 @@ class PendingStateMachine:
             return [*self._seal(self.open_block), *self._step(now)]
         return self._step(now)
 
-    def on_rewind(self, now: float, rewind: RewindFrame, first_rewound_hash: bytes | None = None) -> list[Action]:
-        """Handle a committed rewind. Every proxy relays it; only the first copy has an effect.
+    def on_rewind(self, now: float, rewind: RewindFrame) -> list[Action]:
+        """Handle a committed rewind. Only the first copy has an effect.
 
-        `first_rewound_hash` is the hash of the local block just above the rewind target. That block may be older than
-        the remembered ones, and its hash identifies the descendants that a lagging client still reports.
+        Proxies replay all rewinds to every new connection, so the local blocks above the target may be the rewound ones
+        or their replacements. The epoch in which they were streamed tells which. If they came from disk or from an
+        execution client instead, the rewind stays unverified until the stream builds on them or contradicts them.
         """
         if rewind.epoch <= self._rewind_epoch:
             return []
@@ -294,30 +304,25 @@ class PendingStateMachine:
         if rewind.epoch > self.epoch:
             self._fence.reset(rewind.epoch, rewind.number + 1)
         self._buffer.discard_older_epochs(rewind.epoch)
+        streamed_epoch = self._streamed_epoch_above(rewind.number)
+        if streamed_epoch is not None and streamed_epoch >= rewind.epoch:
+            return self._step(now)
         target = BlockRef(rewind.number, rewind.block_hash)
-        actions = list[Action]()
-        if self.open_block is not None and self.open_block.number > rewind.number:
-            self._rewound_hashes[self.open_block.block_hash] = None  # an execution client may have sealed it
-            actions += self._invalidate(self.open_block)
-            self.open_block = None
-        if self.head.number <= rewind.number:
-            return actions + self._step(now)
-        if self._canonical.get(rewind.number, target.hash) != target.hash:
-            # The local chain diverged below the rewind target.
-            return [*actions, BackfillAction(target.number, target.number, target.hash)]
-        for number in range(self.head.number, rewind.number, -1):
-            if number in self._canonical:
-                self._rewound_hashes[self._canonical[number]] = None
-            preconfirmed = self._preconfirmed.pop(number, None)
-            if preconfirmed is not None:
-                actions += self._invalidate(preconfirmed, reorg=True)
-        if first_rewound_hash is not None:
-            self._rewound_hashes[first_rewound_hash] = None
-        for oldest in list(self._rewound_hashes)[:-MAX_REWOUND_HASHES]:
-            del self._rewound_hashes[oldest]
-        self._set_head(target)
-        self.confirmed = min(self.confirmed, target, key=lambda block: block.number)
-        return [*actions, RewindAction(target), *self._step(now)]
+        actions = self._discard_open_block_above(target.number)
+        if self._local_hash(target.number) not in (None, target.hash):  # the local chain diverged below the target
+            return [
+                *actions,
+                *self._apply_unverified_rewind(),
+                BackfillAction(target.number, target.number, target.hash),
+            ]
+        if self.head.number >= target.number:
+            self._unverified_rewind = None  # the local chain is correct up to this target, which is the highest so far
+        if self.head.number > target.number and streamed_epoch is None:
+            self._unverified_rewind = rewind
+        elif self.head.number > target.number:
+            self._remember_rewound_hashes(target.number)
+            actions += self._rewind_to(target)
+        return actions + self._step(now)
 
     def on_gap_announced(self, now: float, number: int, index_from: int) -> list[Action]:
         """Handle a proxy's report that it cannot get (number, index_from): stop requesting it and await the sealed
@@ -342,6 +347,16 @@ class PendingStateMachine:
     def epoch(self) -> int:
         """The newest leader epoch seen, or 0 if the stream carries none."""
         return self._fence.epoch
+
+    @property
+    def settled_rewind_epoch(self) -> int:
+        """The epoch of the last rewind, once the head is known to reflect it; 0 while it is unverified."""
+        return self._rewind_epoch if self._unverified_rewind is None else 0
+
+    @property
+    def disputable_number(self) -> int | None:
+        """The height that execution clients should be asked for, to verify a rewind; None if there is no need."""
+        return None if self._unverified_rewind is None else self.head.number
 
     @property
     def has_gap(self) -> bool:
@@ -471,7 +486,64 @@ class PendingStateMachine:
             wanted.append(BackfillAction(self.head.number, self.head.number, self._buffer.parent_hash(lowest)))
         return tuple(wanted)
 
+    # Rewinds
+
+    def _streamed_epoch_above(self, number: int) -> int | None:
+        """Return the epoch that streamed the newest local block above `number`, or None if none was streamed."""
+        sealed = (each for each in self._preconfirmed.values() if self._canonical.get(each.number) == each.block_hash)
+        newest = self.open_block or max(sealed, key=lambda each: each.number, default=None)
+        return None if newest is None or newest.number <= number else newest.first.epoch or None
+
+    def _contradicts_unverified_blocks(self, arrival: FlashblockEvent) -> bool:
+        """Return whether a flashblock from after the unverified rewind builds on a block that differs from ours."""
+        rewind = self._unverified_rewind
+        if rewind is None or arrival.epoch < rewind.epoch:
+            return False
+        return self._local_hash(arrival.number - 1) not in (None, arrival.parent_hash)
+
+    def _apply_unverified_rewind(self) -> list[Action]:
+        """Apply the unverified rewind, if any, because the local blocks above its target turned out to be wrong.
+
+        Their hashes are not remembered as rewound: the lower ones may have been rebuilt identically.
+        """
+        rewind = self._unverified_rewind
+        self._unverified_rewind = None
+        if rewind is None:
+            return []
+        return [
+            *self._discard_open_block_above(rewind.number),
+            *self._rewind_to(BlockRef(rewind.number, rewind.block_hash)),
+        ]
+
+    def _discard_open_block_above(self, number: int) -> list[Action]:
+        block = self.open_block
+        if block is None or block.number <= number:
+            return []
+        self.open_block = None
+        self._rewound_hashes[block.block_hash] = None  # an execution client may have sealed it
+        return self._invalidate(block)
+
+    def _remember_rewound_hashes(self, target_number: int) -> None:
+        """Remember the hashes of the blocks above the target. The lowest identifies descendants that are not listed."""
+        for number in (*(each for each in self._canonical if each > target_number), target_number + 1):
+            if (block_hash := self._local_hash(number)) is not None:
+                self._rewound_hashes[block_hash] = None
+        for oldest in list(self._rewound_hashes)[:-MAX_REWOUND_HASHES]:
+            del self._rewound_hashes[oldest]
+
+    def _rewind_to(self, target: BlockRef) -> list[Action]:
+        actions = list[Action]()
+        for number in sorted((each for each in self._preconfirmed if each > target.number), reverse=True):
+            actions += self._invalidate(self._preconfirmed[number], reorg=True)
+        self._set_head(target)
+        self.confirmed = min(self.confirmed, target, key=lambda block: block.number)
+        return [*actions, RewindAction(target)]
+
     # Helpers
+
+    def _local_hash(self, number: int) -> bytes | None:
+        """Return the hash of the local block at that height, or None if there is none."""
+        return None if number > self.head.number else self._canonical.get(number) or self._stored_hash(number)
 
     def _drop_reason(self, arrival: FlashblockEvent, now: float) -> str | None:
         """Return the reason to drop this flashblock, or None to keep it. Also updates the current epoch."""

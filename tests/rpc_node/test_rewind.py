@@ -2,7 +2,7 @@
 
 from flashblocks.rpc_node.actions import BackfillAction, InvalidateAction, RewindAction
 from flashblocks.rpc_node.events import BlockRef, CanonicalBlockEvent
-from flashblocks.rpc_node.pending import REMEMBERED_BLOCKS, REWOUND_HASHES_S_MAX
+from flashblocks.rpc_node.pending import REMEMBERED_BLOCKS, REWOUND_HASHES_S_MAX, PendingStateMachine
 from flashblocks.wire.frames import RewindFrame
 from tests.rpc_node.harness import HEAD, PendingHarness, block_flashblocks, fake_hash, flashblock
 
@@ -39,13 +39,14 @@ def test_rewind_resets_head_and_reports_lost_transactions() -> None:
 
 
 def test_ignores_rewound_branch_older_than_remembered_blocks() -> None:
-    harness = PendingHarness()
     blocks = [HEAD.hash]
+    harness = PendingHarness(PendingStateMachine(HEAD, stored_hash=lambda number: blocks[number - HEAD.number]))
     for number in range(HEAD.number + 1, HEAD.number + REMEMBERED_BLOCKS + 9):
         harness.import_canonical_block(number, blocks[-1], (), f"block {number}")
         blocks.append(fake_hash(f"block {number}"))
+    harness.stream(flashblock(HEAD.number + len(blocks), 0, parent=blocks[-1]))
     rewind = RewindFrame(8, HEAD.number, HEAD.hash, 1, "why")
-    harness.execute_actions(harness.machine.on_rewind(harness.now, rewind, first_rewound_hash=blocks[1]))
+    harness.execute_actions(harness.machine.on_rewind(harness.now, rewind))
     assert harness.machine.head == HEAD
     for number, parent in enumerate(blocks[:-1], HEAD.number + 1):
         harness.import_canonical_block(number, parent, (), f"block {number}")
@@ -79,3 +80,60 @@ def test_unknown_rewind_target_is_backfilled() -> None:
     stream_three_blocks(harness)
     actions = harness.machine.on_rewind(harness.now, RewindFrame(8, 101, fake_hash("another"), 1, "why"))
     assert actions[-1] == BackfillAction(101, 101, fake_hash("another"))
+
+
+def stored(number: int) -> bytes:
+    """Return the hash of a block on the disk of a restarted node."""
+    return fake_hash(str(number))
+
+
+def restarted_node(*rewinds: tuple[int, int]) -> PendingHarness:
+    """Start a node at HEAD and replay rewinds, given as (epoch, target number), to blocks that it has on disk."""
+    harness = PendingHarness(PendingStateMachine(HEAD, stored_hash=stored))
+    for epoch, number in rewinds:
+        rewind = RewindFrame(epoch, number, stored(number), 1, "why")
+        assert harness.execute_actions(harness.machine.on_rewind(harness.now, rewind)) == []
+    assert harness.machine.head == HEAD and harness.machine.settled_rewind_epoch == 0
+    return harness
+
+
+def test_replayed_rewinds_leave_a_chain_that_the_stream_builds_on() -> None:
+    harness = restarted_node((3, 0), (5, 40))
+    harness.stream(flashblock(HEAD.number, 2, parent=stored(HEAD.number - 1)))  # from a lagging proxy
+    harness.stream(*block_flashblocks(2))
+    assert harness.appended == [(101, 0), (101, 1)]
+    assert (harness.machine.settled_rewind_epoch, harness.machine.disputable_number) == (5, None)
+    assert not any(isinstance(action, RewindAction) for action in harness.log)
+
+
+def test_missed_rewind_is_applied_when_the_stream_contradicts_the_stored_blocks() -> None:
+    harness = restarted_node((3, 0), (5, 40))
+    harness.stream(flashblock(60, 0, parent=fake_hash("of the rewound chain"), epoch=4))
+    harness.stream(flashblock(42, 0, parent=stored(41)))  # block 41 was rebuilt identically
+    assert harness.machine.head == HEAD
+    actions = harness.stream(flashblock(43, 0, parent=fake_hash("the new 42")))
+    assert actions == [RewindAction(BlockRef(40, stored(40)))] and harness.machine.settled_rewind_epoch == 5
+    assert BackfillAction(41, 42, fake_hash("the new 42")) in harness.wait(0.1)
+    harness.import_canonical_block(41, stored(40), (), "41")
+    harness.import_canonical_block(42, stored(41), (), "the new 42")
+    assert harness.appended == [(43, 0)]
+
+
+def test_missed_rewind_is_applied_when_two_clients_dispute_the_stored_head() -> None:
+    harness = restarted_node((5, 10))
+    theirs = BlockRef(harness.machine.disputable_number, fake_hash("the new 100"))
+    assert harness.machine.on_client_block(harness.now, "a", theirs) == []
+    assert harness.machine.on_client_block(harness.now, "b", theirs) == [RewindAction(BlockRef(10, stored(10)))]
+
+
+def test_missed_rewind_is_applied_when_a_later_target_is_not_on_the_stored_chain() -> None:
+    harness = restarted_node((3, 10))
+    actions = harness.machine.on_rewind(harness.now, RewindFrame(5, 40, fake_hash("the new 40"), 2, "why"))
+    assert actions == [RewindAction(BlockRef(10, stored(10))), BackfillAction(40, 40, fake_hash("the new 40"))]
+
+
+def test_rewind_that_arrives_after_its_own_epoch_changes_nothing() -> None:
+    harness = PendingHarness()
+    _, _, head = stream_three_blocks(harness)
+    assert harness.machine.on_rewind(harness.now, RewindFrame(7, HEAD.number, HEAD.hash, 1, "why")) == []
+    assert (harness.machine.head, harness.machine.next_position()) == (head, (103, 2))

@@ -1,0 +1,92 @@
+"""Tests that a restarted rpc-node follows a chain that was rewound, although the proxies replay the rewind to it."""
+
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+
+from flashblocks.actors.links.websocket.connections import Query
+from flashblocks.actors.rpc_node.actor import RpcNode
+from flashblocks.actors.rpc_node.client_sync import FORK_DEPTH_BLOCKS_MAX
+from flashblocks.execution.block.open_block import SealedBlock
+from flashblocks.rpc_node.chain_updates import HeadChanged
+from flashblocks.wire.frames import Frame, RewindFrame, merge_rewind
+from tests.actors.op_node.single_sequencer import SingleSequencer, following_rpc_node
+from tests.waiting import until
+
+
+class RewindingSequencer(SingleSequencer):
+    """A sequencer whose stream replays its rewinds to every new subscriber, as a proxy does."""
+
+    rewinds: tuple[RewindFrame, ...] = ()
+
+    def _greet(self, query: Query) -> list[Frame]:
+        return [*self.rewinds, *super()._greet(query)]
+
+    async def build(self, blocks: int) -> SealedBlock:
+        """Seal blocks that differ from those of other epochs. Return the last, once a client calls it finalized."""
+        for _ in range(blocks):
+            self.start_block(randao=self.epoch)
+            sealed = await self.seal()
+        self.el.client.live.set_head(*[sealed.header.hash] * 3)
+        return sealed
+
+    def rewind_to(self, target: SealedBlock) -> None:
+        self.epoch += 1
+        rewind = RewindFrame(self.epoch, target.header.number, target.header.hash, 1, "a revert")
+        self.rewinds = merge_rewind(self.rewinds, rewind)
+        self.el.client.live.set_head(*[target.header.hash] * 3)
+        self.sealed_blocks = [target]
+        self.frames.clear()
+        self.proxy.publish(rewind)
+
+
+@pytest.fixture
+async def sequencer(tmp_path: Path) -> AsyncIterator[RewindingSequencer]:
+    started = RewindingSequencer(tmp_path)
+    await started.start()
+    yield started
+    await started.close()
+
+
+async def wait_for_head(node: RpcNode, block: SealedBlock) -> None:
+    chain = node.follower.chain
+    await until(lambda: chain.head.hash == chain.finalized_hash == block.header.hash, "the node has the head")
+
+
+async def wait_for_next_block(node: RpcNode, sequencer: RewindingSequencer) -> None:
+    frame = sequencer.start_block(randao=sequencer.epoch)
+    await until(lambda: (block := node.follower.pending()) and block.payload_id == frame.payload_id, "pending")
+    await until(lambda: node.follower.rewind_epoch == sequencer.epoch, "the node reports the rewind as applied")
+
+
+async def test_restart_keeps_the_blocks_built_since_a_rewind(sequencer: RewindingSequencer, tmp_path: Path) -> None:
+    async with following_rpc_node(sequencer, data_dir=str(tmp_path / "rpc")) as node:
+        for _ in range(2):
+            target = await sequencer.build(1)
+            await wait_for_head(node, await sequencer.build(2))
+            sequencer.rewind_to(target)
+        await wait_for_head(node, await sequencer.build(3))
+    async with following_rpc_node(sequencer, data_dir=str(tmp_path / "rpc")) as node:
+        updates = []
+        node.follower.listeners.append(updates.append)
+        assert node.follower.chain.head.number == 5
+        await wait_for_next_block(node, sequencer)
+        assert not any(isinstance(update, HeadChanged) and update.removed for update in updates)
+
+
+@pytest.mark.parametrize(
+    ("old_blocks", "new_blocks"), [(5, 1), (3, 3), (2, 5), (FORK_DEPTH_BLOCKS_MAX + 2, FORK_DEPTH_BLOCKS_MAX + 5)]
+)
+async def test_restart_applies_a_rewind_that_happened_while_the_node_was_down(
+    sequencer: RewindingSequencer, tmp_path: Path, old_blocks: int, new_blocks: int
+) -> None:
+    settings = {"data_dir": str(tmp_path / "rpc")}
+    async with following_rpc_node(sequencer, **settings) as node:
+        target = await sequencer.build(1)
+        await wait_for_head(node, await sequencer.build(old_blocks))
+    sequencer.rewind_to(target)
+    head = await sequencer.build(new_blocks)
+    async with following_rpc_node(sequencer, **settings) as node:
+        await wait_for_next_block(node, sequencer)
+        await wait_for_head(node, head)
