@@ -1,6 +1,5 @@
 """Fixtures for execution tests: a small chain with the default genesis, funded accounts and payload attributes."""
 
-import os
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -22,6 +21,7 @@ from flashblocks.execution.state.world import Account, WorldState
 from flashblocks.op_node.deposits import L1Info, UserDeposit, encode_l1_info, encode_user_deposit
 from flashblocks.wire.engine import PayloadAttributes
 from tests.execution.block_factory import BlockFactory
+from tests.vectors import recorded_blocks
 
 GENESIS_TIME_S = 1_750_000_000
 
@@ -123,13 +123,8 @@ def wallets() -> list[bytes]:
 
 @pytest.fixture(scope="session")
 def block_vectors() -> list[Path]:
-    """Return the real block fixtures under FLASHBLOCKS_VECTORS or next to the repository; skip if there are none."""
-    default = Path(__file__).parents[2].parent / "shared" / "vectors"
-    directory = Path(os.environ.get("FLASHBLOCKS_VECTORS", default))
-    found = sorted(directory.glob("**/block-*.json.gz"))
-    if not found:
-        pytest.skip(f"no block vectors under {directory}")
-    return found
+    """Return the recorded blocks of real chains."""
+    return recorded_blocks()
 
 
 @pytest.fixture(params=["revm", "interpreter"])
