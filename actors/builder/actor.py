@@ -7,6 +7,7 @@ components, JSON text for other subscribers) and ``eth_sendBundle``.
 from __future__ import annotations
 
 import asyncio
+import sys
 import time
 from typing import Annotated, Any, NoReturn
 
@@ -24,7 +25,7 @@ from flashblocks.actors.execution.live_chain import ChainCallbacks, LiveChain
 from flashblocks.actors.execution.warm_up import warm_up
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.actors.links.websocket.frame_server import Peer
-from flashblocks.builder.bundles import BundlePool, parse_bundle
+from flashblocks.builder.bundles import add_bundle, parse_bundle
 from flashblocks.builder.core import EXTRA_DEADLINE_S_DEFAULT
 from flashblocks.builder.schedule import (
     BLOCK_TIME_MS_DEFAULT,
@@ -109,7 +110,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
         int,
         Meta(
             description="Maximum number of flashblock stream subscribers, counted separately for cluster components "
-            "and external clients"
+            "and external clients; 0 means no limit"
         ),
     ] = SUBSCRIBERS_MAX_DEFAULT
     rewindable: Annotated[
@@ -128,7 +129,6 @@ class Builder:
         self._platform = platform
         self.settings = settings
         self._log = log
-        self.bundles = BundlePool()
         self.metrics = builder_metrics(metric_flags(settings))
         self._tasks = Tasks()
         self.stream = platform.frame_server(
@@ -136,7 +136,7 @@ class Builder:
             settings.ws_port,
             None,
             on_peer=self._on_peer_changed,
-            peers_max=settings.ws_subscriber_limit,
+            peers_max=settings.ws_subscriber_limit or sys.maxsize,
             tasks=self._tasks,
         )
         self.client = ExecutionClient(
@@ -163,6 +163,7 @@ class Builder:
             status=self._status,
             platform=platform,
         )
+        self.bundles = self.client.live.bundles
         self.client.registry.register(self.metrics)
         self.client.registry.register(version_info())
         receipts = self.client.rpc_server.methods["eth_getTransactionReceipt"]
@@ -187,12 +188,11 @@ class Builder:
             ),
             FlashblockFactory(
                 live,
-                self.bundles,
                 self.metrics,
                 gas_per_transaction=settings.max_gas_per_txn or None,
                 uncompressed_bytes_per_block=settings.max_uncompressed_block_size or None,
             ),
-            FlashblockPublisher(live, self.stream, self.bundles, self.metrics),
+            FlashblockPublisher(live, self.stream, self.metrics),
             self.metrics,
             on_bug=self._tasks.fail,
             extra_deadline_s=settings.extra_block_deadline_secs,
@@ -246,11 +246,7 @@ class Builder:
             self.metrics.count("invalid_synced_blocks_count")
 
     def _on_head_changed(self, change: HeadChange) -> None:
-        for block in change.added:
-            for tx_hash in block.transaction_hashes() if len(self.bundles) else ():
-                self.bundles.remove_included(tx_hash)
         head = self.client.live.chain.head
-        self.bundles.expire(head.number)
         self.source.on_head_changed(head.number, head.hash)
 
     async def _send_bundle(self, obj: Any) -> dict[str, str]:
@@ -259,8 +255,9 @@ class Builder:
         self.metrics.count("bundle_requests")
         began = time.perf_counter()
         try:
-            bundle = parse_bundle(obj, self.client.live.chain.head.number)
-            tx_hash = self.bundles.add(bundle)
+            head = self.client.live.chain.head
+            bundle = parse_bundle(obj, head.number, head.header.timestamp)
+            tx_hash = add_bundle(bundle, self.bundles, self.client.live.pool)
         except RpcError:
             self.metrics.count("failed_bundles")
             raise

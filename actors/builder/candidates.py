@@ -17,7 +17,6 @@ from flashblocks.actors.component import fault_points
 from flashblocks.actors.execution.live_chain import LiveChain
 from flashblocks.builder.actions import BuildFlashblockAction
 from flashblocks.builder.budget import BlockLimits, flashblock_budget
-from flashblocks.builder.bundles import BundlePool
 from flashblocks.builder.events import BuildFailedEvent, CandidateBuiltEvent, Event
 from flashblocks.builder.flashblock_builder import (
     BuiltFlashblock,
@@ -72,14 +71,12 @@ class FlashblockFactory:
     def __init__(
         self,
         live: LiveChain,
-        bundles: BundlePool,
         metrics: UpstreamMetrics,
         *,
         gas_per_transaction: int | None,
         uncompressed_bytes_per_block: int | None,
     ) -> None:
         self._live = live
-        self._bundles = bundles
         self._metrics = metrics
         self._gas_per_transaction = gas_per_transaction
         self._uncompressed_bytes_per_block = uncompressed_bytes_per_block
@@ -89,7 +86,7 @@ class FlashblockFactory:
     @property
     def revision(self) -> int:
         """A counter that increases whenever the pool or the bundles change."""
-        return self._live.pool.revision + self._bundles.revision
+        return self._live.pool.revision + self._live.bundles.revision
 
     def open_block(self, payload_id: bytes, parent_hash: bytes, attributes: PayloadAttributes) -> Candidate | None:
         """Execute the forced transactions and return index 0.
@@ -145,7 +142,7 @@ class FlashblockFactory:
             build.index,
             block,
             live.pool,
-            self._bundles,
+            live.bundles,
             flashblock_budget(self._limits(block), build.share, build.shares),
             clock=live.platform.schedule_time,
             prefetcher=live.prefetcher,
@@ -161,7 +158,7 @@ class FlashblockFactory:
             uncompressed_bytes_per_block=self._uncompressed_bytes_per_block,
             gas_per_transaction=self._gas_per_transaction,
         )
-        return limits.with_da_size(*self._live.max_da_size).with_gas_limit(self._live.gas_limit_override)
+        return self._live.miner.restrict(limits)
 
 
 class CandidateBuilder:

@@ -9,7 +9,6 @@ from flashblocks.actors.builder.metrics import observe_with_gauge, record_flashb
 from flashblocks.actors.execution.live_chain import LiveChain
 from flashblocks.actors.links.websocket.frame_server import FrameServer, Peer
 from flashblocks.builder.actions import PublishAction
-from flashblocks.builder.bundles import BundlePool
 from flashblocks.builder.flashblock_builder import BuiltFlashblock
 from flashblocks.rollup_boost.health import HEALTHY
 from flashblocks.tracing.upstream_metrics import UpstreamMetrics
@@ -22,13 +21,12 @@ BUSY_FRAME = HealthFrame(HEALTHY, "a transaction needs longer than a flashblock"
 class FlashblockPublisher:
     """Publishes the flashblocks of one payload at a time, and tracks which flashblocks that payload consists of."""
 
-    def __init__(self, live: LiveChain, stream: FrameServer, bundles: BundlePool, metrics: UpstreamMetrics) -> None:
+    def __init__(self, live: LiveChain, stream: FrameServer, metrics: UpstreamMetrics) -> None:
         self.published: list[FlashblockFrame] = []
         """The payload's frames that were published here and not replaced by another builder's."""
         self._block_hashes: dict[int, bytes] = {}  # the block hash after each index, whichever builder made it
         self._live = live
         self._stream = stream
-        self._bundles = bundles
         self._metrics = metrics
 
     def start_payload(self, followed: list[Flashblock]) -> None:
@@ -76,8 +74,6 @@ class FlashblockPublisher:
         self._stream.publish(frame)
         self.published.append(frame)
         self._live.build_trace.on_published(flashblock.payload_id, flashblock.number, action.index, hashes, time.time())
-        for tx_hash in hashes:
-            self._bundles.remove_included(tx_hash)
         self._record(candidate, action)
 
     def replay_to(self, peer: Peer) -> None:

@@ -16,6 +16,7 @@ import msgspec
 from prometheus_client import CollectorRegistry
 
 from flashblocks.actors.component.chain_files import read_jwt_secret
+from flashblocks.actors.component.switches import SwitchStore
 from flashblocks.actors.execution.backfill import ChainBackfill
 from flashblocks.actors.execution.call_executor import CallExecutor
 from flashblocks.actors.execution.chain_loader import open_chain
@@ -25,6 +26,7 @@ from flashblocks.actors.execution.engine_spans import traced_methods
 from flashblocks.actors.execution.eth_rpc import EthRpc
 from flashblocks.actors.execution.garbage_collection import collect_between_blocks
 from flashblocks.actors.execution.live_chain import ChainCallbacks, LiveChain
+from flashblocks.actors.execution.miner import MinerSwitches
 from flashblocks.actors.execution.payload_source import PayloadSource
 from flashblocks.actors.execution.pool_admin import PoolAdmin
 from flashblocks.actors.execution.pool_intake import PoolIntake
@@ -141,6 +143,7 @@ class ExecutionClient:
         log = self._log
         genesis = load_genesis(read_genesis(options.genesis_path))
         data_dir = Path(options.data_dir) if options.data_dir else None
+        switches = SwitchStore(MinerSwitches, options.data_dir, options.component, log)
         load_engine()  # first, because opening the chain may execute blocks
         persistence, chain = open_chain(genesis, data_dir, log, archive=options.archive or options.rewindable)
         stages = self._platform.stages(options.component, options.name, options.data_dir, self.registry)
@@ -148,6 +151,7 @@ class ExecutionClient:
             chain,
             persistence,
             options.pool,
+            switches,
             stages,
             self.registry,
             log,
@@ -216,6 +220,7 @@ class ExecutionClient:
             "following": followed[-1].number if followed else None,
             "pool": len(self.live.pool),
             "syncing": self.backfill.target_number is not None,
+            "switches": self.live.miner.switches.describe(),
             **self._status(),
         }
 

@@ -27,7 +27,7 @@ from flashblocks.execution.primitives.transaction import Transaction, decode_tra
 from flashblocks.execution.rpc.arguments import parse_address
 from flashblocks.execution.rpc.serialization import block_json, raw_block, transaction_json
 from flashblocks.tracing.upstream_metrics import package_version
-from flashblocks.wire.hexadecimal import data, quantity, to_bytes, to_int
+from flashblocks.wire.hexadecimal import data, quantity, to_bytes
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, SERVER_ERROR, RpcError
 
 
@@ -67,10 +67,7 @@ class EthRpc:
             "txpool_inspect": self.pool_inspect,
             "debug_getBadBlocks": self.bad_blocks,
             "flashblocks_partsFor": self.state_deposits_for,
-            "miner_setMaxDASize": self.set_max_da_size,
-            "miner_setGasLimit": self.set_gas_limit,
-            "miner_setGasPrice": _accept_and_ignore,
-            "miner_setExtra": _accept_and_ignore,
+            **self._live.miner.methods(),
         }
 
     async def _pool_nonce(self, sender: bytes, nonce: int) -> int:
@@ -149,16 +146,6 @@ class EthRpc:
         except (InvalidTransaction, ForkFetchError) as error:
             raise RpcError(SERVER_ERROR, str(error)) from None
 
-    async def set_max_da_size(self, transaction: Any, block: Any) -> bool:
-        """miner_setMaxDASize: limit the estimated DA size per transaction and per block, in bytes. 0 is no limit."""
-        self._live.max_da_size = (to_int(transaction, "maxTxSize"), to_int(block, "maxBlockSize"))
-        return True
-
-    async def set_gas_limit(self, gas: Any) -> bool:
-        """miner_setGasLimit: fill blocks only up to this much gas. The header keeps the attributes' gas limit."""
-        self._live.gas_limit_override = to_int(gas, "gas limit") or None
-        return True
-
 
 def _inspect_summary(tx: dict[str, Any]) -> str:
     price, gas, value = (int(tx[name], 16) for name in ("gasPrice", "gas", "value"))
@@ -170,7 +157,3 @@ def _constant_method(value: Any) -> Callable[[], Awaitable[Any]]:
         return value
 
     return handler
-
-
-async def _accept_and_ignore(*_: Any) -> bool:
-    return True

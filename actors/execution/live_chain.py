@@ -15,12 +15,15 @@ from typing import NamedTuple
 
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram
 
+from flashblocks.actors.component.switches import SwitchStore
 from flashblocks.actors.execution.cross_check import CrossChecker
 from flashblocks.actors.execution.fork_prefetch import ForkStatePrefetcher
+from flashblocks.actors.execution.miner import Miner, MinerSwitches
 from flashblocks.actors.execution.time_slicing import Steps, run_in_slices
 from flashblocks.actors.fork.reader import ForkReader
 from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
+from flashblocks.builder.bundles import BundlePool
 from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.execution.chain.chain import Chain, HeadChange, ImportResult
 from flashblocks.execution.chain.execution_result import EMPTY_RESULT, ExecutionResult
@@ -70,6 +73,7 @@ class LiveChain:
         chain: Chain,
         persistence: ChainPersistence | None,
         pool: PoolLimits,
+        switches: SwitchStore[MinerSwitches],
         stages: StageRecorder,
         registry: CollectorRegistry,
         log: Logger,
@@ -101,12 +105,12 @@ class LiveChain:
         self.pool.pending_state = self._pending_state
         self._callbacks = callbacks
         self._request_block = request_block
-        self.max_da_size = (0, 0)  # miner_setMaxDASize: per transaction and per block, in bytes; 0 is no limit
-        self.gas_limit_override: int | None = None  # miner_setGasLimit
+        self.bundles = BundlePool()  # stays empty on a fallback EL
+        self.miner = Miner(switches, self.pool)
         self.bad_blocks: deque[ChainBlock] = deque(maxlen=BAD_BLOCKS_KEPT)  # for debug_getBadBlocks
         self.store_error: str | None = None
         self._rewindable = rewindable
-        self._era = -1
+        self.era = -1  # the rewind count of the newest payload, or -1 before the first
         self._stagger = ExecutionStagger(group, LONG_RUNNING_GAS_MIN)
         self.has_received_flashblocks = False
         self.apply_lock = asyncio.Lock()  # flashblocks are executed or built one at a time
@@ -115,6 +119,12 @@ class LiveChain:
         self._sync_every_block = sync_every_block
         self._create_metrics(registry)
         self._cross_checker = CrossChecker(chain, registry, log, enabled=cross_check and not platform.simulated)
+
+    @property
+    def max_da_size(self) -> tuple[int, int]:
+        """The limits set by miner_setMaxDASize, per transaction and per block, in bytes."""
+        current = self.miner.switches.current
+        return current.max_tx_da_bytes, current.max_block_da_bytes
 
     def close(self) -> None:
         """Stop the threads and close the store. Idempotent."""
@@ -133,6 +143,19 @@ class LiveChain:
         self.pool.add(tx, self.platform.schedule_time())
         self.on_submitted(tx.hash)
         return tx.hash
+
+    def pending_transactions(self) -> list[Transaction]:
+        """Return the transactions of the pool and of the bundles."""
+        return [*self.pool.transactions(), *self.bundles.transactions()]
+
+    def drop_by_operator(self, hashes: Sequence[bytes]) -> list[Transaction]:
+        """Drop transactions from the pool, the bundles and the flashblock being built. Return those that were found."""
+        dropped = {tx.hash: tx for tx in self.pool.drop_by_operator(hashes)}
+        for tx_hash in hashes:
+            if (bundled := self.bundles.drop(tx_hash)) is not None:
+                dropped[tx_hash] = bundled
+                self.pool.operator_dropped.add(tx_hash)
+        return list(dropped.values())
 
     async def fetch_accounts(self, transactions: Sequence[Transaction]) -> None:
         """On a forked chain, fetch the accounts that the pool needs for validation. Raises InvalidTransaction."""
@@ -251,12 +274,12 @@ class LiveChain:
         return followed.flashblock(flashblock.index) == flashblock
 
     def enter_era(self, payload_id: bytes) -> None:
-        """Record the era (rewind count) of a new payload. On a rewindable chain, a new era empties the pool."""
+        """Record the era (rewind count) of a new payload. On a rewindable chain, a new era empties the pools."""
         era = payload_era(payload_id)
-        before = self._era
-        self._era = era
+        before = self.era
+        self.era = era
         if self._rewindable and before not in (-1, era):
-            self.pool.drop_by_operator([tx.hash for tx in self.pool.transactions()])
+            self.drop_by_operator([tx.hash for tx in self.pending_transactions()])
 
     async def restore_state(self, block_hash: bytes) -> None:
         """Rebuild the state after an old block, so that a development chain can rewind to it."""
@@ -334,6 +357,7 @@ class LiveChain:
             self.pool.set_head(self._pool_head(), now, senders)
             for block in () if self._rewindable else reversed(change.removed):
                 self.pool.reinject([tx for tx in block.transactions if tx.hash not in joined], now)
+            self.bundles.on_new_head(self.chain.head.number, joined)
             self.follower.prune_below(self.chain.head.number)
             if change.removed:
                 self.log.warning("reorganised", removed=len(change.removed), number=self.chain.head.number)

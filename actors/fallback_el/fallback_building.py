@@ -8,7 +8,6 @@ from collections.abc import Callable
 from flashblocks.actors.execution.live_chain import LiveChain
 from flashblocks.actors.execution.payload_source import UnexpectedIndex
 from flashblocks.builder.budget import BlockLimits, flashblock_budget
-from flashblocks.builder.bundles import BundlePool
 from flashblocks.builder.flashblock_builder import BuiltFlashblock, FlashblockBuilder
 from flashblocks.execution.block.open_block import OpenBlock
 from flashblocks.execution.primitives.transaction import Transaction
@@ -56,12 +55,11 @@ def create_flashblock_builder(
 
     `forced` are transactions already in `block` that also belong to this flashblock (see `FlashblockBuilder`).
     """
-    limits = BlockLimits(gas_limit=block.gas_limit)
-    limits = limits.with_da_size(*live.max_da_size).with_gas_limit(live.gas_limit_override)
+    limits = live.miner.restrict(BlockLimits(gas_limit=block.gas_limit))
     full_budget = flashblock_budget(limits, 1, 1)
     clock = live.platform.monotonic
     return FlashblockBuilder(
-        payload_id, index, block, live.pool, BundlePool(), full_budget, clock, live.prefetcher, forced
+        payload_id, index, block, live.pool, live.bundles, full_budget, clock, live.prefetcher, forced
     )
 
 

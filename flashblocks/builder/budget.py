@@ -38,6 +38,7 @@ class BlockLimits:
     da_footprint_gas_scalar: int | None = None
     uncompressed_bytes_per_block: int | None = None
     gas_per_transaction: int | None = None
+    tip_wei_min: int = 0  # the lowest effective tip per gas that is included
     flashblock_bytes: int = FLASHBLOCK_BYTES_MAX
 
     def with_da_size(self, per_transaction: int, per_block: int) -> "BlockLimits":

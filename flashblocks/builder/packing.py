@@ -98,6 +98,9 @@ class TransactionPacker:
         if candidate.hash in self._rolled_back or (not allow_long_running and self.is_long_running(candidate.hash)):
             self.best.skip_sender(candidate.sender)
             return
+        if candidate.tip < self.budget.limits.tip_wei_min:
+            self.best.skip_sender(candidate.sender)
+            return
         if candidate.index_max is not None and candidate.index_max < self.index:
             self.best.skip_sender(candidate.sender)
             return

@@ -11,6 +11,7 @@ from flashblocks.wire.jsonrpc import INVALID_PARAMS, RpcError
 
 Sign = Callable[..., Transaction]
 HEAD = 100
+HEAD_TIMESTAMP = 5
 
 
 @pytest.fixture
@@ -19,7 +20,7 @@ def tx(sign: Sign) -> Transaction:
 
 
 def parse(tx: Transaction, **fields: Any) -> Bundle:
-    return parse_bundle({"txs": ["0x" + tx.raw.hex()], **fields}, HEAD)
+    return parse_bundle({"txs": ["0x" + tx.raw.hex()], **fields}, HEAD, HEAD_TIMESTAMP)
 
 
 def test_defaults(tx: Transaction) -> None:
@@ -30,9 +31,9 @@ def test_defaults(tx: Transaction) -> None:
     assert (bundle.index_min, bundle.index_max) == (0, None)
 
 
-def test_ignores_unknown_and_null_fields(tx: Transaction) -> None:
+def test_ignores_null_and_empty_fields(tx: Transaction) -> None:
     names = ("revertingTxHashes", "minBlockNumber", "maxBlockNumber", "maxFlashblockNumber", "minTimestamp")
-    bundle = parse(tx, replacementUuid="x", droppingTxHashes=[], **dict.fromkeys(names))
+    bundle = parse(tx, replacementUuid="", refundPercent=None, builders=[], droppingTxHashes=[], **dict.fromkeys(names))
     assert msgspec.structs.replace(bundle, transaction=tx) == msgspec.structs.replace(parse(tx), transaction=tx)
 
 
@@ -71,19 +72,57 @@ def test_parses_block_flashblock_and_time_ranges(tx: Transaction) -> None:
         ({"minTimestamp": 9, "maxTimestamp": 8}, "timestamp_min"),
         ({"minTimestamp": "0x9"}, "minTimestamp"),
         ({"maxBlockNumber": "many"}, "maxBlockNumber"),
+        ({"blockNumber": "0x64"}, r"blockNumber \(100\) is a past block"),
+        ({"blockNumber": "0x6f"}, r"blockNumber \(111\) is too high"),
+        ({"blockNumber": "0x66", "maxBlockNumber": "0x65"}, "is not between"),
+        ({"blockNumber": "0x66", "minBlockNumber": "0x67"}, "is not between"),
+        ({"blockNumber": "next"}, "blockNumber"),
+        ({"maxTimestamp": 4}, "is in the past"),
+        ({"replacementUuid": "x"}, "'replacementUuid' is not supported"),
+        ({"refundPercent": 90}, "'refundPercent' is not supported"),
+        ({"flashblockNumberMax": 0}, "'flashblockNumberMax' is not supported; the fields are txs, blockNumber"),
+        ({"droppingTxHashes": ["0x11"]}, "droppingTxHashes"),
         ({"revertingTxHashes": "0x"}, "revertingTxHashes"),
         ({"revertingTxHashes": ["0x11"]}, "revertingTxHashes"),
     ],
 )
 def test_rejects_invalid_bundle_with_a_reason(tx: Transaction, fields: dict[str, Any], reason: str) -> None:
     with pytest.raises(RpcError, match=reason) as rejected:
-        parse_bundle({"txs": ["0x" + tx.raw.hex()], **fields}, HEAD)
+        parse_bundle({"txs": ["0x" + tx.raw.hex()], **fields}, HEAD, HEAD_TIMESTAMP)
     assert rejected.value.code == INVALID_PARAMS
+
+
+def test_transaction_sent_for_several_blocks_is_a_candidate_in_exactly_those(tx: Transaction) -> None:
+    pool = BundlePool()
+    pool.add(parse(tx, blockNumber=hex(102)))
+    pool.add(parse(tx, blockNumber=hex(104), maxBlockNumber=hex(105)))
+    assert [len(pool.candidates(number, 0, base_fee=7)) for number in range(101, 106)] == [0, 1, 0, 1, 0]
+    pool.on_new_head(103, ())
+    assert ([bundle.target_block for bundle in pool], pool.was_dropped(tx.hash)) == ([104], False)
+    pool.on_new_head(104, ())
+    assert (len(pool), pool.was_dropped(tx.hash)) == (0, True)
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {},
+        {"blockNumber": "0x66"},
+        {"minBlockNumber": "0x66", "minFlashblockNumber": "0x2", "maxFlashblockNumber": "0x3"},
+        {"minTimestamp": 10, "maxTimestamp": 20},
+    ],
+)
+@pytest.mark.parametrize("may_revert", [False, True])
+def test_json_form_parses_to_the_same_bundle(tx: Transaction, fields: dict[str, Any], may_revert: bool) -> None:
+    bundle = parse(tx, revertingTxHashes=["0x" + tx.hash.hex()] * may_revert, **fields)
+    again = parse_bundle(bundle.to_json(), HEAD, HEAD_TIMESTAMP)
+    assert again.transaction.raw == tx.raw
+    assert msgspec.structs.replace(again, transaction=bundle.transaction) == bundle
 
 
 def test_rejects_bundle_that_is_not_an_object() -> None:
     with pytest.raises(RpcError, match="object"):
-        parse_bundle(["0x"], HEAD)
+        parse_bundle(["0x"], HEAD, HEAD_TIMESTAMP)
 
 
 def test_candidates_match_the_block_and_pay_the_base_fee(sign: Sign) -> None:
@@ -104,7 +143,7 @@ def test_bundles_are_bounded_in_bytes(sign: Sign, monkeypatch: pytest.MonkeyPatc
     pool.add(Bundle(first, True, block_max=102))
     with pytest.raises(RpcError, match="bundle pool is full"):
         pool.add(Bundle(second, True, block_max=101))
-    pool.remove_included(first.hash)
+    pool.on_new_head(HEAD, {first.hash})
     pool.add(Bundle(second, True, block_max=101))
 
 
@@ -116,9 +155,9 @@ def test_only_expired_bundles_are_reported_as_dropped(sign: Sign) -> None:
     pool.add(Bundle(old, True, block_max=101))
     pool.add(Bundle(new, True, block_max=102))
     pool.add(Bundle(landed, True, block_max=101))
-    pool.remove_included(landed.hash)
-    assert pool.expire(100) == []
-    assert pool.expire(101) == [old.hash]
+    pool.on_new_head(100, ())
+    assert len(pool) == 3
+    pool.on_new_head(101, {landed.hash})
     assert [pool.was_dropped(tx.hash) for tx in (old, new, landed)] == [True, False, False]
     pool.add(Bundle(old, True, block_max=103))
     assert not pool.was_dropped(old.hash)

@@ -128,8 +128,7 @@ class TransactionPool:
         """
         limits = self.limits
         self.reject_known(tx.hash)
-        validate_size(tx.raw, limits.transaction_size_bytes_max)
-        validate_stateless(tx, self._spec.chain_id, self.head, limits.tip_wei_min)
+        self.validate_stateless(tx)
         sender = tx.sender
         queue = self._queues.get(sender, {})
         replaced = queue.get(tx.nonce)
@@ -155,6 +154,11 @@ class TransactionPool:
         self._insert(PooledTransaction(tx, cost, now, self._next_arrival_index, authorities))
         self._next_arrival_index += 1
         self.operator_dropped.discard(tx.hash)
+
+    def validate_stateless(self, tx: Transaction) -> None:
+        """Run the checks that do not depend on the sender's account or on the pool. Raises InvalidTransaction."""
+        validate_size(tx.raw, self.limits.transaction_size_bytes_max)
+        validate_stateless(tx, self._spec.chain_id, self.head, self.limits.tip_wei_min)
 
     def best(self, base_fee: int, nonce_of: Callable[[bytes], int]) -> BestTransactions:
         """Iterate by descending tip at `base_fee` (wei), each sender's transactions from `nonce_of(sender)` on.
@@ -344,7 +348,7 @@ class TransactionPool:
         dropped = []
         for tx in list(self.transactions()):
             try:
-                validate_stateless(tx, self._spec.chain_id, head, self.limits.tip_wei_min)
+                validate_stateless(tx, self._spec.chain_id, head, tip_wei_min=0)  # a minimum tip may be lifted again
             except InvalidTransaction as error:
                 self.drop_permanently(tx.hash, str(error))
                 dropped.append(tx)

@@ -1,35 +1,41 @@
-"""A scripted op-node and builder that drive one execution client over real sockets."""
+"""A scripted op-node and builder that drive one execution client over real sockets or on the virtual clock."""
 
 from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
+from dataclasses import replace
+from itertools import count
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import msgpack
 import structlog
 
+from flashblocks.actors.fallback_el import payloads
 from flashblocks.actors.fallback_el.actor import FallbackEl, Settings
-from flashblocks.actors.links.jsonrpc.client import RpcClient
+from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.wire.engine import Envelope, ExecutionPayload, ForkchoiceState, PayloadAttributes
 from flashblocks.wire.flashblock import Flashblock, encode_body
 from flashblocks.wire.frames import CommittedFrame, build_frame, encode_frame
 from flashblocks.wire.hexadecimal import data, to_bytes
 from tests.execution.block_factory import BlockFactory
+from tests.waiting import WAIT_S_MAX
 
 SECRET = b"\x5a" * 32
+CLOCK_READ_S = 0.001
 
 
 class Driver:
     """A test client for one execution client: the Engine API with the JWT, flashblock frames and public RPC."""
 
-    def __init__(self, forge: BlockFactory, engine_url: str, rpc_url: str) -> None:
+    def __init__(self, forge: BlockFactory, engine_url: str, rpc_url: str, platform: Platform = REAL_PLATFORM) -> None:
         self.forge = forge
-        self.engine = RpcClient(engine_url, jwt_secret=SECRET)
-        self.rpc = RpcClient(rpc_url)
+        self.engine = platform.rpc_client(engine_url, jwt_secret=SECRET)
+        self.rpc = platform.rpc_client(rpc_url)
 
     async def close(self) -> None:
         await asyncio.gather(self.engine.close(), self.rpc.close())
@@ -97,6 +103,21 @@ class Driver:
             assert response["status"] == "VALID", response
 
 
+def with_slow_processor(platform: Platform) -> Platform:
+    """Return a simulated platform on which executing code takes time: each reading of a clock advances them all."""
+    reads = count()
+
+    def advancing(clock: Callable[[], float]) -> Callable[[], float]:
+        return lambda: clock() + next(reads) * CLOCK_READ_S
+
+    return replace(
+        platform,
+        monotonic=advancing(platform.monotonic),
+        cpu_time=advancing(platform.cpu_time),
+        schedule_time=advancing(platform.schedule_time),
+    )
+
+
 def write_files(directory: Path, forge: BlockFactory) -> dict[str, str]:
     """Write the genesis and JWT secret files, and return their paths as settings."""
     genesis = directory / "genesis.json"
@@ -108,9 +129,17 @@ def write_files(directory: Path, forge: BlockFactory) -> dict[str, str]:
 
 @asynccontextmanager
 async def running_fallback_el(
-    directory: Path, forge: BlockFactory, *, data_dir: str = "", peers: Sequence[str] = ()
+    directory: Path,
+    forge: BlockFactory,
+    *,
+    data_dir: str = "",
+    peers: Sequence[str] = (),
+    platform: Platform = REAL_PLATFORM,
 ) -> AsyncIterator[tuple[FallbackEl, Driver]]:
-    """Run a fallback EL in this process, on free ports."""
+    """Run a fallback EL in this process, on free ports.
+
+    On the real clock, getPayload fills its block without a deadline, so that a slow machine builds the same block.
+    """
     settings = Settings(
         name="sequencer-0",
         engine_port=0,
@@ -119,12 +148,13 @@ async def running_fallback_el(
         peer_urls=list(peers),
         **write_files(directory, forge),
     )
-    component = FallbackEl(settings, structlog.get_logger())
+    component = FallbackEl(settings, structlog.get_logger(), platform)
     await component.start()
     task = asyncio.create_task(component.run())
-    driver = Driver(forge, component.client.engine_server.url, component.client.rpc_server.url)
+    driver = Driver(forge, component.client.engine_server.url, component.client.rpc_server.url, platform)
     try:
-        yield component, driver
+        with patch.object(payloads, "FINAL_FILL_S", payloads.FINAL_FILL_S if platform.simulated else WAIT_S_MAX):
+            yield component, driver
     finally:
         await driver.close()
         task.cancel()

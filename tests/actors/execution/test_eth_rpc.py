@@ -299,20 +299,6 @@ async def test_logs_by_range_topic_and_hash(tmp_path: Path, monkeypatch: pytest.
             await call("eth_getLogs", {"fromBlock": "0x0"})
 
 
-async def test_miner_methods_limit_da_size_and_gas(tmp_path: Path) -> None:
-    async with running_fallback_el(tmp_path, FORGE) as (component, driver):
-        assert await driver.rpc.call("miner_setMaxDASize", "0x10", "0x0") is True
-        assert component.client.live.max_da_size == (16, 0)
-        await driver.send(FORGE.transfer(0, 0))
-        assert len((await driver.build_block()).payload.transactions) == 1, "too large for the DA limit"
-        assert await driver.rpc.call("miner_setMaxDASize", "0x0", "0x0") is True
-        assert await driver.rpc.call("miner_setGasLimit", hex(40_000)) is True
-        assert len((await driver.build_block()).payload.transactions) == 1, "the deposit already exceeds the gas limit"
-        assert await driver.rpc.call("miner_setGasLimit", "0x0") is True
-        block = await driver.build_block()
-        assert len(block.payload.transactions) == 2 and block.payload.gas_limit == 140_000_000
-
-
 async def test_eip7702_transaction_is_served_with_its_authorizations(tmp_path: Path) -> None:
     from flashblocks.execution.primitives.signing import sign_authorization
 
