@@ -1,5 +1,6 @@
-"""The fallback EL on real sockets: building through the Engine API and validating flashblocks."""
+"""The fallback EL: building through the Engine API and validating flashblocks."""
 
+import asyncio
 import os
 from pathlib import Path
 from typing import Any
@@ -9,8 +10,7 @@ import msgspec
 import pytest
 from structlog.testing import capture_logs
 
-from flashblocks.actors.fallback_el import payloads as plain_payloads
-from flashblocks.actors.fallback_el.payloads import BUILDS_MAX
+from flashblocks.actors.fallback_el.payloads import BUILDS_MAX, FILL_PAUSE_S
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.payloads import block_from_envelope, envelope_from_block
@@ -30,6 +30,7 @@ from flashblocks.wire.hexadecimal import data, to_bytes
 from flashblocks.wire.payload_id import payload_id
 from tests.actors.execution.execution_driver import running_fallback_el
 from tests.execution.block_factory import BlockFactory
+from tests.virtual_clock import World, on_virtual_clock
 from tests.waiting import until
 
 replace = msgspec.structs.replace
@@ -37,8 +38,9 @@ FORGE = BlockFactory()
 GENESIS_HASH = FORGE.block.hash
 
 
-async def test_blocks_with_real_transactions(tmp_path: Path) -> None:
-    async with running_fallback_el(tmp_path, FORGE) as (component, driver):
+@on_virtual_clock
+async def test_blocks_with_real_transactions(world: World, tmp_path: Path) -> None:
+    async with running_fallback_el(tmp_path, FORGE, platform=world.platform) as (component, driver):
         for number in range(4):
             hashes = await driver.send(FORGE.transfer(0, number), FORGE.transfer(1, number, tip=5 * 10**6))
             envelope = await driver.build_block()
@@ -52,16 +54,20 @@ async def test_blocks_with_real_transactions(tmp_path: Path) -> None:
         assert component.status()["number"] == 4
 
 
-async def test_no_tx_pool_includes_only_forced_transactions(tmp_path: Path) -> None:
-    async with running_fallback_el(tmp_path, FORGE) as (_, driver):
+@on_virtual_clock
+async def test_no_tx_pool_includes_only_forced_transactions(world: World, tmp_path: Path) -> None:
+    async with running_fallback_el(tmp_path, FORGE, platform=world.platform) as (_, driver):
         await driver.send(FORGE.transfer(0, 0))
         assert len((await driver.build_block(no_tx_pool=True)).payload.transactions) == 1
         assert len((await driver.build_block()).payload.transactions) == 2
 
 
 @pytest.mark.parametrize(("transfers", "indices"), [(0, [0]), (3, [0, 1])])
-async def test_payload_is_available_as_flashblocks(tmp_path: Path, transfers: int, indices: list[int]) -> None:
-    async with running_fallback_el(tmp_path, FORGE) as (_, driver):
+@on_virtual_clock
+async def test_payload_is_available_as_flashblocks(
+    world: World, tmp_path: Path, transfers: int, indices: list[int]
+) -> None:
+    async with running_fallback_el(tmp_path, FORGE, platform=world.platform) as (_, driver):
         for nonce in range(transfers):
             await driver.send(FORGE.transfer(0, nonce))
         head, attributes = await driver.next_attributes()
@@ -104,8 +110,9 @@ async def test_fallback_flashblocks_are_traced_like_builder_flashblocks(tmp_path
     assert [span.attributes[names.FLASHBLOCK_INDEX] for span in builds] == [0, 1]
 
 
-async def test_repeated_get_payload_returns_the_same_payload(tmp_path: Path) -> None:
-    async with running_fallback_el(tmp_path, FORGE) as (_, driver):
+@on_virtual_clock
+async def test_repeated_get_payload_returns_the_same_payload(world: World, tmp_path: Path) -> None:
+    async with running_fallback_el(tmp_path, FORGE, platform=world.platform) as (_, driver):
         head, attributes = await driver.next_attributes()
         started = await driver.forkchoice_updated(head, attributes)
         first = await driver.get_payload(started["payloadId"])
@@ -115,8 +122,9 @@ async def test_repeated_get_payload_returns_the_same_payload(tmp_path: Path) -> 
         assert await driver.get_payload(started["payloadId"]) == first
 
 
-async def test_pending_build_includes_new_transactions(tmp_path: Path) -> None:
-    async with running_fallback_el(tmp_path, FORGE) as (component, driver):
+@on_virtual_clock
+async def test_pending_build_includes_new_transactions(world: World, tmp_path: Path) -> None:
+    async with running_fallback_el(tmp_path, FORGE, platform=world.platform) as (component, driver):
         head, attributes = await driver.next_attributes()
         started = await driver.forkchoice_updated(head, attributes)
         await driver.send(FORGE.transfer(0, 0))
@@ -126,8 +134,9 @@ async def test_pending_build_includes_new_transactions(tmp_path: Path) -> None:
         assert len((await driver.get_payload(started["payloadId"])).payload.transactions) == 3
 
 
-async def test_number_of_concurrent_builds_is_bounded(tmp_path: Path) -> None:
-    async with running_fallback_el(tmp_path, FORGE) as (_, driver):
+@on_virtual_clock
+async def test_number_of_concurrent_builds_is_bounded(world: World, tmp_path: Path) -> None:
+    async with running_fallback_el(tmp_path, FORGE, platform=world.platform) as (_, driver):
         head, attributes = await driver.next_attributes()
         started = [
             (await driver.forkchoice_updated(head, replace(attributes, timestamp=attributes.timestamp + later)))[
@@ -142,24 +151,17 @@ async def test_number_of_concurrent_builds_is_bounded(tmp_path: Path) -> None:
             await driver.get_payload(name)
 
 
-async def test_skips_background_fill_while_builder_flashblocks_arrive(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+@on_virtual_clock
+async def test_skips_background_fill_while_builder_flashblocks_arrive(world: World, tmp_path: Path) -> None:
     """Filling would execute the builder's transactions again, for a payload that will not be requested."""
-    polls = []
-    monkeypatch.setattr(plain_payloads, "FILL_PAUSE_S", 0.001)
     built = FORGE.flashblocks(FORGE.block.header, FORGE.state, [[FORGE.transfer(0, 0)]])
-    async with running_fallback_el(tmp_path, FORGE) as (component, driver):
+    async with running_fallback_el(tmp_path, FORGE, platform=world.platform) as (component, driver):
         started = await driver.forkchoice_updated(GENESIS_HASH, FORGE.attributes(FORGE.block.header))
         assert started["payloadId"] == data(built[0].payload_id)
         await driver.apply_all(built, GENESIS_HASH)
         await driver.send(FORGE.transfer(1, 0))
         build = component.client.source._builds[built[0].payload_id]
-        find = component.client.live.follower.followed_block
-        monkeypatch.setattr(
-            component.client.live.follower, "followed_block", lambda name: polls.append(name) or find(name)
-        )
-        await until(lambda: len(polls) > 3, "the build polls whether it should fill")
+        await asyncio.sleep(4 * FILL_PAUSE_S)
         assert build.block.transaction_count == 1
         envelope = await driver.get_payload(started["payloadId"])
         assert len(envelope.payload.transactions) == 2, "getPayload still fills the block"
@@ -301,14 +303,15 @@ async def test_validates_flashblocks_and_imports_their_block(tmp_path: Path) -> 
         assert rejected.value.code == 400
 
 
-async def test_execution_results_are_shared_used_and_corrected(tmp_path: Path) -> None:
+@on_virtual_clock
+async def test_execution_results_are_shared_used_and_corrected(world: World, tmp_path: Path) -> None:
     built = FORGE.flashblocks(FORGE.block.header, FORGE.state, [[FORGE.transfer(0, 0)], [FORGE.transfer(1, 0)]])
-    async with running_fallback_el(tmp_path, FORGE) as (component, driver):
+    async with running_fallback_el(tmp_path, FORGE, platform=world.platform) as (component, driver):
         assert "found" not in await driver.apply(built[0], GENESIS_HASH), "uncommitted results are not shared"
         found = [(await driver.apply(each, GENESIS_HASH, epoch=3))["found"] for each in built]
         assert ExecutionResult.from_bytes(found[1]).senders == (TEST_ACCOUNTS[0].address,)
     with capture_logs() as logs:
-        async with running_fallback_el(tmp_path, FORGE) as (component, driver):
+        async with running_fallback_el(tmp_path, FORGE, platform=world.platform) as (component, driver):
             false = ExecutionResult((TEST_ACCOUNTS[5].address,)).to_bytes()
             for flashblock, shared in zip(built, (found[0], found[1], false), strict=True):
                 result = await driver.apply(flashblock, GENESIS_HASH, epoch=3, shared_result=shared)
@@ -395,13 +398,17 @@ async def test_head_moves_even_when_attributes_are_rejected(tmp_path: Path) -> N
         assert (await driver.head())["number"] == "0x1"
 
 
-async def test_deep_backfill_starts_at_the_common_ancestor(tmp_path: Path) -> None:
+@on_virtual_clock
+async def test_deep_backfill_starts_at_the_common_ancestor(world: World, tmp_path: Path) -> None:
     directories = [tmp_path / "a", tmp_path / "b"]
     for directory in directories:
         directory.mkdir()
     async with (
-        running_fallback_el(directories[0], FORGE) as (first, ahead),
-        running_fallback_el(directories[1], FORGE, peers=[first.client.rpc_server.url]) as (second, behind),
+        running_fallback_el(directories[0], FORGE, platform=world.platform) as (first, ahead),
+        running_fallback_el(directories[1], FORGE, peers=[first.client.rpc_server.url], platform=world.platform) as (
+            second,
+            behind,
+        ),
     ):
         shared = [await ahead.build_block() for _ in range(3)]
         for envelope in shared:
@@ -417,14 +424,18 @@ async def test_deep_backfill_starts_at_the_common_ancestor(tmp_path: Path) -> No
         assert len(second.client.live.pool) == 1
 
 
-async def test_an_uncommitted_branch_does_not_stop_a_backfill(tmp_path: Path) -> None:
+@on_virtual_clock
+async def test_an_uncommitted_branch_does_not_stop_a_backfill(world: World, tmp_path: Path) -> None:
     """The client's own head is on a branch that its peers never had."""
     directories = [tmp_path / "a", tmp_path / "b"]
     for directory in directories:
         directory.mkdir()
     async with (
-        running_fallback_el(directories[0], FORGE) as (first, ahead),
-        running_fallback_el(directories[1], FORGE, peers=[first.client.rpc_server.url]) as (second, behind),
+        running_fallback_el(directories[0], FORGE, platform=world.platform) as (first, ahead),
+        running_fallback_el(directories[1], FORGE, peers=[first.client.rpc_server.url], platform=world.platform) as (
+            second,
+            behind,
+        ),
     ):
         await behind.send(FORGE.transfer(1, 0))
         await behind.build_block()

@@ -18,8 +18,9 @@ from flashblocks.wire.flashblock import Flashblock, decode_body
 from flashblocks.wire.frames import FALLBACK_BUILD_PATH, PAYLOAD_PATH, FlashblockFrame, decode_frame
 from flashblocks.wire.hexadecimal import to_bytes
 from flashblocks.wire.payload_id import payload_id
-from tests.actors.execution.execution_driver import Driver, running_fallback_el
+from tests.actors.execution.execution_driver import Driver, running_fallback_el, with_slow_processor
 from tests.execution.block_factory import BlockFactory
+from tests.virtual_clock import World, on_virtual_clock
 from tests.waiting import until
 
 FORGE = BlockFactory()
@@ -46,8 +47,9 @@ def new_validator() -> PayloadFollower:
     return PayloadFollower(Chain(spec, ChainBlock(block.header, (), (), state)))
 
 
-async def test_builds_a_block_flashblock_by_flashblock(tmp_path: Path) -> None:
-    async with running_fallback_el(tmp_path, FORGE) as (_, driver):
+@on_virtual_clock
+async def test_builds_a_block_flashblock_by_flashblock(world: World, tmp_path: Path) -> None:
+    async with running_fallback_el(tmp_path, FORGE, platform=world.platform) as (_, driver):
         head, attributes = await driver.next_attributes()
         started = await driver.forkchoice_updated(head, attributes)
         identifier = to_bytes(started["payloadId"])
@@ -68,10 +70,12 @@ async def test_builds_a_block_flashblock_by_flashblock(tmp_path: Path) -> None:
         assert (await driver.forkchoice_updated(envelope.payload.block_hash))["payloadStatus"]["status"] == "VALID"
 
 
+@on_virtual_clock
 async def test_continues_after_foreign_flashblocks_and_recognizes_its_own_commit(
+    world: World,
     tmp_path: Path,
 ) -> None:
-    async with running_fallback_el(tmp_path, FORGE) as (_, driver):
+    async with running_fallback_el(tmp_path, FORGE, platform=world.platform) as (_, driver):
         head, attributes = await driver.next_attributes()
         started = await driver.forkchoice_updated(head, attributes)
         identifier = to_bytes(started["payloadId"])
@@ -88,8 +92,9 @@ async def test_continues_after_foreign_flashblocks_and_recognizes_its_own_commit
 
 
 @pytest.mark.parametrize("why", ["unknown payload", "not the next", "nonsense", "made already"])
-async def test_rejects_invalid_request_without_changing_state(tmp_path: Path, why: str) -> None:
-    async with running_fallback_el(tmp_path, FORGE) as (component, driver):
+@on_virtual_clock
+async def test_rejects_invalid_request_without_changing_state(world: World, tmp_path: Path, why: str) -> None:
+    async with running_fallback_el(tmp_path, FORGE, platform=world.platform) as (component, driver):
         head, attributes = await driver.next_attributes()
         started = await driver.forkchoice_updated(head, attributes)
         identifier = to_bytes(started["payloadId"])
@@ -108,26 +113,29 @@ async def test_rejects_invalid_request_without_changing_state(tmp_path: Path, wh
         assert followed.last_index == 0
 
 
-async def test_drops_oversized_transaction_and_splits_the_rest_across_flashblocks(tmp_path: Path) -> None:
+@on_virtual_clock
+async def test_drops_oversized_transaction_and_splits_the_rest_across_flashblocks(world: World, tmp_path: Path) -> None:
     logs = "62030000" + "5fa0"  # LOG0 of 192 KiB
-    async with running_fallback_el(tmp_path, FORGE) as (component, driver):
+    async with running_fallback_el(tmp_path, FORGE, platform=world.platform) as (component, driver):
         large, *fitting = (create(account, logs * times) for account, times in enumerate((5, 1, 1, 1)))
         await driver.send(large, *fitting)
         head, attributes = await driver.next_attributes()
         identifier = to_bytes((await driver.forkchoice_updated(head, attributes))["payloadId"])
-        built: list[int] = []
-        while sum(built) < 1 + len(fitting):
-            built.append(len((await request_flashblock(driver, identifier, len(built))).diff.transactions))
-        assert built[0] == 1 and max(built[1:]) <= 2, (
-            "two transactions fit per flashblock; on a busy machine one may be empty"
-        )
+        built = [await request_flashblock(driver, identifier, index) for index in range(3)]
+        assert [len(one.diff.transactions) for one in built] == [1, 2, 1], "two transactions fit per flashblock"
         assert decode_transaction(large).hash not in component.client.live.pool
         with pytest.raises(RpcRejected, match="transaction dropped: its result has 98"):
             await driver.send(large)
 
 
-async def test_long_running_transaction_times_out_once_and_is_included_in_the_next_block(tmp_path: Path) -> None:
-    async with running_fallback_el(tmp_path, FORGE) as (component, driver):
+@on_virtual_clock
+async def test_long_running_transaction_times_out_once_and_is_included_in_the_next_block(
+    world: World, tmp_path: Path
+) -> None:
+    async with running_fallback_el(tmp_path, FORGE, platform=with_slow_processor(world.platform)) as (
+        component,
+        driver,
+    ):
         long = create(0, SPIN, gas_limit=16_777_216, max_priority_fee_per_gas=10**9)
         await driver.send(long, FORGE.transfer(1, 0))
         pool = component.client.live.pool
@@ -146,18 +154,18 @@ async def test_long_running_transaction_times_out_once_and_is_included_in_the_ne
         assert built[1].diff.transactions == (long,)
 
 
-async def test_regular_block_includes_long_running_transaction(tmp_path: Path) -> None:
-    async with running_fallback_el(tmp_path, FORGE) as (_, driver):
+@on_virtual_clock
+async def test_regular_block_includes_long_running_transaction(world: World, tmp_path: Path) -> None:
+    async with running_fallback_el(tmp_path, FORGE, platform=with_slow_processor(world.platform)) as (_, driver):
         long = create(0, SPIN, gas_limit=16_777_216)
         await driver.send(long, FORGE.transfer(1, 0))
-        found = set[bytes]()
-        for _ in range(4):  # it times out at most twice
-            found.update((await driver.build_block()).payload.transactions)
-        assert found >= {long, FORGE.transfer(1, 0)}
+        blocks = [(await driver.build_block()).payload.transactions[1:] for _ in range(2)]
+        assert blocks == [(), (long, FORGE.transfer(1, 0))], "it uses up the first block's time and starts the second"
 
 
-async def test_regular_payload_respects_the_flashblock_size_limit(tmp_path: Path) -> None:
-    async with running_fallback_el(tmp_path, FORGE) as (component, driver):
+@on_virtual_clock
+async def test_regular_payload_respects_the_flashblock_size_limit(world: World, tmp_path: Path) -> None:
+    async with running_fallback_el(tmp_path, FORGE, platform=world.platform) as (component, driver):
         await driver.send(*(create(account, "62030000" + "5fa0") for account in range(3)))
         head, attributes = await driver.next_attributes()
         identifier = to_bytes((await driver.forkchoice_updated(head, attributes))["payloadId"])
