@@ -154,14 +154,17 @@ class ChainPersistence:
         for number, path in snapshots_on_disk(self.store.directory)[:-RECENT_SNAPSHOTS_KEPT]:
             block_hash = chain.canonical_hash(number)
             log_bytes = None if block_hash is None else self.store.size_before(block_hash)
-            if (
-                self._archive
-                and log_bytes is not None
-                and log_bytes - reached >= LOG_TO_SNAPSHOT_SIZE_RATIO * path.stat().st_size
-            ):
-                reached = log_bytes
-            else:
-                path.unlink(missing_ok=True)
+            try:
+                if (
+                    self._archive
+                    and log_bytes is not None
+                    and log_bytes - reached >= LOG_TO_SNAPSHOT_SIZE_RATIO * path.stat().st_size
+                ):
+                    reached = log_bytes
+                else:
+                    path.unlink(missing_ok=True)
+            except OSError as error:  # the file only takes space, and is tried again after the next snapshot
+                self.snapshot_error = f"{path}: {error.strerror}"
 
     def _step_index(self, chain: Chain) -> bool:
         """Advance the transaction index by one step, once a full batch of blocks is waiting."""

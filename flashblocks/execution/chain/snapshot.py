@@ -8,6 +8,7 @@ root.
 import os
 import re
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -75,11 +76,10 @@ class SnapshotWriter:
 
     def abort(self) -> None:
         """Stop writing and remove the temporary file."""
-        try:
+        with suppress(OSError):  # flushing may fail on a full disk, but the data is being discarded anyway
             self._file.close()
-        except OSError:
-            pass  # flushing may fail on a full disk, but the data is being discarded anyway
-        self._temporary.unlink(missing_ok=True)
+        with suppress(OSError):  # on a read-only disk; the next start removes the file
+            self._temporary.unlink()
 
 
 def load_snapshots(directory: Path) -> Iterator[Snapshot]:

@@ -14,7 +14,7 @@ from flashblocks.execution.chain import persistence
 from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.execution.chain.chain import Chain
 from flashblocks.execution.chain.persistence import SNAPSHOT_DEPTH_BLOCKS, ChainPersistence
-from flashblocks.execution.chain.snapshot import load_snapshots
+from flashblocks.execution.chain.snapshot import load_snapshots, snapshots_on_disk
 from flashblocks.execution.chain.store import ChainStore, StoreCorrupt, StoredBlock, StoreError
 from flashblocks.execution.evm.assembler import assemble
 from flashblocks.execution.primitives.header import Block
@@ -302,6 +302,20 @@ def test_a_crash_while_a_snapshot_is_written_leaves_no_trace(block_factory: Any,
     again = PersistedChain(block_factory, tmp_path)
     assert again.chain.head.number == SNAPSHOT_DEPTH_BLOCKS + 2 and not list(tmp_path.glob("*.tmp"))
     again.close()
+    opened.close()
+
+
+def test_snapshot_that_cannot_be_deleted_does_not_stop_pruning(block_factory: Any, tmp_path: Path) -> None:
+    blocks = block_factory.blocks(SNAPSHOT_DEPTH_BLOCKS + 5)
+    opened = PersistedChain(block_factory, tmp_path, every=1)
+    stuck = tmp_path / "snapshot-000000000000.bin"
+    stuck.mkdir()
+    for block in blocks:
+        opened.extend([block])
+        opened.run_maintenance()
+    kept = [number for number, _ in snapshots_on_disk(tmp_path)]
+    assert kept == [0, *range(6 - persistence.RECENT_SNAPSHOTS_KEPT, 6)]
+    assert opened.persistence.snapshot_error.startswith(str(stuck))
     opened.close()
 
 
