@@ -115,6 +115,7 @@ class LiveChain:
         self.has_received_flashblocks = False
         self.apply_lock = asyncio.Lock()  # flashblocks are executed or built one at a time
         self._import_lock = asyncio.Lock()  # blocks are imported one at a time
+        self._restore_lock = asyncio.Lock()  # old states are rebuilt one at a time
         self.persistence = persistence
         self._sync_every_block = sync_every_block
         self._create_metrics(registry)
@@ -284,15 +285,12 @@ class LiveChain:
     async def restore_state(self, block_hash: bytes) -> None:
         """Rebuild the state after an old block, so that a development chain can rewind to it."""
         historical_states = None if self.persistence is None else self.persistence.historical_states
-        known = self.chain.block(block_hash)
-        if (
-            not self._rewindable
-            or historical_states is None
-            or known is None
-            or self.chain.state(block_hash) is not None
-        ):
+        if not self._rewindable or historical_states is None or self.chain.state(block_hash) is not None:
             return
-        self.chain.restore_state(known, await run_in_slices(historical_states.rebuild_steps(self.chain, known)))
+        async with self._restore_lock:  # a retry of a slow rewind waits here for the first attempt's result
+            known = self.chain.block(block_hash)
+            if known is not None and self.chain.state(block_hash) is None:
+                self.chain.restore_state(known, await run_in_slices(historical_states.rebuild_steps(self.chain, known)))
 
     async def import_block(self, block: Block) -> ImportResult:
         """Import a complete block, yielding to the event loop every few milliseconds.
@@ -392,6 +390,9 @@ class LiveChain:
         seen = self.chain.head.number
         while True:
             busy = self.persistence is not None and self.persistence.maintain(self.chain)
+            if self.persistence is not None and self.persistence.snapshot_error is not None:
+                self.log.warning("failed to write or prune a snapshot", error=self.persistence.snapshot_error)
+                self.persistence.snapshot_error = None
             self._cross_checker.step()
             moved = self.chain.head.number != seen
             seen = self.chain.head.number

@@ -135,6 +135,7 @@ async def running_fallback_el(
     data_dir: str = "",
     peers: Sequence[str] = (),
     platform: Platform = REAL_PLATFORM,
+    rewindable: bool = False,
 ) -> AsyncIterator[tuple[FallbackEl, Driver]]:
     """Run a fallback EL in this process, on free ports.
 
@@ -146,6 +147,7 @@ async def running_fallback_el(
         rpc_port=0,
         data_dir=data_dir,
         peer_urls=list(peers),
+        rewindable=rewindable,
         **write_files(directory, forge),
     )
     component = FallbackEl(settings, structlog.get_logger(), platform)

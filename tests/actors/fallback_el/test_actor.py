@@ -10,6 +10,7 @@ import msgspec
 import pytest
 from structlog.testing import capture_logs
 
+from flashblocks.actors.execution import time_slicing
 from flashblocks.actors.fallback_el.payloads import BUILDS_MAX, FILL_PAUSE_S
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
 from flashblocks.execution.accounts import TEST_ACCOUNTS
@@ -262,6 +263,21 @@ async def test_old_safe_block_is_read_from_disk_once(tmp_path: Path, monkeypatch
         with pytest.raises(RpcRejected) as rejected:
             await driver.forkchoice_updated(hashes[6], safe=hashes[7])
         assert rejected.value.data == "safe block not in canonical chain"
+
+
+async def test_repeated_rewind_rebuilds_the_state_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(chain_module, "STATES_IN_MEMORY_MAX", 2)
+    monkeypatch.setattr(time_slicing, "SLICE_S", -1.0)  # yield to the event loop after every step
+    async with running_fallback_el(tmp_path, FORGE, data_dir=str(tmp_path), rewindable=True) as (component, driver):
+        target, *_ = [(await driver.build_block()).payload.block_hash for _ in range(8)][2:]
+        live = component.client.live
+        states = live.persistence.historical_states
+        rebuilds = []
+        steps = states.rebuild_steps
+        monkeypatch.setattr(states, "rebuild_steps", lambda *inputs: rebuilds.append(inputs) or steps(*inputs))
+        await asyncio.gather(live.restore_state(target), live.restore_state(target))
+        assert (await driver.forkchoice_updated(target))["payloadStatus"]["status"] == "VALID"
+        assert len(rebuilds) == 1
 
 
 async def test_reorg_returns_transactions_to_the_pool(tmp_path: Path) -> None:
