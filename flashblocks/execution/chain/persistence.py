@@ -4,6 +4,7 @@ Recovery loads the newest intact snapshot that the stored head descends from, ap
 blocks, and checks each resulting root against the block's header. Without a usable snapshot it starts at genesis.
 """
 
+import os
 from collections.abc import Collection, Generator, Iterator
 from contextlib import suppress
 from zlib import crc32
@@ -58,7 +59,9 @@ class ChainPersistence:
         self._archive = archive
         self._indexing: Generator[None] | None = None
         # Jitter the batch size, so that the clients on one machine do not all index at the same moment.
-        self._index_batch_blocks_min = INDEX_BATCH_BLOCKS_MIN + crc32(bytes(store.directory)) % INDEX_BATCH_BLOCKS_MIN
+        # Only instance/component/chain counts, so that a simulation replays exactly in any data directory.
+        jitter = crc32(os.fsencode("/".join(store.directory.parts[-3:])))
+        self._index_batch_blocks_min = INDEX_BATCH_BLOCKS_MIN + jitter % INDEX_BATCH_BLOCKS_MIN
         self._indexed_hash: bytes | None = None
 
     def store_block(self, block: ChainBlock, parent_state: WorldState) -> None:
