@@ -4,6 +4,7 @@ import asyncio
 import threading
 import time
 from collections.abc import AsyncIterator, Callable
+from dataclasses import replace
 
 import pytest
 
@@ -12,10 +13,12 @@ from flashblocks.actors.execution.call_executor import (
     CALLS_WAITING_PER_CALLER_MAX,
     CONCURRENT_CALLS_PER_CALLER,
     THREADS_MAX,
+    TIME_SLICE_S,
     CallExecutor,
 )
 from flashblocks.actors.links.jsonrpc.caller import CALLER, Caller
 from flashblocks.wire.jsonrpc import RpcError
+from tests.virtual_clock import World, on_virtual_clock
 from tests.waiting import until
 
 
@@ -24,13 +27,6 @@ async def executor() -> AsyncIterator[CallExecutor]:
     created = CallExecutor()
     yield created
     created.close()
-
-
-def spin(clock: Callable[[], float], seconds: float) -> None:
-    """Busy-loop while reading the clock, as the EVM does."""
-    until_s = clock() + seconds
-    while clock() < until_s:
-        pass
 
 
 async def call_as(executor: CallExecutor, caller: str, work: Callable[[], object] = lambda: None) -> None:
@@ -80,20 +76,44 @@ async def test_long_calls_of_the_same_caller_do_not_block_a_short_call(executor:
     await long.finish()
 
 
-async def test_throttled_executor_uses_at_most_half_the_time() -> None:
-    executor = CallExecutor(active_threads_max=1, throttled=True)
-    began = time.thread_time()
-    worked_s = [0.0]
+@on_virtual_clock
+async def test_throttled_executor_sleeps_as_long_as_it_works(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    worked_s = 0.0
+    sleeps_s: list[float] = []
+    monkeypatch.setattr(time, "sleep", sleeps_s.append)
+    platform = replace(world.platform, monotonic=lambda: worked_s + sum(sleeps_s))
+    executor = CallExecutor(active_threads_max=1, throttled=True, platform=platform)
 
     def work() -> None:
-        began = time.thread_time()
-        spin(executor.clock, 0.5)
-        worked_s[0] += time.thread_time() - began
+        nonlocal worked_s
+        for _ in range(5_000):
+            worked_s += 0.0001
+            executor.clock()
 
     await asyncio.gather(*(executor.run(work) for _ in range(4)))
-    assert worked_s[0] < 0.4, "total CPU time of four calls in half a second"
-    assert time.thread_time() - began < 0.4
+    assert max(sleeps_s) == TIME_SLICE_S
+    assert sum(sleeps_s) == pytest.approx(worked_s, rel=0.01)
     executor.close()
+
+
+async def test_queued_call_does_not_run_once_its_caller_has_disconnected(executor: CallExecutor) -> None:
+    released = threading.Event()
+    started: list[str] = []
+
+    def block() -> None:
+        started.append("blocking")
+        released.wait()
+
+    blocking = [asyncio.create_task(call_as(executor, "10.0.0.1", block)) for _ in range(ACTIVE_THREADS_MAX)]
+    await until(lambda: len(started) == ACTIVE_THREADS_MAX, "every slot is taken")
+    queued = asyncio.create_task(call_as(executor, "10.0.0.2", lambda: started.append("abandoned")))
+    await until(lambda: executor._scheduler._queue, "the call waits for a slot")
+    queued.cancel()
+    await asyncio.wait([queued])
+    released.set()
+    await asyncio.gather(*blocking)
+    await until(lambda: not executor._callers, "all threads have finished")
+    assert started == ["blocking"] * ACTIVE_THREADS_MAX
 
 
 async def test_cancelled_call_counts_against_its_caller_until_the_thread_finishes(executor: CallExecutor) -> None:
@@ -127,18 +147,16 @@ async def test_per_caller_queue_limit_leaves_capacity_for_others(executor: CallE
 
 
 async def test_number_of_active_threads_is_bounded(executor: CallExecutor) -> None:
-    active = [0]
-    peak = [0]
+    released = threading.Event()
+    started: list[None] = []
 
     def work() -> None:
-        active[0] += 1
-        peak[0] = max(peak[0], active[0])
-        time.sleep(0.01)
-        active[0] -= 1
+        started.append(None)
+        released.wait()
 
-    async def submit(caller: int) -> None:
-        CALLER.set(Caller(str(caller)))
-        await executor.run(work)
-
-    await asyncio.gather(*(submit(caller) for caller in range(12)))
-    assert peak == [ACTIVE_THREADS_MAX]
+    calls = asyncio.gather(*(call_as(executor, str(caller), work) for caller in range(12)))
+    await until(lambda: len(started) + len(executor._scheduler._queue) == 12, "every call runs or waits for a slot")
+    active = len(started)
+    released.set()
+    await calls
+    assert (active, len(started)) == (ACTIVE_THREADS_MAX, 12)

@@ -1,7 +1,9 @@
 """`debug_trace…` on real blocks: re-execution gives the original results, in any block."""
 
 import asyncio
+import threading
 from collections.abc import AsyncIterator
+from dataclasses import replace
 from typing import Any
 
 import orjson
@@ -12,6 +14,7 @@ from flashblocks.actors.execution.calls import RpcCalls
 from flashblocks.actors.execution.debug_trace import RpcDebugTrace
 from flashblocks.actors.execution.view import ChainView
 from flashblocks.actors.links.jsonrpc.limits import CallLimits
+from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.chaos import erc20
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.chain.chain import Chain
@@ -21,6 +24,7 @@ from flashblocks.execution.rpc.serialization import receipt_json
 from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.jsonrpc import RpcError
 from tests.execution.block_factory import BlockFactory
+from tests.waiting import WAIT_S_MAX, until
 
 FORGE = BlockFactory()
 ALICE = TEST_ACCOUNTS[0]
@@ -38,7 +42,7 @@ def signed(nonce: int, **fields: Any) -> bytes:
 class TraceHarness:
     """The trace handlers on a chain where block 1 deploys a token and block 2 has two token and one ether transfer."""
 
-    def __init__(self, **limits: Any) -> None:
+    def __init__(self, platform: Platform = REAL_PLATFORM, **limits: Any) -> None:
         self.chain: Chain = FORGE.chain()
         self.deploy = signed(0, data=erc20.deployment_code(), gas_limit=erc20.DEPLOY_GAS)
         self.extend([self.deploy])
@@ -48,7 +52,7 @@ class TraceHarness:
         self.sent = [signed(1 + at, to=self.token, data=move, gas_limit=gas) for at, move in enumerate(moves)]
         self.sent.append(signed(3, to=BOB.address, value=9))
         self.extend(self.sent)
-        self.executor, view = CallExecutor(), ChainView(self.chain)
+        self.executor, view = CallExecutor(platform=platform), ChainView(self.chain)
         bounds = CallLimits(**limits)
         self.methods = RpcDebugTrace(view, self.executor, bounds, RpcCalls(view, self.executor, bounds)).methods()
 
@@ -137,14 +141,27 @@ async def test_oversized_trace_is_aborted() -> None:
     harness.executor.close()
 
 
-async def test_tracing_does_not_block_the_event_loop(harness: TraceHarness) -> None:
+async def test_tracing_does_not_block_the_event_loop() -> None:
+    """The trace's clock stands still until the event loop has run while the trace is executing."""
+    reads = 0
+    now_s = 0.0
+
+    def clock() -> float:
+        nonlocal reads
+        assert threading.current_thread() is not threading.main_thread()
+        reads += 1
+        if reads == 10:
+            loop_ran.wait(WAIT_S_MAX)
+        return now_s
+
+    loop_ran = threading.Event()
+    harness = TraceHarness(replace(REAL_PLATFORM, monotonic=clock))
     spinning = {"stateOverrides": {data(BOB.address): {"code": "0x5b5f56"}}, "tracer": "noopTracer", "timeout": "300ms"}
     call = {"to": data(BOB.address), "gas": "0x2faf080"}
     tracing = asyncio.ensure_future(harness.call("debug_traceCall", call, "latest", spinning))
-    turns = 0
-    while not tracing.done():
-        await asyncio.sleep(0.001)
-        turns += 1
-    with pytest.raises(RpcError):
+    await until(lambda: reads == 10, "the trace is executing")
+    now_s = 1.0
+    loop_ran.set()
+    with pytest.raises(RpcError, match="timeout = 300ms"):
         await tracing
-    assert turns > 10
+    harness.executor.close()

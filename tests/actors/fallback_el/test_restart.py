@@ -16,6 +16,7 @@ import pytest
 
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse
 from flashblocks.execution.accounts import TEST_ACCOUNTS
+from flashblocks.wire.engine import Envelope
 from flashblocks.wire.hexadecimal import data
 from tests.actors.execution.execution_driver import Driver, write_files
 from tests.execution.block_factory import BlockFactory
@@ -59,6 +60,16 @@ async def wait_until_serving(driver: Driver) -> dict[str, Any]:
     raise AssertionError("the fallback EL did not start serving")
 
 
+async def build_until_included(driver: Driver, raw: bytes) -> Envelope:
+    """Send a transaction and return the block that includes it. On a busy machine, that may not be the next one."""
+    await driver.send(raw)
+    for _ in range(20):
+        envelope = await driver.build_block()
+        if raw in envelope.payload.transactions:
+            return envelope
+    raise AssertionError("the transaction was not included")
+
+
 async def test_restart_after_kill_resumes_at_the_same_head(tmp_path: Path) -> None:
     ports = free_ports(2)
     driver = Driver(FORGE, f"http://127.0.0.1:{ports[0]}", f"http://127.0.0.1:{ports[1]}")
@@ -66,17 +77,18 @@ async def test_restart_after_kill_resumes_at_the_same_head(tmp_path: Path) -> No
         with fallback_el_process(tmp_path, ports) as first:
             await wait_until_serving(driver)
             for number in range(3):
-                await driver.send(FORGE.transfer(0, number))
-                envelope = await driver.build_block()
+                envelope = await build_until_included(driver, FORGE.transfer(0, number))
             first.send_signal(signal.SIGKILL)
             await asyncio.to_thread(first.wait)
         with fallback_el_process(tmp_path, ports) as second:
             head = await wait_until_serving(driver)
-            assert (head["number"], head["hash"]) == ("0x3", data(envelope.payload.block_hash))
+            assert (head["number"], head["hash"]) == (
+                hex(envelope.payload.block_number),
+                data(envelope.payload.block_hash),
+            )
             account = data(TEST_ACCOUNTS[0].address)
             assert await driver.rpc.call("eth_getTransactionCount", account) == "0x3"
-            await driver.send(FORGE.transfer(0, 3))
-            assert len((await driver.build_block()).payload.transactions) == 2
+            await build_until_included(driver, FORGE.transfer(0, 3))
             second.send_signal(signal.SIGTERM)
             assert await asyncio.to_thread(second.wait) == 0
     finally:
