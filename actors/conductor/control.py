@@ -10,7 +10,7 @@ from collections.abc import Callable
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.conductor.adoption import BlockAdopter
 from flashblocks.actors.conductor.metrics import ConductorMetrics
-from flashblocks.actors.conductor.op_node_client import OpNodeClient
+from flashblocks.actors.conductor.op_node_client import OpNodeClient, RewindOutcome
 from flashblocks.actors.conductor.op_node_repair import OpNodeRepair
 from flashblocks.actors.conductor.settings import Settings
 from flashblocks.actors.conductor.state_selector import StateSelector
@@ -311,10 +311,12 @@ class ControlLoop:
         self.dispatch(BackfillFinishedEvent(request))
 
     async def _rewind_op_node(self, request: RewindOpNodeAction) -> None:
-        ok = await self._op_node.rewind(request.number, request.block_hash)
-        if ok is None:
-            ok = await self._op_node_repair.rewind(request.number, request.block_hash)
-        self.dispatch(RewindOpNodeResultEvent(request, ok))
+        outcome = await self._op_node.rewind(request.number, request.block_hash)
+        if outcome is RewindOutcome.UNSUPPORTED:
+            outcome = await self._op_node_repair.rewind(request.number, request.block_hash)
+        self.dispatch(
+            RewindOpNodeResultEvent(request, outcome is RewindOutcome.DONE, outcome is RewindOutcome.TIMED_OUT)
+        )
 
     async def _find_common_ancestor(self, request: FindCommonAncestorAction) -> None:
         self._log.error("op-node's safe chain conflicts with the committed chain", block=request.number)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
+from enum import Enum, auto
 from typing import Any
 
 from flashblocks.actors.component.switches import CONDUCTOR_USER_AGENT
@@ -24,6 +25,17 @@ QUERY_S_MAX = 0.5
 PUSH_S_MAX = 10.0
 PEERS_METHOD = "opp2p_peerStats"
 STATUS_METHODS = ("optimism_syncStatus", "admin_sequencerActive", "optimism_rollupConfig", PEERS_METHOD)
+
+
+class RewindOutcome(Enum):
+    """The outcome of asking an op-node to rewind."""
+
+    DONE = auto()
+    REJECTED = auto()
+    TIMED_OUT = auto()
+    """The rewind may still be running."""
+    UNSUPPORTED = auto()
+    """The op-node lacks the method, as upstream's does."""
 
 
 class OpNodeClient:
@@ -139,16 +151,19 @@ class OpNodeClient:
             return False
         return True
 
-    async def rewind(self, number: int, block_hash: bytes) -> bool | None:
-        """Reset the op-node's head to that block. Return whether that succeeded, or None if it lacks the method."""
+    async def rewind(self, number: int, block_hash: bytes) -> RewindOutcome:
+        """Reset the op-node's head to that block. A repeated call joins a rewind that is still running."""
         try:
             await self.client.call("flashblocks_goBack", quantity(number), data(block_hash), timeout_s=PUSH_S_MAX)
         except (RpcRejected, RpcNoResponse) as error:
             if isinstance(error, RpcRejected) and error.code == METHOD_NOT_FOUND:
-                return None
+                return RewindOutcome.UNSUPPORTED
+            if isinstance(error, RpcNoResponse):
+                self._log.warning("op-node has not confirmed the rewind yet", block=number, error=str(error))
+                return RewindOutcome.TIMED_OUT
             self._log.warning("failed to rewind op-node", block=number, error=str(error))
-            return False
-        return True
+            return RewindOutcome.REJECTED
+        return RewindOutcome.DONE
 
 
 def _parse_status(responses: list[Any], clock_offset_s: float, fork_schedule_of: Callable[[Any], str]) -> OpNodeStatus:

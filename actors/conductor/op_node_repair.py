@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from typing import Final
 
-from flashblocks.actors.conductor.op_node_client import OpNodeClient
+from flashblocks.actors.conductor.op_node_client import OpNodeClient, RewindOutcome
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.engine_client import EngineClient, EngineNoResponse, EngineRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import PayloadBackfill
+from flashblocks.op_node.rewinds import RESEND_AFTER_S, TIMEOUT_S_MIN
 from flashblocks.tracing.logs import Logger
 from flashblocks.wire.engine import ForkchoiceState
 from flashblocks.wire.hexadecimal import WireError, quantity, to_int
@@ -49,25 +51,52 @@ class OpNodeRepair:
                     return
             head = await self._wait_for_import(last)
 
-    async def rewind(self, number: int, block_hash: bytes) -> bool:
-        """Set the execution client's head to that block and reset the op-node; return whether the op-node followed."""
+    async def rewind(self, number: int, block_hash: bytes) -> RewindOutcome:
+        """Set the execution client's head to that block, and reset the op-node so that it follows."""
+        loop = asyncio.get_running_loop()
         head = await self._head_number()
+        sent_at = loop.time()
+        was_sequencing = False
         try:
             await self._engine.set_head(ForkchoiceState(block_hash, ZERO_HASH, ZERO_HASH))
             # op-geth builds on that block but keeps its head
-            if to_int(await self._execution.call("eth_blockNumber")) > number:
+            if await self._execution_head_number() > number:
                 await self._execution.call("debug_setHead", quantity(number), timeout_s=STALL_S_MAX)
         except (EngineRejected, EngineNoResponse, RpcRejected, RpcNoResponse, WireError) as error:
-            self._log.warning("failed to rewind execution client", error=str(error))
-            return False
+            if loop.time() - sent_at < TIMEOUT_S_MIN:
+                self._log.warning("failed to rewind execution client", error=str(error))
+                return RewindOutcome.REJECTED
+            self._log.warning("waiting for execution client to finish a slow rewind", block=number, error=str(error))
+            # A build on the old head would move the execution client forward again.
+            was_sequencing = bool(await self._op_node.active()) and await self._op_node.stop()
+            if not await self._wait_for_execution_rewind(number):
+                return RewindOutcome.TIMED_OUT
         if not await self._op_node.reset():
-            return False
+            return RewindOutcome.REJECTED
         for _ in range(int(STALL_S_MAX / POLL_S)):
             if head is None or head <= number:
                 break  # the op-node reached the block and dropped what it had built; it may continue
             await asyncio.sleep(POLL_S)
             head = await self._head_number()
-        return head is not None and head <= number
+        if head is None or head > number:
+            return RewindOutcome.REJECTED
+        if was_sequencing:
+            await self._op_node.start(block_hash)  # a paused control loop would not; rejected if leadership has moved
+        return RewindOutcome.DONE
+
+    async def _execution_head_number(self) -> int:
+        return to_int(await self._execution.call("eth_blockNumber"))
+
+    async def _wait_for_execution_rewind(self, number: int) -> bool:
+        """Return whether the execution client's head gets down to `number` within RESEND_AFTER_S."""
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + RESEND_AFTER_S
+        while loop.time() < deadline:
+            with contextlib.suppress(RpcRejected, RpcNoResponse, WireError):  # it may be too busy to respond
+                if await self._execution_head_number() <= number:
+                    return True
+            await asyncio.sleep(POLL_S)
+        return False
 
     async def _head_number(self) -> int | None:
         status = await self._op_node.status()

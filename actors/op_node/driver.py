@@ -27,10 +27,12 @@ from flashblocks.op_node.actions import (
     InsertPayloadAction,
     LogUncommittedAction,
     LookUpBlockHashAction,
+    PollHeadAction,
     QueryOpenBlockAction,
     RefreshHeadAction,
     Request,
     RespondAction,
+    RewindAction,
     ScheduleTickAction,
     SealBlockAction,
     SequencerStep,
@@ -138,7 +140,7 @@ class OpNodeDriver:
         return response
 
     async def rewind(self, number: int, block_hash: bytes) -> RespondAction:
-        """Rewind the engine's head to this block."""
+        """Rewind the engine's head to this block, and return once it is there."""
         response = await self._dispatch_and_wait(RewindEvent(next(self._tokens), number, block_hash))
         self.log.warning("chain rewound", block=number, hash=block_hash, refusal=response.error or None)
         return response
@@ -210,7 +212,7 @@ class OpNodeDriver:
         try:
             return RequestSucceededEvent(request, await self._perform_request(request, headers))
         except (EngineRejected, EngineNoResponse, RpcRejected, RpcNoResponse, WireError) as error:
-            log_method = self.log.debug if isinstance(request, RefreshHeadAction) else self.log.warning
+            log_method = self.log.debug if isinstance(request, RefreshHeadAction | PollHeadAction) else self.log.warning
             log_method("request failed", request=type(request).__name__, error=str(error), **(headers or {}))
             unknown = isinstance(error, EngineNoResponse | RpcNoResponse)
             syncing = isinstance(error, EngineRejected) and error.syncing
@@ -243,8 +245,10 @@ class OpNodeDriver:
                 return head
             case ImportPayloadAction(received):
                 return await self._insert(received.envelope, headers)
-            case RewindEvent(_, number, block_hash):
+            case RewindAction(number, block_hash):
                 return await self._rewind_engine(number, block_hash)
+            case PollHeadAction():
+                return await self._read_latest()
             case RefreshHeadAction():
                 return await self._read_heads()
             case LookUpBlockHashAction(received):
@@ -293,10 +297,14 @@ class OpNodeDriver:
         await self.engine.set_head(self.core.forkchoice(head))
         return head
 
-    async def _read_heads(self) -> tuple[L2BlockRef, L2BlockRef | None, L2BlockRef | None]:
+    async def _read_latest(self) -> L2BlockRef:
         head = await self._read_block_ref("latest")
         if head is None:
             raise EngineRejected("the engine has no latest block")
+        return head
+
+    async def _read_heads(self) -> tuple[L2BlockRef, L2BlockRef | None, L2BlockRef | None]:
+        head = await self._read_latest()
         if self.core.head is None or head.hash != self.core.head.hash:
             self.log.info("read head from engine", block=head.number, hash=head.hash)
         return head, await self._read_label("safe"), await self._read_label("finalized")

@@ -144,10 +144,14 @@ class BackfillFinishedEvent(BaseEvent, frozen=True):
 
 
 class RewindOpNodeResultEvent(BaseEvent, frozen=True):
-    """The result of rewinding the op-node. `ok` means that its head is now the requested block."""
+    """The result of rewinding the op-node.
+
+    `ok` means that its head is now the requested block. `timed_out` means that the rewind may still be running.
+    """
 
     request: RewindOpNodeAction
     ok: bool
+    timed_out: bool = False
 
 
 class CommonAncestorResultEvent(BaseEvent, frozen=True):

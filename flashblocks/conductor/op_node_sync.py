@@ -101,8 +101,9 @@ class SyncSchedule:
         return max(self._not_before, self._in_sync_at + FOLLOWER_BATCH_INTERVAL_S) if batching else self._not_before
 
     def expedite(self) -> None:
-        """Make a pass due immediately, without backoff or grace period."""
+        """Make a pass due immediately after a rewind, without backoff or grace period."""
         self.needed = True
+        self.required_number = 0  # a height on the old chain proves nothing
         self._grace_given = True
         self._not_before = float("-inf")
 
@@ -351,6 +352,8 @@ class OpNodeSync:
         """Query the op-node again after it rewound, or failed to because it lacks the target block."""
         if not self._slot.complete(event.request):
             return SyncResult.UNDECIDED
+        if event.timed_out:
+            return self._fail()  # says nothing about the target, so the next pass must not move on to an older one
         if event.ok:
             self.rewind_pending = False
         else:

@@ -7,7 +7,7 @@ A `SequencerStep` is a request from the sequencer loop; its `job` number lets th
 from __future__ import annotations
 
 from flashblocks.core_types import BaseAction
-from flashblocks.op_node.events import PayloadReceivedEvent, RewindEvent
+from flashblocks.op_node.events import PayloadReceivedEvent
 from flashblocks.op_node.payload_queue import PayloadDisposition
 from flashblocks.op_node.references import L2BlockRef
 from flashblocks.wire.engine import Envelope, PayloadAttributes
@@ -82,6 +82,20 @@ class ImportPayloadAction(BaseAction, frozen=True):
     disposition: PayloadDisposition
 
 
+class RewindAction(BaseAction, frozen=True):
+    """Make this block the engine's head.
+
+    The result is the block's reference. The request fails if the engine has a different block at that height.
+    """
+
+    number: int
+    block_hash: bytes
+
+
+class PollHeadAction(BaseAction, frozen=True):
+    """Read the engine's latest block, to see whether a slow rewind is done. The result is its reference."""
+
+
 class FetchPayloadAction(BaseAction, frozen=True):
     """Fetch a missing block from the other groups' execution clients. The result is its envelope."""
 
@@ -119,7 +133,8 @@ Request = (
     | RefreshHeadAction
     | LookUpBlockHashAction
     | ImportPayloadAction
-    | RewindEvent
+    | RewindAction
+    | PollHeadAction
     | FetchPayloadAction
 )
 Action = Request | CancelStepAction | LogUncommittedAction | RespondAction | ScheduleTickAction

@@ -2,7 +2,7 @@
 
 While the group leads, the sequencer's steps are issued one at a time (`driver`). Payloads committed by other groups are
 imported in chain order (`payload_queue`), and missing ones are fetched. Both use the same engine, so only one request
-that moves the engine's head is in flight at a time.
+that moves the engine's head is in flight at a time. A rewind (`rewinds`) suspends both until it is done.
 
 Every event ends in `_advance`, which emits the actions that have become possible (level-triggered).
 """
@@ -23,10 +23,12 @@ from flashblocks.op_node.actions import (
     InsertPayloadAction,
     LogUncommittedAction,
     LookUpBlockHashAction,
+    PollHeadAction,
     QueryOpenBlockAction,
     RefreshHeadAction,
     Request,
     RespondAction,
+    RewindAction,
     ScheduleTickAction,
     SealBlockAction,
     SequencerStep,
@@ -54,6 +56,7 @@ from flashblocks.op_node.events import (
 from flashblocks.op_node.l1 import SimulatedL1
 from flashblocks.op_node.payload_queue import PayloadDisposition, PayloadQueue
 from flashblocks.op_node.references import L2BlockRef
+from flashblocks.op_node.rewinds import RewindQueue
 from flashblocks.op_node.rollup import RollupConfig
 from flashblocks.op_node.safety_labels import SafetyLabels
 from flashblocks.op_node.schedule import SEALING_DURATION_S
@@ -88,7 +91,7 @@ class OpNodeCore:
         self._step: SequencerStep | None = None
         self._engine_request: Request | None = None
         self._received_payloads: deque[PayloadReceivedEvent] = deque()
-        self._pending_rewinds: deque[RewindEvent] = deque()
+        self._rewinds = RewindQueue()
         self._refresh_head_at_s: float | None = None
         self._should_check_gaps = self._fetching = False
         self._stop_tokens: list[int] = []
@@ -122,7 +125,7 @@ class OpNodeCore:
             case PayloadReceivedEvent():
                 self._received_payloads.append(event)
             case RewindEvent():
-                self._pending_rewinds.append(event)
+                self._rewinds.add(now, event)
             case DepositAddedEvent(number, deposit_id, deposit):
                 self.l1.add_deposit(number, deposit_id, deposit)
             case DepositsForcedEvent(token, transactions):
@@ -131,6 +134,7 @@ class OpNodeCore:
                 self.l1.remove_deposits(deposit_ids)
                 self.driver.forced.clear()
             case HeadInvalidatedEvent():
+                self._rewinds.on_connection_lost()
                 self._refresh_head_at_s = now
             case LeaderOverriddenEvent():
                 self.leader_overridden = True
@@ -233,9 +237,11 @@ class OpNodeCore:
             case ImportPayloadAction(received, disposition):
                 self._set_head(result)
                 self._respond(received.token, disposition=disposition)
-            case RewindEvent(token):
-                self._on_rewound(result)
-                self._respond(token)
+            case RewindAction() | PollHeadAction():
+                if self._rewinds.is_target(result.hash):
+                    self._on_rewound(result)
+                elif not self._rewinds.wait(now):
+                    self._on_rewind_failed(f"the engine's head is still block {result.number}")
             case RefreshHeadAction():
                 head, safe, finalized = result
                 self.labels.restore(safe, finalized)
@@ -271,8 +277,12 @@ class OpNodeCore:
                 )
             case LookUpBlockHashAction(received) | ImportPayloadAction(received):
                 self._reject_payload(received, failed.error)
-            case RewindEvent(token):
-                self._respond(token, failed.error)
+            case RewindAction():
+                if not self._rewinds.on_send_failed(now, failed):
+                    self._on_rewind_failed(failed.error)
+            case PollHeadAction():
+                if not self._rewinds.on_poll_failed(now):
+                    self._on_rewind_failed(failed.error)
             case RefreshHeadAction():
                 self._refresh_head_at_s = now + HEAD_REFRESH_RETRY_S
             case FetchPayloadAction():
@@ -295,14 +305,24 @@ class OpNodeCore:
             self.driver.start(self._now, head.hash)
 
     def _on_rewound(self, head: L2BlockRef) -> None:
-        """Adopt the rewound head and cancel the current step, whose block belongs to the discarded chain."""
+        """Adopt the rewound head and drop all work on the discarded chain."""
         if self._step is not None:
             self._clear_in_flight(self._step)
             self._actions.append(CancelStepAction())
         self.labels.rewind_to(head)
         self.driver.forced.clear()  # otherwise the deposits of a discarded open block would return
+        # A payload of the discarded chain would be queued as a future block, and all its ancestors would be fetched.
+        self.queue.clear()
+        while self._received_payloads:
+            self._respond(self._received_payloads.popleft().token, "the chain was rewound")
         self.driver.head = None  # forces a restart of the next block even if the head is unchanged
         self._set_head(head)
+        for token in self._rewinds.finish():
+            self._respond(token)
+
+    def _on_rewind_failed(self, error: str) -> None:
+        for token in self._rewinds.finish():
+            self._respond(token, error)
 
     def _process_payload(self, received: PayloadReceivedEvent) -> None:
         """Import a received payload, queue it for later, or acknowledge it as already known."""
@@ -338,12 +358,12 @@ class OpNodeCore:
     def _advance(self) -> None:
         self._complete_stop()
         self._advance_chain()
-        wake = [
-            self._next_step(),
-            self._refresh_head_at_s if self._engine_request is None else None,
-            self._stop_deadline_s if self._stop_tokens else None,
-        ]
-        self._fill_gaps()
+        wake = [self._stop_deadline_s if self._stop_tokens else None]
+        if self._rewinds:
+            wake.append(self._rewinds.due_s if self._engine_request is None else None)
+        else:
+            wake += [self._next_step(), self._refresh_head_at_s if self._engine_request is None else None]
+            self._fill_gaps()
         times = [at_s for at_s in wake if at_s is not None]
         if times:
             self._actions.append(ScheduleTickAction(min(times)))
@@ -375,8 +395,10 @@ class OpNodeCore:
     def _advance_chain(self) -> None:
         """Issue the next engine request if none is in flight: a rewind, a head refresh or an import."""
         while self._engine_request is None:
-            if self._pending_rewinds:
-                self._issue_engine_request(self._pending_rewinds.popleft())
+            if self._rewinds:
+                if self._now < self._rewinds.due_s:
+                    return
+                self._issue_engine_request(self._rewinds.next_request(self._now))
             elif self._refresh_head_at_s is not None and self._now >= self._refresh_head_at_s:
                 self._refresh_head_at_s = None
                 self._issue_engine_request(RefreshHeadAction())

@@ -38,12 +38,8 @@ class PayloadReceivedEvent(BaseEvent, frozen=True):
     ancestors: tuple[Envelope, ...] = ()
 
 
-class RewindEvent(BaseEvent, BaseAction, frozen=True):
-    """The chain was rewound: make this block the engine's head and drop the build in progress.
-
-    The core also emits this object as an action. Its result is the block's reference; it fails if the engine has a
-    different block at that height.
-    """
+class RewindEvent(BaseEvent, frozen=True):
+    """The chain was rewound: this block must become the engine's head, and the build in progress must be dropped."""
 
     token: int
     number: int

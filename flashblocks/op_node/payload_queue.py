@@ -46,6 +46,11 @@ class PayloadQueue:
         for number in [number for number in self._waiting if number <= head.number]:
             self._remove(number)
 
+    def clear(self) -> None:
+        """Drop all queued payloads."""
+        self._waiting.clear()
+        self._bytes = 0
+
     def has_hash(self, number: int) -> bool:
         """Return whether the canonical hash at this height is recorded. Hashes are lost on restart."""
         return number in self._canonical_hashes

@@ -10,8 +10,9 @@ from flashblocks.conductor.actions import (
     SendToRollupBoostAction,
 )
 from flashblocks.conductor.events import FlashblockSubmittedEvent, RewindOpNodeResultEvent, StateChangedEvent, TickEvent
+from flashblocks.conductor.op_node_sync import SELF_INSERT_GRACE_S
 from flashblocks.conductor.publishing import open_block_frames
-from flashblocks.replicated_state.commands import Accepted, ChainRewound, Rewind
+from flashblocks.replicated_state.commands import Accepted, BlockSealed, ChainRewound, Rewind
 from flashblocks.wire.frames import LeadershipFrame, RejectedFrame
 from tests.conductor.chain_builder import NODE
 from tests.conductor.test_core import CoreHarness
@@ -98,3 +99,31 @@ def test_failed_op_node_rewind_is_retried_after_delay() -> None:
     harness.now = harness.last_action(ScheduleTickAction).at_s
     harness.dispatch(TickEvent())
     assert QueryOpNodeAction in harness.action_types()
+
+
+def test_timed_out_rewind_is_not_followed_by_a_deeper_one() -> None:
+    harness = CoreHarness(blocks=6)
+    rewind(harness, 4)
+    harness.chain.add_blocks(2)
+    old = harness.chain.state_machine.head
+    target = rewind(harness, 1)
+    harness.report_op_node_status(harness.last_action(QueryOpNodeAction), old)
+    harness.dispatch(RewindOpNodeResultEvent(harness.last_action(RewindOpNodeAction), ok=False, timed_out=True))
+    harness.now = harness.last_action(ScheduleTickAction).at_s
+    harness.dispatch(TickEvent())
+    harness.report_op_node_status(harness.last_action(QueryOpNodeAction), old)
+    assert harness.last_action(RewindOpNodeAction) == RewindOpNodeAction(*target)
+
+
+def test_height_required_before_a_rewind_does_not_count_as_in_sync_after_it() -> None:
+    harness = CoreHarness(blocks=2)
+    harness.become_leader()
+    harness.dispatch(StateChangedEvent(BlockSealed(4, NODE, *harness.chain.state_machine.head, False), False))
+    assert harness.last_action(ScheduleTickAction).at_s == harness.now + SELF_INSERT_GRACE_S
+    before = harness.chain.state_machine.head
+    harness.chain.add_blocks(2)
+    rewind(harness, 1)
+    harness.report_op_node_status(harness.last_action(QueryOpNodeAction), before, active=True)
+    harness.dispatch(RewindOpNodeResultEvent(harness.last_action(RewindOpNodeAction), ok=True))
+    harness.report_op_node_status(harness.last_action(QueryOpNodeAction), before, active=True)
+    assert harness.last_action(PushBlockAction).block.number == 3

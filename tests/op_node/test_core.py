@@ -12,9 +12,11 @@ from flashblocks.op_node.actions import (
     InsertPayloadAction,
     LogUncommittedAction,
     LookUpBlockHashAction,
+    PollHeadAction,
     QueryOpenBlockAction,
     RefreshHeadAction,
     RespondAction,
+    RewindAction,
     ScheduleTickAction,
     SealBlockAction,
     StartBuildAction,
@@ -38,6 +40,7 @@ from flashblocks.op_node.events import (
 from flashblocks.op_node.origin import select_origin
 from flashblocks.op_node.payload_queue import PayloadDisposition
 from flashblocks.op_node.references import block_ref_from_payload
+from flashblocks.op_node.rewinds import RESEND_AFTER_S, REWIND_S_MAX
 from flashblocks.wire.payload_id import payload_id
 from tests.op_node.chain import CONFIG, GENESIS, GENESIS_TIME, L1, envelope
 from tests.op_node.test_forced_deposits import deposit
@@ -296,6 +299,10 @@ class OpNodeMachine(RuleBasedStateMachine):
         self.call(StopRequestedEvent)
 
     @rule()
+    def rewind(self):
+        self.call(RewindEvent, 0, GENESIS.hash)
+
+    @rule()
     def invalidate_head(self):
         self.dispatch(HeadInvalidatedEvent())
 
@@ -327,6 +334,8 @@ class OpNodeMachine(RuleBasedStateMachine):
                 return envelope(self.building.head, self.building.attributes)
             case InsertPayloadAction(_, built) | ImportPayloadAction(PayloadReceivedEvent(built)):
                 return block_ref_from_payload(built.payload)
+            case RewindAction() | PollHeadAction():
+                return GENESIS
             case RefreshHeadAction():
                 return self.core.head or GENESIS, None, None
             case FetchPayloadAction(number):
@@ -342,6 +351,8 @@ class OpNodeMachine(RuleBasedStateMachine):
             if isinstance(
                 one,
                 RefreshHeadAction
+                | RewindAction
+                | PollHeadAction
                 | LookUpBlockHashAction
                 | ImportPayloadAction
                 | StartBuildAction
@@ -371,9 +382,9 @@ def test_build_restarts_in_conductors_era_after_rewind():
     harness, commit = committing_harness()
     first = block_ref_from_payload(commit.envelope.payload)
     (insert,) = harness.dispatch(RequestSucceededEvent(commit))
-    rewind = RewindEvent(9, 0, GENESIS.hash)
-    assert harness.dispatch(rewind) == [], "only one engine request is in flight at a time"
-    assert harness.complete_insert(insert) == [rewind]
+    assert harness.dispatch(RewindEvent(9, 0, GENESIS.hash)) == [], "only one engine request is in flight at a time"
+    (rewind,) = harness.complete_insert(insert)
+    assert rewind == RewindAction(0, GENESIS.hash)
     assert harness.core.head == first
     result, query = harness.dispatch(RequestSucceededEvent(rewind, GENESIS))
     assert result == RespondAction(9) and harness.core.head == GENESIS
@@ -392,7 +403,9 @@ def test_rewind_cancels_step_in_flight_even_if_head_is_unchanged():
 def test_rewind_fails_if_engine_has_different_block():
     harness = following_harness()
     (rewind,) = harness.dispatch(RewindEvent(9, 5, b"\5" * 32))
-    assert harness.dispatch(RequestFailedEvent(rewind, "another block")) == [RespondAction(9, "another block")]
+    assert harness.dispatch(RequestFailedEvent(rewind, "another block", rejected=True)) == [
+        RespondAction(9, "another block")
+    ]
 
 
 def test_forced_deposits_are_dropped_on_request_and_by_a_rewind():
@@ -405,3 +418,62 @@ def test_forced_deposits_are_dropped_on_request_and_by_a_rewind():
     (rewind,) = harness.dispatch(RewindEvent(9, 0, GENESIS.hash))
     harness.dispatch(RequestSucceededEvent(rewind, GENESIS))
     assert forced.for_next_block() == ()
+
+
+def slow_rewind_harness():
+    """Return a sequencing harness at block 1 whose rewind to genesis has timed out in rollup-boost, and its poll."""
+    harness, commit = committing_harness()
+    (insert,) = harness.dispatch(RequestSucceededEvent(commit))
+    harness.dispatch(RewindEvent(9, 0, GENESIS.hash))
+    (rewind,) = harness.complete_insert(insert)
+    harness.now += 1.0
+    assert harness.dispatch(RequestFailedEvent(rewind, "no response (13)", rejected=True)) == []
+    (poll,) = harness.wait()
+    assert poll == PollHeadAction()
+    return harness, poll
+
+
+def test_slow_rewind_is_polled_and_joined_while_nothing_is_built():
+    harness, poll = slow_rewind_harness()
+    assert harness.dispatch(RewindEvent(10, 0, GENESIS.hash)) == []
+    harness.now += 1.0
+    assert harness.dispatch(RequestFailedEvent(poll, "timed out")) == []
+    for _ in range(50):
+        (poll,) = harness.wait()
+        assert poll == PollHeadAction()
+        assert harness.dispatch(RequestSucceededEvent(poll, harness.core.head)) == []
+    (poll,) = harness.wait()
+    *responses, query = harness.dispatch(RequestSucceededEvent(poll, GENESIS))
+    assert responses == [RespondAction(9), RespondAction(10)]
+    assert isinstance(query, QueryOpenBlockAction) and harness.core.head == GENESIS
+
+
+@pytest.mark.parametrize("loss", ["engine reconnects", "poll fails at once", "head stays"])
+def test_rewind_is_sent_again_if_the_call_may_be_lost(loss):
+    harness, poll = slow_rewind_harness()
+    if loss == "engine reconnects":
+        harness.dispatch(HeadInvalidatedEvent())
+    elif loss == "head stays":
+        harness.now += RESEND_AFTER_S
+    failed = loss == "poll fails at once"
+    harness.dispatch(RequestFailedEvent(poll, "refused") if failed else RequestSucceededEvent(poll, harness.core.head))
+    assert harness.wait() == [RewindAction(0, GENESIS.hash)]
+
+
+def test_rewind_is_given_up_at_its_limit():
+    harness, poll = slow_rewind_harness()
+    harness.now += REWIND_S_MAX
+    response, *_ = harness.dispatch(RequestSucceededEvent(poll, harness.core.head))
+    assert response == RespondAction(9, "the engine's head is still block 1")
+
+
+def test_payloads_of_the_discarded_chain_are_not_imported_after_a_rewind():
+    harness = following_harness()
+    first, _, third = blocks(3)
+    _, fetch = harness.dispatch(PayloadReceivedEvent(third, 1))
+    harness.dispatch(RequestFailedEvent(fetch, "no peer has it"))
+    (rewind,) = harness.dispatch(RewindEvent(9, 0, GENESIS.hash))
+    assert harness.dispatch(PayloadReceivedEvent(first, 2)) == []
+    actions = harness.dispatch(RequestSucceededEvent(rewind, GENESIS))
+    assert actions == [RespondAction(2, "the chain was rewound"), RespondAction(9)]
+    assert len(harness.core.queue) == 0

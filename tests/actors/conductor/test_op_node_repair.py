@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 import structlog
 
-from flashblocks.actors.conductor.op_node_client import OpNodeClient
+from flashblocks.actors.conductor.op_node_client import OpNodeClient, RewindOutcome
 from flashblocks.actors.conductor.op_node_repair import BACKFILL_BATCH_BLOCKS, OpNodeRepair
 from flashblocks.actors.links.jsonrpc.client import RpcClient
 from flashblocks.actors.links.jsonrpc.engine_client import EngineClient
@@ -109,5 +109,5 @@ async def test_backfill_stops_at_block_no_peer_has() -> None:
 async def test_rewinds_upstream_op_node_through_its_engine() -> None:
     op_node = FakeOpNode(9, 9)
     async with repair_for(op_node) as repair:
-        assert await repair.rewind(7, b"\x07" * 32)
+        assert await repair.rewind(7, b"\x07" * 32) is RewindOutcome.DONE
     assert (op_node.head, op_node.engine_head) == (7, 7)
