@@ -24,7 +24,7 @@ from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.ingress import validation
 from flashblocks.ingress.outbox import Outbox
 from flashblocks.ingress.rate_limit import RateLimiter
-from flashblocks.ingress.rejections import OVERLOADED, Rejection
+from flashblocks.ingress.rejections import IP_RATE_EXCEEDED, OVERLOADED, SENDER_RATE_EXCEEDED, Rejection
 from flashblocks.ingress.validation import AccountState, BlockParameters
 from flashblocks.tracing.logs import Logger
 from flashblocks.tracing.transaction_spans import CALLER_RECORDS_ROOT, SendTrace
@@ -101,10 +101,9 @@ class AdmissionController:
             or self.in_progress >= settings.admissions_max
         ):
             text = f"the ingress is busy: {self.in_progress} transactions are being admitted; try again"
-            return reply(self._count_rejection("busy", Rejection(LIMIT_EXCEEDED, text)))
+            return reply(self._count_rejection(Rejection(LIMIT_EXCEEDED, text, "busy")))
         if not _is_within_rate(self._per_ip, caller.client_ip(self._trusted_proxies), raw, self._now()):
-            text = "rate limit exceeded: too many transactions from this address"
-            return reply(self._count_rejection("rate", Rejection(LIMIT_EXCEEDED, text)))
+            return reply(self._count_rejection(IP_RATE_EXCEEDED))
         try:
             transaction = validation.decode_with_sender(raw, sender)
         except InvalidTransaction as error:
@@ -134,7 +133,7 @@ class AdmissionController:
         try:
             parameters = await self._chain.get_block_parameters()
         except RpcError as error:
-            return self._reply(request, Rejection(error.code, error.message))
+            return self._record_and_reply(request, Rejection(error.code, error.message, "unavailable"))
         self._validate_and_enqueue(request, parameters, await self._chain.get_account(request.transaction.sender))
 
     def _validate_and_enqueue(
@@ -161,7 +160,7 @@ class AdmissionController:
         sender = tx.sender
         overload = self._overload
         if not _is_within_rate(self._per_sender, sender, tx.raw, now):
-            return Rejection(LIMIT_EXCEEDED, "rate limit exceeded: too many transactions from this sender")
+            return SENDER_RATE_EXCEEDED
         if overload.is_shedding(now) and not overload.try_admit(
             now, sender, tx.nonce, self._outbox.table.highest_nonce(sender)
         ):
@@ -175,7 +174,7 @@ class AdmissionController:
             self._trace.on_rejected(
                 request.transaction.hash, request.started_at, time.time(), request.traceparent, rejection.message
             )
-            self._count_rejection("target", rejection)
+            self._count_rejection(rejection)
         self._reply(request, rejection)
 
     def _reply(self, request: _Request, rejection: Rejection | None) -> None:
@@ -185,10 +184,10 @@ class AdmissionController:
 
     def _reject_invalid(self, started_at: float, traceparent: str, error: InvalidTransaction) -> Rejection:
         self._trace.on_rejected(b"", started_at, time.time(), traceparent, str(error))
-        return self._count_rejection("ingress", Rejection(SERVER_ERROR, str(error)))
+        return self._count_rejection(Rejection(SERVER_ERROR, str(error), "ingress"))
 
-    def _count_rejection(self, by: str, rejection: Rejection) -> Rejection:
-        self._rejected_counter.labels(by).inc()
+    def _count_rejection(self, rejection: Rejection) -> Rejection:
+        self._rejected_counter.labels(rejection.cause).inc()
         return rejection
 
 

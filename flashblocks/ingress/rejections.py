@@ -1,4 +1,6 @@
-"""Classification of the errors with which transaction pools reject a transaction."""
+"""The errors with which the ingress and the transaction pools reject a transaction, and their classification."""
+
+from typing import Literal
 
 import msgspec
 
@@ -22,12 +24,27 @@ TRANSIENT_TEXTS = (
 """Rejections whose cause can change soon: the balance, the sender's other transactions, pool capacity, the fee."""
 NONCE_USED_TEXT = "nonce too low"
 
+RejectionCause = Literal[
+    "target",  # the pools rejected it
+    "ingress",  # it is invalid, a duplicate or an underpriced replacement
+    "busy",  # too many transactions are being admitted at once
+    "rate",  # the rate limit per IP address
+    "sender_rate",  # the rate limit per sender
+    "sender_limit",  # the limit on one sender's queued transactions or bytes
+    "capacity",  # the outbox is full
+    "overload",  # transactions arrive faster than the chain includes them
+    "operator",  # dropped with an admin method before the reply
+    "unavailable",  # no execution client has responded yet
+]
+"""The `by` label of the metric `ingress_transactions_refused`."""
+
 
 class Rejection(msgspec.Struct, frozen=True):
     """The JSON-RPC error with which a pool or the ingress rejects a transaction."""
 
     code: int
     message: str
+    cause: RejectionCause = "target"
 
     @property
     def is_already_known(self) -> bool:
@@ -50,14 +67,18 @@ class Rejection(msgspec.Struct, frozen=True):
         return any(text in self.message.lower() for text in TRANSIENT_TEXTS)
 
 
-OVERLOADED = Rejection(LIMIT_EXCEEDED, BUSY_MESSAGE)
-ALREADY_KNOWN = Rejection(SERVER_ERROR, "already known")
-REPLACEMENT_UNDERPRICED = Rejection(SERVER_ERROR, "replacement transaction underpriced")
-POOL_FULL = Rejection(SERVER_ERROR, "txpool is full")
-DROPPED_BY_OPERATOR = Rejection(SERVER_ERROR, "dropped by the operator")
+OVERLOADED = Rejection(LIMIT_EXCEEDED, BUSY_MESSAGE, "overload")
+IP_RATE_EXCEEDED = Rejection(LIMIT_EXCEEDED, "rate limit exceeded: too many transactions from this address", "rate")
+SENDER_RATE_EXCEEDED = Rejection(
+    LIMIT_EXCEEDED, "rate limit exceeded: too many transactions from this sender", "sender_rate"
+)
+ALREADY_KNOWN = Rejection(SERVER_ERROR, "already known", "ingress")
+REPLACEMENT_UNDERPRICED = Rejection(SERVER_ERROR, "replacement transaction underpriced", "ingress")
+POOL_FULL = Rejection(SERVER_ERROR, "txpool is full", "capacity")
+DROPPED_BY_OPERATOR = Rejection(SERVER_ERROR, "dropped by the operator", "operator")
 """The rejection of a transaction that was removed with an `admin_drop…` method."""
 
 
 def account_limit(detail: str) -> Rejection:
     """Return the rejection of a transaction whose sender has too much queued."""
-    return Rejection(SERVER_ERROR, f"account limit exceeded: {detail}")
+    return Rejection(SERVER_ERROR, f"account limit exceeded: {detail}", "sender_limit")

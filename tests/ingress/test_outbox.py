@@ -332,8 +332,10 @@ def test_replacement_rules_and_capacity_limits() -> None:
     cheap = transaction(0, 0, tip=1)
     expensive = transaction(0, 0, tip=2 * 10**9)
     enqueue_and_flush(outbox, 0.0, cheap)
-    assert outbox.validate(cheap) == Rejection(-32000, "already known")
-    assert outbox.validate(transaction(0, 0, tip=2)) == Rejection(-32000, "replacement transaction underpriced")
+    assert outbox.validate(cheap) == Rejection(-32000, "already known", "ingress")
+    assert outbox.validate(transaction(0, 0, tip=2)) == Rejection(
+        -32000, "replacement transaction underpriced", "ingress"
+    )
     assert outbox.validate(expensive) is None
     enqueue_and_flush(outbox, 0.1, expensive)
     assert outbox.on_reply_timeout(expensive.hash) == [
@@ -344,7 +346,7 @@ def test_replacement_rules_and_capacity_limits() -> None:
     limited = outbox.validate(transaction(0, 2))
     assert limited is not None and limited.message.startswith("account limit exceeded")
     enqueue_and_flush(outbox, 0.1, transaction(1, 0))
-    assert outbox.validate(transaction(2, 0)) == Rejection(-32000, "txpool is full")
+    assert outbox.validate(transaction(2, 0)) == Rejection(-32000, "txpool is full", "capacity")
     assert outbox.table.next_nonce(expensive.sender, 0) == 2
     assert outbox.table.queued_cost(expensive.sender, 1) == 21_000 * expensive.max_fee_per_gas + 5
 
@@ -385,7 +387,7 @@ def test_byte_limits_apply_and_heaviest_sender_is_evicted() -> None:
     outbox.on_response(0.1, "el-0", {flood[0].hash: None})
     outbox.on_response(0.1, "el-0", {each.hash: None for each in flood})
     enqueue_and_flush(outbox, 0.2, transaction(1, 0, size_bytes=1_800))
-    assert outbox.validate(transaction(2, 0, size_bytes=2_000)) == Rejection(-32000, "txpool is full")
+    assert outbox.validate(transaction(2, 0, size_bytes=2_000)) == Rejection(-32000, "txpool is full", "capacity")
     honest = transaction(2, 0, size_bytes=700)
     assert outbox.validate(honest) is None
     actions = enqueue_and_flush(outbox, 0.3, honest)

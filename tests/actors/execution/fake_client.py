@@ -1,5 +1,6 @@
-"""A fake execution client on real sockets for ingress tests, with the real transaction pool."""
+"""A fake execution client for ingress tests, with the real transaction pool."""
 
+import asyncio
 import time
 from collections.abc import Sequence
 from typing import Any
@@ -8,7 +9,7 @@ import structlog
 from eth_account import Account
 
 from flashblocks.actors.execution.pool_intake import PoolIntake
-from flashblocks.actors.links.jsonrpc.server import RpcServer
+from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.actors.links.websocket.transaction_link import ForwardingEndpoint
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
@@ -41,7 +42,9 @@ def signed_transfer_hex(nonce: int = 0, **changes: Any) -> str:
 class FakeExecutionClient:
     """The parts of an execution client that the ingress uses: a pool, genesis accounts and sealed blocks by number."""
 
-    def __init__(self, port: int = 0, *, linked: bool = True, secret: bytes | None = None) -> None:
+    def __init__(
+        self, port: int = 0, *, linked: bool = True, secret: bytes | None = None, platform: Platform = REAL_PLATFORM
+    ) -> None:
         self.spec, self.genesis, self.state = load_genesis(default_genesis())
         self.pool = TransactionPool(self.spec, PoolHead.from_header(self.spec, self.genesis.header, self.state))
         self.recovered = 0
@@ -49,7 +52,7 @@ class FakeExecutionClient:
         self.blocks: list[list[str]] = [[]]
         self.forwarding = ForwardingEndpoint(intake.receive, secret, dropped=lambda: self.pool.drop_reasons)
         self.pool.on_dropped = self.forwarding.notify_dropped
-        self.server = RpcServer(
+        self.server = platform.rpc_server(
             "127.0.0.1",
             port,
             {
@@ -63,6 +66,12 @@ class FakeExecutionClient:
             log=LOG,
             links={handover.PATH: self.forwarding} if linked else {},
         )
+
+    async def start(self) -> None:
+        await self.server.start()
+
+    async def run(self) -> None:
+        await asyncio.Event().wait()
 
     async def recover(self, transactions: Sequence[Transaction]) -> None:
         self.recovered += len(transactions)

@@ -1,10 +1,8 @@
 """Tests of the ingress over real sockets, against minimal execution clients that use the real transaction pool."""
 
 import asyncio
-import time
 from collections.abc import AsyncIterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 import structlog
@@ -14,7 +12,6 @@ from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
 from flashblocks.actors.links.websocket.frame_server import FrameServer
 from flashblocks.actors.links.websocket.transaction_link import ForwardingClient
 from flashblocks.execution.accounts import TEST_ACCOUNTS
-from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.wire.flashblock import (
     Flashblock,
     FlashblockDiff,
@@ -63,8 +60,6 @@ async def ingress(clients: list[FakeExecutionClient], stream: FrameServer, linke
         stream_urls=[f"ws://127.0.0.1:{stream.port}/ws"],
         execution_urls=urls,
         resend_after_ms=300,
-        per_sender_burst=50,
-        per_sender_rate=0.001,
     )
     component = Ingress(settings, LOG)
     await component.start()
@@ -94,46 +89,6 @@ async def test_transaction_reaches_every_pool(wallet: RpcClient, clients: list[F
     assert await wallet.call("net_version") == "901"
     assert await wallet.call("ingress_nextNonce", data(TEST_ACCOUNTS[0].address), "0x0") == "0x1"
     assert await wallet.call("ingress_getTransaction", tx_hash) == signed_transfer_hex()
-
-
-async def test_active_builder_receives_transaction_first(
-    ingress: Ingress, wallet: RpcClient, clients: list[FakeExecutionClient], linked: bool
-) -> None:
-    other, builder = clients
-    builder.forwarding.notify_building()
-    if linked:
-        await until(
-            lambda: not ingress._outbox.router.immediate_targets([other.server.url]),
-            "the ingress knows the active builder",
-        )
-    tx_hash = to_bytes(await wallet.call("eth_sendRawTransaction", signed_transfer_hex()))
-    assert tx_hash in builder.pool or not linked
-    assert tx_hash not in other.pool or not linked
-    await until(lambda: tx_hash in other.pool, "the unincluded transaction is broadcast")
-
-
-async def test_overload_rejects_senders_with_queued_transactions(ingress: Ingress, wallet: RpcClient) -> None:
-    await wallet.call("eth_sendRawTransaction", signed_transfer_hex())
-    for ago_s in (3.0, 1.5, 0.0):
-        ingress._overload.record_completed(time.monotonic() - ago_s, [5.0], 1_000)
-    nonce = 1
-    with pytest.raises(RpcRejected, match="the chain is busy") as rejected:
-        while nonce < 200:
-            await wallet.call("eth_sendRawTransaction", signed_transfer_hex(nonce=nonce))
-            nonce += 1
-    assert rejected.value.code == -32005
-    newcomer = sign_transaction(
-        TEST_ACCOUNTS[1].private_key,
-        chain_id=901,
-        nonce=0,
-        to=bytes(20),
-        value=1,
-        gas_limit=21_000,
-        max_fee_per_gas=10**9,
-        max_priority_fee_per_gas=1,
-        data=b"",
-    )
-    await wallet.call("eth_sendRawTransaction", data(newcomer))
 
 
 @pytest.mark.parametrize(
@@ -166,12 +121,6 @@ async def test_duplicate_is_rejected_as_already_known(wallet: RpcClient) -> None
     await wallet.call("eth_sendRawTransaction", signed_transfer_hex())
     with pytest.raises(RpcRejected, match="already known"):
         await wallet.call("eth_sendRawTransaction", signed_transfer_hex())
-
-
-async def test_dead_target_does_not_delay_other_targets(wallet: RpcClient, clients: list[FakeExecutionClient]) -> None:
-    await clients[0].server.close()
-    tx_hash = await wallet.call("eth_sendRawTransaction", signed_transfer_hex())
-    assert to_bytes(tx_hash) in clients[1].pool
 
 
 async def test_restarted_pool_receives_all_transactions_again(
@@ -220,14 +169,6 @@ async def test_unincluded_transaction_is_resent(
     await until(lambda: all(tx_hash in client.pool for client in clients), "the pools have it again")
 
 
-async def test_sender_rate_limit_returns_limit_exceeded(wallet: RpcClient) -> None:
-    for nonce in range(50):
-        await wallet.call("eth_sendRawTransaction", signed_transfer_hex(nonce))
-    with pytest.raises(RpcRejected) as rejected:
-        await wallet.call("eth_sendRawTransaction", signed_transfer_hex(50))
-    assert rejected.value.code == -32005
-
-
 async def test_ready_only_with_a_target(
     wallet: RpcClient, ingress: Ingress, clients: list[FakeExecutionClient]
 ) -> None:
@@ -238,56 +179,6 @@ async def test_ready_only_with_a_target(
         await client.server.close()
     await until(lambda: ingress.status()["health"] == "not ready", "not ready")
     assert (await wallet.get("/readyz"))[0] == 503
-
-
-async def test_concurrent_admissions_are_bounded(clients: list[FakeExecutionClient]) -> None:
-    unblock = asyncio.Event()
-
-    async def hang(*_: Any) -> None:
-        await unblock.wait()
-
-    for client in clients:
-        client.server.methods["eth_getTransactionCount"] = hang
-    settings = Settings(
-        name="ingress-0", port=0, target_urls=[client.server.url for client in clients], admissions_max=1
-    )
-    ingress = Ingress(settings, LOG)
-    await ingress.start()
-    running = asyncio.create_task(ingress.run())
-    wallet = RpcClient(ingress.server.url, timeout_s=20)
-    first = asyncio.create_task(wallet.call("eth_sendRawTransaction", signed_transfer_hex()))
-    await until(lambda: ingress._admission.in_progress == 1, "the first transaction is being admitted")
-    with pytest.raises(RpcRejected, match="the ingress is busy: 1 transactions are being admitted") as rejected:
-        await wallet.call("eth_sendRawTransaction", signed_transfer_hex(1))
-    assert rejected.value.code == -32005
-    unblock.set()
-    assert await first, "with the account unknown, validation is left to the pools"
-    running.cancel()
-    await asyncio.gather(running, return_exceptions=True)
-    await wallet.close()
-    await ingress.close()
-
-
-async def test_large_transactions_use_more_rate_tokens(clients: list[FakeExecutionClient]) -> None:
-    settings = Settings(
-        name="ingress-0",
-        port=0,
-        target_urls=[client.server.url for client in clients],
-        per_ip_burst=20,
-        per_ip_rate=0.1,
-    )
-    ingress = Ingress(settings, LOG)
-    await ingress.start()
-    running = asyncio.create_task(ingress.run())
-    wallet = RpcClient(ingress.server.url, timeout_s=20)
-    await wallet.call("eth_sendRawTransaction", signed_transfer_hex(0, data="0x" + "00" * 70_000, gas=1_000_000))
-    await wallet.call("eth_sendRawTransaction", signed_transfer_hex(1))
-    with pytest.raises(RpcRejected, match="rate limit exceeded"):
-        await wallet.call("eth_sendRawTransaction", signed_transfer_hex(2, data="0x" + "00" * 70_000, gas=1_000_000))
-    running.cancel()
-    await asyncio.gather(running, return_exceptions=True)
-    await wallet.close()
-    await ingress.close()
 
 
 async def test_ip_rate_limit_applies_per_wallet_over_a_link(clients: list[FakeExecutionClient]) -> None:

@@ -1,0 +1,157 @@
+"""Tests of the ingress's limits and routing, which depend on time and so run on the virtual clock."""
+
+import asyncio
+from typing import Any
+
+import pytest
+
+from flashblocks.actors.links.jsonrpc.client import RpcRejected
+from flashblocks.execution.accounts import TEST_ACCOUNTS
+from flashblocks.execution.primitives.signing import sign_transaction
+from flashblocks.ingress.routing import BROADCAST_AFTER_S
+from flashblocks.wire.hexadecimal import data, to_bytes
+from tests.actors.execution.fake_client import signed_transfer_hex
+from tests.actors.ingress.simulated import (
+    announce_builder,
+    client_of,
+    rejections_by_cause,
+    spawn_ingress,
+    spawn_pools,
+)
+from tests.virtual_clock import World, on_virtual_clock
+
+SEND = "eth_sendRawTransaction"
+NEWCOMER = data(
+    sign_transaction(
+        TEST_ACCOUNTS[1].private_key,
+        chain_id=901,
+        nonce=0,
+        to=bytes(20),
+        value=1,
+        gas_limit=21_000,
+        max_fee_per_gas=10**9,
+        max_priority_fee_per_gas=1,
+        data=b"",
+    )
+)
+
+
+@pytest.mark.parametrize("linked", [True, False])
+@on_virtual_clock
+async def test_linked_active_builder_receives_transaction_first(world: World, linked: bool) -> None:
+    other, builder = pools = spawn_pools(world, linked=linked)
+    wallet = client_of(world, await spawn_ingress(world, pools))
+    await announce_builder(builder)
+    tx_hash = to_bytes(await wallet.call(SEND, signed_transfer_hex()))
+    await asyncio.sleep(BROADCAST_AFTER_S - 0.1)
+    assert tx_hash in builder.component.pool
+    assert (tx_hash in other.component.pool) is not linked
+    await asyncio.sleep(0.3)
+    assert tx_hash in other.component.pool
+
+
+@pytest.mark.parametrize("linked", [True, False])
+@pytest.mark.parametrize("fault", ["kill", "pause"])
+@on_virtual_clock
+async def test_failed_target_does_not_delay_other_targets(world: World, fault: str, linked: bool) -> None:
+    failed, healthy = pools = spawn_pools(world, linked=linked)
+    wallet = client_of(world, await spawn_ingress(world, pools))
+    await wallet.call(SEND, signed_transfer_hex(0))
+    getattr(failed, fault)()
+    started_at = world.time()
+    assert to_bytes(await wallet.call(SEND, signed_transfer_hex(1))) in healthy.component.pool
+    assert world.time() - started_at < 0.05
+
+
+@on_virtual_clock
+async def test_overload_rejects_senders_with_queued_transactions(world: World) -> None:
+    ingress = await spawn_ingress(world, spawn_pools(world))
+    wallet = client_of(world, ingress)
+    await wallet.call(SEND, signed_transfer_hex())
+    for ago_s in (3.0, 1.5, 0.0):
+        ingress.component._overload.record_completed(world.platform.monotonic() - ago_s, [5.0], 1_000)
+    with pytest.raises(RpcRejected, match="the chain is busy") as rejected:
+        for nonce in range(1, 200):
+            await wallet.call(SEND, signed_transfer_hex(nonce))
+    assert rejected.value.code == -32005
+    assert await wallet.call(SEND, NEWCOMER)
+    assert rejections_by_cause(ingress) == {"overload": 1}
+
+
+@pytest.mark.parametrize(
+    ("settings", "second", "code", "text", "cause"),
+    [
+        ({"per_ip_burst": 1, "per_ip_rate": 0.01}, NEWCOMER, -32005, "from this address", "rate"),
+        (
+            {"per_sender_burst": 1, "per_sender_rate": 0.01},
+            signed_transfer_hex(1),
+            -32005,
+            "this sender",
+            "sender_rate",
+        ),
+        ({"per_sender_max": 1}, signed_transfer_hex(1), -32000, "account limit exceeded", "sender_limit"),
+        ({"size_bytes_per_sender_max": 150}, signed_transfer_hex(1), -32000, "account limit exceeded", "sender_limit"),
+        ({"transactions_max": 1}, NEWCOMER, -32000, "txpool is full", "capacity"),
+        ({}, signed_transfer_hex(0), -32000, "already known", "ingress"),
+        ({}, signed_transfer_hex(0, value=6), -32000, "replacement transaction underpriced", "ingress"),
+        ({}, signed_transfer_hex(1, chainId=1), -32000, "invalid chain id", "ingress"),
+    ],
+    ids=lambda value: value if isinstance(value, str) and not value.startswith("0x") else "",
+)
+@on_virtual_clock
+async def test_own_rejection_is_counted_under_its_cause(
+    world: World, settings: dict[str, Any], second: str, code: int, text: str, cause: str
+) -> None:
+    ingress = await spawn_ingress(world, spawn_pools(world), **settings)
+    wallet = client_of(world, ingress)
+    await wallet.call(SEND, signed_transfer_hex(0))
+    with pytest.raises(RpcRejected, match=text) as rejected:
+        await wallet.call(SEND, second)
+    assert rejected.value.code == code
+    assert rejections_by_cause(ingress) == {cause: 1}
+
+
+@on_virtual_clock
+async def test_rejection_by_the_pools_is_counted_as_target(world: World) -> None:
+    (pool,) = pools = spawn_pools(world, 1)
+    ingress = await spawn_ingress(world, pools)
+    await client_of(world, pool).call(SEND, signed_transfer_hex(0))
+    with pytest.raises(RpcRejected, match="replacement transaction underpriced"):
+        await client_of(world, ingress).call(SEND, signed_transfer_hex(0, value=6))
+    assert rejections_by_cause(ingress) == {"target": 1}
+
+
+@on_virtual_clock
+async def test_rejection_without_an_execution_client_is_counted_as_unavailable(world: World) -> None:
+    (pool,) = pools = spawn_pools(world, 1)
+    await asyncio.sleep(0.1)
+    pool.kill()
+    ingress = await spawn_ingress(world, pools)
+    with pytest.raises(RpcRejected, match="no execution client responds"):
+        await client_of(world, ingress).call(SEND, signed_transfer_hex())
+    assert rejections_by_cause(ingress) == {"unavailable": 1}
+
+
+@on_virtual_clock
+async def test_concurrent_admissions_are_bounded(world: World) -> None:
+    pools = spawn_pools(world)
+    ingress = await spawn_ingress(world, pools, admissions_max=1)
+    wallet = client_of(world, ingress)
+    for pool in pools:
+        pool.pause()
+    first = asyncio.create_task(wallet.call(SEND, signed_transfer_hex()))
+    await asyncio.sleep(0.1)
+    with pytest.raises(RpcRejected, match="the ingress is busy: 1 transactions are being admitted") as rejected:
+        await wallet.call(SEND, signed_transfer_hex(1))
+    assert rejected.value.code == -32005
+    assert await first, "with the account unknown, validation is left to the pools"
+    assert rejections_by_cause(ingress) == {"busy": 1}
+
+
+@on_virtual_clock
+async def test_large_transactions_use_more_rate_tokens(world: World) -> None:
+    wallet = client_of(world, await spawn_ingress(world, spawn_pools(world), per_ip_burst=20, per_ip_rate=0.1))
+    await wallet.call(SEND, signed_transfer_hex(0, data="0x" + "00" * 70_000, gas=1_000_000))
+    await wallet.call(SEND, signed_transfer_hex(1))
+    with pytest.raises(RpcRejected, match="rate limit exceeded"):
+        await wallet.call(SEND, signed_transfer_hex(2, data="0x" + "00" * 70_000, gas=1_000_000))
