@@ -31,6 +31,7 @@ from flashblocks.actors.ingress.settings import Settings
 from flashblocks.actors.ingress.targets import PoolTarget
 from flashblocks.actors.links.jsonrpc.caller import CALLER, Caller
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
+from flashblocks.actors.links.jsonrpc.nonce_queries import highest_pending_nonce
 from flashblocks.actors.links.jsonrpc.operator_methods import require_token
 from flashblocks.actors.links.jsonrpc.server import Probes
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
@@ -248,8 +249,19 @@ class Ingress:
         return "flashblocks/ingress"
 
     async def _next_nonce(self, address: str, from_nonce: str) -> str:
-        """Return the account's first nonce at or after `from_nonce` that no queued transaction has."""
-        return quantity(self._outbox.table.next_nonce(to_bytes(address, 20), to_int(from_nonce)))
+        """Return the account's first nonce at or after `from_nonce` that no accepted transaction has.
+
+        The outbox alone is not enough. It lacks transactions that are sealed, that bypassed this ingress, or that were
+        lost with the end of the journal. The active builder has those; without one, any pool may have them.
+        """
+        sender = to_bytes(address, 20)
+        nonce = self._outbox.table.next_nonce(sender, to_int(from_nonce))
+        builder = self._outbox.router.active_builder
+        pooled = None if builder is None else await highest_pending_nonce([self._targets[builder].rpc], sender)
+        if pooled is None:
+            others = (target.rpc for url, target in self._targets.items() if url != builder)
+            pooled = await highest_pending_nonce(others, sender)
+        return quantity(self._outbox.table.next_nonce(sender, max(nonce, pooled or 0)))
 
     async def _get_transaction(self, tx_hash: str) -> str | None:
         """Return the raw bytes of a queued transaction, or null."""

@@ -50,7 +50,7 @@ class PoolTarget:
         self._link = platform.forwarding_client(
             url, self._on_link_change, secret=secret, on_dropped=on_unincludable, on_building=on_building
         )
-        self._rpc = platform.rpc_client(url, timeout_s=RESPONSE_S_MAX)
+        self.rpc = platform.rpc_client(url, timeout_s=RESPONSE_S_MAX)
         self._admin = platform.rpc_client(url, timeout_s=RESPONSE_S_MAX, jwt_secret=secret)
         self._send_lock = asyncio.Lock()
         self._deadlines = Deadlines()
@@ -67,7 +67,7 @@ class PoolTarget:
     async def close(self) -> None:
         """Close the connections."""
         await self._link.close()
-        await self._rpc.close()
+        await self.rpc.close()
         await self._admin.close()
 
     async def forward(self, transactions: Sequence[Transaction]) -> dict[bytes, PoolResult]:
@@ -119,7 +119,7 @@ class PoolTarget:
         # The header tells the pool that the batch is traced. Each transaction has its own trace, derived from its hash.
         headers = {"traceparent": transaction_root(transactions[0].hash).traceparent}
         calls = [("eth_sendRawTransaction", (data(tx.raw),)) for tx in transactions]
-        responses = await call_batch(self._rpc, calls, headers=headers)
+        responses = await call_batch(self.rpc, calls, headers=headers)
         return {
             tx.hash: None if response[1] is None else _parse_rejection(response[1])
             for tx, response in zip(transactions, responses, strict=True)

@@ -28,6 +28,11 @@ DIRECT_FORWARDS_MAX = 32
 
 More would add load when everything is slow, and a merely slow ingress has the transactions anyway.
 """
+OTHER_POOLS_S_MAX = 0.3
+"""How long a transaction that bypasses the ingresses waits for the other pools after the first has accepted it.
+
+An ingress asks only the active builder's pool for the next nonce, so that pool should have it before the reply.
+"""
 BYPASSED_TRANSACTIONS_MAX = 10_000
 LATENCY_SAMPLE_S = 0.1  # how often forwarding latencies are passed to the load shedder
 
@@ -153,7 +158,7 @@ class _DirectForwarder:
         self._in_flight = Counter[str]()  # execution client URL → transactions without a response
 
     async def forward(self, transaction: Transaction, *, bypasses_ingress: bool) -> None:
-        """Return at the first acceptance. Without one, raise RpcError with the first rejection, if there is any."""
+        """Return once a pool has accepted it. Otherwise raise RpcError with the first rejection, if there is any."""
         urls = [url for url in self._peers.urls if not bypasses_ingress or self._in_flight[url] < DIRECT_FORWARDS_MAX]
         raw = data(transaction.raw)
         headers = _trace_header(transaction)
@@ -162,6 +167,8 @@ class _DirectForwarder:
         for done in asyncio.as_completed(tasks):
             error = await done
             if error is None:
+                if bypasses_ingress:
+                    await asyncio.wait(tasks, timeout=OTHER_POOLS_S_MAX)
                 return
             if isinstance(error, RpcRejected):
                 rejection = rejection or error

@@ -2,24 +2,34 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Sequence
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
+from flashblocks.actors.links.jsonrpc.execution_peers import ExecutionPeers
+from flashblocks.actors.links.jsonrpc.nonce_queries import POOL_QUERY_S_MAX, highest_pending_nonce, query_nonce
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.pool.validation import decode_for_pool
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.rpc_node.sent_transactions import SentTransactions
-from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes, to_int
+from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes
+from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 
 INGRESS_QUERY_S_MAX = 0.3  # for queries that an ingress answers from memory
+INGRESS_NONCE_S_MAX = (
+    2 * POOL_QUERY_S_MAX + 0.5
+)  # an ingress asks the active builder, and if that fails the other pools
+NONCE_ROUNDS_MAX = 64
 
 
 class PoolLookup:
-    """Searches the transactions that were sent through this node, and then those queued at the ingresses."""
+    """Searches this node's sent transactions and the ingresses, and the pools if an ingress does not respond."""
 
-    def __init__(self, sent: SentTransactions, ingresses: Sequence[RpcClient]) -> None:
+    def __init__(self, sent: SentTransactions, ingresses: Sequence[RpcClient], peers: ExecutionPeers) -> None:
         self._sent = sent
         self._ingresses = ingresses
+        self._peers = peers
+        self._unresponsive: set[str] = set()  # URLs of the ingresses whose last nonce query failed
 
     async def find(self, tx_hash: bytes) -> Transaction | None:
         """Return the unsealed transaction with this hash, or None."""
@@ -36,18 +46,43 @@ class PoolLookup:
         return None
 
     async def next_nonce(self, sender: bytes, nonce: int) -> int:
-        """Return the sender's first nonce at or after `nonce` that no unsealed transaction has.
+        """Return the sender's first nonce at or after `nonce` that no accepted transaction has.
 
-        Each ingress has the transactions from the time when it was the first to respond, so each query continues from
-        the previous result.
+        A sender's transactions can be spread over several ingresses and this node in any order, so the ingresses are
+        asked again until they agree. An ingress that does not respond has forwarded its transactions to the pools, and
+        other nodes bypass it, so the pools are asked in its place.
+
+        Raises:
+            RpcError: If nothing responds. A nonce from this node's knowledge alone could already be in use.
         """
         nonce = self._sent.next_nonce(sender, nonce)
-        for ingress in self._ingresses:
-            try:
-                response = await ingress.call(
-                    "ingress_nextNonce", data(sender), quantity(nonce), timeout_s=INGRESS_QUERY_S_MAX
-                )
-                nonce = max(nonce, to_int(response))
-            except (RpcNoResponse, RpcRejected, WireError):
-                continue
-        return nonce
+        responses = await self._query_ingresses(self._ingresses, sender, nonce)
+        if not responses or len(responses) < len(self._ingresses):
+            pooled = await highest_pending_nonce(map(self._peers.client, self._peers.urls), sender)
+            if pooled is None and not responses and (self._ingresses or self._peers.urls):
+                text = "the pending nonce is unknown: no ingress and no execution client responds; try again"
+                raise RpcError(SERVER_ERROR, text)
+            nonce = max(nonce, pooled or 0)
+        for _ in range(NONCE_ROUNDS_MAX):
+            nonce = self._sent.next_nonce(sender, max([nonce, *responses.values()]))
+            behind = [ingress for ingress, response in responses.items() if response < nonce]
+            if not behind:
+                return nonce
+            responses = {ingress: response for ingress, response in responses.items() if response == nonce}
+            responses |= await self._query_ingresses(behind, sender, nonce)
+        raise RpcError(SERVER_ERROR, "the pending nonce is unknown: the ingresses do not agree; try again")
+
+    async def _query_ingresses(self, ingresses: Sequence[RpcClient], sender: bytes, nonce: int) -> dict[RpcClient, int]:
+        """Return the first free nonce at or after `nonce` according to each of these ingresses that responds."""
+        results = await asyncio.gather(*(self._query_ingress(ingress, sender, nonce) for ingress in ingresses))
+        return {ingress: result for ingress, result in zip(ingresses, results, strict=True) if result is not None}
+
+    async def _query_ingress(self, ingress: RpcClient, sender: bytes, nonce: int) -> int | None:
+        # A hung ingress costs only the first query the full timeout.
+        timeout_s = INGRESS_QUERY_S_MAX if ingress.url in self._unresponsive else INGRESS_NONCE_S_MAX
+        result = await query_nonce(ingress, "ingress_nextNonce", sender, quantity(nonce), timeout_s)
+        if result is None:
+            self._unresponsive.add(ingress.url)
+        else:
+            self._unresponsive.discard(ingress.url)
+        return result

@@ -77,7 +77,7 @@ class RpcSender:
         self._trace = trace
         self._ingresses = [platform.rpc_client(url, timeout_s=INGRESS_RESPONSE_S_MAX) for url in ingress_urls]
         self._forwarder = TransactionForwarder(self._ingresses, peers, sent, self._on_dropped, secret, log, platform)
-        self._lookup = PoolLookup(sent, self._ingresses)
+        self._lookup = PoolLookup(sent, self._ingresses, peers)
         self._waiters = InclusionWaiters()
         self._nonce_queried_at = OrderedDict[bytes, float]()  # account → time of its last nonce query
         follower.listeners.append(self._on_update)
@@ -159,7 +159,7 @@ class RpcSender:
         return await self._lookup.find(tx_hash)
 
     async def pool_nonce(self, sender: bytes, nonce: int) -> int:
-        """Return the sender's first nonce at or after `nonce` that no accepted transaction has."""
+        """Return the sender's first nonce at or after `nonce` that no accepted transaction has, or raise RpcError."""
         self._nonce_queried_at.pop(sender, None)
         self._nonce_queried_at[sender] = self._now()
         if len(self._nonce_queried_at) > NONCE_QUERIES_MAX:
@@ -231,7 +231,10 @@ class RpcSender:
             _, state = await self._view.state("pending")
             if transaction.nonce <= state.nonce(sender):
                 return
-            expected = await self.pool_nonce(sender, state.nonce(sender))
+            try:
+                expected = await self.pool_nonce(sender, state.nonce(sender))
+            except RpcError:
+                return  # a gap cannot be shown; forwarding reports whether anything responds
             if transaction.nonce <= expected:
                 return
             if self._now() > deadline:

@@ -30,6 +30,11 @@ class TargetRouter:
         self.extra_delay_s = 0.0
         """Time added to the broadcast and resend delays while inclusion is slow."""
 
+    @property
+    def active_builder(self) -> str | None:
+        """The target that builds the next block, or None if none has reported that recently."""
+        return self._builder
+
     def on_linked(self, target: str) -> None:
         """Record that the target has a link, over which it reports when it builds a block."""
         self._linked.add(target)

@@ -86,6 +86,8 @@ class FakeExecutionClient:
         return quantity(self.spec.chain_id)
 
     async def block(self, tag: str, full: bool) -> dict[str, Any] | None:
+        if tag in ("safe", "finalized"):
+            return None
         number = len(self.blocks) - 1 if tag == "latest" else int(tag, 16)
         header = self.genesis.header
         return {
@@ -96,7 +98,9 @@ class FakeExecutionClient:
         }
 
     async def nonce(self, address: str, tag: str) -> str:
-        return quantity(self.state.nonce(to_bytes(address)))
+        sender = to_bytes(address)
+        nonce = self.state.nonce(sender)
+        return quantity(self.pool.next_nonce(sender, nonce) if tag == "pending" else nonce)
 
     async def balance(self, address: str, tag: str) -> str:
         return quantity(self.state.balance(to_bytes(address)))

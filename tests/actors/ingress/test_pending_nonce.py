@@ -1,0 +1,189 @@
+"""Tests that no rpc-node offers a nonce that an accepted transaction has used, whatever happens to the ingresses.
+
+The chain stands still, so every transaction stays in the pools.
+"""
+
+import asyncio
+import json
+from collections.abc import Sequence
+from itertools import cycle, islice
+from pathlib import Path
+from typing import Any
+
+import pytest
+import structlog
+
+from flashblocks.actors.ingress.journal import JOURNAL_FILE
+from flashblocks.actors.links.jsonrpc.client import RpcRejected
+from flashblocks.actors.rpc_node.actor import RpcNode, Settings
+from flashblocks.actors.rpc_node.pool_lookup import INGRESS_QUERY_S_MAX
+from flashblocks.chaos.simulation.network import ComponentSlot
+from flashblocks.execution.accounts import TEST_ACCOUNTS
+from flashblocks.execution.block.genesis import default_genesis
+from flashblocks.wire.hexadecimal import data, to_int
+from tests.actors.execution.fake_client import signed_transfer_hex
+from tests.actors.ingress.simulated import (
+    CONNECT_S,
+    PORT,
+    announce_builder,
+    client_of,
+    spawn_ingress,
+    spawn_pools,
+    url_of,
+)
+from tests.virtual_clock import World, on_virtual_clock
+
+ALICE = data(TEST_ACCOUNTS[0].address)
+
+
+class Wallet:
+    """One account, and the pools and rpc-nodes that it uses."""
+
+    def __init__(self, world: World, directory: Path) -> None:
+        self.world = world
+        self.pools = spawn_pools(world, 3)
+        self.builder = self.pools[1]
+        self.nodes: list[ComponentSlot] = []
+        self.sent = 0
+        self._genesis_path = directory / "genesis.json"
+        self._genesis_path.write_text(json.dumps(default_genesis()))
+
+    async def add_node(self, *ingress_urls: str) -> None:
+        settings = Settings(
+            name=f"rpc-{len(self.nodes)}",
+            port=PORT,
+            genesis_path=str(self._genesis_path),
+            stream_urls=[],
+            execution_urls=[url_of(pool) for pool in self.pools],
+            ingress_urls=ingress_urls,
+        )
+        log = structlog.get_logger()
+        self.nodes.append(self.world.spawn(settings.name, lambda platform: RpcNode(settings, log, platform)))
+        await asyncio.sleep(CONNECT_S)
+
+    async def add_ingress_and_two_nodes(self, **settings: Any) -> ComponentSlot:
+        ingress = await spawn_ingress(self.world, self.pools, **settings)
+        await self.add_node(url_of(ingress))
+        await self.add_node(url_of(ingress))
+        await announce_builder(self.builder)
+        return ingress
+
+    async def pending_nonce(self, node: ComponentSlot) -> int:
+        return to_int(await client_of(self.world, node).call("eth_getTransactionCount", ALICE, "pending"))
+
+    async def send_in_turn(self, count: int, nodes: Sequence[ComponentSlot] = ()) -> None:
+        """Ask the nodes in turn for the nonce, check it, and send a transaction with it through the same node."""
+        for node in islice(cycle(nodes or self.nodes), count):
+            assert await self.pending_nonce(node) == self.sent
+            await client_of(self.world, node).call("eth_sendRawTransaction", signed_transfer_hex(self.sent))
+            self.sent += 1
+
+
+@pytest.mark.parametrize(("fail", "recover"), [("kill", "start"), ("pause", "wake")])
+@on_virtual_clock
+async def test_ingress_fails_and_recovers(world: World, tmp_path: Path, fail: str, recover: str) -> None:
+    wallet = Wallet(world, tmp_path)
+    ingress = await wallet.add_ingress_and_two_nodes(data_dir=str(tmp_path))
+    await wallet.send_in_turn(4)
+    getattr(ingress, fail)()
+    await wallet.send_in_turn(4)
+    getattr(ingress, recover)()
+    await wallet.send_in_turn(20)
+
+
+@on_virtual_clock
+async def test_journal_tail_is_lost_and_rpc_nodes_restart(world: World, tmp_path: Path) -> None:
+    wallet = Wallet(world, tmp_path)
+    ingress = await wallet.add_ingress_and_two_nodes(data_dir=str(tmp_path))
+    await wallet.send_in_turn(4)
+    assert [len(pool.component.pool) for pool in wallet.pools] == [0, 4, 0]
+    journal = tmp_path / "outbox" / JOURNAL_FILE
+    for slot in (ingress, *wallet.nodes):
+        slot.kill()
+    journal.write_bytes(journal.read_bytes()[:200])
+    for slot in (ingress, *wallet.nodes):
+        slot.start()
+    await asyncio.sleep(CONNECT_S)
+    assert ingress.component.status()["held"] == 1
+    assert await wallet.pending_nonce(wallet.nodes[0]) == 4, "from all pools, while no builder is known"
+    await announce_builder(wallet.builder)
+    await wallet.send_in_turn(4)
+
+
+@on_virtual_clock
+async def test_one_node_cannot_reach_the_ingress(world: World, tmp_path: Path) -> None:
+    wallet = Wallet(world, tmp_path)
+    await wallet.add_node(url_of(await spawn_ingress(world, wallet.pools)))
+    await wallet.add_node(f"http://ingress:{PORT + 1}")
+    await announce_builder(wallet.builder)
+    send = wallet.builder.component.send
+
+    async def send_slowly(raw: str) -> str:
+        await asyncio.sleep(0.1)
+        return await send(raw)
+
+    wallet.builder.component.server.methods["eth_sendRawTransaction"] = send_slowly
+    await wallet.send_in_turn(8)
+
+
+@on_virtual_clock
+async def test_nodes_without_an_ingress(world: World, tmp_path: Path) -> None:
+    wallet = Wallet(world, tmp_path)
+    await wallet.add_node()
+    await wallet.add_node()
+    await wallet.send_in_turn(4)
+
+
+@on_virtual_clock
+async def test_nonces_alternate_between_ingresses_and_no_pool_responds(world: World, tmp_path: Path) -> None:
+    wallet = Wallet(world, tmp_path)
+    urls = [url_of(await spawn_ingress(world, wallet.pools, name)) for name in ("ingress-0", "ingress-1")]
+    await wallet.add_node(*urls)
+    await wallet.add_node(*reversed(urls))
+    await wallet.add_node(*urls)
+    for pool in wallet.pools:
+        pool.kill()
+    await wallet.send_in_turn(6, wallet.nodes[:2])
+    assert await wallet.pending_nonce(wallet.nodes[2]) == 6
+
+
+@on_virtual_clock
+async def test_active_builder_hangs(world: World, tmp_path: Path) -> None:
+    wallet = Wallet(world, tmp_path)
+    await wallet.add_ingress_and_two_nodes()
+    await wallet.send_in_turn(1)
+    wallet.builder.pause()
+    await wallet.send_in_turn(3, wallet.nodes[::-1])
+
+
+@on_virtual_clock
+async def test_hung_ingress_delays_only_the_first_query_for_long(world: World, tmp_path: Path) -> None:
+    wallet = Wallet(world, tmp_path)
+    ingress = await wallet.add_ingress_and_two_nodes()
+    ingress.pause()
+    await wallet.pending_nonce(wallet.nodes[0])
+    started_at = world.time()
+    await wallet.pending_nonce(wallet.nodes[0])
+    assert world.time() - started_at == pytest.approx(INGRESS_QUERY_S_MAX, abs=0.05)
+
+
+@on_virtual_clock
+async def test_healthy_cluster_asks_only_the_active_builder(world: World, tmp_path: Path) -> None:
+    wallet = Wallet(world, tmp_path)
+    await wallet.add_ingress_and_two_nodes()
+    for pool in wallet.pools[::2]:
+        pool.pause()
+    started_at = world.time()
+    assert await wallet.pending_nonce(wallet.nodes[0]) == 0
+    assert world.time() - started_at < 0.05
+
+
+@on_virtual_clock
+async def test_nonce_is_not_guessed_when_nothing_responds(world: World, tmp_path: Path) -> None:
+    wallet = Wallet(world, tmp_path)
+    ingress = await wallet.add_ingress_and_two_nodes()
+    await wallet.send_in_turn(1)
+    for slot in (ingress, *wallet.pools):
+        slot.kill()
+    with pytest.raises(RpcRejected, match="the pending nonce is unknown"):
+        await wallet.pending_nonce(wallet.nodes[1])
