@@ -69,6 +69,17 @@ class Handle:
         return self._when
 
 
+class _OrderedTask(asyncio.Task[Any]):
+    """A task that hashes by its number, not its address, so that a set of tasks has the same order in every run."""
+
+    def __init__(self, number: int, coro: Any, **options: Any) -> None:
+        self._number = number
+        super().__init__(coro, **options)
+
+    def __hash__(self) -> int:
+        return self._number
+
+
 class VirtualClock(asyncio.AbstractEventLoop):
     """Event loop on virtual time, which is measured in seconds from the start of the run."""
 
@@ -84,6 +95,7 @@ class VirtualClock(asyncio.AbstractEventLoop):
         self.processes: list[Process] = []
         self._soon: deque[tuple[Process | None, Callable[..., Any], tuple[Any, ...], Context | None]] = deque()
         self._sequence = 0
+        self._task_numbers = count()
         self._heap: list[tuple[float, int, Process | None, Callable[..., Any], tuple[Any, ...]]] = []
 
     def at(self, time: float, process: Process | None, function: Callable[..., Any], *arguments: Any) -> None:
@@ -233,7 +245,9 @@ class VirtualClock(asyncio.AbstractEventLoop):
             ended: Any = self.create_future()
             ended.cancel()
             return ended  # type: ignore[no-any-return]
-        task: asyncio.Task[Any] = asyncio.Task(coro, loop=self, name=name or "", context=context)
+        task: asyncio.Task[Any] = _OrderedTask(
+            next(self._task_numbers), coro, loop=self, name=name or "", context=context
+        )
         if self.current_process is not None:
             self.current_process.track_task(task)
         return task
