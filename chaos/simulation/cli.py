@@ -32,6 +32,7 @@ MIXED: Final = "mixed"
 REAL: Final = "real"
 MODEL: Final = "model"
 REAL_EXECUTION_PERIOD: Final = 4
+REWINDABLE_PERIOD: Final = 5
 SHOWN_VIOLATIONS_MAX: Final = 20
 
 
@@ -76,7 +77,9 @@ class Selection(msgspec.Struct, frozen=True, kw_only=True):
         options = SimulationOptions() if mutant is None else mutant.options
         in_mixed_share = mutant is None and seed % REAL_EXECUTION_PERIOD == REAL_EXECUTION_PERIOD - 1
         real = self.execution == REAL or (self.execution == MIXED and in_mixed_share)
-        return msgspec.structs.replace(options, kinds=self.kinds or options.kinds, real_execution=real)
+        rewindable = real and seed % REWINDABLE_PERIOD == REWINDABLE_PERIOD - 1
+        kinds = self.kinds or options.kinds
+        return msgspec.structs.replace(options, kinds=kinds, real_execution=real, rewindable=rewindable)
 
     def create_cluster(self, seed: int) -> SimulatedCluster:
         """Create the cluster that simulates `seed`."""
@@ -239,7 +242,7 @@ def format_run(run: SimulationRun) -> str:
     report = run.report
     lines = [
         f"seed {run.seed}: {shape.groups} groups, blocks of {shape.block_s} s, flashblocks of {shape.flashblock_ms} ms"
-        f", {REAL if run.real_execution else MODEL} execution",
+        f", {REAL if run.options.real_execution else MODEL} execution{', rewindable' * run.options.rewindable}",
         *(f"  {plan}" for plan in run.schedule),
         f"{'PASS' if run.passed else 'FAIL'}: {report.flashblocks} flashblocks, {report.blocks} blocks, "
         f"{report.transactions} transactions, {run.leaders} epochs; {run.simulated_s:.1f} s in {run.cpu_s:.3f} s",

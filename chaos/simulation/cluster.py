@@ -117,6 +117,8 @@ class SimulationOptions(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the cores record their recent events and actions as stories."""
     real_execution: bool = False
     """Whether the production builders, fallback ELs, rpc-nodes and ingress run, rather than their fast models."""
+    rewindable: bool = False
+    """Whether the chain is a development chain, on which a user calls `evm_revert`. Needs `real_execution`."""
 
 
 class SimulationRun(msgspec.Struct, frozen=True, kw_only=True):
@@ -131,7 +133,7 @@ class SimulationRun(msgspec.Struct, frozen=True, kw_only=True):
     cpu_s: float
     events: int
     leaders: int
-    real_execution: bool
+    options: SimulationOptions
 
     @property
     def passed(self) -> bool:
@@ -153,7 +155,7 @@ class SimulatedCluster:
         self.skews: dict[str, list[float]] = {group: [float(GENESIS_TIME_S)] for group in self.groups}
         self.epochs: dict[int, str] = {}
         self._parts = parts or ClusterParts()
-        self._keeps_stories = options.stories
+        self._options = options
         self._injector = FaultInjector(self.network, self.groups, self.skews, self.history)
         end_s = STEADY_S + self.shape.chaos_s
         fork_s = options.fork_s or random_fork_time(seed, end_s)
@@ -173,16 +175,18 @@ class SimulatedCluster:
         if options.lasts_s is not None:
             lasting = {"lasts_s": options.lasts_s}
             self.schedule = [msgspec.structs.replace(plan, **lasting) for plan in self.schedule]
-        self._execution = self._create_execution(options.real_execution)
+        self._execution = self._create_execution()
         self._build()
 
     # Construction
 
-    def _create_execution(self, real: bool) -> ExecutionLayer:
+    def _create_execution(self) -> ExecutionLayer:
         shape = self.shape
         timing = FlashblockTiming(shape.block_s * 1000, shape.flashblock_ms, shape.send_offset_ms)
         shared = (self.network, self.groups, timing, self.fork_at, self.single_flashblock_from)
-        return RealExecution(*shared) if real else ModelExecution(*shared, self._parts.builder)
+        if self._options.real_execution:
+            return RealExecution(*shared, self._options.rewindable)
+        return ModelExecution(*shared, self._parts.builder)
 
     def _build(self) -> None:
         network = self.network
@@ -203,6 +207,7 @@ class SimulatedCluster:
                 self.skews[name],
                 upstreams,
                 builder_stream,
+                self._options.rewindable,
             )
             voted = partial(self._injector.on_voted, name)
             execution.add_clients(group)
@@ -223,7 +228,7 @@ class SimulatedCluster:
 
         def create(process: Process, disk: Any) -> Any:
             component = make(process, disk)
-            if not self._keeps_stories:
+            if not self._options.stories:
                 core_of(component).story = NullStory(self.clock.draw)
             patch(component)
             return component
@@ -268,7 +273,7 @@ class SimulatedCluster:
             history=self.history,
             report=report,
             simulated_s=simulated_s,
-            real_execution=isinstance(self._execution, RealExecution),
+            options=self._options,
             cpu_s=time.process_time() - started_at,
             events=self.clock.events,
             leaders=len({event.epoch for event in self.history if isinstance(event, FlashblockSeen) and event.epoch}),

@@ -56,6 +56,7 @@ class GroupConfig(NamedTuple):
     skew: list[float]
     upstream_op_node: bool
     builder_stream: str
+    rewindable: bool
 
     def address(self, component: str, port: int | str, group: str = "") -> str:
         """Return the address of a component's port in this group, or in `group` if given."""
@@ -92,6 +93,7 @@ def create_conductor(
         peer_execution_urls=group.peer_addresses("fallback-el", ENGINE_PORT),
         block_time_s=int(group.config.block_time_s),
         flashblock_time_ms=group.flashblock_ms,
+        rewindable=group.rewindable,
     )
     journal: Any = SimulatedJournal(raft)
     return Conductor(settings, NULL_LOGGER, create_platform(network, process, group.skew), journal)
@@ -107,6 +109,7 @@ def create_op_node(network: Network, group: GroupConfig, process: Process, _: ob
         conductor_url=group.address("conductor", RPC_PORT),
         peer_urls=group.peer_addresses("fallback-el", ENGINE_PORT),
         peer_op_node_urls=group.peer_addresses("op-node", RPC_PORT),
+        rewindable=group.rewindable,
     )
     unknown = METHODS_UNUSED_UPSTREAM if group.upstream_op_node else frozenset[str]()
     platform = create_platform(network, process, group.skew, unknown)

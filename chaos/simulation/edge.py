@@ -149,7 +149,7 @@ class SimulatedRpcNode:
         self.process = process
         self.chain = SimulatedExecutionClient(network, process, disk, clients)
         head = self.chain.head
-        self.machine = PendingStateMachine(BlockRef(head.number, head.hash))
+        self.machine = PendingStateMachine(BlockRef(head.number, head.hash), stored_hash=disk.canonical.get)
         self._proxies = proxies
         self._clients = clients
         self._record = record

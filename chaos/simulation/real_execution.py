@@ -24,7 +24,7 @@ from flashblocks.actors.rpc_node.actor import Settings as RpcNodeSettings
 from flashblocks.builder.schedule import FlashblockTiming
 from flashblocks.chaos.checker import Violation
 from flashblocks.chaos.simulation.blocks import with_wrong_root
-from flashblocks.chaos.simulation.components import NULL_LOGGER, STREAM_PORT, GroupConfig
+from flashblocks.chaos.simulation.components import NULL_LOGGER, RPC_PORT, STREAM_PORT, GroupConfig
 from flashblocks.chaos.simulation.data_directory import DataDirectory
 from flashblocks.chaos.simulation.edge import EDGE, EventRecorder
 from flashblocks.chaos.simulation.engine_port import ENGINE_PORT
@@ -57,7 +57,10 @@ class RealExecution:
         timing: FlashblockTiming,
         fork_at: int | None,
         single_flashblock_from: int | None,
+        rewindable: bool,
     ) -> None:
+        self._groups = groups
+        self._rewindable = rewindable
         self._network = network
         self._timing = timing
         self._clients = execution_clients(groups)
@@ -66,6 +69,7 @@ class RealExecution:
         genesis = default_genesis(
             timestamp=GENESIS_TIME_S, jovian_time=0, karst_time=fork_at, denim_time=single_flashblock_from
         )
+        genesis["config"]["skipsLostTime"] = rewindable
         self._genesis_path = str(self._root / GENESIS_FILE)
         self._secret_path = str(self._root / JWT_FILE)
         Path(self._genesis_path).write_text(json.dumps(genesis))
@@ -82,6 +86,7 @@ class RealExecution:
             "genesis_path": self._genesis_path,
             "engine_port": int(ENGINE_PORT),
             "rpc_port": ETH_RPC_PORT,
+            "rewindable": self._rewindable,
             "peer_urls": [_url(client) for client in self._clients if not client.startswith(f"{group.name}/")],
         }
         # A simulated kill loses nothing that was written, so an fsync would only cost time.
@@ -100,8 +105,15 @@ class RealExecution:
         """Register the ingress and the rpc-nodes, which read the proxies at `streams`."""
         clients = [_url(client) for client in self._clients]
         skew = [float(GENESIS_TIME_S)]
-        ingress = IngressSettings(name=INGRESS, port=ETH_RPC_PORT, target_urls=clients, stream_urls=tuple(streams))
+        ingress = IngressSettings(
+            name=INGRESS,
+            port=ETH_RPC_PORT,
+            target_urls=clients,
+            stream_urls=tuple(streams),
+            rewindable=self._rewindable,
+        )
         self._add(INGRESS, EDGE, Ingress, ingress, skew)
+        rewound_groups = self._groups if self._rewindable else []
         for name in RPC_NODES:
             settings = RpcNodeSettings(
                 name=name,
@@ -110,6 +122,8 @@ class RealExecution:
                 stream_urls=streams,
                 execution_urls=clients,
                 ingress_urls=(_url(INGRESS),),
+                conductor_urls=tuple(f"{group}/conductor:{RPC_PORT}" for group in rewound_groups),
+                rewind_op_node_urls=tuple(f"{group}/op-node:{RPC_PORT}" for group in rewound_groups),
                 flashblock_time_ms=self._timing.flashblock_time_ms,
             )
             self._add(name, EDGE, RpcNode, settings, skew)
@@ -119,7 +133,9 @@ class RealExecution:
 
         def create(process: Process, _: object) -> Wallets:
             platform = create_platform(self._network, process, [float(GENESIS_TIME_S)])
-            return Wallets(self._network, platform, [_url(name) for name in RPC_NODES], _url(INGRESS), record)
+            return Wallets(
+                self._network, platform, [_url(name) for name in RPC_NODES], _url(INGRESS), record, self._rewindable
+            )
 
         self._network.add(CLIENTS, EDGE, create)
 

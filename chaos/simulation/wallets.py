@@ -40,22 +40,35 @@ PAUSE_S_MAX: Final = 0.4
 RETRY_S: Final = 0.1
 READ_S: Final = 0.25
 CALL_S_MAX: Final = 1.0
+REVERT_STEP_S_MAX: Final = 2.0
+REVERT_S_MAX: Final = 4.0
 RECEIPT_SHARE: Final = 0.2
 """Share of the transactions whose receipt the wallet requests before it sends the next one."""
 FINAL_REJECTIONS: Final = ("nonce too low", "underpriced")
 
 
 class Wallets:
-    """Sends signed transfers through the rpc-nodes in turn, reads `pending`, and listens for drop notices."""
+    """Sends signed transfers through the rpc-nodes in turn, reads `pending`, and listens for drop notices.
+
+    On a rewindable chain it also reverts to snapshots. A rewind there discards transactions and frees their nonces by
+    design, so the wallets' rules do not apply.
+    """
 
     def __init__(
-        self, network: Network, platform: Platform, rpc_urls: Sequence[str], ingress_url: str, record: EventRecorder
+        self,
+        network: Network,
+        platform: Platform,
+        rpc_urls: Sequence[str],
+        ingress_url: str,
+        record: EventRecorder,
+        rewindable: bool,
     ) -> None:
         self.sending = True
         """Whether the wallets start new transactions."""
         self._network = network
         self._platform = platform
         self._record = record
+        self._rewindable = rewindable
         self._nodes = [platform.rpc_client(url, timeout_s=CALL_S_MAX) for url in rpc_urls]
         self._drop_notices = platform.forwarding_client(ingress_url, lambda up: None, on_dropped=self._on_dropped)
         self._accepted: dict[str, str] = {}  # transaction hash → description
@@ -68,7 +81,8 @@ class Wallets:
 
     async def run(self) -> None:
         """Run the wallets and the readers until the simulation ends."""
-        await asyncio.gather(*map(self._run_wallet, TEST_ACCOUNTS[:WALLETS]), *map(self._read_pending, self._nodes))
+        wallets = map(self._run_wallet, TEST_ACCOUNTS[:WALLETS])
+        await asyncio.gather(*wallets, *map(self._read_pending, self._nodes), self._revert_to_snapshots())
 
     def unresolved(self, sealed: Container[str]) -> list[str]:
         """Describe the accepted transactions that are neither in `sealed` nor reported as dropped."""
@@ -110,11 +124,12 @@ class Wallets:
             accepted_by = await self._send(raw, node)
             if accepted_by is None:
                 continue
-            used[nonce] = tx_hash
-            self._accepted[tx_hash] = (
-                f"{tx_hash} (nonce {nonce} of {data(account.address)[:8]}, "
-                f"accepted by {_name_of(accepted_by)} at {now():.3f} s)"
-            )
+            if not self._rewindable:
+                used[nonce] = tx_hash
+                self._accepted[tx_hash] = (
+                    f"{tx_hash} (nonce {nonce} of {data(account.address)[:8]}, "
+                    f"accepted by {_name_of(accepted_by)} at {now():.3f} s)"
+                )
             self._record(TransactionAcknowledged(now(), tx_hash))
             if draw() < RECEIPT_SHARE:
                 await self._request_receipt(accepted_by, tx_hash)
@@ -141,6 +156,15 @@ class Wallets:
             if receipt is not None:
                 number = to_int(receipt["blockNumber"])
                 self._record(TransactionPreconfirmed(self._platform.monotonic(), tx_hash, number))
+
+    async def _revert_to_snapshots(self) -> None:
+        for node in self._nodes if self._rewindable else ():
+            with suppress(RpcNoResponse, RpcRejected):
+                await asyncio.sleep(REVERT_STEP_S_MAX * self._platform.random_float())
+                snapshot = await node.call("evm_snapshot", timeout_s=REVERT_S_MAX)
+                await asyncio.sleep(REVERT_STEP_S_MAX * self._platform.random_float())
+                if self.sending:
+                    await node.call("evm_revert", snapshot, timeout_s=REVERT_S_MAX)
 
     async def _read_pending(self, node: RpcClient) -> None:
         name = _name_of(node)
