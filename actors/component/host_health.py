@@ -4,19 +4,27 @@ from __future__ import annotations
 
 import os
 import shutil
+import time
 from pathlib import Path
 
 DISK_FREE_BYTES_MIN = 20 * 1000 * 1000
 LOAD_PER_CORE_MAX = 3.0
+IDLE_FRACTION_MIN = 0.1
+"""With this much idle time a host is not overloaded: the load average also counts disk waits and past bursts."""
+IDLE_SAMPLE_S = 0.5
+CPU_STATISTICS = Path("/proc/stat")
 
 
 def describe_host_problems(*directories: Path | str) -> str:
-    """Describe CPU overload and any full disks among `directories`; return an empty string if the host is fine."""
+    """Describe CPU overload and any full disks among `directories`; return an empty string if the host is fine.
+
+    If the load average is high, this blocks for IDLE_SAMPLE_S to see whether the cores are really busy.
+    """
     found = []
     load = os.getloadavg()[0]
-    cores = len(os.sched_getaffinity(0))
-    if load > LOAD_PER_CORE_MAX * cores:
-        found.append(f"this machine is overloaded: load average {load:.0f} on {cores} cores")
+    cores = os.sched_getaffinity(0)
+    if load > LOAD_PER_CORE_MAX * len(cores) and _idle_fraction(cores) < IDLE_FRACTION_MIN:
+        found.append(f"this machine is overloaded: load average {load:.0f} on {len(cores)} cores")
     for directory in directories:
         try:
             free = shutil.disk_usage(directory).free
@@ -30,3 +38,23 @@ def describe_host_problems(*directories: Path | str) -> str:
 def with_host_problems(text: str, *directories: Path | str) -> str:
     """Return `text` with a description of any host problems appended."""
     return "; ".join(filter(None, (text, describe_host_problems(*directories))))
+
+
+def _idle_fraction(cores: set[int]) -> float:
+    """Measure the share of time in which these cores are idle; 0 if the system does not report it."""
+    try:
+        idle_before, total_before = _cpu_ticks(cores)
+        time.sleep(IDLE_SAMPLE_S)
+        idle, total = _cpu_ticks(cores)
+    except OSError:
+        return 0.0
+    return (idle - idle_before) / max(1, total - total_before)
+
+
+def _cpu_ticks(cores: set[int]) -> tuple[int, int]:
+    """Return the idle ticks, including disk waits, and the total ticks of these cores."""
+    names = {f"cpu{core}" for core in cores}
+    lines = (line.split() for line in CPU_STATISTICS.read_text().splitlines())
+    # user, nice, system, idle, iowait, irq, softirq, steal
+    rows = [list(map(int, fields[1:9])) for fields in lines if fields and fields[0] in names]
+    return sum(row[3] + row[4] for row in rows), sum(map(sum, rows))
