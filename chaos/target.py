@@ -5,14 +5,17 @@ from __future__ import annotations
 import asyncio
 import time
 
-from flashblocks.actors.cluster.client import POLL_S, ClusterError, Group, find_secret, select_leader
+from flashblocks.actors.cluster.client import POLL_S, STATUS_S_MAX, ClusterError, Group, find_secret, select_leader
 from flashblocks.actors.cluster.client import ClusterClient as _Client
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.chaos.history import SealedBlock, parse_sealed_block
+from flashblocks.conductor.health import UnhealthyReason
+from flashblocks.conductor.lag import is_in_sync
 
 __all__ = ["ClusterClient", "DrillError", "DrillTarget", "find_secret", "select_leader"]
 
 CONCURRENT_BLOCK_READS = 8
+EXECUTION_CLIENTS = ("fallback-el", "builder")
 
 DrillError = ClusterError
 """A drill could not be run or completed, because of the cluster or of the drill's own options."""
@@ -41,18 +44,25 @@ class DrillTarget(_Client):
             await asyncio.sleep(POLL_S)
 
     async def _is_in_sync(self, group: Group) -> bool:
-        """Return whether a group's conductor responds and its execution clients are within one block of the highest
-        head.
-        """
-        heads = []
-        for one in self.groups():
-            for actor in ("fallback-el", "builder"):
-                number = await self.head(one["actors"][actor]["rpc"])
-                heads.append((one["name"], number))
-        best = max((number for _, number in heads if number is not None), default=0)
-        own = [number for name, number in heads if name == group["name"]]
+        """Return whether a group's conductor reports no lag, and its execution clients are in sync with the newest."""
         conductor = await self.status(group["actors"]["conductor"]["rpc"], "conductor")
-        return all(number is not None and number + 1 >= best for number in own) and conductor is not None
+        if conductor is None or conductor.get("health") == UnhealthyReason.LAGGING.name.lower():
+            return False
+        clients = [(one["name"], one["actors"][actor]["rpc"]) for one in self.groups() for actor in EXECUTION_CLIENTS]
+        timestamps = await asyncio.gather(*(self._head_timestamp(url) for _, url in clients))
+        newest = max((timestamp for timestamp in timestamps if timestamp is not None), default=0)
+        return all(
+            timestamp is not None and is_in_sync(newest - timestamp)
+            for (name, _), timestamp in zip(clients, timestamps, strict=True)
+            if name == group["name"]
+        )
+
+    async def _head_timestamp(self, url: str) -> int | None:
+        try:
+            block = await self.client(url).call("eth_getBlockByNumber", "latest", False, timeout_s=STATUS_S_MAX)
+        except (RpcRejected, RpcNoResponse):
+            return None
+        return None if block is None else int(block["timestamp"], 16)
 
     async def read_blocks(self, source: str, url: str, first: int, last: int) -> list[SealedBlock]:
         """Read blocks `first` to `last`, inclusive, from one node. Raises DrillError if a block is unavailable."""

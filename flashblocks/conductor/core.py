@@ -61,6 +61,7 @@ from flashblocks.conductor.health import (
     UnhealthyReason,
 )
 from flashblocks.conductor.health_poller import FOLLOWER_TICK_S, TICK_S, HealthPoller
+from flashblocks.conductor.lag import is_in_sync
 from flashblocks.conductor.op_node_sync import OpNodeSync, SyncResult
 from flashblocks.conductor.operations import OperationRunner, TransferQueue
 from flashblocks.conductor.reorgs import ReorgRecovery
@@ -326,7 +327,7 @@ class ConductorCore:
                 self._operations.on_stop_result(event, op_node_up=self.op_node_up)
             case PushBlockResultEvent(request, ok):
                 if ok:
-                    self.health.on_block_imported(now, request.block.number, now)
+                    self.health.on_block_imported(request.block.number, now)
                 self._on_sync_result(self._sync.on_push_result(event))
             case BackfillFinishedEvent():
                 self._on_sync_result(self._sync.on_backfill_finished(event))
@@ -400,6 +401,8 @@ class ConductorCore:
         elif self.context.raft_status.replicated_state.head_number < self._unadopted_head_number:
             # The op-node has blocks that the quorum rejected; lasts until the committed head passes them.
             reason = UnhealthyReason.LAGGING
+        elif self.op_node_up and self._sync.rewind_pending and not is_in_sync(now - self._sync.rewound_at):
+            reason = UnhealthyReason.LAGGING  # its head is above the committed head, but on the discarded chain
         elif self.context.raft_status.disk_slow:
             reason = UnhealthyReason.DISK_SLOW
         else:

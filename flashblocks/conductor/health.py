@@ -12,8 +12,8 @@ from typing import Final
 
 import msgspec
 
-LAG_BLOCKS_MAX: Final = 30
-"""Lag at which the op-node is unhealthy immediately: six seconds at the shortest block time."""
+from flashblocks.conductor.lag import HeadHistory, is_in_sync
+
 ROLLUP_BOOST_HEALTHY: Final = 200
 ROLLUP_BOOST_PARTIAL: Final = 206
 
@@ -93,7 +93,6 @@ class HealthLimits(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
     min_peer_count: int = 1
     partial_tolerance_limit: int = 0
     partial_tolerance_interval_s: float = 0.0
-    lag_s_max: float = 2.0
     recovery_s: float = 1.0
 
     def __post_init__(self) -> None:
@@ -113,8 +112,7 @@ class HealthMonitor:
         self._op_node_responded_at = float("-inf")
         self._head_number = -1
         self._head_advanced_at = float("-inf")
-        self._committed_number = -1
-        self._in_sync_at = 0.0
+        self._committed_heads = HeadHistory()
         self._peer_count: int | None = None
         self._safe_timestamp: float | None = None
         self._rollup_boost: int | None = None
@@ -148,20 +146,15 @@ class HealthMonitor:
         self._head_number = head_number
         self._peer_count = peers
         self._safe_timestamp = safe_timestamp
-        self._update_in_sync_time(now)
 
-    def on_block_imported(self, now: float, number: int, timestamp: float) -> None:
+    def on_block_imported(self, number: int, timestamp: float) -> None:
         """Record that the op-node accepted a sealed block."""
         self._head_number = max(self._head_number, number)
         self._head_advanced_at = max(self._head_advanced_at, timestamp)
-        self._update_in_sync_time(now)
 
     def on_committed_head(self, now: float, head_number: int) -> None:
         """Record the number of the newest sealed block in this node's replicated state."""
-        if 0 <= self._committed_number <= self._head_number:
-            self._in_sync_at = now
-        self._committed_number = head_number
-        self._update_in_sync_time(now)
+        self._committed_heads.record(now, head_number)
 
     def on_rollup_boost_health(self, now: float, status: int | None) -> None:
         """Record rollup-boost's health status (200, 206 or 503), or None if the connection is down."""
@@ -200,15 +193,13 @@ class HealthMonitor:
     def _unhealthy_reason(self, now: float) -> UnhealthyReason:
         limits = self._limits
         if self._head_number < 0:
-            return (
-                UnhealthyReason.STARTING
-            )  # not up yet, or without a head: no reason to transfer to a peer that is no further along
+            # Not up yet, or without a head: no reason to transfer to a peer that is no further along.
+            return UnhealthyReason.STARTING
         if not self._op_node_up:
             return UnhealthyReason.CONNECTION_DOWN
         if now - self._op_node_responded_at > limits.silence_s_max:
             return UnhealthyReason.CONNECTION_DOWN
-        behind = self._committed_number - self._head_number
-        if behind > LAG_BLOCKS_MAX or (behind > 0 and now - self._in_sync_at > limits.lag_s_max):
+        if not is_in_sync(self._committed_heads.lag_s(now, self._head_number)):
             return UnhealthyReason.LAGGING
         if self._safe_head_is_old(now):
             return UnhealthyReason.SAFE_HEAD_OLD
@@ -248,7 +239,3 @@ class HealthMonitor:
         ):
             return Readiness.WITHOUT_BUILDER  # a tolerated partial status still lowers readiness
         return READINESS_BY_REASON[reason]
-
-    def _update_in_sync_time(self, now: float) -> None:
-        if self._head_number >= self._committed_number:
-            self._in_sync_at = now

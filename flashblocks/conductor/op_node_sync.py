@@ -35,6 +35,7 @@ from flashblocks.conductor.events import (
     PushBlockResultEvent,
     RewindOpNodeResultEvent,
 )
+from flashblocks.conductor.lag import FOLLOWER_BATCH_INTERVAL_S
 from flashblocks.replicated_state.state import ReplicatedState
 
 CATCH_UP_BLOCKS_PER_PASS_MAX: Final = 4096
@@ -42,8 +43,6 @@ SYNC_RETRY_S_FIRST: Final = 0.1
 SYNC_RETRY_S_MAX: Final = 1.0
 SELF_INSERT_GRACE_S: Final = 0.5
 """How long the sequencer has to insert its own block before the conductor pushes that block."""
-FOLLOWER_BATCH_INTERVAL_S: Final = 1.0
-"""Interval at which a follower's op-node receives batches of sub-second blocks."""
 STALL_S_MAX: Final = 2.0
 """How long an op-node's head may stay unchanged despite pushes before it is backfilled.
 
@@ -177,6 +176,8 @@ class OpNodeSync:
         self.phase = SyncPhase.IDLE
         self.rewind_pending = False
         """Whether the op-node has yet to follow a chain rewind, so that its output belongs to the old chain."""
+        self.rewound_at = 0.0
+        """When the newest chain rewind was committed."""
         self._context = context
         self._control = control
         self._slot: RequestSlot[SyncRequest] = RequestSlot(context)
@@ -205,6 +206,7 @@ class OpNodeSync:
     def on_chain_rewound(self) -> None:
         """Abandon the current pass after a chain rewind, so that the op-node is rewound immediately."""
         self.rewind_pending = True
+        self.rewound_at = self._context.now
         self.phase = SyncPhase.IDLE
         self._slot.abandon()
         self._cached_head = None

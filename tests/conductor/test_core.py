@@ -51,7 +51,8 @@ from flashblocks.conductor.events import (
 )
 from flashblocks.conductor.health import HealthLimits, Readiness, UnhealthyReason
 from flashblocks.conductor.health_poller import FOLLOWER_TICK_S
-from flashblocks.conductor.op_node_sync import FOLLOWER_BATCH_INTERVAL_S, STALL_S_MAX
+from flashblocks.conductor.lag import FOLLOWER_BATCH_INTERVAL_S
+from flashblocks.conductor.op_node_sync import STALL_S_MAX
 from flashblocks.conductor.operations import ALREADY_RUNNING, STALE_HEAD_ERRORS
 from flashblocks.conductor.publishing import open_block_frames
 from flashblocks.replicated_state.commands import (

@@ -1,6 +1,7 @@
 import pytest
 
 from flashblocks.conductor.health import HealthLimits, HealthMonitor, Readiness, UnhealthyReason
+from flashblocks.conductor.lag import LAG_S_MAX
 
 GENESIS_TIME = 1000.0
 LIMITS = HealthLimits()
@@ -137,10 +138,10 @@ def test_head_behind_committed_head_is_lagging() -> None:
     monitor = healthy_monitor()
     monitor.on_committed_head(GENESIS_TIME, 11)
     assert unhealthy_reason(monitor, GENESIS_TIME) is UnhealthyReason.NONE, "one block behind for a moment is normal"
-    later = GENESIS_TIME + LIMITS.lag_s_max + 0.1
+    later = GENESIS_TIME + LAG_S_MAX + 0.1
     report_status(monitor, later, 10, later)
     assert unhealthy_reason(monitor, later) is UnhealthyReason.LAGGING
-    monitor.on_block_imported(later, 11, later)
+    monitor.on_block_imported(11, later)
     assert unhealthy_reason(monitor, later + LIMITS.recovery_s) is not UnhealthyReason.LAGGING
 
 

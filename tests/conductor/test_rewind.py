@@ -10,6 +10,8 @@ from flashblocks.conductor.actions import (
     SendToRollupBoostAction,
 )
 from flashblocks.conductor.events import FlashblockSubmittedEvent, RewindOpNodeResultEvent, StateChangedEvent, TickEvent
+from flashblocks.conductor.health import UnhealthyReason
+from flashblocks.conductor.lag import LAG_S_MAX
 from flashblocks.conductor.op_node_sync import SELF_INSERT_GRACE_S
 from flashblocks.conductor.publishing import open_block_frames
 from flashblocks.replicated_state.commands import Accepted, BlockSealed, ChainRewound, Rewind
@@ -127,3 +129,14 @@ def test_height_required_before_a_rewind_does_not_count_as_in_sync_after_it() ->
     harness.dispatch(RewindOpNodeResultEvent(harness.last_action(RewindOpNodeAction), ok=True))
     harness.report_op_node_status(harness.last_action(QueryOpNodeAction), before, active=True)
     assert harness.last_action(PushBlockAction).block.number == 3
+
+
+def test_follower_that_is_slow_to_rewind_is_lagging() -> None:
+    harness = CoreHarness(blocks=4)
+    old = harness.chain.state_machine.head
+    rewind(harness, 2)
+    harness.report_op_node_status(harness.last_action(QueryOpNodeAction), old)
+    assert harness.core.control.health.healthy
+    harness.now += LAG_S_MAX + 0.1
+    harness.report_op_node_status(QueryOpNodeAction(0), old)
+    assert harness.core.control.health.unhealthy_reason is UnhealthyReason.LAGGING

@@ -1,0 +1,49 @@
+"""Tests of when a drill considers a group to be in sync."""
+
+import pytest
+
+from flashblocks.chaos.target import DrillTarget
+
+HEAD = 1000
+
+
+class ScriptedTarget(DrillTarget):
+    """A cluster whose second group's builder is `behind_s` behind the head; None means that it does not respond."""
+
+    def __init__(self, endpoints_path, block_time_s, behind_s, health):
+        super().__init__(endpoints_path)
+        self._block_time_s = block_time_s
+        self._behind_s = behind_s
+        self._health = health
+
+    def client(self, url):
+        target = self
+        behind_s = self._behind_s if url == self.groups()[1]["actors"]["builder"]["rpc"] else 0
+
+        class Client:
+            async def call(self, method, *params, timeout_s):
+                if method == "flashblocks_status":
+                    return {"health": target._health}
+                if behind_s is None:
+                    return None
+                number = HEAD - round(behind_s / target._block_time_s)
+                block = {"number": hex(number), "timestamp": hex(int(number * target._block_time_s))}
+                return block["number"] if method == "eth_blockNumber" else block
+
+        return Client()
+
+
+@pytest.mark.parametrize("block_time_s", [0.2, 1, 2])
+@pytest.mark.parametrize(
+    ("behind_s", "health", "in_sync"),
+    [
+        (0, "healthy", True),
+        (2, "healthy", True),
+        (4, "healthy", False),
+        (None, "healthy", False),
+        (0, "lagging", False),
+    ],
+)
+async def test_in_sync_is_measured_in_time(target, block_time_s, behind_s, health, in_sync):
+    scripted = ScriptedTarget(target.endpoints_path, block_time_s, behind_s, health)
+    assert await scripted._is_in_sync(scripted.groups()[1]) is in_sync
