@@ -1,6 +1,6 @@
 // The live view: key figures, the open block, recent blocks, the group timeline and the event feed.
 
-import { html, useState } from './vendor/preact.js';
+import { html, useEffect, useState } from './vendor/preact.js';
 import { LastBlocks, OpenBlock } from './blocks.js';
 import { Lanes } from './lanes.js';
 import { FaultControls, ComponentMenu } from './faults.js';
@@ -10,6 +10,7 @@ import { count, ms } from './format.js';
 
 const SPANS = { '20 s': 20, '1 min': 60, '5 min': 300 };
 const RATE_WINDOW_S = 10;
+const LOAD_RESULT_MS_MAX = 15000; // how long the load button waits for the first preconfirmation
 
 export function Live({ model, now, page, initialSpan = 60 }) {
   const [picked, setPicked] = useState(null);
@@ -49,7 +50,17 @@ function Stats({ model, now, page }) {
 
 /** Button that generates load, shown when there is no latency to report. */
 function SendLoad({ connection }) {
-  const [text, setText] = useState('');
-  const send = () => connection.command('page_load').then(() => setText('sending …'), (reason) => setText(reason.message));
-  return text || html`<button class="link" onClick=${send}>send 10 tx/s for 30 s</button>`;
+  const [sending, setSending] = useState(false);
+  const [problem, setProblem] = useState('');
+  const fail = (text) => { setSending(false); setProblem(text); };
+  useEffect(() => { // the first latency event removes this component, and with it the timer
+    const timer = sending && setTimeout(() => fail('nothing was preconfirmed'), LOAD_RESULT_MS_MAX);
+    return () => clearTimeout(timer);
+  }, [sending]);
+  const send = () => {
+    setSending(true);
+    connection.command('page_load').catch((reason) => fail(reason.message));
+  };
+  if (sending) return 'sending …';
+  return html`${problem && html`<span class="bad" role="alert">${problem}; </span>`}<button class="link" onClick=${send}>send 10 tx/s for 30 s</button>`;
 }

@@ -32,7 +32,8 @@ function Search({ connection }) {
 function App() {
   const [, draw] = useState(0);
   const [path, setPath] = useState(location.pathname);
-  const [page] = useState(() => ({ model: null, open: false, clockOffset: Infinity }));
+  // `link` is 'connecting' until the first connection, then 'open' or 'lost'.
+  const [page] = useState(() => ({ model: null, link: 'connecting', clockOffset: Infinity }));
 
   useEffect(() => {
     const onEvent = (event) => {
@@ -40,12 +41,12 @@ function App() {
       page.model?.add(event);
     };
     const onChange = async (open) => {
-      page.open = open;
+      if (open || page.link === 'open') page.link = open ? 'open' : 'lost';
       if (!open) return;
       page.model = null;
       const response = await page.connection.call('page_follow').catch(() => null);
       if (!response) { // the cluster is still starting, or the connection was lost again
-        setTimeout(() => page.open && onChange(true), RETRY_MS);
+        setTimeout(() => page.link === 'open' && onChange(true), RETRY_MS);
         return;
       }
       const { cluster, events, buttons, drills, token } = response;
@@ -76,7 +77,8 @@ function App() {
       ${model && html`<span class="soft">chain ${model.cluster.chain_id}${model.cluster.forked && html`<${Forked} of=${model.cluster.forked} chain=${model.cluster.chain_id} />`}</span>`}
       ${model && html`<${Search} connection=${page.connection} />`}
       <nav>${Object.entries(VIEWS).map(([text, where]) => html`<a href=${where} aria-current=${path === where ? 'page' : undefined}>${text}</a>`)}</nav>
-      ${!page.open && html`<span class="badge fail" role="status">disconnected: is the cluster still running?</span>`}
+      ${page.link === 'connecting' && html`<span class="badge" role="status">connecting …</span>`}
+      ${page.link === 'lost' && html`<span class="badge fail" role="status">disconnected: is the cluster still running?</span>`}
     </header>
     <main>${model ? html`<${view(path)} ...${{ model, now, page, path }} />` : html`<p class="soft">Connecting …</p>`}</main>`;
 }
