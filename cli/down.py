@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import argparse
+import asyncio
+from pathlib import Path
 
 from flashblocks.actors.cluster.run_directory import RunDirectory, all_runs
 from flashblocks.actors.cluster.start import stop
+from flashblocks.actors.component.switches import SWITCHES_FILE_SUFFIX
 from flashblocks.actors.hosts.ray_watchdog import watched_addresses
 from flashblocks.actors.hosts.start import MissingRayToken, TeardownResult, tear_down
-from flashblocks.cli.discovery import DEFAULT_NAME
+from flashblocks.cli.discovery import DEFAULT_NAME, read_endpoints
 from flashblocks.cli.output import CommandError, print_line, print_notice
 
 
@@ -52,9 +55,29 @@ def run(options: argparse.Namespace) -> int:
             _tear_down(directory)
             continue
         existed = directory.path.exists()
+        switches = _describe_kept_switches(directory)
         was_running = stop(directory)
         print_line(_format_result(directory.name, was_running, existed))
+        for line in switches:
+            print_notice(line)
     return 0
+
+
+def _describe_kept_switches(directory: RunDirectory) -> list[str]:
+    """Return lines about the operator switches that the next start on this cluster's data directory will restore."""
+    state = directory.read_state()
+    endpoints = read_endpoints(directory)
+    if state is None or endpoints is None or state.temporary_data or not directory.is_running():
+        return []
+    if not any(Path(state.data_dir).glob(f"*/*/*{SWITCHES_FILE_SUFFIX}")):
+        return []
+    from flashblocks.actors.cluster.client import ClusterClient
+    from flashblocks.cli.snapshot import take_snapshot_and_close
+    from flashblocks.cli.switches import describe_switches
+
+    lines = describe_switches(asyncio.run(take_snapshot_and_close(ClusterClient(directory.endpoints), endpoints)))
+    kept = f"'flashblocks up --data-dir {state.data_dir}' restores these switches, except for a leader override"
+    return [*lines, kept] if lines else []
 
 
 def _tear_down(directory: RunDirectory, address: str = "") -> int:

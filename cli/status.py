@@ -9,7 +9,7 @@ import time
 
 from flashblocks.actors.component.host_health import with_host_problems
 from flashblocks.cli.discovery import add_name_option, find_cluster, load_endpoints
-from flashblocks.cli.output import print_json, print_notice
+from flashblocks.cli.output import print_json, print_line, print_notice
 
 UNHEALTHY_STATUS = 3
 PIPED_WIDTH = 140  # table width when stdout is not a terminal
@@ -25,6 +25,7 @@ def run(options: argparse.Namespace) -> int:
     """Print the status. Exit with 0 if there is an active leader and all components respond, else with 3."""
     from flashblocks.actors.cluster.client import ClusterClient
     from flashblocks.cli.snapshot import describe_upgrades, iter_components, take_snapshot_and_close
+    from flashblocks.cli.switches import describe_halt, describe_switches, describe_unused_builder
 
     directory = find_cluster(options.name)
     snapshot = asyncio.run(take_snapshot_and_close(ClusterClient(directory.endpoints), load_endpoints(directory)))
@@ -46,6 +47,10 @@ def run(options: argparse.Namespace) -> int:
         console.print(others_table(snapshot))
         if rules := describe_upgrades(snapshot, time.time()):
             console.print(f"\n{rules}")
+        if switches := describe_switches(snapshot):
+            print_line("\n".join(["", *switches]))
+    for line in describe_halt(snapshot, or_leader=True) or describe_unused_builder(snapshot):
+        print_notice(line)
     for host in snapshot.get("hosts", ()):
         if not host["alive"]:
             print_notice(

@@ -9,7 +9,8 @@ import signal
 import sys
 import time
 from collections.abc import AsyncIterator, Coroutine, Mapping
-from contextlib import aclosing
+from contextlib import aclosing, suppress
+from http import HTTPStatus
 from pathlib import Path
 from typing import Any
 
@@ -38,6 +39,9 @@ from flashblocks.wire.forwarded_for import AddressAllowlist, is_loopback
 
 READY_S_MAX = 200.0
 FIRST_FLASHBLOCK_S_MAX = 60.0
+RPC_NODE_READY_S_MAX = 60.0
+RPC_NODE_POLL_S = 0.1
+SWITCHES_POLL_S = 0.25
 SNAPSHOT_INTERVAL_S = 1.0
 DRAW_INTERVAL_S = 0.2
 STATUS_LINE_INTERVAL_S = 5.0
@@ -385,10 +389,13 @@ async def _run_cluster(
     stream = StreamView()
     write_line = print_or_discard if options.detach else print_line
     show = print_notice if options.json else write_line
-    first_at = await _wait_for_first_flashblock(cluster, stream, show, options.wait, resumed)
+    first_at, switches = await _wait_for_first_flashblock(cluster, stream, show, options.wait, resumed)
     endpoints = read_endpoints(cluster.directory)
     if endpoints is None:
         raise CommandError("the cluster is serving but wrote no endpoints.json; see its supervisor.log")
+    if first_at is not None and isinstance(cluster, LocalClusterHandle):
+        for node in endpoints["rpc_nodes"]:
+            await wait_for_rpc_node(node["name"], node["http"], endpoints["log_dir"])
     if options.json:
         print_json(endpoints)
     else:
@@ -401,7 +408,10 @@ async def _run_cluster(
             *format_exposed_ports(options.host, endpoints),
         ):
             write_line(line)
-    show(f"first flashblock {first_at - command_at:.1f} s after the command")
+    if first_at is not None:
+        show(f"first flashblock {first_at - command_at:.1f} s after the command")
+    for line in switches:
+        print_notice(line)
     if options.detach:
         cluster.detach()
         show(f"detached; stop the cluster with: flashblocks down --name {options.name}")
@@ -415,9 +425,17 @@ async def _run_cluster(
 
 async def _wait_for_first_flashblock(
     cluster: LocalClusterHandle | MultiHostClusterHandle, stream: Any, show: Any, wait_s: int, resumed: bool
-) -> float:
-    """Print progress until all components are serving, then return the first flashblock's arrival time."""
+) -> tuple[float | None, list[str]]:
+    """Print progress until all components are serving, then wait for the first flashblock.
+
+    Returns:
+        Its arrival time, and lines about the operator switches of a resumed chain. The time is None if switches may be
+        holding back the stream: the cluster must then keep running, so that the operator can clear them.
+    """
+    from flashblocks.actors.cluster.client import ClusterClient
+    from flashblocks.cli.snapshot import take_snapshot_and_close
     from flashblocks.cli.stream import SeenFlashblock, follow_stream
+    from flashblocks.cli.switches import describe_halt, describe_switches, describe_unused_builder
 
     directory = cluster.directory
     first: asyncio.Task[float] | None = None
@@ -433,6 +451,7 @@ async def _wait_for_first_flashblock(
 
     progress = StartProgress(show)
     is_ready = False
+    switches: list[str] = []
     try:
         async with asyncio.timeout(READY_S_MAX + wait_s):
             async for event in progress_events(cluster):
@@ -448,8 +467,18 @@ async def _wait_for_first_flashblock(
         is_ready = True
         assert first is not None
         async with asyncio.timeout(FIRST_FLASHBLOCK_S_MAX):
-            return await first
+            while resumed and (endpoints := read_endpoints(directory)) is not None:
+                snapshot = await take_snapshot_and_close(ClusterClient(directory.endpoints), endpoints)
+                switches = describe_switches(snapshot)
+                if cause := describe_halt(snapshot) or describe_unused_builder(snapshot):
+                    return None, switches + cause
+                if not switches or (snapshot["leader"] or {}).get("active"):
+                    break
+                await asyncio.sleep(SWITCHES_POLL_S)
+            return await first, switches
     except TimeoutError:
+        if switches:
+            return None, [*switches, f"no flashblock within {FIRST_FLASHBLOCK_S_MAX:.0f} s, maybe because of them"]
         if is_ready and isinstance(cluster, MultiHostClusterHandle):
             # The cluster is healthy on its own hosts, so keep it running even though this host cannot reach it.
             cluster.detach()
@@ -459,6 +488,35 @@ async def _wait_for_first_flashblock(
     finally:
         if first is not None:
             first.cancel()
+
+
+async def wait_for_rpc_node(name: str, url: str, log_dir: str, wait_s_max: float = RPC_NODE_READY_S_MAX) -> None:
+    """Wait up to *wait_s_max* until an rpc-node follows the stream. On a long chain it may still be catching up.
+
+    Raises:
+        CommandError: If it is not ready by then, and imported no block in the second half of that time.
+    """
+    from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
+
+    client = RpcClient(url)
+    deadline = time.monotonic() + wait_s_max
+    heights: list[int] = []
+    reason = "no response"
+    try:
+        while time.monotonic() < deadline:
+            with suppress(RpcNoResponse, RpcRejected):
+                code, body = await client.get("/readyz")
+                if code == HTTPStatus.OK:
+                    return
+                reason = body.decode(errors="replace").strip()
+                heights.append(int(await client.call("eth_blockNumber"), 16))
+            await asyncio.sleep(RPC_NODE_POLL_S)
+    finally:
+        await client.close()
+    if not heights or heights[-1] <= heights[len(heights) // 2]:
+        text = f"the chain is running, but {name} does not follow it ({reason}); logs: {log_dir}"
+        raise CommandError(with_host_problems(text, log_dir))
+    print_notice(f"{name} is still catching up, at block {heights[-1]}")
 
 
 def _stream_urls(directory: RunDirectory) -> list[str]:

@@ -13,6 +13,7 @@ from rich.text import Text
 
 from flashblocks.cli.snapshot import BAD, DEGRADED, GOOD, describe_upgrades, health, health_grade, role
 from flashblocks.cli.stream import SeenEvent, SeenFlashblock, SeenGap
+from flashblocks.cli.switches import describe_switches
 
 RATE_WINDOW_S = 10.0
 STALE_AFTER_S = 2.5
@@ -60,6 +61,7 @@ def live_panel(
     if snapshot is not None and (rules := describe_upgrades(snapshot, now)):
         parts.append(Text(rules, style="bold", justify="center"))
     if snapshot is not None:
+        parts += [Text(line, style="yellow") for line in describe_switches(snapshot)]
         parts += ["", groups_table(snapshot, fixed_widths=True, narrow=narrow)]
         parts += ["", others_table(snapshot, fixed_widths=True, narrow=narrow)]
     up_s = int(now - started_at)

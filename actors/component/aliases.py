@@ -283,7 +283,7 @@ _IGNORED_FLAGS: Mapping[str, Mapping[str, str]] = {
         **dict.fromkeys(_OP_NODE_L1.split(), _L1),
         "sequencer.enabled": _CONDUCTOR_DECIDES,
         "rpc.enable-admin": "the admin methods are always served",
-        "rpc.admin-state": "a restarted op-node always waits for its conductor",
+        "rpc.admin-state": "an operator's stop or start is always kept in --data-dir",
         "safedb.path": "this op-node does not derive from L1, so there are no safe heads to store",
         "syncmode": "missing blocks are fetched from the conductors and the other groups' execution clients",
         "l2.enginekind": "all kinds of execution client are treated the same",

@@ -19,6 +19,7 @@ from flashblocks.wire.files import FileError, read_json
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 
 SWITCHES_FILE_SUFFIX: Final = "-switches.json"
+MINER_METHODS: Final = frozenset(("miner_setExtra", "miner_setGasPrice", "miner_setGasLimit", "miner_setMaxDASize"))
 CONDUCTOR_USER_AGENT: Final = "flashblocks-conductor"
 """Identifies a conductor's calls to methods that operators use too. Such a call sets no switch."""
 

@@ -14,9 +14,11 @@ from typing import Any
 from prometheus_client import CollectorRegistry
 
 from flashblocks.actors.component.chain_files import read_genesis_hash, read_genesis_number, read_jwt_secret
+from flashblocks.actors.component.switches import SwitchStore
 from flashblocks.actors.conductor.adoption import BlockAdopter
 from flashblocks.actors.conductor.control import ControlLoop
 from flashblocks.actors.conductor.metrics import ConductorMetrics
+from flashblocks.actors.conductor.miner_relay import MinerRelay
 from flashblocks.actors.conductor.op_node_client import QUERY_S_MAX, OpNodeClient
 from flashblocks.actors.conductor.op_node_repair import OpNodeRepair
 from flashblocks.actors.conductor.override import LeaderOverride
@@ -28,12 +30,13 @@ from flashblocks.actors.conductor.rpc import ConductorRpc
 from flashblocks.actors.conductor.settings import Settings
 from flashblocks.actors.conductor.state_selector import StateSelector
 from flashblocks.actors.conductor.stream import StreamOutput
+from flashblocks.actors.conductor.switches import ConductorSwitches
 from flashblocks.actors.conductor.trace import ConductorTrace
 from flashblocks.actors.links.jsonrpc.engine_client import EngineClient
 from flashblocks.actors.links.jsonrpc.operator_methods import guard_operator_methods, require_token
 from flashblocks.actors.links.jsonrpc.server import Probes
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
-from flashblocks.conductor.events import RunningChangedEvent
+from flashblocks.conductor.events import ConductorPausedEvent, ConductorStoppedEvent, RunningChangedEvent
 from flashblocks.raft.node import RaftNode
 from flashblocks.raft.settings import RaftSettings, read_password, scale_for_round_trip
 from flashblocks.tracing.logs import Logger
@@ -53,6 +56,7 @@ class Conductor:
     ) -> None:
         self.settings = settings
         self.log = log
+        self.switches = SwitchStore(ConductorSwitches, settings.data_dir, "conductor", log)
         self.journal = journal or create_raft_supervisor(settings, log)
         self.raft = self.journal.raft
         self.state_selector = StateSelector(self.raft)
@@ -114,6 +118,14 @@ class Conductor:
             log,
             self.trace.blocks.on_imported,
         )
+        self.miner_relay = MinerRelay(
+            settings.name,
+            self.switches,
+            platform.rpc_client(settings.rollup_boost_url, jwt_secret=secret),
+            [platform.rpc_client(url, jwt_secret=secret) for url in others.values()],
+            platform.schedule_time,
+            log,
+        )
         self._lifeline = platform.lifeline(settings.op_node_url, self.control.on_op_node_connection)
         for callback in (self.trace.on_state_change, self.control.on_state_change):
             self.state_selector.on_state_change(callback)
@@ -123,6 +135,8 @@ class Conductor:
             self.state_selector,
             self.control,
             self.override,
+            self.switches,
+            self.miner_relay,
             self.op_node,
             self.execution,
             self.engine,
@@ -147,6 +161,10 @@ class Conductor:
     async def start(self) -> None:
         """Open the Raft journal, join the Raft cluster and bind the ports."""
         await self.journal.open()
+        if self.switches.current.paused:
+            self.control.dispatch(ConductorPausedEvent())
+        if self.switches.current.stopped:
+            self.control.dispatch(ConductorStoppedEvent())
         await self.stream_server.start()
         await self.server.start()
         self.log.info("conductor started", rpc=self.server.url, ws=self.stream_server.port)
@@ -162,6 +180,7 @@ class Conductor:
             "supervise raft": self.journal.supervise(),
             "rollup-boost connection": self.rollup_boost.run(),
             "public stream": self.stream_server.run(),
+            "relay miner settings": self.miner_relay.run(),
         }.items():
             self.control.tasks.spawn(loop, name)
         self.control.dispatch(RunningChangedEvent(True))
@@ -181,7 +200,7 @@ class Conductor:
         await self.rollup_boost.close()
         await self.server.close()
         await self.stream_server.close()
-        clients = (self.op_node, self.peers, self.execution, self.engine, self.op_node_repair)
+        clients = (self.op_node, self.peers, self.execution, self.engine, self.op_node_repair, self.miner_relay)
         await asyncio.gather(*(client.close() for client in clients))
         await self.raft.close()
         await asyncio.to_thread(self.trace.stages.close)
@@ -211,6 +230,7 @@ class Conductor:
         core = self.control.core
         control = self.control.core.control
         open_block = state.open_block
+        switches = {"paused": control.paused, "stopped": control.stopped, "leader_overridden": self.override.requested}
         return {
             "component": "conductor",
             "name": self.settings.name,
@@ -226,6 +246,7 @@ class Conductor:
             "readiness": control.readiness.name.lower(),
             "active": control.active,
             "paused": control.paused,
+            "switches": {name: True for name, is_set in switches.items() if is_set},
             "epoch": state.epoch,
             "owner": state.owner,
             "publishing": core.epoch is not None,

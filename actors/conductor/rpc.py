@@ -6,17 +6,21 @@ Names, parameters, results and error messages match op-conductor's.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import time
 from collections.abc import Awaitable, Callable
 from typing import Any
 
 import msgspec
 
+from flashblocks.actors.component.switches import SwitchStore
 from flashblocks.actors.conductor.control import ControlLoop
+from flashblocks.actors.conductor.miner_relay import MERGE_METHOD, MinerRelay
 from flashblocks.actors.conductor.op_node_client import OpNodeClient
 from flashblocks.actors.conductor.override import LeaderOverride
 from flashblocks.actors.conductor.settings import Settings
 from flashblocks.actors.conductor.state_selector import StateSelector
+from flashblocks.actors.conductor.switches import ConductorSwitches
 from flashblocks.actors.conductor.trace import ConductorTrace
 from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
@@ -61,6 +65,8 @@ class ConductorRpc:
         state_selector: StateSelector,
         control: ControlLoop,
         override: LeaderOverride,
+        switches: SwitchStore[ConductorSwitches],
+        miner_relay: MinerRelay,
         op_node: OpNodeClient,
         execution: RpcClient,
         engine: EngineClient,
@@ -74,6 +80,9 @@ class ConductorRpc:
         self._raft = state_selector.raft
         self._control = control
         self._override = override
+        self._switches = switches
+        self._miner_relay = miner_relay
+        self._stopped_since_start = False
         self._op_node = op_node
         self._execution = execution
         self._engine = engine
@@ -107,6 +116,7 @@ class ConductorRpc:
             "flashblocks_openBlock": self.open_block,
             "flashblocks_readiness": self.readiness,
             "flashblocks_story": self.story,
+            MERGE_METHOD: self._miner_relay.merge,
         }
 
     def _proxies(self) -> dict[str, Method]:
@@ -118,7 +128,7 @@ class ConductorRpc:
             "optimism_syncStatus": self._leader_only_proxy(op_node, "optimism_syncStatus"),
             "optimism_rollupConfig": self._leader_only_proxy(op_node, "optimism_rollupConfig"),
             "admin_sequencerActive": self._leader_only_proxy(op_node, "admin_sequencerActive"),
-            "miner_setMaxDASize": self._plain_proxy(execution, "miner_setMaxDASize"),
+            **self._miner_relay.proxies(),
         }
 
     # Leadership and the control loop
@@ -134,8 +144,9 @@ class ConductorRpc:
         return self._override.requested
 
     async def pause(self) -> None:
-        """Pause the control loop and wait for the operation in progress to finish."""
+        """Pause the control loop, also across restarts, and wait for the operation in progress to finish."""
         self._control.dispatch(ConductorPausedEvent())
+        await self._switches.update(paused=True)
         now = asyncio.get_running_loop().time
         deadline = now() + PAUSE_S_MAX
         while self._control.core.control.in_progress is not None:
@@ -144,19 +155,30 @@ class ConductorRpc:
             await asyncio.sleep(0.01)
 
     async def resume(self) -> None:
-        """Resume the control loop, starting from the op-node's current sequencer state."""
-        if self._control.core.control.stopped:
-            raise RpcError(SERVER_ERROR, "cannot resume a stopped conductor")
-        self._control.dispatch(ConductorResumedEvent(await self._op_node.active()))
+        """Resume the control loop, starting from the op-node's current sequencer state.
+
+        A stopped conductor can be resumed only after its process has restarted.
+        """
+        active = await self._op_node.active()
+        if self._stopped_since_start:
+            raise RpcError(SERVER_ERROR, "cannot resume a stopped conductor: restart its process first")
+        self._control.dispatch(ConductorResumedEvent(active))
+        await self._switches.update(paused=False, stopped=False)
+        with contextlib.suppress(RpcRejected, RpcNoResponse):  # upstream's op-node lacks the method and needs none
+            await self._op_node.client.call("flashblocks_clearOperatorStop")
 
     async def stop(self) -> None:
-        """Stop the control loop permanently, transferring leadership first. The node keeps voting and replicating."""
+        """Stop the control loop, also across restarts, and transfer leadership. The node keeps voting."""
+        self._stopped_since_start = True
         self._control.dispatch(ConductorStoppedEvent())
-        if self._state_selector.override_active:
-            await self._override.set(False)
-        if self._raft.is_leader:
-            await self._control.transfer(None)
-            await self._control.stop_sequencer()
+        try:
+            await self._switches.update(stopped=True)
+        finally:
+            if self._state_selector.override_active:
+                await self._override.set(False)
+            if self._raft.is_leader:
+                await self._control.transfer(None)
+                await self._control.stop_sequencer()
 
     async def paused(self) -> bool:
         """Return whether the control loop is paused."""
@@ -358,13 +380,6 @@ class ConductorRpc:
             if not self._is_leader():
                 raise RpcError(SERVER_ERROR, NON_LEADER_PROXY_ERROR)
             return response
-
-        return proxy
-
-    @staticmethod
-    def _plain_proxy(client: RpcClient, method: str) -> Callable[..., Awaitable[Any]]:
-        async def proxy(*params: Any) -> Any:
-            return await _forward(client, method, params)
 
         return proxy
 

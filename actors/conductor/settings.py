@@ -22,7 +22,9 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     ]
     group: Group = 0
     host: Host = "127.0.0.1"
-    data_dir: Annotated[str, Meta(description="Directory for the Raft journal, snapshots and traces")]
+    data_dir: Annotated[
+        str, Meta(description="Directory for the Raft journal, snapshots, operator switches and traces")
+    ]
     log_level: LogLevel = "info"
     genesis_path: Annotated[
         str, Meta(description="Path to the chain's genesis file or rollup.json; may be empty if --genesis-hash is set")

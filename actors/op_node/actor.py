@@ -13,6 +13,7 @@ from typing import Any
 from prometheus_client import CollectorRegistry
 
 from flashblocks.actors.component.chain_files import read_genesis_hash, read_jwt_secret, read_start_time
+from flashblocks.actors.component.switches import SwitchStore
 from flashblocks.actors.links.jsonrpc.engine_client import EngineClient
 from flashblocks.actors.links.jsonrpc.operator_methods import guard_operator_methods
 from flashblocks.actors.links.jsonrpc.server import Probes
@@ -22,13 +23,14 @@ from flashblocks.actors.op_node.driver import OpNodeDriver
 from flashblocks.actors.op_node.gossip import Gossip
 from flashblocks.actors.op_node.rpc import OpNodeRpc
 from flashblocks.actors.op_node.settings import Settings
+from flashblocks.actors.op_node.switches import OpNodeSwitches
 from flashblocks.actors.op_node.trace import OpNodeTrace
 from flashblocks.execution.block.genesis_files import check_genesis
 from flashblocks.op_node.core import OpNodeCore
-from flashblocks.op_node.events import HeadInvalidatedEvent
+from flashblocks.op_node.events import HeadInvalidatedEvent, MaxSafeLagSetEvent, RecoverModeSetEvent
 from flashblocks.op_node.l1 import SimulatedL1, read_origin
 from flashblocks.op_node.rollup import RollupConfig, read_rollup_json, rollup_config_from_genesis
-from flashblocks.tracing.logs import Logger
+from flashblocks.tracing.logs import Logger, set_level
 from flashblocks.wire.files import parse_uint, read_json
 from flashblocks.wire.hexadecimal import to_int
 
@@ -46,7 +48,10 @@ class OpNode:
         self.settings = settings
         self.log = log
         config, l1 = chain or load_chain(settings)
-        auto_start = not settings.sequencer_stopped and not settings.conductor_enabled
+        self.switches = SwitchStore(OpNodeSwitches, settings.data_dir, "op-node", log)
+        sequencer = self.switches.current.sequencer
+        stopped = settings.sequencer_stopped if sequencer is None else sequencer == "stopped"
+        auto_start = not stopped and not settings.conductor_enabled
         self.core = OpNodeCore(config, l1, settings.sealing_duration_ms / 1000, auto_start)
         self.core.driver.skips_missed_slots = settings.rewindable
         secret = read_jwt_secret(settings.jwt_secret_path)
@@ -69,7 +74,9 @@ class OpNode:
         )
         self._engine_lifeline = platform.lifeline(settings.engine_url, self._on_engine_connection)
         self._peer_lifelines = [platform.lifeline(url, lambda up: None) for url in settings.peer_op_node_urls]
-        self._rpc = OpNodeRpc(settings, self._driver, self._engine, self._deposits, platform.schedule_time, self.status)
+        self._rpc = OpNodeRpc(
+            settings, self._driver, self._engine, self._deposits, self.switches, platform.schedule_time, self.status
+        )
         self.server = platform.rpc_server(
             settings.host,
             settings.rpc_port,
@@ -81,7 +88,14 @@ class OpNode:
         )
 
     async def start(self) -> None:
-        """Load stored deposits and bind the RPC port."""
+        """Apply the stored switches, load stored deposits and bind the RPC port."""
+        switches = self.switches.current
+        if switches.recover_mode:
+            self._driver.dispatch(RecoverModeSetEvent(True))
+        if switches.max_safe_lag:
+            self._driver.dispatch(MaxSafeLagSetEvent(switches.max_safe_lag))
+        if switches.log_level is not None:
+            set_level(self.log, switches.log_level)
         self._deposits.load()
         await self.server.start()
         self.log.info("op-node listening", url=self.server.url, engine=self.settings.engine_url)
@@ -127,6 +141,7 @@ class OpNode:
             "phase": core.driver.phase.value if core.driver.active else None,
             "peers": sum(lifeline.up for lifeline in self._peer_lifelines),
             "waiting_payloads": len(core.queue),
+            "switches": self.switches.describe() | ({"leader_overridden": True} if core.leader_overridden else {}),
         }
 
     def check(self) -> None:

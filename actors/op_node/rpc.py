@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Callable
 from typing import Any
 
 from flashblocks.actors.component.log_levels import parse_log_level
+from flashblocks.actors.component.switches import CONDUCTOR_USER_AGENT, SwitchNotSaved, SwitchStore
+from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.links.jsonrpc.engine_client import EngineClient, EngineNoResponse, EngineRejected
 from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.actors.links.stories import story_lines
 from flashblocks.actors.op_node.deposits import DepositRegistry, deposit_from_json
 from flashblocks.actors.op_node.driver import OpNodeDriver
 from flashblocks.actors.op_node.settings import Settings
+from flashblocks.actors.op_node.switches import OpNodeSwitches
 from flashblocks.op_node.deposits import DepositRejected, UserDeposit, encode_user_deposit
 from flashblocks.op_node.events import (
     HeadInvalidatedEvent,
@@ -30,6 +34,8 @@ from flashblocks.wire.jsonrpc import INVALID_PARAMS, SERVER_ERROR, RpcError
 from flashblocks.wire.keccak import keccak256
 
 OUTPUT_VERSION = b"\0" * 32
+CONDUCTOR_USER_AGENTS = (CONDUCTOR_USER_AGENT, "Go-http-client")
+"""Prefixes of the User-Agent headers of our conductor and of upstream's op-conductor."""
 
 
 class OpNodeRpc:
@@ -41,6 +47,7 @@ class OpNodeRpc:
         driver: OpNodeDriver,
         engine: EngineClient,
         deposits: DepositRegistry,
+        switches: SwitchStore[OpNodeSwitches],
         beat_time: Callable[[], float],
         status: Callable[[], dict[str, Any]],
     ) -> None:
@@ -50,6 +57,7 @@ class OpNodeRpc:
         self._config = driver.core.config.to_json()
         self._engine = engine
         self._deposits = deposits
+        self._switches = switches
         self._beat_time = beat_time
         self._status = status
 
@@ -73,6 +81,7 @@ class OpNodeRpc:
             "optimism_version": self.version,
             "opp2p_self": self.p2p_self,
             "opp2p_peerStats": self.peer_stats,
+            "flashblocks_clearOperatorStop": self.clear_operator_stop,
             "flashblocks_goBack": self.rewind,
             "flashblocks_injectDeposit": self.inject_deposit,
             "flashblocks_placeDeposit": self.place_deposit,
@@ -89,12 +98,23 @@ class OpNodeRpc:
         response = await self._driver.start_sequencer(to_bytes(block_hash, 32, "hash"))
         if response.error:
             raise RpcError(SERVER_ERROR, response.error)
+        if self._settings.conductor_enabled:
+            await self.clear_operator_stop()
+        else:
+            await self._switches.update(sequencer="started" if self._settings.sequencer_stopped else None)
+
+    async def clear_operator_stop(self) -> None:
+        """Forget an operator's stop, because the conductor controls the sequencer again."""
+        with contextlib.suppress(SwitchNotSaved):  # harmless: with a conductor, the op-node always starts stopped
+            await self._switches.update(sequencer=None)
 
     async def stop_sequencer(self) -> str:
-        """Stop sequencing and return the hash of the last committed head."""
+        """Stop sequencing and return the hash of the last committed head. An operator's stop survives a restart."""
         response = await self._driver.stop_sequencer()
         if response.error:
             raise RpcError(SERVER_ERROR, response.error)
+        if not (self._settings.conductor_enabled and CALLER.get().user_agent.startswith(CONDUCTOR_USER_AGENTS)):
+            await self._switches.update(sequencer="stopped")
         return data(b"\0" * 32 if self._core.head is None else self._core.head.hash)
 
     async def sequencer_active(self) -> bool:
@@ -135,21 +155,26 @@ class OpNodeRpc:
         if not isinstance(on, bool):
             raise WireError("recover mode: expected true or false")
         self._driver.dispatch(RecoverModeSetEvent(on))
+        await self._switches.update(recover_mode=on)
 
     async def set_max_safe_lag(self, lag: Any) -> None:
         """Pause building while the head is `lag` blocks ahead of the safe head; 0 means no limit."""
-        self._driver.dispatch(MaxSafeLagSetEvent(to_int(lag, "lag")))
+        blocks = to_int(lag, "lag")
+        self._driver.dispatch(MaxSafeLagSetEvent(blocks))
+        await self._switches.update(max_safe_lag=blocks)
 
     async def reset(self) -> None:
         """Read the head from the engine again."""
         self._driver.dispatch(HeadInvalidatedEvent())
 
     async def set_log_level(self, level: str) -> None:
-        """Set the log level until the next restart. Accepts geth's level names."""
+        """Set the log level. Accepts geth's level names."""
         try:
-            set_level(self._driver.log, parse_log_level(str(level)))
+            name = parse_log_level(str(level))
         except ValueError as error:
             raise RpcError(SERVER_ERROR, str(error)) from None
+        set_level(self._driver.log, name)
+        await self._switches.update(log_level=None if name == parse_log_level(self._settings.log_level) else name)
 
     async def sync_status(self) -> dict[str, Any]:
         """Return the L1 and L2 heads in upstream op-node's format."""

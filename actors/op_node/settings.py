@@ -17,7 +17,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     group: Group = 0
     host: Host = "127.0.0.1"
     data_dir: Annotated[
-        str, Meta(description="Directory for injected deposits, logs and traces; empty stores nothing")
+        str,
+        Meta(description="Directory for injected deposits, operator switches, logs and traces; empty stores nothing"),
     ] = ""
     log_level: LogLevel = "info"
     jwt_secret_path: Annotated[

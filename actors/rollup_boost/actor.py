@@ -11,8 +11,10 @@ import asyncio
 import os
 from typing import Any
 
+import msgspec
 from prometheus_client import CollectorRegistry
 
+from flashblocks.actors.component.switches import SwitchStore
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.links.jsonrpc.operator_methods import guard_operator_methods
 from flashblocks.actors.links.jsonrpc.server import Probes
@@ -24,6 +26,7 @@ from flashblocks.actors.rollup_boost.clients import ClientCalls, UpstreamClient
 from flashblocks.actors.rollup_boost.engine import EngineProxy
 from flashblocks.actors.rollup_boost.metrics import METRICS_PREFIX, MissingFlashblocksMeter, create_metrics
 from flashblocks.actors.rollup_boost.settings import Settings, build_core_config, load_secrets
+from flashblocks.actors.rollup_boost.switches import MinerSettings, RollupBoostSwitches
 from flashblocks.rollup_boost.actions import (
     Action,
     ApplyFlashblockAction,
@@ -98,7 +101,11 @@ class RollupBoost:
         self._log = log
         self._beat_time = platform.schedule_time
         secrets = load_secrets(settings)
-        self.core = RollupBoostCore(build_core_config(settings))
+        self.switches = SwitchStore(RollupBoostSwitches, settings.data_dir, "rollup-boost", log)
+        config = build_core_config(settings)
+        self._configured_mode = config.mode
+        mode = self.switches.current.execution_mode or config.mode
+        self.core = RollupBoostCore(msgspec.structs.replace(config, mode=mode))
         self.metrics = create_metrics()
         self._tasks = Tasks()
         l2 = platform.rpc_client(settings.l2_url, jwt_secret=secrets.l2, timeout_s=settings.l2_timeout_ms / 1000)
@@ -109,6 +116,7 @@ class RollupBoost:
             EngineTarget.FALLBACK_EL: UpstreamClient(EngineTarget.FALLBACK_EL, l2),
             EngineTarget.BUILDER: UpstreamClient(EngineTarget.BUILDER, builder),
         }
+        self._miner = MinerSettings(self.switches, self.clients, log)
         registry = CollectorRegistry()
         registry.register(self.metrics)
         registry.register(version_info(METRICS_PREFIX))
@@ -116,6 +124,7 @@ class RollupBoost:
         self.engine = EngineProxy(
             self.clients[EngineTarget.FALLBACK_EL],
             self.clients[EngineTarget.BUILDER],
+            self._miner,
             self.dispatch,
             self._tasks.spawn,
             self.stages.record_call,
@@ -210,6 +219,8 @@ class RollupBoost:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._poll_heads())
             tasks.create_task(self._tasks.wait())
+            for target in EngineTarget:
+                tasks.create_task(self._miner.run(target))
 
     async def close(self) -> None:
         """Close all servers, connections and tasks."""
@@ -229,6 +240,7 @@ class RollupBoost:
     def status(self) -> dict[str, Any]:
         """Return the status shown by `flashblocks status`."""
         number, index = self.core.last_streamed
+        mode = self.switches.current.execution_mode
         return {
             "component": "rollup-boost",
             "name": self.settings.name,
@@ -242,6 +254,7 @@ class RollupBoost:
             "index": index,
             "execution_mode": self.core.mode.value,
             "builder_connected": self._builder_stream.connected,
+            "switches": ({} if mode is None else {"execution_mode": mode.value}) | self._miner.describe(),
         }
 
     # Event dispatch
@@ -321,6 +334,8 @@ class RollupBoost:
     def _on_client_connection(self, target: EngineTarget, up: bool) -> None:
         self._log.info("link", peer=target.value, up=up)
         self.dispatch(ClientConnectionEvent(target, up))
+        if up:
+            self._miner.on_connected(target)
 
     # The conductor and public subscribers
 
@@ -404,4 +419,5 @@ class RollupBoost:
         self._log.info("execution mode changed", mode=mode.value)
         self.metrics.gauge("execution_mode", mode.gauge_value)
         self.dispatch(ExecutionModeSetEvent(mode))
+        await self.switches.update(execution_mode=None if mode is self._configured_mode else mode)
         return {"execution_mode": mode.value}

@@ -11,9 +11,11 @@ from functools import partial
 from inspect import Parameter, signature
 from typing import Any
 
+from flashblocks.actors.component.switches import MINER_METHODS
 from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.rollup_boost.clients import NO_RESPONSE_ERROR_CODE, UpstreamClient
+from flashblocks.actors.rollup_boost.switches import MinerSettings
 from flashblocks.rollup_boost.actions import (
     FetchClientPayloadsAction,
     ForwardForkchoiceAction,
@@ -58,16 +60,7 @@ SPANS = {
     "get_payload_v4": names.GET_PAYLOAD,
     "get_payload_v5": names.GET_PAYLOAD,
 }
-MIRRORED_METHODS = frozenset(
-    (
-        "eth_sendRawTransaction",
-        "eth_sendRawTransactionConditional",
-        "miner_setExtra",
-        "miner_setGasPrice",
-        "miner_setGasLimit",
-        "miner_setMaxDASize",
-    )
-)
+MIRRORED_METHODS = frozenset(("eth_sendRawTransaction", "eth_sendRawTransactionConditional"))
 CALLER_ERROR_CODES = frozenset((INVALID_PARAMS, UNKNOWN_PAYLOAD, INVALID_PAYLOAD_ATTRIBUTES, UNSUPPORTED_FORK))
 SERVER_ERROR_CODES = frozenset((INTERNAL_ERROR, SERVER_ERROR))
 GET_PAYLOAD_S_MAX = 3.0
@@ -98,6 +91,7 @@ class EngineProxy:
     Args:
         l2: The fallback EL.
         builder: The builder.
+        miner: Stores `miner_*` calls and delivers them to the builder.
         dispatch: Passes an event to the core.
         spawn: Runs a coroutine in the background.
         on_served: Called with (traceparent, span, start, end, error, payload key) after each served call.
@@ -109,6 +103,7 @@ class EngineProxy:
         self,
         l2: UpstreamClient,
         builder: UpstreamClient,
+        miner: MinerSettings,
         dispatch: Dispatch,
         spawn: Spawn,
         on_served: OnServed,
@@ -118,6 +113,7 @@ class EngineProxy:
     ) -> None:
         self._l2 = l2
         self._builder = builder
+        self._miner = miner
         self._on_served = on_served
         self._has_executed = has_executed
         self._dispatch = dispatch
@@ -153,10 +149,11 @@ class EngineProxy:
             self._spawn(self._call_builder_or_none(method, params))
         started = time.perf_counter()
         labels = {"span_kind": "client", "target": "l2", "status": "error"}
-        if method in MIRRORED_METHODS:
+        if method in MIRRORED_METHODS or method in MINER_METHODS:
             labels["method"] = method  # other method names are caller-controlled, so they are not used as labels
         try:
-            response = await self._call_l2(method, params)
+            call = partial(self._call_l2, method, params)
+            response = await (self._miner.set(method, params, call) if method in MINER_METHODS else call())
             labels["status"] = "ok"
             return response
         except RpcError as error:

@@ -20,7 +20,9 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     name: Name = "sequencer-0"
     group: Group = 0
     host: Host = "127.0.0.1"
-    data_dir: Annotated[str, Meta(description="Directory for log and trace files; empty writes none")] = ""
+    data_dir: Annotated[
+        str, Meta(description="Directory for operator switches, logs and traces; empty stores nothing")
+    ] = ""
     log_level: LogLevel = "info"
     jwt_secret_path: Annotated[
         str,
@@ -75,7 +77,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
         str,
         Meta(
             description="How the builder is used at startup: enabled, dry_run (it builds, but its blocks are "
-            "discarded) or disabled"
+            "discarded) or disabled. A mode set with debug_setExecutionMode overrides it, also after a restart"
         ),
     ] = "enabled"
     block_selection_policy: Annotated[

@@ -1,0 +1,49 @@
+from typing import Any
+
+from flashblocks.cli.switches import describe_halt, describe_switches, describe_unused_builder
+
+PAUSED = {"switches": {"paused": True}}
+
+
+def snapshot(*conductors: dict[str, Any] | None, boost: dict[str, Any] | None = None) -> dict[str, Any]:
+    groups = [
+        {
+            "name": f"sequencer-{index}",
+            "actors": {
+                "conductor": {"rpc": f"http://c{index}", "status": status},
+                "rollup-boost": {"debug": f"http://b{index}", "status": boost if index == 0 else {}},
+            },
+        }
+        for index, status in enumerate(conductors)
+    ]
+    return {"groups": groups, "leader": {"group": "sequencer-0"}, "proxies": [], "rpc_nodes": [], "ingress": []}
+
+
+def test_each_switch_is_listed_once_with_its_components() -> None:
+    boost = {"switches": {"execution_mode": "disabled", "miner_setMaxDASize": ["0x1", "0x2"]}}
+    assert describe_switches(snapshot(PAUSED, None, PAUSED, boost=boost)) == [
+        "operator switches:",
+        "  paused: sequencer-0/conductor, sequencer-2/conductor",
+        "  execution_mode disabled: sequencer-0/rollup-boost",
+        '  miner_setMaxDASize ["0x1", "0x2"]: sequencer-0/rollup-boost',
+    ]
+    assert describe_switches(snapshot({"switches": {}}, {})) == []
+
+
+def test_a_chain_is_halted_only_if_no_sequencer_runs_and_no_conductor_would_start_one() -> None:
+    reason, remedy = describe_halt(snapshot(PAUSED, {"switches": {"stopped": True}}))
+    assert reason.startswith("the chain is halted")
+    assert "conductor_resume" in remedy and remedy.endswith(" http://c0 http://c1")
+    assert describe_halt(snapshot(PAUSED | {"active": True}, PAUSED)) == []
+    assert describe_halt(snapshot(PAUSED, {})) == []
+    assert describe_halt(snapshot(PAUSED, {}), or_leader=True)[1].endswith(" http://c0")
+    assert describe_halt(snapshot({}, PAUSED), or_leader=True) == []
+
+
+def test_only_the_sequencing_leaders_execution_mode_explains_a_silent_stream() -> None:
+    cluster = snapshot({}, {}, boost={"switches": {"execution_mode": "dry_run"}})
+    reason, remedy = describe_unused_builder(cluster | {"leader": {"group": "sequencer-0", "active": True}})
+    assert "sequencer-0, is dry_run" in reason
+    assert '"params":["enabled"]' in remedy and remedy.endswith(" http://b0")
+    for leader in (None, {"group": "sequencer-0", "active": False}, {"group": "sequencer-1", "active": True}):
+        assert describe_unused_builder(cluster | {"leader": leader}) == []
