@@ -52,10 +52,11 @@ async def _poll_sealed_blocks(url: str, audit: Audit) -> None:
         while True:
             try:
                 latest = parse_sealed_block(url, await client.call("eth_getBlockByNumber", "latest", False))
+                # Also while the head is unchanged, because the stream may deliver a block after it was sealed.
+                for number in audit.missing_blocks(latest.number - 1):
+                    older = await client.call("eth_getBlockByNumber", quantity(number), False)
+                    audit.on_sealed_block(time.time(), parse_sealed_block(url, older), fresh=False)
                 if (latest.block_hash, latest.number) != newest:
-                    for number in audit.missing_blocks(latest.number - 1):
-                        older = await client.call("eth_getBlockByNumber", quantity(number), False)
-                        audit.on_sealed_block(time.time(), parse_sealed_block(url, older), fresh=False)
                     newest = latest.block_hash, latest.number
                     audit.on_sealed_block(time.time(), latest)
                 pause_s = POLL_S
