@@ -15,6 +15,7 @@ import pytest_asyncio
 from hypothesis import HealthCheck, settings
 
 from flashblocks.actors.cluster.reaper import descendants
+from tests.idle_clock import IdleClock
 from tests.stalls import Stalls, injected
 
 # The default profile is deterministic, so that a failure is due to a change and not to chance.
@@ -126,6 +127,13 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
             item.add_marker(pytest.mark.xdist_group(item.path.parent.name))
         if isinstance(item, pytest.Function) and inspect.iscoroutinefunction(item.obj):
             item.fixturenames.insert(0, "no_task_is_left_behind")
+
+
+@pytest_asyncio.fixture
+async def idle_clock() -> AsyncIterator[IdleClock]:
+    """Run the test on an event loop whose clock advances only while the loop waits."""
+    with pytest.MonkeyPatch.context() as patch:
+        yield IdleClock(asyncio.get_running_loop(), patch)
 
 
 @pytest_asyncio.fixture

@@ -1,5 +1,6 @@
 """Port reservation for test servers that start later or restart, safe from other processes on the machine."""
 
+import atexit
 import socket
 from collections import deque
 from collections.abc import Iterable
@@ -31,3 +32,10 @@ def reserve_ports(ports: Iterable[int]) -> list[socket.socket]:
             holder.close()
         raise
     return holders
+
+
+(_closed,) = reserve_ports([0])
+atexit.register(_closed.close)
+CLOSED_PORT: int = _closed.getsockname()[1]
+"""A port that refuses connections: this process holds it and never listens."""
+CLOSED_ADDRESS = f"127.0.0.1:{CLOSED_PORT}"

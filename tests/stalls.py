@@ -1,8 +1,8 @@
 """Random stalls of the real event loop (`pytest --stalls SEED`), which expose tests that depend on the machine's speed.
 
 A stall is a blocking sleep before a callback, as if the process had been descheduled. The gaps between stalls are
-counted in callbacks and grow with the test, so that a short test gets a few stalls and a long one still ends: about
-four in the first hundred callbacks, and about five more for each factor of ten.
+counted in callbacks and grow with the test: a short test gets about four stalls in its first hundred callbacks, and a
+longer one gets one in every five hundred. After thirty stalls the gaps grow without limit, so that every test ends.
 """
 
 import asyncio
@@ -15,6 +15,8 @@ from time import sleep  # bound here because some tests replace time.sleep
 STALL_S_MAX = 0.5
 FIRST_GAP_CALLBACKS = 10  # the mean gap at the start of a test
 GAP_GROWTH = 0.5  # what each callback adds to the mean gap
+DENSE_GAP_CALLBACKS_MAX = 500  # the limit of the mean gap during the first DENSE_STALLS stalls
+DENSE_STALLS = 30
 
 
 class Stalls:
@@ -40,21 +42,19 @@ class Stalls:
         sleep(duration_s)
 
     def _draw_gap(self) -> float:
-        return self._random.expovariate(1 / (FIRST_GAP_CALLBACKS + GAP_GROWTH * self._callbacks))
-
-
-def _uses_real_clock(loop: asyncio.AbstractEventLoop) -> bool:
-    return getattr(loop.time, "__func__", None) is asyncio.BaseEventLoop.time
+        mean = FIRST_GAP_CALLBACKS + GAP_GROWTH * self._callbacks
+        if len(self.history) < DENSE_STALLS:
+            mean = min(mean, DENSE_GAP_CALLBACKS_MAX)
+        return self._random.expovariate(1 / mean)
 
 
 @contextlib.contextmanager
 def injected(stalls: Stalls) -> Iterator[None]:
-    """Stall every event loop of this process, in any thread, except those on a virtual clock."""
+    """Stall asyncio's event loops in every thread. The virtual clock has its own handles and is unaffected."""
     run = asyncio.Handle._run
 
     def run_after_stall(handle: asyncio.Handle) -> None:
-        if _uses_real_clock(handle._loop):
-            stalls.before_callback()
+        stalls.before_callback()
         run(handle)
 
     asyncio.Handle._run = run_after_stall

@@ -1,10 +1,12 @@
 """The stalls of `--stalls` are frequent in short tests, few in long ones, and reproducible."""
 
 import asyncio
+import time
 
 import pytest
 
 from tests import stalls
+from tests.virtual_clock import World
 
 
 @pytest.fixture
@@ -14,10 +16,10 @@ def sleeps(monkeypatch: pytest.MonkeyPatch) -> list[float]:
     return durations
 
 
-def run_callbacks(seed: str, count: int, loop_class: type = asyncio.SelectorEventLoop) -> list[str]:
+def run_callbacks(seed: str, count: int) -> list[str]:
     """Run `count` callbacks and return the stalls without their start times."""
     injector = stalls.Stalls(seed)
-    with asyncio.Runner(loop_factory=loop_class) as runner, stalls.injected(injector):
+    with asyncio.Runner() as runner, stalls.injected(injector):
         for _ in range(count):
             runner.get_loop().call_soon(int)
         runner.run(asyncio.sleep(0))
@@ -31,12 +33,23 @@ def test_seed_determines_stalls(sleeps: list[float]) -> None:
 
 def test_short_tests_stall_and_long_tests_end(sleeps: list[float]) -> None:
     assert all(run_callbacks(str(seed), 50) for seed in range(10))
-    assert 5 < len(run_callbacks("1", 20_000)) < 30
+    assert stalls.DENSE_STALLS <= len(run_callbacks("1", 50_000)) < 2 * stalls.DENSE_STALLS
 
 
-def test_loop_with_its_own_clock_is_not_stalled(sleeps: list[float]) -> None:
-    class FrozenLoop(asyncio.SelectorEventLoop):
-        def time(self) -> float:
-            return 0.0
+def test_virtual_clock_is_not_stalled(sleeps: list[float]) -> None:
+    async def tick() -> None:
+        for _ in range(500):
+            await asyncio.sleep(0.001)
 
-    assert run_callbacks("1", 500, FrozenLoop) == []
+    with stalls.injected(injector := stalls.Stalls("1")):
+        World().run(tick())
+    assert injector.history == []
+
+
+@pytest.mark.usefixtures("idle_clock")
+async def test_stall_takes_no_time_on_the_idle_clock() -> None:
+    loop = asyncio.get_running_loop()
+    started = loop.time()
+    loop.call_soon(time.sleep, 0.05)
+    await asyncio.sleep(0.01)
+    assert loop.time() - started == pytest.approx(0.01, abs=1e-6)

@@ -10,10 +10,11 @@ POLL_S = 0.01
 
 
 async def until(condition: Callable[[], Any], what: str = "condition", *, wait_s_max: float = WAIT_S_MAX) -> Any:
-    """Poll `condition` and return its first truthy value; fail with `what` after `wait_s_max` seconds."""
-    deadline = time.monotonic() + wait_s_max
+    """Poll `condition` and return its first truthy value; fail with `what` after `wait_s_max` seconds of loop time."""
+    loop = asyncio.get_running_loop()
+    deadline = loop.time() + wait_s_max
     while not (value := condition()):
-        assert time.monotonic() < deadline, f"not true after {wait_s_max:.0f} s: {what}"
+        assert loop.time() < deadline, f"not true after {wait_s_max:.0f} s: {what}"
         await asyncio.sleep(POLL_S)
     return value
 
