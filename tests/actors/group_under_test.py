@@ -1,13 +1,16 @@
-"""In-process cluster of one to five groups: real op-nodes, conductors and Raft nodes, with scripted rollup-boosts."""
+"""In-process cluster of one to five groups: real op-nodes and conductors, with scripted rollup-boosts.
+
+By default it uses real sockets and real Raft nodes. A stall can then fail a health check and move leadership, so tests
+assert only eventual outcomes or pass the idle clock's `platform=`. With `world=`, the cluster runs on the virtual clock
+and the simulator's Raft model, and needs at least three groups.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import json
-import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -16,14 +19,19 @@ import structlog
 from flashblocks.actors.conductor.actor import Conductor
 from flashblocks.actors.conductor.actor import Settings as ConductorSettings
 from flashblocks.actors.links.jsonrpc.client import RpcClient
-from flashblocks.actors.links.websocket.frame_client import FrameClient
+from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.actors.op_node.actor import OpNode
 from flashblocks.actors.op_node.actor import Settings as OpNodeSettings
+from flashblocks.chaos.simulation.consensus import GENESIS_HASH, RaftVariant, SimulatedJournal, SimulatedRaftNode
+from flashblocks.chaos.simulation.kernel import Process
+from flashblocks.chaos.simulation.platform import create_platform
+from flashblocks.chaos.simulation.raft_disk import RaftDisk
+from flashblocks.replicated_state.commands import Command
+from flashblocks.replicated_state.state import ReplicatedState
 from flashblocks.wire.frames import FlashblockFrame, Frame
 from tests.actors.rollup_boost.scripted_boost import ScriptedBoost
 from tests.ports import free_ports
-
-GENESIS_HASH = b"\xaa" * 32
+from tests.virtual_clock import LOCALHOST, World
 
 
 class RunningComponent:
@@ -60,9 +68,22 @@ class Group:
         self.name = f"sequencer-{index}"
         self.cluster = cluster
         self.log = structlog.get_logger().bind(group=index)
-        self.boost = ScriptedBoost(GENESIS_HASH, cluster.genesis_time, cluster.flashblock_time_ms / 1000, self.log)
+        self.boost = ScriptedBoost(
+            GENESIS_HASH, cluster.genesis_time, cluster.flashblock_time_ms / 1000, self.log, cluster.platform
+        )
         self.op_node: RunningComponent | None = None
         self.conductor: RunningComponent | None = None
+
+    def host(self, component: str) -> str:
+        return LOCALHOST
+
+    @property
+    def conductor_url(self) -> str:
+        return f"http://{self.host('conductor')}:{self.cluster.rpc_ports[self.index]}"
+
+    @property
+    def op_node_url(self) -> str:
+        return f"http://{self.host('op-node')}:{self.cluster.op_node_ports[self.index]}"
 
     @property
     def settings(self) -> ConductorSettings:
@@ -78,8 +99,8 @@ class Group:
             raft_port=c.raft_ports[i],
             raft_peers={f"sequencer-{n}": f"127.0.0.1:{port}" for n, port in enumerate(c.raft_ports)},
             raft_password_path=str(c.directory / "password"),
-            peer_urls={f"sequencer-{n}": f"http://127.0.0.1:{port}" for n, port in enumerate(c.rpc_ports)},
-            op_node_url=f"http://127.0.0.1:{c.op_node_ports[i]}",
+            peer_urls={group.name: group.conductor_url for group in c.groups},
+            op_node_url=self.op_node_url,
             rollup_boost_url=self.boost.url,
             rollup_boost_ws_url=self.boost.ws_url,
             execution_url=self.boost.url,
@@ -99,17 +120,17 @@ class Group:
             genesis_hash="0x" + GENESIS_HASH.hex(),
             rpc_port=c.op_node_ports[i],
             engine_url=self.boost.url,
-            conductor_url=f"http://127.0.0.1:{c.rpc_ports[i]}",
-            peer_op_node_urls=[f"http://127.0.0.1:{port}" for n, port in enumerate(c.op_node_ports) if n != i],
+            conductor_url=self.conductor_url,
+            peer_op_node_urls=[group.op_node_url for group in c.groups if group is not self],
             block_time_s=c.block_time_s,
         )
 
     async def start_op_node(self) -> None:
-        self.op_node = RunningComponent(OpNode(self.op_node_settings, self.log))
+        self.op_node = RunningComponent(OpNode(self.op_node_settings, self.log, self.cluster.platform))
         await self.op_node.start()
 
     async def start_conductor(self) -> None:
-        self.conductor = RunningComponent(Conductor(self.settings, self.log))
+        self.conductor = RunningComponent(Conductor(self.settings, self.log, self.cluster.platform))
         await self.conductor.start()
 
     async def start(self) -> None:
@@ -153,20 +174,84 @@ class Group:
         return -1 if self.op_node.component.core.head is None else self.op_node.component.core.head.number
 
     def rpc(self) -> RpcClient:
-        return RpcClient(f"http://127.0.0.1:{self.cluster.rpc_ports[self.index]}")
+        return self.cluster.platform.rpc_client(self.conductor_url)
 
     def op_node_rpc(self) -> RpcClient:
-        return RpcClient(f"http://127.0.0.1:{self.cluster.op_node_ports[self.index]}")
+        return self.cluster.platform.rpc_client(self.op_node_url)
+
+
+class RaftModel(SimulatedRaftNode):
+    """The simulator's Raft node, plus the method that `conductor_overrideLeader` needs."""
+
+    async def state_and_unapplied_commands(self) -> tuple[ReplicatedState, list[Command]]:
+        unapplied = self.disk.log[self.applied + 1 - self.disk.first :]
+        return self.replicated_state, [command for _, command in unapplied if command is not None]
+
+
+class VirtualGroup(Group):
+    """A group whose conductor and op-node are simulated processes."""
+
+    def __init__(self, index: int, cluster: Cluster, world: World) -> None:
+        super().__init__(index, cluster)
+        self._world = world
+        self._conductor_slot = world.network.add(self.host("conductor"), LOCALHOST, self._new_conductor, RaftDisk())
+        self._op_node_slot = world.network.add(self.host("op-node"), LOCALHOST, self._new_op_node)
+
+    def host(self, component: str) -> str:
+        return f"{self.name}/{component}"
+
+    def _platform_of(self, process: Process) -> Platform:
+        return create_platform(self._world.network, process, [self._world.time() - self._world.clock.now])
+
+    def _new_conductor(self, process: Process, disk: RaftDisk) -> Conductor:
+        names = [group.name for group in self.cluster.groups]
+        raft = RaftModel(self._world.network, process, self.name, names, disk, RaftVariant())
+        return Conductor(self.settings, self.log, self._platform_of(process), SimulatedJournal(raft))
+
+    def _new_op_node(self, process: Process, _: None) -> OpNode:
+        return OpNode(self.op_node_settings, self.log, self._platform_of(process))
+
+    async def start_op_node(self) -> None:
+        self.op_node = self._op_node_slot
+        self.op_node.start()
+        await asyncio.sleep(0)  # let it bind its port
+
+    async def start_conductor(self) -> None:
+        self.conductor = self._conductor_slot
+        self.conductor.start()
+        await asyncio.sleep(0)  # let it bind its ports
+
+    async def kill_conductor(self) -> None:
+        self._conductor_slot.kill()
+        self.conductor = None
+
+    async def kill_op_node(self) -> None:
+        self._op_node_slot.kill()
+        self.op_node = None
+
+    async def stop(self) -> None:
+        await self.kill_conductor()
+        await self.kill_op_node()
+        await self.boost.close()
 
 
 class Cluster:
     """The groups and their addresses."""
 
-    def __init__(self, directory: Path, groups: int, block_time_s: int = 1, flashblock_time_ms: int = 100) -> None:
+    def __init__(
+        self,
+        directory: Path,
+        groups: int,
+        block_time_s: int = 1,
+        flashblock_time_ms: int = 100,
+        platform: Platform = REAL_PLATFORM,
+        world: World | None = None,
+    ) -> None:
+        self.platform = platform if world is None else world.platform
         self.directory = directory
         self.block_time_s = block_time_s
         self.flashblock_time_ms = flashblock_time_ms
-        self.genesis_time = int(time.time())
+        self.genesis_time = int(self.platform.schedule_time())
         alloc = {"0x" + "11" * 20: {"balance": "0x1"}}
         genesis = {
             "config": {"chainId": 901},
@@ -178,15 +263,17 @@ class Cluster:
         (directory / "password").write_text("p" * 40)
         ports = free_ports(4 * groups)
         self.rpc_ports, self.ws_ports, self.raft_ports, self.op_node_ports = (ports[n::4] for n in range(4))
-        self.groups = [Group(index, self) for index in range(groups)]
+        self.groups = [
+            Group(index, self) if world is None else VirtualGroup(index, self, world) for index in range(groups)
+        ]
 
     @property
     def leader(self) -> Group | None:
         leaders = [group for group in self.groups if group.is_leader and group.is_sequencing]
         return leaders[0] if leaders else None
 
-    def url(self, group: int, path: str = "") -> str:
-        return f"ws://127.0.0.1:{self.ws_ports[group]}/ws{path}"
+    def url(self, group: int) -> str:
+        return f"ws://{self.groups[group].host('conductor')}:{self.ws_ports[group]}/ws"
 
 
 @asynccontextmanager
@@ -205,11 +292,12 @@ class StreamObserver:
     def __init__(self, cluster: Cluster) -> None:
         self.seen: dict[tuple[int, int], bytes] = {}
         self.order: list[tuple[int, int]] = []
-        self.times: list[float] = []
         self.violations: list[str] = []
         self.epoch = 0
         self.clients = [
-            FrameClient(cluster.url(index), self._on_frame, start=lambda: self.order[-1] if self.order else None)
+            cluster.platform.frame_client(
+                cluster.url(index), self._on_frame, start=lambda: self.order[-1] if self.order else None
+            )
             for index in range(len(cluster.groups))
         ]
 
@@ -237,7 +325,6 @@ class StreamObserver:
             self.violations.append(f"{frame.key} after {last}")
         self.seen[frame.key] = frame.digest
         self.order.append(frame.key)
-        self.times.append(time.monotonic())
 
     def lost(self, cluster: Cluster) -> list[tuple[int, int]]:
         """Return the flashblocks that were received but are missing from every conductor's replicated state."""
@@ -249,8 +336,3 @@ class StreamObserver:
             blocks = [*view.sealed_blocks, *([view.open_block] if view.open_block is not None else [])]
             sealed |= {(block.number, entry.index): entry.digest for block in blocks for entry in block.entries}
         return [key for key, digest in self.seen.items() if sealed.get(key) != digest]
-
-    def longest_gap_s(self, since: float) -> float:
-        """Return the longest interval between two flashblocks after `since`, in seconds."""
-        times = [since, *(at for at in self.times if at > since)]
-        return max(later - earlier for earlier, later in pairwise(times))

@@ -1,11 +1,13 @@
 """Every metric of op-rbuilder, rollup-boost and op-conductor is exported under its upstream name from startup."""
 
+import asyncio
 from pathlib import Path
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient
 from tests.actors.group_under_test import Group, cluster
 from tests.actors.rollup_boost.boost_harness import BoostHarness, running_harness
-from tests.waiting import until
+from tests.idle_clock import IdleClock
+from tests.waiting import POLL_S, until
 
 BUILDER_COUNTERS_AND_GAUGES = """
     block_built_success block_synced_success messages_sent_count invalid_built_blocks_count invalid_synced_blocks_count
@@ -65,8 +67,8 @@ async def metrics(harness: BoostHarness, of: str) -> str:
         await rpc.close()
 
 
-async def test_upstream_metrics_exist_before_and_after_the_first_block(tmp_path: Path) -> None:
-    async with running_harness(tmp_path) as harness:
+async def test_upstream_metrics_exist_before_and_after_the_first_block(idle_clock: IdleClock, tmp_path: Path) -> None:
+    async with running_harness(tmp_path, platform=idle_clock.platform) as harness:
         for nonce in range(2):
             builder, boost = await metrics(harness, "builder"), await metrics(harness, "boost")
             assert missing(builder, "op_rbuilder_", BUILDER_COUNTERS_AND_GAUGES, BUILDER_SUMMARIES) == []
@@ -91,8 +93,8 @@ MINIMUM_VALUES = {
 }
 
 
-async def test_builder_metrics_count_activity(tmp_path: Path) -> None:
-    async with running_harness(tmp_path) as harness:
+async def test_builder_metrics_count_activity(idle_clock: IdleClock, tmp_path: Path) -> None:
+    async with running_harness(tmp_path, platform=idle_clock.platform) as harness:
         await harness.send(0, 0)
         await harness.produce_block(flashblocks=2)
         lines = [line.split(" ") for line in (await metrics(harness, "builder")).splitlines()]
@@ -119,13 +121,13 @@ async def conductor_metrics(group: Group) -> str:
         await rpc.close()
 
 
-async def test_conductor_metrics_match_op_conductor(tmp_path: Path) -> None:
-    async with cluster(tmp_path) as instance:
+async def test_conductor_metrics_match_op_conductor(idle_clock: IdleClock, tmp_path: Path) -> None:
+    async with cluster(tmp_path, platform=idle_clock.platform) as instance:
         group = instance.groups[0]
         await until(lambda: group.is_sequencing and group.head >= 1, "a block")
         healthy = 'op_conductor_healthchecks_count{error="",success="true"}'
-        while f"{healthy} 0" in (text := await conductor_metrics(group)):
-            pass  # the next health check runs within a second
+        while f"{healthy} 0" in (text := await conductor_metrics(group)):  # noqa: ASYNC110
+            await asyncio.sleep(POLL_S)
         lines = text.splitlines()
         missing_names = [name for name in CONDUCTOR.split() if not any(_matches_metric(line, name) for line in lines)]
         assert missing_names == []

@@ -14,12 +14,14 @@ from flashblocks.chaos.load import LoadError, LoadGenerator, LoadOptions, quanti
 from flashblocks.wire.hexadecimal import data, to_bytes, to_int
 from flashblocks.wire.jsonrpc import RpcError
 from flashblocks.wire.keccak import keccak256
+from tests.idle_clock import IdleClock
+from tests.ports import CLOSED_ADDRESS
 
 ENDPOINTS: dict[str, Any] = {
     "chain_id": 901,
     "accounts": [],
     "stream": [],
-    "rpc": {"http": "http://127.0.0.1:1", "ws": "ws://127.0.0.1:1"},
+    "rpc": {"http": f"http://{CLOSED_ADDRESS}", "ws": f"ws://{CLOSED_ADDRESS}"},
 }
 
 
@@ -108,16 +110,15 @@ async def serving(node: FakeNode) -> AsyncIterator[dict[str, Any]]:
 
 
 @pytest.fixture
-def short_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
+def short_timeouts(idle_clock: IdleClock, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(load, "SEND_S_MAX", 0.5)
     monkeypatch.setattr(load, "RETRY_S", 0.01)
     monkeypatch.setattr(load, "SEALED_POLL_S", 0.01)
 
 
 @pytest.mark.usefixtures("short_timeouts")
-async def test_unanswered_transaction_is_resent_until_answered(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_unanswered_transaction_is_resent_until_answered() -> None:
     """A single missing nonce would prevent all later transactions of the account from being sealed."""
-    monkeypatch.setattr(load, "SEND_S_MAX", 2.0)  # long enough for real responses on a busy machine
     node = FakeNode(silent=40)
     async with serving(node) as endpoints:
         report = await LoadGenerator(endpoints, LoadOptions(tps=50, duration_s=0.4)).run()

@@ -13,6 +13,7 @@ from flashblocks.chaos import operator_faults
 from flashblocks.chaos.operator_faults import PauseConductors, TransferToPaused
 from flashblocks.chaos.target import DrillError, DrillTarget
 from tests.actors.group_under_test import Cluster, Group, cluster
+from tests.idle_clock import IdleClock
 from tests.waiting import until
 
 
@@ -42,8 +43,10 @@ async def test_abandon_resumes_paused_conductor(tmp_path: Path, target: DrillTar
         await asyncio.to_thread(fault.abandon)
 
 
-async def test_paused_conductor_passes_on_transferred_leadership(tmp_path: Path, target: DrillTarget) -> None:
-    async with closing(target), cluster(tmp_path, 3) as running:
+async def test_paused_conductor_passes_on_transferred_leadership(
+    idle_clock: IdleClock, tmp_path: Path, target: DrillTarget
+) -> None:
+    async with closing(target), cluster(tmp_path, 3, platform=idle_clock.platform) as running:
         leader = await until(lambda: running.leader, "a leader")
         successor = next(group for group in running.groups if group is not leader)
         epoch = leader.conductor.component.raft.replicated_state.epoch
@@ -59,8 +62,8 @@ async def test_paused_conductor_passes_on_transferred_leadership(tmp_path: Path,
         await asyncio.to_thread(fault.abandon)
 
 
-async def test_rejected_operator_call_raises(tmp_path: Path, target: DrillTarget) -> None:
-    async with closing(target), cluster(tmp_path, 3) as running:
+async def test_rejected_operator_call_raises(idle_clock: IdleClock, tmp_path: Path, target: DrillTarget) -> None:
+    async with closing(target), cluster(tmp_path, 3, platform=idle_clock.platform) as running:
         leader = await until(lambda: running.leader, "a leader")
         follower = next(group for group in running.groups if group is not leader)
         fault = TransferToPaused(target, endpoints_entry(running, follower), endpoints_entry(running, leader))

@@ -8,6 +8,7 @@ from aiohttp import web
 
 from flashblocks.chaos.history import ConnectionChanged, PendingRead, PreconfirmationInvalidated
 from flashblocks.chaos.rpc_observer import RpcObserver
+from tests.ports import CLOSED_ADDRESS
 
 WAIT_S_MAX = 20.0
 
@@ -97,6 +98,7 @@ async def test_skips_rejected_reads_and_records_invalidations(node):
 
 async def test_retries_unreachable_node(node):
     events = await observe_until(
-        ("http://127.0.0.1:1", "ws://127.0.0.1:1/"), lambda events: len(events_of_type(ConnectionChanged, events)) >= 2
+        (f"http://{CLOSED_ADDRESS}", f"ws://{CLOSED_ADDRESS}/"),
+        lambda events: len(events_of_type(ConnectionChanged, events)) >= 2,
     )
     assert not any(link.up for link in events_of_type(ConnectionChanged, events))

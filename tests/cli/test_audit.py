@@ -4,6 +4,7 @@ import asyncio
 import signal
 import sys
 from asyncio.subprocess import PIPE
+from contextlib import AsyncExitStack
 from pathlib import Path
 
 import orjson
@@ -17,10 +18,17 @@ from flashblocks.chaos.audit.auditor import UNREADABLE
 from flashblocks.chaos.checker import DUPLICATE, GAP, LOST_FLASHBLOCK, LOST_TRANSACTION
 from flashblocks.wire.dialects import Dialect
 from tests.actors.op_node.single_sequencer import LOG, SingleSequencer
-from tests.waiting import until
+from tests.ports import CLOSED_ADDRESS
+from tests.waiting import WAIT_S_MAX, until
 
 MISSING = (3, 1)
 TWICE = (3, 2)
+
+
+async def stop(process: asyncio.subprocess.Process) -> None:
+    if process.returncode is None:
+        process.kill()
+        await process.communicate()
 
 
 @pytest.mark.parametrize("dialect", ["flashblocks", "subblocks"])
@@ -43,12 +51,15 @@ async def test_violations_are_printed_and_written_to_report(tmp_path: Path, dial
                     await connection.send("noise")
 
     report = tmp_path / "audit.html"
-    async with serve(relay, "127.0.0.1", 0) as line:
+    async with serve(relay, "127.0.0.1", 0) as line, AsyncExitStack() as cleanup:
+        cleanup.push_async_callback(sequencer.close)
+        cleanup.push_async_callback(proxy.close)  # stops the relay, for which the server waits when it closes
         url = f"ws://127.0.0.1:{line.sockets[0].getsockname()[1]}/ws"
         arguments = ["audit", "--stream", url, "--rpc", sequencer.rpc_url, "--json", "--report", str(report)]
         auditing = await asyncio.create_subprocess_exec(
             sys.executable, "-m", "flashblocks.cli.main", *arguments, stdout=PIPE, stderr=PIPE
         )
+        cleanup.push_async_callback(stop, auditing)
         assert auditing.stdout is not None
         await until(lambda: proxy.status()["subscribers"], "the audit has subscribed")
         sequencer.start_block()
@@ -65,13 +76,11 @@ async def test_violations_are_printed_and_written_to_report(tmp_path: Path, dial
         await sequencer.seal()
         sequencer.start_block()
         records = []
-        async with asyncio.timeout(20):
+        async with asyncio.timeout(WAIT_S_MAX):
             while not records or records[-1]["kind"] != "block" or records[-1]["number"] != 3:
                 records.append(orjson.loads(await auditing.stdout.readline()))
         auditing.send_signal(signal.SIGINT)
         rest, stderr = await auditing.communicate()
-        await proxy.close()  # also stops the relay
-    await sequencer.close()
     assert (auditing.returncode, stderr) == (1, b"")
     rules = {each["rule"] for each in records if each["kind"] == "finding"}
     assert rules == {LOST_TRANSACTION, LOST_FLASHBLOCK, GAP, DUPLICATE, UNREADABLE}
@@ -82,7 +91,15 @@ async def test_violations_are_printed_and_written_to_report(tmp_path: Path, dial
 
 
 async def test_exits_with_2_when_no_flashblock_is_received() -> None:
-    arguments = ["audit", "--stream", "ws://127.0.0.1:1/ws", "--rpc", "http://127.0.0.1:1", "--duration", "0.3"]
+    arguments = [
+        "audit",
+        "--stream",
+        f"ws://{CLOSED_ADDRESS}/ws",
+        "--rpc",
+        f"http://{CLOSED_ADDRESS}",
+        "--duration",
+        "0.3",
+    ]
     auditing = await asyncio.create_subprocess_exec(
         sys.executable, "-m", "flashblocks.cli.main", *arguments, stdout=PIPE, stderr=PIPE
     )

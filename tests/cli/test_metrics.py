@@ -11,15 +11,14 @@ from prometheus_client.openmetrics.parser import text_string_to_metric_families
 from flashblocks.actors.links.jsonrpc.server import RpcServer
 from flashblocks.cli.metrics import collect, discovery_targets, scrape_addresses
 from flashblocks.tracing.exposition import sample_names
-
-DEAD_ADDRESS = "127.0.0.1:9"
+from tests.ports import CLOSED_ADDRESS, CLOSED_PORT
 
 
 def endpoints(port: int) -> dict[str, Any]:
     return {
         "name": "c",
         "groups": [{"name": "sequencer-0", "actors": {"conductor": {"rpc": f"http://127.0.0.1:{port}", "pid": 1}}}],
-        "proxies": [{"name": "proxy-0", "ws": f"ws://{DEAD_ADDRESS}/ws"}],
+        "proxies": [{"name": "proxy-0", "ws": f"ws://{CLOSED_ADDRESS}/ws"}],
         "rpc_nodes": [],
         "ingress": [{"name": "ingress-0", "http": f"http://127.0.0.1:{port}"}],
     }
@@ -27,7 +26,7 @@ def endpoints(port: int) -> dict[str, Any]:
 
 def test_every_component_is_a_target_with_its_name() -> None:
     found = discovery_targets(endpoints(7))
-    assert [target["targets"] for target in found] == [["127.0.0.1:7"], [DEAD_ADDRESS], ["127.0.0.1:7"]]
+    assert [target["targets"] for target in found] == [["127.0.0.1:7"], [CLOSED_ADDRESS], ["127.0.0.1:7"]]
     assert found[0]["labels"] == {"component": "conductor", "name": "sequencer-0", "cluster": "c"}
     assert json.dumps(found)
 
@@ -50,6 +49,6 @@ async def test_merges_metrics_and_flags_unreachable_components() -> None:
 
 
 def test_reports_scrape_status_when_all_components_are_down() -> None:
-    text = asyncio.run(collect(endpoints(9)))
-    assert text.count("flashblocks_scrape_up{") == len(list(scrape_addresses(endpoints(9)))) == 3
+    text = asyncio.run(collect(endpoints(CLOSED_PORT)))
+    assert text.count("flashblocks_scrape_up{") == len(list(scrape_addresses(endpoints(CLOSED_PORT)))) == 3
     assert "} 1" not in text

@@ -37,6 +37,7 @@ from flashblocks.cli.snapshot import iter_components
 from flashblocks.cli.up import format_hosts
 from flashblocks.cli.view import StreamView
 from tests.actors.hosts.test_spec import cluster_spec
+from tests.ports import CLOSED_ADDRESS
 
 SPEC = cluster_spec()
 ENDPOINTS = describe_hosts(SPEC, SPEC.plan(), pids={}, restarts={}, chain={}, alive=set())
@@ -130,7 +131,7 @@ async def test_fetch_first_returns_response_of_any_edge_host() -> None:
     await site.start()
     port = runner.addresses[0][1]
     try:
-        urls = ["http://127.0.0.1:1/endpoints.json", f"http://127.0.0.1:{port}/endpoints.json"]
+        urls = [f"http://{CLOSED_ADDRESS}/endpoints.json", f"http://127.0.0.1:{port}/endpoints.json"]
         assert await fetch_first(urls, 10.0) == b'{"name":"x"}'
         assert await fetch_first([f"http://127.0.0.1:{port}/other"], 10.0) is None
         assert await fetch_first(urls[:1], 10.0) is None

@@ -22,6 +22,7 @@ from flashblocks.tracing.reader import read_files, select_trace, spans_from_jaeg
 from flashblocks.tracing.stages import StageRecorder
 from flashblocks.tracing.tracer import create_tracer
 from flashblocks.tracing.transaction_spans import SendTrace
+from tests.ports import CLOSED_ADDRESS
 
 PAYLOAD = b"\3" * 8
 TX = b"\x11" * 32
@@ -117,7 +118,7 @@ def test_missing_trace_is_a_one_line_error(data_dir, capsys, what, status, text)
 
 
 def test_reports_unreachable_jaeger(capsys):
-    assert main(["trace", "22", "--jaeger", "http://127.0.0.1:9"]) == 1
+    assert main(["trace", "22", "--jaeger", f"http://{CLOSED_ADDRESS}"]) == 1
     assert "did not respond" in capsys.readouterr().err
 
 

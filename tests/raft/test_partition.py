@@ -17,6 +17,7 @@ from tests.raft.member import next_append
 
 pytestmark = pytest.mark.timeout(240)
 CHUNK_BYTES = 64 * 1024
+INDEX_MAX = 200
 
 
 @dataclass
@@ -80,6 +81,7 @@ class Client:
     def __init__(self, node: RaftNode, acknowledged: list) -> None:
         self.node = node
         self.acknowledged = acknowledged
+        self.index_max = INDEX_MAX - 20  # leaves room in the block, however long the members take to catch up
 
     async def run(self) -> None:
         while True:
@@ -88,7 +90,7 @@ class Client:
                 if self.node.replicated_state.owner != self.node.node_id or self.node.replicated_state.epoch != epoch:
                     await self.node.propose(Claim(epoch, self.node.node_id), 1.0)
                 command = next_append(self.node.replicated_state, epoch, self.node.node_id, 1000)
-                if command.index < 200 and await self.node.propose(command, 1.0) == Accepted():
+                if command.index < self.index_max and await self.node.propose(command, 1.0) == Accepted():
                     self.acknowledged.append((self.node.node_id, time.monotonic(), command))
             await asyncio.sleep(0.02)
 
@@ -104,7 +106,7 @@ def directions_to_cut(kind: str, leader: str, names: list[str]) -> set[tuple[str
 
 
 @pytest.mark.parametrize("kind", ["isolated", "deaf", "mute", "two of five"])
-async def test_majority_continues_and_minority_acknowledges_nothing(make_group, until, capsys, kind):
+async def test_majority_continues_and_minority_acknowledges_nothing(make_group, until, kind):
     group = make_group(
         5, raft_min_timeout_s=0.3, raft_max_timeout_s=0.4, leader_fallback_timeout_s=0.3, connection_timeout_s=0.5
     )
@@ -121,30 +123,31 @@ async def test_majority_continues_and_minority_acknowledges_nothing(make_group, 
     acknowledged: list[tuple[str, float, Append]] = []
     await group.start()
     leader = (await group.leader()).node_id
-    clients = [asyncio.create_task(Client(node, acknowledged).run()) for node in group.nodes.values()]
+    clients = [Client(node, acknowledged) for node in group.nodes.values()]
+    running = [asyncio.create_task(client.run()) for client in clients]
     try:
         await until(lambda: len(acknowledged) > 5)
         leader = acknowledged[-1][0]
         network.cut |= directions_to_cut(kind, leader, names)
         cut_at = time.monotonic()
         await until(lambda: acknowledged[-1][0] != leader)
-        gap_s = acknowledged[-1][1] - cut_at
         successor = acknowledged[-1][0]
         taken_over_at = next(at for name, at, _ in acknowledged if name == successor and at > cut_at)
         await asyncio.sleep(0.7)
+        healed_at = time.monotonic()
         network.heal()
         await until(lambda: all(node.caught_up for node in group.nodes.values()))
         count = len(acknowledged)
+        for client in clients:
+            client.index_max = INDEX_MAX
         await until(lambda: len(acknowledged) > count + 5)
     finally:
-        for client in clients:
-            client.cancel()
-        await asyncio.gather(*clients, return_exceptions=True)
+        for task in running:
+            task.cancel()
+        await asyncio.gather(*running, return_exceptions=True)
         network.heal()
     await until(lambda: len({node.replicated_state for node in group.nodes.values()}) == 1)
-    stale = [
-        name for name, at, _ in acknowledged if name == leader and at > taken_over_at and at < cut_at + gap_s + 0.7
-    ]
+    stale = [name for name, at, _ in acknowledged if name == leader and taken_over_at < at < healed_at]
     assert stale == []
     keys = [(command.number, command.index) for _, _, command in acknowledged]
     assert len(keys) == len(set(keys)), "nothing was acknowledged twice"
@@ -154,5 +157,3 @@ async def test_majority_continues_and_minority_acknowledges_nothing(make_group, 
     assert all(kept[command.index] == command.digest for _, _, command in acknowledged)
     await group.close()
     await network.close()
-    with capsys.disabled():
-        print(f"\nleader {kind}: next acknowledged flashblock after {gap_s * 1000:.0f} ms")

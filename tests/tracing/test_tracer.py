@@ -12,6 +12,7 @@ from opentelemetry.trace import SpanKind
 from flashblocks.tracing.context import TraceContext, block_root, failover_root, parse_traceparent, transaction_root
 from flashblocks.tracing.otlp_json import FileExporter
 from flashblocks.tracing.tracer import Tracer, create_tracer
+from tests.ports import CLOSED_ADDRESS
 
 THREAD_EXIT_S_MAX = 40.0
 
@@ -117,7 +118,7 @@ async def test_a_collector_gets_the_spans_over_http(tmp_path):
 
 def test_unreachable_collector_only_loses_spans(tmp_path):
     tracer = create_tracer(
-        "conductor", "s", tmp_path, {"OTEL_EXPORTER_OTLP_ENDPOINT": "http://127.0.0.1:9", "OTEL_BSP": "x"}
+        "conductor", "s", tmp_path, {"OTEL_EXPORTER_OTLP_ENDPOINT": f"http://{CLOSED_ADDRESS}", "OTEL_BSP": "x"}
     )
     for _ in range(10_000):
         tracer.record_span(TraceContext(1, 2), "span", 1.0, 2.0, {})

@@ -3,12 +3,12 @@
 import os
 import subprocess
 import sys
-import time
 from pathlib import Path
 
 import pytest
 
 from flashblocks.actors.cluster import reaper
+from tests.waiting import wait_until
 
 MARKER = "FLASHBLOCKS_RUN=reaper-test"
 
@@ -57,10 +57,8 @@ def test_kills_orphans_and_removes_paths_after_command_exits(tmp_path: Path, las
 def test_finds_and_kills_marked_processes() -> None:
     name, _, value = MARKER.partition("=")
     with subprocess.Popen(["sleep", "600"], env={**os.environ, name: value}) as process:
-        deadline = time.monotonic() + 5
         # Between fork and exec, the child still has this process's environment.
-        while process.pid not in reaper.marked_processes(MARKER):
-            assert time.monotonic() < deadline
+        wait_until(lambda: process.pid in reaper.marked_processes(MARKER), "the child has its own environment")
         assert reaper.kill_marked_processes(MARKER) == 1
         assert process.wait() == -9
     assert reaper.marked_processes(MARKER) == []

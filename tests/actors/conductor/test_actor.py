@@ -1,6 +1,5 @@
 import asyncio
-import time
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
 
@@ -11,12 +10,16 @@ from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
 from flashblocks.conductor import transcript
 from flashblocks.conductor.catch_up import envelope_of
 from tests.actors.group_under_test import Cluster, Group, StreamObserver, cluster
+from tests.idle_clock import IdleClock
+from tests.ports import CLOSED_PORT
+from tests.virtual_clock import World, on_virtual_clock
 from tests.waiting import POLL_S, until
 
 
-async def test_single_group_builds_blocks_from_flashblocks(tmp_path: Path) -> None:
-    async with cluster(tmp_path) as deployment:
-        group = deployment.groups[0]
+@on_virtual_clock
+async def test_leader_builds_blocks_from_flashblocks(world: World, tmp_path: Path) -> None:
+    async with cluster(tmp_path, 3, world=world) as deployment:
+        group = await wait_for_leader(deployment)
         raft = group.conductor.component.raft
         await until(
             lambda: any(len(block.entries) > 3 for block in raft.replicated_state.sealed_blocks),
@@ -77,7 +80,6 @@ async def test_planned_transfer_loses_no_flashblocks(tmp_path: Path) -> None:
         await until(lambda: len(listener.order) > 5, "flashblocks")
         for _ in range(2):
             leader = await wait_for_leader(deployment)
-            started_at = time.monotonic()
             async with operator_client(leader) as rpc:
                 while deployment.leader is leader:  # on a busy machine the peers can be briefly unhealthy
                     with suppress(RpcRejected):
@@ -85,7 +87,6 @@ async def test_planned_transfer_loses_no_flashblocks(tmp_path: Path) -> None:
                     await asyncio.sleep(POLL_S)
             await wait_for_new_leader(deployment, leader)
             await wait_for_stream_progress(listener)
-            print("planned transfer, longest gap", round(listener.longest_gap_s(started_at), 3))
         await assert_nothing_lost(deployment, listener)
 
 
@@ -94,11 +95,9 @@ async def test_killing_leader_conductor_loses_no_flashblocks(tmp_path: Path) -> 
         await until(lambda: len(listener.order) > 5, "flashblocks")
         for _ in range(2):
             leader = await wait_for_leader(deployment)
-            started_at = time.monotonic()
             await leader.kill_conductor()
             await wait_for_new_leader(deployment, leader)
             await wait_for_stream_progress(listener)
-            print("conductor killed, longest gap", round(listener.longest_gap_s(started_at), 3))
             await leader.start_conductor()
             await wait_until_caught_up(leader)
         await assert_nothing_lost(deployment, listener)
@@ -124,25 +123,8 @@ async def operator_client(group: Group) -> AsyncIterator[RpcClient]:
         await rpc.close()
 
 
-async def with_stable_leader(deployment: Cluster, scenario: Callable[[Group], Awaitable[None]]) -> None:
-    """Run the scenario, retrying if leadership changed meanwhile, as it can on a busy machine."""
-    for _ in range(5):
-        leader = await wait_for_leader(deployment)
-        await wait_until_in_sync(deployment)
-        raft = leader.conductor.component.raft
-        epoch = leader.conductor.component.control.core.epoch
-        term = raft.term
-        try:
-            return await scenario(leader)
-        except (AssertionError, RpcRejected, pytest.fail.Exception):
-            if leader.is_leader and (term, epoch) == (raft.term, leader.conductor.component.control.core.epoch):
-                raise
-    pytest.fail("leadership changed during every attempt")
-
-
 async def exercise_operator_rpc(deployment: Cluster, leader: Group, follower: Group) -> None:
     async with operator_client(leader) as at_leader, operator_client(follower) as at_follower:
-        await at_follower.call("conductor_overrideLeader", False)
         assert await at_leader.call("conductor_leader") is True
         assert await at_follower.call("conductor_leader") is False
         assert await at_follower.call("conductor_leaderWithID") == {
@@ -169,20 +151,8 @@ async def exercise_operator_rpc(deployment: Cluster, leader: Group, follower: Gr
                 await at_follower.call(method, *params)
         with pytest.raises(RpcRejected, match="node is not the leader"):
             await at_follower.call("conductor_transferLeaderToServer", leader.name, "")
-        for name in ([], {}):
-            with pytest.raises(RpcRejected, match="is not a voter"):
-                await at_leader.call("conductor_transferLeaderToServer", name, "")
-            await at_leader.call("conductor_removeServer", name, 0)  # removing a non-member succeeds
-        with pytest.raises(RpcRejected, match="failed to dial"):
-            await at_leader.call("conductor_addServerAsVoter", "sequencer-9", "127.0.0.1:99999", 0)
-        with pytest.raises(RpcRejected, match="transfer leadership first"):
-            await at_leader.call("conductor_removeServer", leader.name, 0)
         with pytest.raises(RpcRejected, match="node is not the leader"):
             await at_follower.call("conductor_removeServer", leader.name, 0)
-        with pytest.raises(RpcRejected, match="configuration changed since"):
-            await at_leader.call("conductor_removeServer", follower.name, 7)
-        with pytest.raises(RpcRejected, match="failed to dial server"):
-            await at_leader.call("conductor_addServerAsVoter", "sequencer-9", "127.0.0.1:1", 0)
         await at_follower.call("conductor_overrideLeader", True)
         assert await at_follower.call("conductor_leader") is True
         assert (await at_follower.call("conductor_leaderWithID"))["id"] == "N/A (Leader overridden)"
@@ -193,48 +163,61 @@ async def exercise_operator_rpc(deployment: Cluster, leader: Group, follower: Gr
         await until(lambda: follower.is_leader and follower.is_sequencing, "the transfer target leads")
 
 
-async def test_operator_rpc_matches_op_conductor(tmp_path: Path) -> None:
-    async with cluster(tmp_path, 3) as deployment:
-
-        async def scenario(leader: Group) -> None:
-            follower = next(group for group in deployment.groups if group is not leader)
-            await exercise_operator_rpc(deployment, leader, follower)
-
-        await with_stable_leader(deployment, scenario)
+async def test_operator_rpc_matches_op_conductor(idle_clock: IdleClock, tmp_path: Path) -> None:
+    async with cluster(tmp_path, 3, platform=idle_clock.platform) as deployment:
+        leader = await wait_for_leader(deployment)
+        await wait_until_in_sync(deployment)
+        follower = next(group for group in deployment.groups if group is not leader)
+        await exercise_operator_rpc(deployment, leader, follower)
 
 
-async def test_paused_conductor_transfers_leadership_it_receives(tmp_path: Path) -> None:
-    async with cluster(tmp_path, 3) as deployment, StreamObserver(deployment) as listener:
+async def test_invalid_membership_changes_are_rejected(tmp_path: Path) -> None:
+    """A single member stays the Raft leader however slow the machine is."""
+    async with cluster(tmp_path) as deployment, operator_client(leader := await wait_for_leader(deployment)) as rpc:
+        for name in ([], {}):
+            with pytest.raises(RpcRejected, match="is not a voter"):
+                await rpc.call("conductor_transferLeaderToServer", name, "")
+            await rpc.call("conductor_removeServer", name, 0)  # removing a non-member succeeds
+        for port in (99999, CLOSED_PORT):
+            with pytest.raises(RpcRejected, match="failed to dial server"):
+                await rpc.call("conductor_addServerAsVoter", "sequencer-9", f"127.0.0.1:{port}", 0)
+        with pytest.raises(RpcRejected, match="transfer leadership first"):
+            await rpc.call("conductor_removeServer", leader.name, 0)
+        with pytest.raises(RpcRejected, match="configuration changed since"):
+            await rpc.call("conductor_removeServer", "sequencer-9", 7)
+
+
+@on_virtual_clock
+async def test_paused_conductor_transfers_leadership_it_receives(world: World, tmp_path: Path) -> None:
+    async with cluster(tmp_path, 3, world=world) as deployment, StreamObserver(deployment) as listener:
         leader = await wait_for_leader(deployment)
         await wait_until_in_sync(deployment)
         paused = next(group for group in deployment.groups if group is not leader)
         async with operator_client(leader) as at_leader, operator_client(paused) as at_paused:
             await at_paused.call("conductor_pause")
-            await at_leader.call(
-                "conductor_transferLeaderToServer", paused.name, paused.settings.raft_peers[paused.name]
-            )
+            await at_leader.call("conductor_transferLeaderToServer", paused.name, "")
             await until(lambda: deployment.leader not in (None, paused), "an unpaused conductor leads")
             await assert_nothing_lost(deployment, listener)
             await at_paused.call("conductor_resume")
 
 
-async def test_no_transfer_while_all_peers_are_paused_and_resumed_peer_takes_over(tmp_path: Path) -> None:
-    async with cluster(tmp_path, 3) as deployment, StreamObserver(deployment) as listener, AsyncExitStack() as stack:
+@on_virtual_clock
+async def test_no_transfer_while_all_peers_are_paused_and_resumed_peer_takes_over(world: World, tmp_path: Path) -> None:
+    async with (
+        cluster(tmp_path, 3, world=world) as deployment,
+        StreamObserver(deployment) as listener,
+        AsyncExitStack() as stack,
+    ):
         rpcs = {each.name: await stack.enter_async_context(operator_client(each)) for each in deployment.groups}
-
-        async def scenario(leader: Group) -> None:
-            core = leader.conductor.component.control.core
-            for name, rpc in rpcs.items():
-                await rpc.call("conductor_resume" if name == leader.name else "conductor_pause")
-            await until(
-                lambda: core.transfers.no_eligible_target or not leader.is_leader, "the leader sees its peers as paused"
-            )
-            with pytest.raises(RpcRejected, match="all other members are paused or unhealthy"):
-                await rpcs[leader.name].call("conductor_transferLeader")
-
-        await with_stable_leader(deployment, scenario)
         leader = await wait_for_leader(deployment)
+        await wait_until_in_sync(deployment)
         others = [group for group in deployment.groups if group is not leader]
+        for group in others:
+            await rpcs[group.name].call("conductor_pause")
+        core = leader.conductor.component.control.core
+        await until(lambda: core.transfers.no_eligible_target, "the leader sees its peers as paused")
+        with pytest.raises(RpcRejected, match="all other members are paused or unhealthy"):
+            await rpcs[leader.name].call("conductor_transferLeader")
         await wait_for_stream_progress(listener)
         await leader.kill_conductor()
         await until(lambda: any(group.is_leader for group in others), "a paused conductor is elected")
@@ -245,10 +228,10 @@ async def test_no_transfer_while_all_peers_are_paused_and_resumed_peer_takes_ove
         await assert_nothing_lost(deployment, listener)
 
 
-async def test_paused_conductor_does_not_restart_sequencer(tmp_path: Path) -> None:
-    async with cluster(tmp_path) as deployment:
-        group = deployment.groups[0]
-        await wait_for_leader(deployment)
+@on_virtual_clock
+async def test_paused_conductor_does_not_restart_sequencer(world: World, tmp_path: Path) -> None:
+    async with cluster(tmp_path, 3, world=world) as deployment:
+        group = await wait_for_leader(deployment)
         rpc = group.rpc()
         op_node = group.op_node_rpc()
         await rpc.call("conductor_pause")
@@ -266,9 +249,10 @@ async def test_paused_conductor_does_not_restart_sequencer(tmp_path: Path) -> No
         await op_node.close()
 
 
-async def test_payload_differing_from_open_block_is_rejected_as_prefix_mismatch(tmp_path: Path) -> None:
-    async with cluster(tmp_path) as deployment:
-        group = deployment.groups[0]
+@on_virtual_clock
+async def test_payload_differing_from_open_block_is_rejected_as_prefix_mismatch(world: World, tmp_path: Path) -> None:
+    async with cluster(tmp_path, 3, world=world) as deployment:
+        group = await wait_for_leader(deployment)
         conductor = group.conductor.component
         await until(lambda: conductor.raft.replicated_state.open_block is not None, "an open block")
         build = group.boost.builds[conductor.raft.replicated_state.open_block.payload_id]
@@ -279,14 +263,13 @@ async def test_payload_differing_from_open_block_is_rejected_as_prefix_mismatch(
         await until(lambda: group.head >= build.number, "the block is still sealed")
 
 
-async def test_subscriber_can_resume_from_position(tmp_path: Path) -> None:
-    from flashblocks.actors.links.websocket.frame_client import FrameClient
-
-    async with cluster(tmp_path) as deployment:
-        group = deployment.groups[0]
+@on_virtual_clock
+async def test_subscriber_can_resume_from_position(world: World, tmp_path: Path) -> None:
+    async with cluster(tmp_path, 3, world=world) as deployment:
+        group = await wait_for_leader(deployment)
         await until(lambda: group.head >= 3, "blocks")
         frames = []
-        client = FrameClient(deployment.url(0, "?from=2.1"), frames.append)
+        client = world.platform.frame_client(deployment.url(group.index), frames.append, start=lambda: (2, 1))
         await client.start()
         await until(lambda: len(frames) > 15, "frames")
         await client.close()
@@ -295,13 +278,15 @@ async def test_subscriber_can_resume_from_position(tmp_path: Path) -> None:
         assert keys == sorted(set(keys))
 
 
-async def test_invalid_payload_is_never_sealed(tmp_path: Path) -> None:
-    async with cluster(tmp_path) as deployment:
-        group = deployment.groups[0]
-        group.boost.set_health(206)  # without flashblocks, blocks are sealed with their full payload
+@on_virtual_clock
+async def test_invalid_payload_is_never_sealed(world: World, tmp_path: Path) -> None:
+    async with cluster(tmp_path, 3, world=world) as deployment:
+        group = await wait_for_leader(deployment)
+        for each in deployment.groups:
+            each.boost.set_health(206)  # without flashblocks, blocks are sealed with their full payload
         await until(lambda: group.head >= 2, "blocks")
         state = group.conductor.component.raft.replicated_state
-        client = RpcClient(group.conductor.component.server.url)
+        client = group.rpc()
         forged = envelope_of(state.sealed_block(state.head_number)).to_json()
         payload = {
             name: "0x" + "00" * ((len(value) - 2) // 2) if isinstance(value, str) else []

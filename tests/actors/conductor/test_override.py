@@ -7,6 +7,8 @@ import pytest
 
 from flashblocks.replicated_state.commands import EpochClaimed
 from tests.actors.group_under_test import Cluster, Group, StreamObserver, cluster
+from tests.idle_clock import IdleClock
+from tests.virtual_clock import World, on_virtual_clock
 from tests.waiting import until
 
 
@@ -61,8 +63,9 @@ async def assert_converged(deployment: Cluster, listener: StreamObserver) -> Non
     assert not any(group.conductor.component.override.requested for group in deployment.groups)
 
 
-async def test_stream_continues_standalone_and_quorum_later_commits_it(tmp_path: Path) -> None:
-    async with cluster(tmp_path, 3) as deployment, StreamObserver(deployment) as listener:
+@on_virtual_clock
+async def test_stream_continues_standalone_and_quorum_later_commits_it(world: World, tmp_path: Path) -> None:
+    async with cluster(tmp_path, 3, world=world) as deployment, StreamObserver(deployment) as listener:
         standalone = await lose_quorum(deployment)
         block = standalone.conductor.component.raft.replicated_state.open_block
         await call_once(standalone.rpc(), "conductor_overrideLeader", True)
@@ -85,10 +88,10 @@ async def test_stream_continues_standalone_and_quorum_later_commits_it(tmp_path:
         await assert_converged(deployment, listener)
 
 
-@pytest.mark.slow
-async def test_upstream_manual_recovery_runbook_works(tmp_path: Path) -> None:
+@on_virtual_clock
+async def test_upstream_manual_recovery_runbook_works(world: World, tmp_path: Path) -> None:
     """Follow the runbook: pause, both overrides, admin_startSequencer; then the reverse, with a new op-node."""
-    async with cluster(tmp_path, 3) as deployment, StreamObserver(deployment) as listener:
+    async with cluster(tmp_path, 3, world=world) as deployment, StreamObserver(deployment) as listener:
         standalone = await lose_quorum(deployment)
         await call_once(standalone.rpc(), "conductor_pause")
         await call_once(standalone.rpc(), "conductor_overrideLeader", True)
@@ -107,8 +110,8 @@ async def test_upstream_manual_recovery_runbook_works(tmp_path: Path) -> None:
         await assert_converged(deployment, listener)
 
 
-async def test_override_ended_before_quorum_returns_keeps_its_blocks(tmp_path: Path) -> None:
-    async with cluster(tmp_path, 3) as deployment, StreamObserver(deployment) as listener:
+async def test_override_ended_before_quorum_returns_keeps_its_blocks(idle_clock: IdleClock, tmp_path: Path) -> None:
+    async with cluster(tmp_path, 3, platform=idle_clock.platform) as deployment, StreamObserver(deployment) as listener:
         standalone = await lose_quorum(deployment)
         await call_once(standalone.rpc(), "conductor_overrideLeader", True)
         await wait_for_stream_progress(listener)
@@ -120,8 +123,9 @@ async def test_override_ended_before_quorum_returns_keeps_its_blocks(tmp_path: P
         assert deployment.groups[0].conductor.component.raft.replicated_state.sealed_block(kept) is not None
 
 
-async def test_override_with_quorum_only_changes_rpc_responses(tmp_path: Path) -> None:
-    async with cluster(tmp_path, 3) as deployment, StreamObserver(deployment) as listener:
+@on_virtual_clock
+async def test_override_with_quorum_only_changes_rpc_responses(world: World, tmp_path: Path) -> None:
+    async with cluster(tmp_path, 3, world=world) as deployment, StreamObserver(deployment) as listener:
         leader = await until(lambda: deployment.leader, "a leader")
         await wait_until_in_sync(deployment)
         follower = next(group for group in deployment.groups if group is not leader)
@@ -136,10 +140,10 @@ async def test_override_with_quorum_only_changes_rpc_responses(tmp_path: Path) -
         await assert_converged(deployment, listener)
 
 
-@pytest.mark.slow
-async def test_standalone_blocks_that_quorum_cannot_adopt_are_replaced(tmp_path: Path) -> None:
+@on_virtual_clock
+async def test_standalone_blocks_that_quorum_cannot_adopt_are_replaced(world: World, tmp_path: Path) -> None:
     """The standalone conductor dies with its state, leaving its execution client on a chain of its own."""
-    async with cluster(tmp_path, 3) as deployment, StreamObserver(deployment) as listener:
+    async with cluster(tmp_path, 3, world=world) as deployment, StreamObserver(deployment) as listener:
         standalone = await lose_quorum(deployment)
         first = standalone.conductor.component.raft.replicated_state.head_number + 1
         await call_once(standalone.rpc(), "conductor_overrideLeader", True)
@@ -160,8 +164,9 @@ async def test_standalone_blocks_that_quorum_cannot_adopt_are_replaced(tmp_path:
 
 
 @pytest.mark.slow
-async def test_override_works_again_after_conductor_restart(tmp_path: Path) -> None:
-    async with cluster(tmp_path, 3) as deployment, StreamObserver(deployment) as listener:
+@on_virtual_clock
+async def test_override_works_again_after_conductor_restart(world: World, tmp_path: Path) -> None:
+    async with cluster(tmp_path, 3, world=world) as deployment, StreamObserver(deployment) as listener:
         standalone = await lose_quorum(deployment)
         await call_once(standalone.rpc(), "conductor_overrideLeader", True)
         await wait_for_stream_progress(listener)
@@ -173,8 +178,9 @@ async def test_override_works_again_after_conductor_restart(tmp_path: Path) -> N
         assert listener.violations == []
 
 
-async def test_claim_by_another_leader_ends_override_immediately(tmp_path: Path) -> None:
-    async with cluster(tmp_path, 3) as deployment, StreamObserver(deployment) as listener:
+@on_virtual_clock
+async def test_claim_by_another_leader_ends_override_immediately(world: World, tmp_path: Path) -> None:
+    async with cluster(tmp_path, 3, world=world) as deployment, StreamObserver(deployment) as listener:
         standalone = await lose_quorum(deployment)
         await call_once(standalone.rpc(), "conductor_overrideLeader", True)
         await wait_for_stream_progress(listener, 5)

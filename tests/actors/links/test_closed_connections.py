@@ -33,6 +33,8 @@ from tests.actors.links.partial_requests import (
     send_post,
 )
 
+pytestmark = pytest.mark.usefixtures("idle_clock")
+
 CONNECTIONS = 3
 RETAINED_BYTES_MAX = 256 * 1024  # per connection
 SETTLE_S_MAX = 20.0
@@ -141,12 +143,13 @@ class TruncatingServer:
 
     def __init__(self, is_frame):
         self.accepted = self.aborted = 0
+        self.responds = True
         self._is_frame = is_frame
 
     async def serve(self, reader, writer):
         self.accepted += 1
         try:
-            await self._send_truncated(reader, writer)
+            await (self._send_truncated(reader, writer) if self.responds else reader.read())
         except (ConnectionError, asyncio.IncompleteReadError):
             pass
         finally:
@@ -216,6 +219,7 @@ async def test_client_frees_buffers_when_server_dies_mid_message(client, is_fram
             before = tracemalloc.get_traced_memory()[0]
             aborted = truncating.aborted
             await wait_for_aborts(truncating, aborted + CONNECTIONS)
+            truncating.responds = False  # a response in flight would count as retained
             await wait_until_memory_is_freed(before)
     finally:
         running.cancel()

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 import structlog
 
-from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
-from flashblocks.actors.links.jsonrpc.server import RpcServer
+from flashblocks.actors.links.jsonrpc.client import RpcRejected
+from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.actors.op_node.actor import OpNode, Settings
 from flashblocks.op_node.attributes import next_attributes
 from flashblocks.op_node.deposits import encode_user_deposit
@@ -24,6 +24,7 @@ from flashblocks.wire.jsonrpc import RpcError
 from tests.actors.group_under_test import RunningComponent
 from tests.actors.rollup_boost.scripted_boost import ScriptedBoost
 from tests.ports import free_ports
+from tests.virtual_clock import World, on_virtual_clock
 from tests.waiting import until
 
 GENESIS_HASH = b"\xaa" * 32
@@ -32,13 +33,13 @@ GENESIS_HASH = b"\xaa" * 32
 class ScriptedConductor:
     """A fake conductor with scripted responses to leader checks and commits."""
 
-    def __init__(self) -> None:
+    def __init__(self, platform: Platform) -> None:
         self.leads = True
         self.responses: list[Any] = []
         self.committed: list[Envelope] = []
         self.submitted: list[Envelope] = []
         self.open_block: Any = None
-        self.server = RpcServer(
+        self.server = platform.rpc_server(
             "127.0.0.1",
             0,
             {
@@ -72,16 +73,17 @@ class ScriptedConductor:
 class OpNodeHarness:
     """One op-node between a scripted engine and a scripted conductor."""
 
-    def __init__(self, directory: Path, genesis_time: int, **overrides: Any) -> None:
+    def __init__(self, directory: Path, genesis_time: int, platform: Platform, **overrides: Any) -> None:
+        self.platform = platform
         self.directory = directory
         self.genesis_time = genesis_time
         self.overrides = overrides
         self.log = overrides.pop("log", None) or structlog.get_logger()
-        self.engine = ScriptedBoost(GENESIS_HASH, genesis_time, log=self.log)
-        self.conductor = ScriptedConductor()
+        self.engine = ScriptedBoost(GENESIS_HASH, genesis_time, log=self.log, platform=platform)
+        self.conductor = ScriptedConductor(platform)
         self.port = overrides.pop("rpc_port", 0) or free_ports(1)[0]
         self.running: RunningComponent | None = None
-        self.rpc = RpcClient(f"http://127.0.0.1:{self.port}")
+        self.rpc = platform.rpc_client(f"http://127.0.0.1:{self.port}")
 
     @property
     def node(self) -> OpNode:
@@ -101,7 +103,7 @@ class OpNodeHarness:
             block_time_s=1,
             **self.overrides,
         )
-        self.running = RunningComponent(OpNode(settings, self.log))
+        self.running = RunningComponent(OpNode(settings, self.log, self.platform))
         await self.running.start()
 
     async def stop(self) -> None:
@@ -119,9 +121,11 @@ class OpNodeHarness:
 
 
 @asynccontextmanager
-async def running_harness(directory: Path, behind_s: int = 0, **overrides: Any) -> AsyncIterator[OpNodeHarness]:
+async def running_harness(
+    directory: Path, behind_s: int = 0, platform: Platform = REAL_PLATFORM, **overrides: Any
+) -> AsyncIterator[OpNodeHarness]:
     os.makedirs(directory, exist_ok=True)
-    harness = OpNodeHarness(directory, int(time.time()) - behind_s, **overrides)
+    harness = OpNodeHarness(directory, int(platform.schedule_time()) - behind_s, platform, **overrides)
     await harness.engine.start()
     await harness.conductor.server.start()
     await harness.start()
@@ -144,20 +148,24 @@ async def test_nothing_is_inserted_that_was_not_committed(tmp_path: Path) -> Non
         assert numbers == list(range(1, len(numbers) + 1))
 
 
-async def test_sequencer_gossips_blocks_to_peers(tmp_path: Path) -> None:
-    async with running_harness(tmp_path / "b", behind_s=5) as follower:
+@on_virtual_clock
+async def test_sequencer_gossips_blocks_to_peers(world: World, tmp_path: Path) -> None:
+    async with running_harness(tmp_path / "b", behind_s=5, platform=world.platform) as follower:
         await follower.wait_until_ready()
         peers = [f"http://127.0.0.1:{follower.port}"]
-        async with running_harness(tmp_path / "a", behind_s=5, gossip=True, peer_op_node_urls=peers) as harness:
+        async with running_harness(
+            tmp_path / "a", behind_s=5, gossip=True, peer_op_node_urls=peers, platform=world.platform
+        ) as harness:
             await harness.start_sequencer()
             await until(lambda: follower.node.core.head.number >= 3, "the sequencer's blocks")
             assert follower.conductor.committed == []
 
 
-async def test_a_late_chain_is_caught_up_back_to_back(tmp_path: Path) -> None:
-    async with running_harness(tmp_path, behind_s=60) as harness:
+@on_virtual_clock
+async def test_a_late_chain_is_caught_up_back_to_back(world: World, tmp_path: Path) -> None:
+    async with running_harness(tmp_path, behind_s=60, platform=world.platform) as harness:
         await harness.start_sequencer()
-        await until(lambda: harness.node.core.head.number >= 40, "more than a block a second", wait_s_max=39)
+        await until(lambda: harness.node.core.head.number >= 40, "more than a block a second", wait_s_max=10)
 
 
 async def test_blocks_go_on_when_the_wall_clock_jumps_back(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -212,8 +220,9 @@ async def test_an_op_node_serves_before_its_engine_does(tmp_path: Path) -> None:
         assert (await harness.rpc.get("/readyz"))[0] == 200
 
 
-async def test_a_prefix_mismatch_is_sealed_again(tmp_path: Path) -> None:
-    async with running_harness(tmp_path, behind_s=3) as harness:
+@on_virtual_clock
+async def test_a_prefix_mismatch_is_sealed_again(world: World, tmp_path: Path) -> None:
+    async with running_harness(tmp_path, behind_s=3, platform=world.platform) as harness:
         harness.conductor.responses = ["prefix mismatch: seal names index 3, committed is 4"] * 2
         await harness.start_sequencer()
         await until(lambda: harness.conductor.committed, "a commit")
@@ -221,8 +230,9 @@ async def test_a_prefix_mismatch_is_sealed_again(tmp_path: Path) -> None:
         assert len(harness.conductor.submitted) >= 3
 
 
-async def test_an_unknown_commit_repeats_the_same_payload(tmp_path: Path) -> None:
-    async with running_harness(tmp_path, behind_s=3, conductor_rpc_timeout_ms=100) as harness:
+@on_virtual_clock
+async def test_an_unknown_commit_repeats_the_same_payload(world: World, tmp_path: Path) -> None:
+    async with running_harness(tmp_path, behind_s=3, conductor_rpc_timeout_ms=100, platform=world.platform) as harness:
         harness.conductor.responses = [0.4]
         await harness.start_sequencer()
         await until(lambda: harness.node.core.head.number >= 1, "the block is inserted")
@@ -230,12 +240,13 @@ async def test_an_unknown_commit_repeats_the_same_payload(tmp_path: Path) -> Non
         assert first == second
 
 
-async def test_the_open_block_is_resumed(tmp_path: Path) -> None:
-    async with running_harness(tmp_path) as harness:
+@on_virtual_clock
+async def test_the_open_block_is_resumed(world: World, tmp_path: Path) -> None:
+    async with running_harness(tmp_path, platform=world.platform) as harness:
         await harness.wait_until_ready()
         node = harness.node
         head = harness.node.core.head
-        origin = select_origin(node.core.config, node.core.l1, head, time.time())
+        origin = select_origin(node.core.config, node.core.l1, head, world.time())
         harness.conductor.open_block = {
             "number": "0x1",
             "payloadId": "0x04" + "00" * 7,
@@ -251,8 +262,9 @@ async def test_the_open_block_is_resumed(tmp_path: Path) -> None:
         assert builds[0].attributes.gas_limit == 123, "the open block's attributes are used, not locally computed ones"
 
 
-async def test_stop_returns_the_committed_head_and_is_idempotent(tmp_path: Path) -> None:
-    async with running_harness(tmp_path, behind_s=3) as harness:
+@on_virtual_clock
+async def test_stop_returns_the_committed_head_and_is_idempotent(world: World, tmp_path: Path) -> None:
+    async with running_harness(tmp_path, behind_s=3, platform=world.platform) as harness:
         with pytest.raises(RpcRejected, match="sequencer not running"):
             await harness.rpc.call("admin_stopSequencer")
         harness.conductor.responses = [0.2]
@@ -284,8 +296,9 @@ async def test_set_recover_mode_accepts_only_booleans(tmp_path: Path) -> None:
         assert await harness.rpc.call("admin_setRecoverMode", False) is None
 
 
-async def test_stop_is_bounded_when_the_commit_hangs(tmp_path: Path) -> None:
-    async with running_harness(tmp_path, behind_s=3) as harness:
+@on_virtual_clock
+async def test_stop_is_bounded_when_the_commit_hangs(world: World, tmp_path: Path) -> None:
+    async with running_harness(tmp_path, behind_s=3, platform=world.platform) as harness:
         hangs = asyncio.Event()
         harness.conductor.responses = [hangs]
         await harness.start_sequencer()
@@ -295,9 +308,9 @@ async def test_stop_is_bounded_when_the_commit_hangs(tmp_path: Path) -> None:
         hangs.set()
 
 
-async def payloads(directory: Path, count: int) -> list[Any]:
+async def payloads(world: World, directory: Path, count: int) -> list[Any]:
     """Return `count` payloads built by another op-node, followed by the genesis time of their chain."""
-    async with running_harness(directory, behind_s=30) as other:
+    async with running_harness(directory, behind_s=30, platform=world.platform) as other:
         await other.start_sequencer()
         await until(lambda: len(other.conductor.committed) >= count, "payloads")
         envelopes = [envelope.to_json() for envelope in other.conductor.committed[:count]]
@@ -305,9 +318,10 @@ async def payloads(directory: Path, count: int) -> list[Any]:
         return envelopes
 
 
-async def test_follower_imports_reordered_and_duplicate_payloads(tmp_path: Path) -> None:
-    *blocks, genesis_time = await payloads(tmp_path / "other", 5)
-    async with running_harness(tmp_path, behind_s=int(time.time()) - genesis_time) as harness:
+@on_virtual_clock
+async def test_follower_imports_reordered_and_duplicate_payloads(world: World, tmp_path: Path) -> None:
+    *blocks, genesis_time = await payloads(world, tmp_path / "other", 5)
+    async with running_harness(tmp_path, behind_s=int(world.time()) - genesis_time, platform=world.platform) as harness:
         await harness.wait_until_ready()
         for block in (blocks[0], blocks[0], blocks[3], blocks[2], blocks[1], blocks[4], blocks[1]):
             await harness.rpc.call("admin_postUnsafePayload", block)
@@ -315,9 +329,10 @@ async def test_follower_imports_reordered_and_duplicate_payloads(tmp_path: Path)
         assert data(harness.node.core.head.hash) == blocks[4]["executionPayload"]["blockHash"]
 
 
-async def test_payload_with_bad_hash_is_rejected(tmp_path: Path) -> None:
-    block, genesis_time = await payloads(tmp_path / "other", 1)
-    async with running_harness(tmp_path, behind_s=int(time.time()) - genesis_time) as harness:
+@on_virtual_clock
+async def test_payload_with_bad_hash_is_rejected(world: World, tmp_path: Path) -> None:
+    block, genesis_time = await payloads(world, tmp_path / "other", 1)
+    async with running_harness(tmp_path, behind_s=int(world.time()) - genesis_time, platform=world.platform) as harness:
         await harness.wait_until_ready()
         block["executionPayload"]["blockHash"] = "0x" + "66" * 32
         with pytest.raises(RpcRejected, match="payload has bad block hash"):
@@ -327,9 +342,10 @@ async def test_payload_with_bad_hash_is_rejected(tmp_path: Path) -> None:
         assert harness.node.core.head.number == 0
 
 
-async def test_sequencer_abandons_build_for_committed_block(tmp_path: Path) -> None:
-    block, genesis_time = await payloads(tmp_path / "other", 1)
-    async with running_harness(tmp_path, behind_s=int(time.time()) - genesis_time) as harness:
+@on_virtual_clock
+async def test_sequencer_abandons_build_for_committed_block(world: World, tmp_path: Path) -> None:
+    block, genesis_time = await payloads(world, tmp_path / "other", 1)
+    async with running_harness(tmp_path, behind_s=int(world.time()) - genesis_time, platform=world.platform) as harness:
         harness.conductor.responses = ["node is not the leader"] * 1000
         await harness.start_sequencer()
         await harness.rpc.call("admin_postUnsafePayload", block)
@@ -340,8 +356,9 @@ async def test_sequencer_abandons_build_for_committed_block(tmp_path: Path) -> N
         )
 
 
-async def test_head_follows_engine_that_lost_blocks(tmp_path: Path) -> None:
-    async with running_harness(tmp_path, behind_s=10) as harness:
+@on_virtual_clock
+async def test_head_follows_engine_that_lost_blocks(world: World, tmp_path: Path) -> None:
+    async with running_harness(tmp_path, behind_s=10, platform=world.platform) as harness:
         await harness.start_sequencer()
         await until(lambda: harness.node.core.head.number >= 5, "blocks")
         await harness.rpc.call("admin_stopSequencer")
@@ -392,13 +409,20 @@ async def test_without_a_conductor_an_op_node_sequences_by_itself(tmp_path: Path
         assert harness.conductor.submitted == []
 
 
-async def test_an_injected_deposit_reaches_the_other_op_node_and_the_first_block_of_its_epoch(tmp_path: Path) -> None:
+@on_virtual_clock
+async def test_injected_deposit_reaches_the_peer_and_the_first_block_of_its_epoch(world: World, tmp_path: Path) -> None:
     ports = free_ports(2)
     peers = [f"http://127.0.0.1:{port}" for port in ports]
     behind_s = L1_BLOCK_TIME_S - 5  # the next L1 block is five seconds away, just over the deposit lead time
-    async with running_harness(tmp_path, behind_s=behind_s, rpc_port=ports[0], peer_op_node_urls=peers[1:]) as harness:
+    async with running_harness(
+        tmp_path, behind_s=behind_s, rpc_port=ports[0], peer_op_node_urls=peers[1:], platform=world.platform
+    ) as harness:
         async with running_harness(
-            tmp_path / "other", behind_s=behind_s, rpc_port=ports[1], peer_op_node_urls=peers[:1]
+            tmp_path / "other",
+            behind_s=behind_s,
+            rpc_port=ports[1],
+            peer_op_node_urls=peers[:1],
+            platform=world.platform,
         ) as other:
             await until(
                 lambda: harness.node.status()["peers"] and other.node.status()["peers"], "the peers are connected"

@@ -1,4 +1,4 @@
-"""Harness that runs rollup-boost on real sockets, with a real fallback EL, a builder and a fake conductor.
+"""Harness that runs rollup-boost on any platform, with a real fallback EL, a builder and a fake conductor.
 
 The builder is either the real one or a client whose flashblocks a script modifies before they are streamed.
 """
@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-import time
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -24,9 +23,8 @@ from flashblocks.actors.execution.live_chain import LiveChain
 from flashblocks.actors.execution.payload_source import UnknownPayload
 from flashblocks.actors.fallback_el.actor import FallbackEl
 from flashblocks.actors.fallback_el.actor import Settings as ElSettings
-from flashblocks.actors.links.jsonrpc.client import RpcClient
 from flashblocks.actors.links.jsonrpc.engine_client import EngineClient
-from flashblocks.actors.links.websocket.frame_client import FrameClient
+from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.actors.links.websocket.frame_server import FrameServer
 from flashblocks.actors.rollup_boost.actor import RollupBoost
 from flashblocks.actors.rollup_boost.actor import Settings as BoostSettings
@@ -78,14 +76,14 @@ def rebuild_frame(frame: FlashblockFrame, change: Callable[[Flashblock], Flashbl
 class FakeConductor:
     """A single-node stub of the conductor on rollup-boost's stream. Commits every flashblock that is in order."""
 
-    def __init__(self, url: str, secret: bytes) -> None:
+    def __init__(self, url: str, secret: bytes, platform: Platform) -> None:
         self.epoch = 1
         self.leading = True
         self.auto_commit = True
         self.committed: list[FlashblockFrame] = []
         self.submissions: list[FlashblockFrame] = []
         self.health: list[int] = []
-        self.link = FrameClient(url, self._receive, self._on_connection, secret=secret)
+        self.link = platform.frame_client(url, self._receive, self._on_connection, secret=secret)
 
     def _on_connection(self, up: bool) -> None:
         if up:
@@ -133,10 +131,23 @@ class FakeConductor:
                 self.link.send(RejectedFrame(frame.number, frame.index, frame.payload_id, "out of order"))
 
 
+class SimulatedSubscriber:
+    """A subscriber of the JSON stream, as a peer of the simulated frame server, which has no JSON clients."""
+
+    frames = False
+
+    def __init__(self, received: list[Flashblock]) -> None:
+        self._received = received
+
+    def to_client(self, frame: FlashblockFrame) -> None:
+        self._received.append(decode_body(frame.body))
+
+
 class ScriptedSource:
     """Builds a block's real flashblocks at once, streams the script's version of them, and serves getPayload."""
 
-    def __init__(self, live: LiveChain, stream: FrameServer) -> None:
+    def __init__(self, live: LiveChain, stream: FrameServer, platform: Platform) -> None:
+        self.platform = platform
         self.live = live
         self.stream = stream
         self.script: Script = list
@@ -154,7 +165,7 @@ class ScriptedSource:
             block = built[-1].working or block
             share = flashblock_budget(everything.limits, index, FLASHBLOCKS_PER_BLOCK)
             building = FlashblockBuilder(
-                payload_id, index, block.fork(), self.live.pool, BundlePool(), share, time.time
+                payload_id, index, block.fork(), self.live.pool, BundlePool(), share, self.platform.schedule_time
             )
             building.refresh_candidates()
             building.run(float("inf"), float("inf"))
@@ -176,8 +187,8 @@ class ScriptedSource:
 class ScriptedBuilder:
     """A builder that executes correctly but streams the frames that its script returns."""
 
-    def __init__(self, files: ChainFiles) -> None:
-        self.stream = FrameServer("127.0.0.1", 0, None)
+    def __init__(self, files: ChainFiles, platform: Platform) -> None:
+        self.stream = platform.frame_server("127.0.0.1", 0, None)
         self.client = ExecutionClient(
             ClientOptions(
                 component="builder",
@@ -192,7 +203,8 @@ class ScriptedBuilder:
                 peer_urls=[],
             ),
             quiet_log(),
-            lambda live: ScriptedSource(live, self.stream),
+            lambda live: ScriptedSource(live, self.stream, platform),
+            platform=platform,
         )
 
     @property
@@ -216,10 +228,10 @@ class ScriptedBuilder:
 class ChainFiles:
     """Genesis file and JWT secret of a test chain whose first block is due about now."""
 
-    def __init__(self, directory: Path, **forks: int) -> None:
+    def __init__(self, directory: Path, platform: Platform = REAL_PLATFORM, **forks: int) -> None:
         self.genesis = str(directory / "genesis.json")
         self.jwt = str(directory / "jwt.hex")
-        self.document = default_genesis(timestamp=int(time.time()) - 1, **forks)
+        self.document = default_genesis(timestamp=int(platform.schedule_time()) - 1, **forks)
         Path(self.genesis).write_bytes(orjson.dumps(self.document))
         self.secret = secrets.token_bytes(32)
         Path(self.jwt).write_text(self.secret.hex())
@@ -229,10 +241,18 @@ class BoostHarness:
     """The components of one test, plus helpers that make op-node's calls."""
 
     def __init__(
-        self, directory: Path, *, scripted: bool, files: ChainFiles | None, block_time_s: int, boost: dict[str, Any]
+        self,
+        directory: Path,
+        platform: Platform,
+        *,
+        scripted: bool,
+        files: ChainFiles | None,
+        block_time_s: int,
+        boost: dict[str, Any],
     ) -> None:
+        self.platform = platform
         self.block_time_s = block_time_s
-        self.files = files or ChainFiles(directory)
+        self.files = files or ChainFiles(directory, platform)
         _, genesis, _ = load_genesis(self.files.document)
         self.head: Header = genesis.header
         self.timestamp = genesis.header.timestamp
@@ -241,9 +261,10 @@ class BoostHarness:
                 name="el", genesis_path=self.files.genesis, jwt_secret_path=self.files.jwt, engine_port=0, rpc_port=0
             ),
             quiet_log(),
+            self.platform,
         )
         self.builder: Builder | ScriptedBuilder
-        self.builder = ScriptedBuilder(self.files) if scripted else self._new_builder(0, 0)
+        self.builder = ScriptedBuilder(self.files, platform) if scripted else self._new_builder(0, 0)
         self._boost_settings = boost
         self._running: dict[Any, asyncio.Task[None]] = {}
         self.streamed: list[Flashblock] = []
@@ -255,11 +276,11 @@ class BoostHarness:
         self.boost = self._new_boost()
         await self._start_component(self.boost)
         ws_url = f"ws://127.0.0.1:{self.boost.stream.port}"
-        self.conductor = FakeConductor(ws_url, self.files.secret)
+        self.conductor = FakeConductor(ws_url, self.files.secret, self.platform)
         await self.conductor.link.start()
         self._reader = asyncio.create_task(self._read_stream(ws_url))
-        self.engine = EngineClient(RpcClient(self.boost.engine_server.url, jwt_secret=self.files.secret))
-        self.rpc = RpcClient(self.boost.engine_server.url, jwt_secret=self.files.secret)
+        self.engine = EngineClient(self.platform.rpc_client(self.boost.engine_server.url, jwt_secret=self.files.secret))
+        self.rpc = self.platform.rpc_client(self.boost.engine_server.url, jwt_secret=self.files.secret)
         await until(lambda: len(self.boost.stream.peers) == 2, "the subscribers are connected")
         targets_by_setting = {"l2_url": EngineTarget.FALLBACK_EL, "builder_ws_url": EngineTarget.BUILDER}
         expected = [target for url, target in targets_by_setting.items() if url not in self._boost_settings]
@@ -276,6 +297,7 @@ class BoostHarness:
                 block_time_s=self.block_time_s,
             ),
             quiet_log(),
+            self.platform,
         )
 
     async def restart_builder(self) -> None:
@@ -304,6 +326,7 @@ class BoostHarness:
                 }
             ),
             quiet_log(),
+            self.platform,
         )
 
     async def restart_boost(self) -> None:
@@ -338,6 +361,9 @@ class BoostHarness:
         assert not any(bugs), bugs
 
     async def _read_stream(self, url: str) -> None:
+        if self.platform.simulated:
+            self.boost.stream.peers.append(SimulatedSubscriber(self.streamed))
+            return
         async with connect(url) as subscriber:
             async for message in subscriber:
                 self.streamed.append(decode_json(message))
@@ -368,12 +394,12 @@ class BoostHarness:
 
     def next_slot(self) -> None:
         """Advance the timestamp to one block time from now, so that the next block is on schedule."""
-        self.timestamp = max(self.timestamp + self.block_time_s, int(time.time()) + self.block_time_s)
+        self.timestamp = max(self.timestamp + self.block_time_s, int(self.platform.schedule_time()) + self.block_time_s)
 
     async def open_block(self, **changes: Any) -> bytes:
         self.next_slot()
         if not changes.pop("at_once", False):
-            await asyncio.sleep(max(0.0, self.timestamp - self.block_time_s - time.time()))
+            await asyncio.sleep(max(0.0, self.timestamp - self.block_time_s - self.platform.schedule_time()))
         return await self.engine.start_build(
             ForkchoiceState(self.head.hash, bytes(32), bytes(32)), self.attributes(**changes)
         )
@@ -387,7 +413,7 @@ class BoostHarness:
         assert self.head.hash == envelope.payload.block_hash
 
     async def wait_for_seal(self) -> None:
-        await asyncio.sleep(max(0.0, self.timestamp - 0.05 - time.time()))
+        await asyncio.sleep(max(0.0, self.timestamp - 0.05 - self.platform.schedule_time()))
 
     async def produce_block(self, *, flashblocks: int = 0) -> Envelope:
         """Produce one block, calling getPayload when it is due and `flashblocks` flashblocks are committed."""
@@ -423,13 +449,14 @@ class BoostHarness:
 async def running_harness(
     directory: Path,
     *,
+    platform: Platform = REAL_PLATFORM,
     scripted: bool = False,
     files: ChainFiles | None = None,
     block_time_s: int = BLOCK_TIME_S,
     **boost: Any,
 ) -> AsyncIterator[BoostHarness]:
     """Start all components and stop them on exit. Pass another harness's `files` to share its chain."""
-    harness = BoostHarness(directory, scripted=scripted, files=files, block_time_s=block_time_s, boost=boost)
+    harness = BoostHarness(directory, platform, scripted=scripted, files=files, block_time_s=block_time_s, boost=boost)
     await harness.start()
     try:
         yield harness

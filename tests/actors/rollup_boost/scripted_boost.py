@@ -10,8 +10,9 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-from flashblocks.actors.links.jsonrpc.server import Probes, RpcServer
-from flashblocks.actors.links.websocket.frame_server import FrameServer, Peer
+from flashblocks.actors.links.jsonrpc.server import Probes
+from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
+from flashblocks.actors.links.websocket.frame_server import Peer
 from flashblocks.op_node.deposits import decode_l1_info
 from flashblocks.wire.assembly import assemble
 from flashblocks.wire.engine import Envelope, ExecutionPayload, ForkchoiceState, PayloadAttributes
@@ -103,7 +104,12 @@ class ScriptedBoost:
     """A fake of one group's Engine API and frame stream."""
 
     def __init__(
-        self, genesis_hash: bytes, genesis_time: int, flashblock_time_s: float = 0.05, log: Any = None
+        self,
+        genesis_hash: bytes,
+        genesis_time: int,
+        flashblock_time_s: float = 0.05,
+        log: Any = None,
+        platform: Platform = REAL_PLATFORM,
     ) -> None:
         self.flashblock_time_s = flashblock_time_s
         self.leading = False
@@ -125,7 +131,7 @@ class ScriptedBoost:
         self.calls: list[str] = []
         self._frame_received = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
-        self.server = RpcServer(
+        self.server = platform.rpc_server(
             "127.0.0.1",
             0,
             {
@@ -138,7 +144,7 @@ class ScriptedBoost:
             log=log,
             probes=lambda: Probes(health=(self.health, "")),
         )
-        self.stream = FrameServer("127.0.0.1", 0, None, on_frame=self._on_frame, on_peer=self._on_peer)
+        self.stream = platform.frame_server("127.0.0.1", 0, None, on_frame=self._on_frame, on_peer=self._on_peer)
 
     async def start(self) -> None:
         await self.server.start()

@@ -1,4 +1,4 @@
-"""Tests of rollup-boost on real sockets, with the real fallback EL as the validator."""
+"""Tests of rollup-boost with the real fallback EL as the validator."""
 
 import asyncio
 import time
@@ -20,6 +20,9 @@ from flashblocks.wire.frames import (
 )
 from flashblocks.wire.jwt import create_token
 from tests.actors.rollup_boost.boost_harness import ChainFiles, quiet_log, running_harness
+from tests.idle_clock import IdleClock
+from tests.ports import CLOSED_ADDRESS
+from tests.virtual_clock import World, on_virtual_clock
 from tests.waiting import until
 
 
@@ -35,8 +38,8 @@ def prefixes(frames: list[FlashblockFrame], least: int) -> list[Envelope]:
 # Happy path: forkchoice update → flashblocks → validate → submit → commit → getPayload → newPayload
 
 
-async def test_builds_block_from_forkchoice_to_head(tmp_path: Path) -> None:
-    async with running_harness(tmp_path) as harness:
+async def test_builds_block_from_forkchoice_to_head(idle_clock: IdleClock, tmp_path: Path) -> None:
+    async with running_harness(tmp_path, platform=idle_clock.platform) as harness:
         raws = [await harness.send(account, 0) for account in range(3)]
         first = await harness.produce_block(flashblocks=2)
         second = await harness.produce_block(flashblocks=2)
@@ -51,8 +54,11 @@ async def test_builds_block_from_forkchoice_to_head(tmp_path: Path) -> None:
         assert harness.boost.core.health.status == 200
 
 
-async def test_karst_block_requires_get_payload_v5(tmp_path: Path) -> None:
-    async with running_harness(tmp_path, files=ChainFiles(tmp_path, jovian_time=0, karst_time=0)) as harness:
+@on_virtual_clock
+async def test_karst_block_requires_get_payload_v5(world: World, tmp_path: Path) -> None:
+    async with running_harness(
+        tmp_path, files=ChainFiles(tmp_path, world.platform, jovian_time=0, karst_time=0), platform=world.platform
+    ) as harness:
         raw = await harness.send(0, 0)
         payload_id = await harness.open_block(min_base_fee=0)
         await until(
@@ -69,8 +75,9 @@ async def test_karst_block_requires_get_payload_v5(tmp_path: Path) -> None:
         assert harness.boost.engine.payload_version == 5
 
 
-async def test_the_stream_holds_committed_flashblocks_only(tmp_path: Path) -> None:
-    async with running_harness(tmp_path) as harness:
+@on_virtual_clock
+async def test_the_stream_holds_committed_flashblocks_only(world: World, tmp_path: Path) -> None:
+    async with running_harness(tmp_path, platform=world.platform) as harness:
         harness.conductor.auto_commit = False
         payload_id = await harness.open_block()
         await until(lambda: harness.conductor.submissions, "a flashblock is submitted")
@@ -81,8 +88,9 @@ async def test_the_stream_holds_committed_flashblocks_only(tmp_path: Path) -> No
         assert envelope == prefix(harness.conductor.submissions, 1)
 
 
-async def test_validated_flashblocks_are_streamed_when_commit_is_not_required(tmp_path: Path) -> None:
-    async with running_harness(tmp_path, commit_required=False) as harness:
+@on_virtual_clock
+async def test_validated_flashblocks_are_streamed_when_commit_is_not_required(world: World, tmp_path: Path) -> None:
+    async with running_harness(tmp_path, commit_required=False, platform=world.platform) as harness:
         harness.conductor.set_leading(False)
         payload_id = await harness.open_block()
         await until(lambda: len(harness.streamed) >= 2, "two flashblocks are streamed")
@@ -93,8 +101,9 @@ async def test_validated_flashblocks_are_streamed_when_commit_is_not_required(tm
         assert harness.conductor.submissions == []
 
 
-async def test_block_continues_from_committed_prefix_after_builder_exits(tmp_path: Path) -> None:
-    async with running_harness(tmp_path, block_time_s=6) as harness:
+@on_virtual_clock
+async def test_block_continues_from_committed_prefix_after_builder_exits(world: World, tmp_path: Path) -> None:
+    async with running_harness(tmp_path, block_time_s=6, platform=world.platform) as harness:
         payload_id = await harness.open_block()
         await until(lambda: len(harness.conductor.committed) >= 2, "two flashblocks are committed")
         await harness.stop_component(harness.builder)
@@ -114,9 +123,10 @@ async def test_block_continues_from_committed_prefix_after_builder_exits(tmp_pat
         await until(lambda: len(harness.streamed) >= before + 2, "the next block is streamed without any builder")
 
 
-async def test_restarted_builder_continues_the_block(tmp_path: Path) -> None:
+@on_virtual_clock
+async def test_restarted_builder_continues_the_block(world: World, tmp_path: Path) -> None:
     # Disables fallback building.
-    async with running_harness(tmp_path, block_time_s=6, flashblock_time_ms=60_000) as harness:
+    async with running_harness(tmp_path, block_time_s=6, flashblock_time_ms=60_000, platform=world.platform) as harness:
         payload_id = await harness.open_block()
         await until(lambda: len(harness.conductor.committed) >= 2, "two flashblocks are committed")
         await harness.restart_builder()
@@ -127,8 +137,9 @@ async def test_restarted_builder_continues_the_block(tmp_path: Path) -> None:
         assert envelope in prefixes(harness.conductor.committed, before)
 
 
-async def test_fallback_el_exit_is_reported_and_prefix_is_still_returned(tmp_path: Path) -> None:
-    async with running_harness(tmp_path) as harness:
+@on_virtual_clock
+async def test_fallback_el_exit_is_reported_and_prefix_is_still_returned(world: World, tmp_path: Path) -> None:
+    async with running_harness(tmp_path, platform=world.platform) as harness:
         payload_id = await harness.open_block()
         await until(lambda: len(harness.conductor.committed) >= 2, "two flashblocks are committed")
         await harness.stop_component(harness.el)
@@ -137,11 +148,12 @@ async def test_fallback_el_exit_is_reported_and_prefix_is_still_returned(tmp_pat
         assert envelope in prefixes(harness.conductor.committed, 2)
 
 
-async def test_new_leader_resumes_open_block_after_committed_prefix(tmp_path: Path) -> None:
+@on_virtual_clock
+async def test_new_leader_resumes_open_block_after_committed_prefix(world: World, tmp_path: Path) -> None:
     """The first group's leader dies mid-block. The second group, which followed, resumes the same block."""
     async with (
-        running_harness(tmp_path, block_time_s=4) as first,
-        running_harness(tmp_path, files=first.files, block_time_s=4) as second,
+        running_harness(tmp_path, block_time_s=4, platform=world.platform) as first,
+        running_harness(tmp_path, files=first.files, block_time_s=4, platform=world.platform) as second,
     ):
         second.conductor.set_leading(False)
         raws = [await first.send(0, nonce) for nonce in range(2)]
@@ -180,8 +192,9 @@ async def test_new_leader_resumes_open_block_after_committed_prefix(tmp_path: Pa
 
 
 @pytest.mark.parametrize("count", [1, 3])
-async def test_committed_frames_reach_both_clients_of_a_follower(tmp_path: Path, count: int) -> None:
-    async with running_harness(tmp_path, scripted=True) as harness:
+@on_virtual_clock
+async def test_committed_frames_reach_both_clients_of_a_follower(world: World, tmp_path: Path, count: int) -> None:
+    async with running_harness(tmp_path, scripted=True, platform=world.platform) as harness:
         harness.conductor.set_leading(False)
         harness.builder.source.script = lambda frames: []
         await harness.open_block(at_once=True)
@@ -199,8 +212,9 @@ async def test_committed_frames_reach_both_clients_of_a_follower(tmp_path: Path,
         assert [one.index for one in harness.streamed] == list(range(count))
 
 
-async def test_conductor_frames_trigger_heartbeat_while_healthy(tmp_path: Path) -> None:
-    async with running_harness(tmp_path, scripted=True) as harness:
+@on_virtual_clock
+async def test_conductor_frames_trigger_heartbeat_while_healthy(world: World, tmp_path: Path) -> None:
+    async with running_harness(tmp_path, scripted=True, platform=world.platform) as harness:
         await until(lambda: harness.conductor.health[-1:] == [200], "rollup-boost is healthy")
         for _ in range(3):
             before = len(harness.conductor.health)
@@ -213,8 +227,9 @@ async def test_conductor_frames_trigger_heartbeat_while_healthy(tmp_path: Path) 
         assert harness.conductor.health[-3:] == [200] * 3
 
 
-async def test_restart_mid_block_continues_the_block(tmp_path: Path) -> None:
-    async with running_harness(tmp_path, block_time_s=4) as harness:
+@on_virtual_clock
+async def test_restart_mid_block_continues_the_block(world: World, tmp_path: Path) -> None:
+    async with running_harness(tmp_path, block_time_s=4, platform=world.platform) as harness:
         payload_id = await harness.open_block()
         await until(lambda: len(harness.conductor.committed) >= 2, "two flashblocks are committed")
         await harness.restart_boost()
@@ -228,8 +243,8 @@ async def test_restart_mid_block_continues_the_block(tmp_path: Path) -> None:
 # Endpoints: JWT, routing, probes, debug API
 
 
-async def test_engine_port_requires_jwt(tmp_path: Path) -> None:
-    async with running_harness(tmp_path) as harness, aiohttp.ClientSession() as session:
+async def test_engine_port_requires_jwt(idle_clock: IdleClock, tmp_path: Path) -> None:
+    async with running_harness(tmp_path, platform=idle_clock.platform) as harness, aiohttp.ClientSession() as session:
         url = harness.boost.engine_server.url
         call = {"jsonrpc": "2.0", "id": 1, "method": "engine_exchangeCapabilities", "params": [[]]}
         async with session.post(url, json=call | {"method": "eth_chainId", "params": []}) as response:
@@ -247,8 +262,8 @@ async def test_engine_port_requires_jwt(tmp_path: Path) -> None:
                 assert response.status == 200
 
 
-async def test_healthz_reports_200_206_and_503(tmp_path: Path) -> None:
-    async with running_harness(tmp_path) as harness, aiohttp.ClientSession() as session:
+async def test_healthz_reports_200_206_and_503(idle_clock: IdleClock, tmp_path: Path) -> None:
+    async with running_harness(tmp_path, platform=idle_clock.platform) as harness, aiohttp.ClientSession() as session:
 
         async def healthz() -> tuple[int, str]:
             async with session.get(harness.boost.engine_server.url + "/healthz") as response:
@@ -284,8 +299,8 @@ async def test_methods_are_routed_to_the_right_clients(tmp_path: Path) -> None:
         assert raw in {tx.raw for tx in harness.builder.client.live.pool.transactions()}
 
 
-async def test_engine_errors_are_passed_through_from_fallback_el(tmp_path: Path) -> None:
-    async with running_harness(tmp_path) as harness:
+async def test_engine_errors_are_passed_through_from_fallback_el(idle_clock: IdleClock, tmp_path: Path) -> None:
+    async with running_harness(tmp_path, platform=idle_clock.platform) as harness:
         with pytest.raises(RpcRejected) as unknown:
             await harness.rpc.call("engine_getPayloadV4", "0x0404040404040404")
         assert unknown.value.code == -38001
@@ -304,8 +319,11 @@ async def test_engine_errors_are_passed_through_from_fallback_el(tmp_path: Path)
             await harness.engine.start_build(ForkchoiceState(b"\x09" * 32, bytes(32), bytes(32)), harness.attributes())
 
 
-async def test_fallback_el_with_full_disk_is_unhealthy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    async with running_harness(tmp_path) as harness:
+@on_virtual_clock
+async def test_fallback_el_with_full_disk_is_unhealthy(
+    world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with running_harness(tmp_path, platform=world.platform) as harness:
         payload_id = await harness.open_block()
         await harness.wait_for_seal()
         envelope = await harness.engine.get_payload(payload_id)
@@ -341,8 +359,8 @@ async def test_unforwardable_request_does_not_crash_the_process(tmp_path: Path) 
         assert await harness.rpc.call("eth_chainId") == "0x385"
 
 
-async def test_debug_port_sets_execution_mode(tmp_path: Path) -> None:
-    async with running_harness(tmp_path) as harness:
+async def test_debug_port_sets_execution_mode(idle_clock: IdleClock, tmp_path: Path) -> None:
+    async with running_harness(tmp_path, platform=idle_clock.platform) as harness:
         debug = RpcClient(harness.boost.debug_server.url)
         try:
             assert await debug.call("debug_getExecutionMode") == {"execution_mode": "enabled"}
@@ -363,8 +381,9 @@ async def test_debug_port_sets_execution_mode(tmp_path: Path) -> None:
             await debug.close()
 
 
-async def test_no_tx_pool_block_is_built_by_fallback_el(tmp_path: Path) -> None:
-    async with running_harness(tmp_path) as harness:
+@on_virtual_clock
+async def test_no_tx_pool_block_is_built_by_fallback_el(world: World, tmp_path: Path) -> None:
+    async with running_harness(tmp_path, platform=world.platform) as harness:
         await harness.send(0, 0)
         payload_id = await harness.open_block(no_tx_pool=True, at_once=True)
         envelope = await harness.engine.get_payload(payload_id)
@@ -372,28 +391,26 @@ async def test_no_tx_pool_block_is_built_by_fallback_el(tmp_path: Path) -> None:
         assert harness.conductor.submissions == []
 
 
-async def test_repeated_forkchoice_update_does_not_reset_block(tmp_path: Path) -> None:
-    async with running_harness(tmp_path) as harness:
-        for _ in range(5):  # the first block starts late in its slot, so the repeat may follow its last flashblock
-            before = len(harness.streamed)
-            payload_id = await harness.open_block()
-            await until(lambda: len(harness.conductor.committed) >= 2, "two flashblocks are committed")
-            again = await harness.engine.start_build(
-                ForkchoiceState(harness.head.hash, bytes(32), bytes(32)), harness.attributes()
-            )
-            assert again == payload_id
-            committed = len(harness.conductor.committed)
-            await harness.wait_for_seal()
-            await harness.insert(await harness.engine.get_payload(payload_id))
-            block = harness.streamed[before:]
-            assert [one.index for one in block] == list(range(len(block)))
-            if len(block) > committed:
-                break
-        assert len(block) > committed, "the block continues"
+@on_virtual_clock
+async def test_repeated_forkchoice_update_does_not_reset_block(world: World, tmp_path: Path) -> None:
+    async with running_harness(tmp_path, platform=world.platform) as harness:
+        payload_id = await harness.open_block()
+        await until(lambda: len(harness.conductor.committed) >= 2, "two flashblocks are committed")
+        again = await harness.engine.start_build(
+            ForkchoiceState(harness.head.hash, bytes(32), bytes(32)), harness.attributes()
+        )
+        assert again == payload_id
+        committed = len(harness.conductor.committed)
+        await harness.wait_for_seal()
+        await harness.insert(await harness.engine.get_payload(payload_id))
+        assert [one.index for one in harness.streamed] == list(range(len(harness.streamed)))
+        assert len(harness.streamed) > committed, "the block continues"
 
 
 async def test_internal_error_crashes_the_actor(monkeypatch: pytest.MonkeyPatch) -> None:
-    boost = RollupBoost(Settings(engine_port=0, debug_port=0, ws_port=0), quiet_log())
+    down = {"l2_url": f"http://{CLOSED_ADDRESS}", "builder_url": f"http://{CLOSED_ADDRESS}"}
+    settings = Settings(engine_port=0, debug_port=0, ws_port=0, builder_ws_url=f"ws://{CLOSED_ADDRESS}", **down)
+    boost = RollupBoost(settings, quiet_log())
     await boost.start()
     running_boost = asyncio.create_task(boost.run())
 

@@ -26,6 +26,8 @@ from flashblocks.wire.frames import (
     HealthFrame,
 )
 from tests.actors.rollup_boost.boost_harness import FLASHBLOCKS_PER_BLOCK, ChainFiles, rebuild_frame, running_harness
+from tests.idle_clock import IdleClock
+from tests.virtual_clock import World, on_virtual_clock
 from tests.waiting import until
 
 Change = Callable[[Flashblock], Flashblock]
@@ -62,7 +64,7 @@ def garbage_body(frames: list[FlashblockFrame]) -> Frame:
 
 
 ZERO_ROOT = b"\0" * 32
-NO_FALLBACK_MS = 60_000  # prevents fallback building when the builder is slow on a busy machine
+NO_FALLBACK_MS = 60_000  # prevents fallback building
 
 
 @pytest.mark.parametrize(
@@ -79,11 +81,17 @@ NO_FALLBACK_MS = 60_000  # prevents fallback building when the builder is slow o
         pytest.param(lambda frames: [], 0, "silent", 206, id="silent"),
     ],
 )
+@on_virtual_clock
 async def test_misbehaving_builder_is_rejected_and_counted(
-    tmp_path: Path, script: Callable[[list[FlashblockFrame]], list[Frame]], good: int, reason: str, status: int
+    world: World,
+    tmp_path: Path,
+    script: Callable[[list[FlashblockFrame]], list[Frame]],
+    good: int,
+    reason: str,
+    status: int,
 ) -> None:
     """Violations that need no execution are tested in tests/rollup_boost/test_core_violations.py."""
-    async with running_harness(tmp_path, scripted=True) as harness:
+    async with running_harness(tmp_path, scripted=True, platform=world.platform) as harness:
         source = harness.builder.source
         source.script = script
         for account in range(3):
@@ -114,11 +122,12 @@ async def test_misbehaving_builder_is_rejected_and_counted(
 
 
 @pytest.mark.parametrize("script", [tamper_script(2, change_diff(state_root=ZERO_ROOT)), list])
+@on_virtual_clock
 async def test_fallback_el_continues_block_after_invalid_or_silent_builder(
-    tmp_path: Path, script: Callable[[list[FlashblockFrame]], list[Frame]]
+    world: World, tmp_path: Path, script: Callable[[list[FlashblockFrame]], list[Frame]]
 ) -> None:
     """Transactions sent after the failure are in the same block, and each streamed hash is that of a valid block."""
-    async with running_harness(tmp_path, scripted=True, block_time_s=6) as harness:
+    async with running_harness(tmp_path, scripted=True, block_time_s=6, platform=world.platform) as harness:
         harness.builder.source.script = script
         first = await harness.send(0, 0)
         payload_id = await harness.open_block()
@@ -143,8 +152,11 @@ async def test_fallback_el_continues_block_after_invalid_or_silent_builder(
         await harness.insert(envelope)
 
 
-async def test_flashblocks_after_get_payload_are_not_streamed(tmp_path: Path) -> None:
-    async with running_harness(tmp_path, scripted=True, flashblock_time_ms=NO_FALLBACK_MS) as harness:
+@on_virtual_clock
+async def test_flashblocks_after_get_payload_are_not_streamed(world: World, tmp_path: Path) -> None:
+    async with running_harness(
+        tmp_path, scripted=True, flashblock_time_ms=NO_FALLBACK_MS, platform=world.platform
+    ) as harness:
         source = harness.builder.source
         source.script = lambda frames: frames[:3]
         payload_id = await harness.open_block()
@@ -161,8 +173,11 @@ async def test_flashblocks_after_get_payload_are_not_streamed(tmp_path: Path) ->
         await until(lambda: source.requested_ids, "the builder's job is stopped")
 
 
-async def test_a_flashblock_of_the_block_before_is_late(tmp_path: Path) -> None:
-    async with running_harness(tmp_path, scripted=True, flashblock_time_ms=NO_FALLBACK_MS) as harness:
+@on_virtual_clock
+async def test_a_flashblock_of_the_block_before_is_late(world: World, tmp_path: Path) -> None:
+    async with running_harness(
+        tmp_path, scripted=True, flashblock_time_ms=NO_FALLBACK_MS, platform=world.platform
+    ) as harness:
         source = harness.builder.source
         source.script = lambda frames: frames[:2]
         await harness.produce_block(flashblocks=2)
@@ -177,8 +192,11 @@ async def test_a_flashblock_of_the_block_before_is_late(tmp_path: Path) -> None:
         assert await harness.engine.get_payload(payload_id) == prefix(source.built, FLASHBLOCKS_PER_BLOCK + 1)
 
 
-async def test_missed_flashblock_is_recovered_by_reconnecting(tmp_path: Path) -> None:
-    async with running_harness(tmp_path, scripted=True, flashblock_time_ms=NO_FALLBACK_MS) as harness:
+@on_virtual_clock
+async def test_missed_flashblock_is_recovered_by_reconnecting(world: World, tmp_path: Path) -> None:
+    async with running_harness(
+        tmp_path, scripted=True, flashblock_time_ms=NO_FALLBACK_MS, platform=world.platform
+    ) as harness:
         source = harness.builder.source
         source.script = lambda frames: [*frames[:2], *frames[3:]]
         harness.builder.stream._greet = lambda query: list(source.built)
@@ -192,7 +210,9 @@ async def test_missed_flashblock_is_recovered_by_reconnecting(tmp_path: Path) ->
 
 
 @pytest.mark.parametrize("message", [b"\x93garbage", '{"payload_id":"0x01"}'])
-async def test_malformed_message_is_counted_and_tolerated(tmp_path: Path, message: bytes | str) -> None:
+async def test_malformed_message_is_counted_and_tolerated(
+    idle_clock: IdleClock, tmp_path: Path, message: bytes | str
+) -> None:
     """The builder's socket sends messages that are neither frames nor flashblocks."""
 
     async def send_garbage(connection: ServerConnection) -> None:
@@ -202,7 +222,11 @@ async def test_malformed_message_is_counted_and_tolerated(tmp_path: Path, messag
     subprotocols = [Subprotocol(SUBPROTOCOL)] if isinstance(message, bytes) else None
     async with (
         serve(send_garbage, "127.0.0.1", 0, subprotocols=subprotocols) as server,
-        running_harness(tmp_path, builder_ws_url=f"ws://127.0.0.1:{server.sockets[0].getsockname()[1]}") as harness,
+        running_harness(
+            tmp_path,
+            builder_ws_url=f"ws://127.0.0.1:{server.sockets[0].getsockname()[1]}",
+            platform=idle_clock.platform,
+        ) as harness,
     ):
         await until(
             lambda: harness.boost.metrics.value("flashblocks_not_streamed", reason="garbage"),
@@ -212,7 +236,7 @@ async def test_malformed_message_is_counted_and_tolerated(tmp_path: Path, messag
         assert (await harness.produce_block()).payload.block_number == 1
 
 
-async def test_accepts_json_stream_from_external_builder(tmp_path: Path) -> None:
+async def test_accepts_json_stream_from_external_builder(idle_clock: IdleClock, tmp_path: Path) -> None:
     listeners: list[ServerConnection] = []
 
     async def accept(connection: ServerConnection) -> None:
@@ -222,7 +246,7 @@ async def test_accepts_json_stream_from_external_builder(tmp_path: Path) -> None
     async with serve(accept, "127.0.0.1", 0) as server:
         url = f"ws://127.0.0.1:{server.sockets[0].getsockname()[1]}"
         async with running_harness(
-            tmp_path, scripted=True, builder_ws_url=url, flashblock_time_ms=NO_FALLBACK_MS
+            tmp_path, scripted=True, builder_ws_url=url, flashblock_time_ms=NO_FALLBACK_MS, platform=idle_clock.platform
         ) as harness:
             payload_id = await harness.open_block()
             await until(lambda: harness.builder.source.built, "the builder has built")
@@ -233,14 +257,16 @@ async def test_accepts_json_stream_from_external_builder(tmp_path: Path) -> None
             assert envelope == prefix(harness.builder.source.built, FLASHBLOCKS_PER_BLOCK + 1)
 
 
-async def test_hung_builder_does_not_delay_blocks(tmp_path: Path) -> None:
+async def test_hung_builder_does_not_delay_blocks(idle_clock: IdleClock, tmp_path: Path) -> None:
     """The builder accepts connections but never responds. Calls to it time out while blocks continue."""
     writers: list[asyncio.StreamWriter] = []
     silent = await asyncio.start_server(lambda reader, writer: writers.append(writer), "127.0.0.1", 0)
     port = silent.sockets[0].getsockname()[1]
     try:
         hung = {"builder_url": f"http://127.0.0.1:{port}", "builder_ws_url": f"ws://127.0.0.1:{port}"}
-        async with running_harness(tmp_path, builder_timeout_ms=60_000, **hung) as harness:
+        async with running_harness(
+            tmp_path, builder_timeout_ms=60_000, **hung, platform=idle_clock.platform
+        ) as harness:
             for number in (1, 2):
                 async with asyncio.timeout(10):
                     assert (await harness.produce_block()).payload.block_number == number
@@ -253,12 +279,13 @@ async def test_hung_builder_does_not_delay_blocks(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("policy", "honest", "expected"), [("", True, 4), ("gas-used", True, 4), ("", False, 1)])
+@on_virtual_clock
 async def test_builder_payload_is_returned_only_if_valid(
-    tmp_path: Path, policy: str, honest: bool, expected: int
+    world: World, tmp_path: Path, policy: str, honest: bool, expected: int
 ) -> None:
     """Without commits and flashblocks, rollup-boost selects between complete payloads, as upstream does."""
     async with running_harness(
-        tmp_path, scripted=True, commit_required=False, block_selection_policy=policy
+        tmp_path, scripted=True, commit_required=False, block_selection_policy=policy, platform=world.platform
     ) as harness:
         source = harness.builder.source
         source.script = lambda frames: []
@@ -299,12 +326,14 @@ async def json_rpc_only_proxy(files: ChainFiles, target: list[str]) -> AsyncIter
 
 
 @pytest.mark.parametrize(("index", "good"), [(9, FLASHBLOCKS_PER_BLOCK + 1), (2, 2)])
-async def test_external_client_validates_prefix_with_new_payload(tmp_path: Path, index: int, good: int) -> None:
-    files = ChainFiles(tmp_path)
+async def test_external_client_validates_prefix_with_new_payload(
+    idle_clock: IdleClock, tmp_path: Path, index: int, good: int
+) -> None:
+    files = ChainFiles(tmp_path, idle_clock.platform)
     target = [""]
     async with (
         json_rpc_only_proxy(files, target) as url,
-        running_harness(tmp_path, scripted=True, files=files, l2_url=url) as harness,
+        running_harness(tmp_path, scripted=True, files=files, l2_url=url, platform=idle_clock.platform) as harness,
     ):
         target[0] = harness.el.client.engine_server.url
         harness.builder.source.script = tamper_script(index, change_diff(state_root=ZERO_ROOT))

@@ -38,6 +38,8 @@ from tests.actors.websocket_proxy.upstreams import (
     topic,
 )
 
+pytestmark = pytest.mark.usefixtures("idle_clock")
+
 
 @pytest.fixture(autouse=True)
 def silence_logs():

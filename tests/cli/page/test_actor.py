@@ -17,12 +17,13 @@ from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
 from flashblocks.actors.links.jsonrpc.server import RpcServer
 from flashblocks.cli.page import actor
 from flashblocks.cli.page.actor import Page, Settings
+from tests.ports import CLOSED_ADDRESS
 
 ENDPOINTS = {
     "name": "default",
     "chain_id": 901,
     "rpc": None,
-    "stream": ["ws://127.0.0.1:1/ws"],
+    "stream": [f"ws://{CLOSED_ADDRESS}/ws"],
     "accounts": [{"address": "0x01", "private_key": "0xsecret"}],
     "block_time_s": 2,
     "flashblock_time_ms": 200,

@@ -15,6 +15,7 @@ from flashblocks.chaos.target import ClusterClient, DrillError
 from flashblocks.cli.page.fault_injector import FaultInjector
 from flashblocks.cli.page.monitor import DOWN, HEALTHY, HUNG, process_state
 from flashblocks.page.events import FaultEvent
+from tests.ports import CLOSED_ADDRESS
 
 
 @pytest.fixture
@@ -23,7 +24,7 @@ def processes(tmp_path: Path) -> Iterator[dict[str, subprocess.Popen[bytes]]]:
     names = ("sequencer-0/builder", "sequencer-0/op-node", "proxy-0/websocket-proxy")
     children = {name: subprocess.Popen([sys.executable, "-c", "input()"], stdin=subprocess.PIPE) for name in names}
     entries: dict[str, dict[str, Any]] = {
-        name: {"pid": process.pid, "rpc": "http://127.0.0.1:1", "http": "http://127.0.0.1:1"}
+        name: {"pid": process.pid, "rpc": f"http://{CLOSED_ADDRESS}", "http": f"http://{CLOSED_ADDRESS}"}
         for name, process in children.items()
     }
     groups = [{"name": "sequencer-0", "actors": {name.partition("/")[2]: entries[name] for name in names[:2]}}]

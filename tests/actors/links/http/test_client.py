@@ -8,6 +8,8 @@ import pytest
 
 from flashblocks.actors.links.http.client import BadResponse, ConnectionPool, ResponseTooLarge, direct_address
 
+pytestmark = pytest.mark.usefixtures("idle_clock")
+
 PLAIN = b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nhello"
 SIZE_BYTES_MAX = 100
 

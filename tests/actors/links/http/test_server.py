@@ -12,6 +12,8 @@ from flashblocks.actors.links.jsonrpc.limits import ServerLimits
 from flashblocks.actors.links.jsonrpc.server import RpcServer
 from tests.waiting import until
 
+pytestmark = pytest.mark.usefixtures("idle_clock")
+
 CALL = orjson.dumps({"jsonrpc": "2.0", "id": 1, "method": "say", "params": ["x"]})
 
 

@@ -15,6 +15,7 @@ from flashblocks.execution.block.payloads import block_from_envelope, envelope_f
 from flashblocks.execution.chain_spec import ChainSpec
 from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.jsonrpc import RpcError
+from tests.ports import CLOSED_ADDRESS
 
 
 class FakeExecutionClient:
@@ -100,7 +101,7 @@ async def fetch_with_response(answer: Any) -> Any:
 
     server = RpcServer("127.0.0.1", 0, {"debug_getRawBlock": raw_block}, name="el", log=structlog.get_logger())
     await server.start()
-    backfill = PayloadBackfill(["http://127.0.0.1:1", server.url], structlog.get_logger())
+    backfill = PayloadBackfill([f"http://{CLOSED_ADDRESS}", server.url], structlog.get_logger())
     try:
         return await backfill.fetch(7)
     finally:

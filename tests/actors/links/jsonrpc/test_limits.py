@@ -11,6 +11,8 @@ from flashblocks.actors.links.jsonrpc.limits import ServerLimits
 from flashblocks.actors.links.jsonrpc.server import RpcServer
 from tests.waiting import until
 
+pytestmark = pytest.mark.usefixtures("idle_clock")
+
 LOG = structlog.get_logger()
 
 

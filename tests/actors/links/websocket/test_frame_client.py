@@ -1,6 +1,7 @@
 import asyncio
 from unittest.mock import Mock
 
+import pytest
 from websockets.asyncio.server import serve
 from websockets.utils import accept_key
 
@@ -8,6 +9,8 @@ from flashblocks.actors.links.websocket.frame_client import FrameClient
 from flashblocks.actors.links.websocket.frame_server import FrameServer
 from tests.actors.links.websocket.helpers import Inbox, start_server
 from tests.waiting import until
+
+pytestmark = pytest.mark.usefixtures("idle_clock")
 
 
 async def test_reconnects_and_resumes_from_last_position():

@@ -9,6 +9,7 @@ from flashblocks.actors.links.websocket.stream_server import HttpRoutesServer, s
 from flashblocks.actors.websocket_proxy.actor import WebsocketProxy
 from flashblocks.actors.websocket_proxy.metrics import add_global_labels
 from flashblocks.actors.websocket_proxy.settings import Settings
+from tests.ports import CLOSED_ADDRESS
 
 
 @pytest.mark.parametrize(
@@ -52,7 +53,7 @@ def test_labels_are_added_to_every_sample() -> None:
 
 async def test_proxy_serves_metrics_on_both_ports() -> None:
     settings = Settings(
-        upstream_ws=["ws://127.0.0.1:1/ws"],
+        upstream_ws=[f"ws://{CLOSED_ADDRESS}/ws"],
         port=0,
         metrics_addr="127.0.0.1:0",
         metrics_global_labels={"env": "test"},
