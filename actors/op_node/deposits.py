@@ -3,12 +3,16 @@
 The op-node that receives a deposit picks an L1 block at least `DEPOSIT_LEAD_TIME_S` ahead, stores the deposit and sends
 it to its peers. The op-node that starts the first L2 block of that L1 epoch includes the deposits that it knows, and
 the others import that block. A restarted op-node loads its own file and fetches missed deposits from its peers.
+
+`evm_revert` drops the deposits made after its snapshot. Their ids are remembered, so that an op-node that was down at
+the time drops them too, instead of spreading them again.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from secrets import token_bytes
 from typing import Any
@@ -18,13 +22,15 @@ import orjson
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.op_node.deposits import DepositRejected, UserDeposit
-from flashblocks.op_node.events import DepositAddedEvent
+from flashblocks.op_node.events import DepositAddedEvent, DepositsDroppedEvent
 from flashblocks.op_node.l1 import SimulatedL1
 from flashblocks.tracing.logs import Logger
 from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes, to_int
 
 DEPOSITS_FILE = "deposits.jsonl"
+DROPPED_FILE = "dropped_deposits.bin"  # concatenated ids
 DEPOSIT_ID_BYTES = 16
+DROPPED_IDS_MAX = 4_096
 PEER_CALL_S_MAX = 1.0
 CATCH_UP_TRIES_MAX = 20
 CATCH_UP_RETRY_S = 0.5
@@ -40,7 +46,7 @@ class DepositRegistry:
         peers: list[RpcClient],
         data_dir: str,
         beat_time: Callable[[], float],
-        dispatch: Callable[[DepositAddedEvent], None],
+        dispatch: Callable[[DepositAddedEvent | DepositsDroppedEvent], None],
         log: Logger,
     ) -> None:
         self._l1 = l1
@@ -49,22 +55,46 @@ class DepositRegistry:
         self._dispatch = dispatch
         self._log = log
         self._path = Path(data_dir) / DEPOSITS_FILE if data_dir else None
+        self._dropped: dict[bytes, None] = {}
 
     def methods(self) -> dict[str, Method]:
         """Return the RPC handlers by method name."""
-        return {"flashblocks_depositIds": self._list_ids}
+        return {
+            "flashblocks_depositIds": self._list_ids,
+            "flashblocks_dropDeposits": self._drop_on_request,
+            "flashblocks_droppedDepositIds": self._list_dropped_ids,
+        }
 
     async def _list_ids(self) -> list[str]:
         return [data(deposit_id) for _, deposit_id, _ in self._l1.deposits_from(0)]
+
+    async def _list_dropped_ids(self) -> list[str]:
+        return [data(deposit_id) for deposit_id in self._dropped]
+
+    async def _drop_on_request(self, deposit_ids: Any) -> None:
+        """flashblocks_dropDeposits: drop these L1 deposits and all queued forced deposits, ahead of an `evm_revert`."""
+        self._drop(_parse_ids(deposit_ids))
+
+    def _drop(self, deposit_ids: tuple[bytes, ...]) -> None:
+        self._l1.remove_deposits(deposit_ids)
+        self._dispatch(DepositsDroppedEvent(deposit_ids))
+        self._dropped = dict.fromkeys([*self._dropped, *deposit_ids][-DROPPED_IDS_MAX:])
+        if deposit_ids and self._path is not None:
+            _replace_file(self._path.with_name(DROPPED_FILE), b"".join(self._dropped))
+            _replace_file(self._path, b"".join(orjson.dumps(each) + b"\n" for each in self.list_from_block(0)))
 
     def load(self) -> None:
         """Load the deposits file, skipping any line that a crash truncated."""
         if self._path is None or not self._path.exists():
             return
+        dropped_path = self._path.with_name(DROPPED_FILE)
+        ids = dropped_path.read_bytes() if dropped_path.exists() else b""
+        self._dropped = dict.fromkeys(ids[at : at + DEPOSIT_ID_BYTES] for at in range(0, len(ids), DEPOSIT_ID_BYTES))
         for line in self._path.read_bytes().splitlines():
             try:
                 number, deposit_id, deposit = _from_json(orjson.loads(line))
-                self._l1.add_deposit(number, deposit_id, deposit)
+                if deposit_id not in self._dropped:
+                    self._l1.add_deposit(number, deposit_id, deposit)
             except (orjson.JSONDecodeError, WireError, DepositRejected) as error:
                 self._log.warning("skipping invalid stored deposit", error=str(error))
 
@@ -73,6 +103,8 @@ class DepositRegistry:
         for _ in range(CATCH_UP_TRIES_MAX if self._peers else 0):
             since = max(0, self._l1.head(self._beat_time()).number - LOOK_BACK_L1_BLOCKS)
             if any(await asyncio.gather(*(self._fetch_from_peer(peer, since) for peer in self._peers))):
+                if self._l1.deposits_from(0):
+                    await asyncio.gather(*(self._fetch_dropped_ids(peer) for peer in self._peers))
                 return
             await asyncio.sleep(CATCH_UP_RETRY_S)
 
@@ -84,6 +116,12 @@ class DepositRegistry:
             self._log.debug("failed to fetch deposits from peer", peer=peer.url, error=str(error))
             return False
         return True
+
+    async def _fetch_dropped_ids(self, peer: RpcClient) -> None:
+        with suppress(RpcRejected, RpcNoResponse, WireError):  # a peer of an earlier release rejects the method
+            dropped = _parse_ids(await peer.call("flashblocks_droppedDepositIds", timeout_s=PEER_CALL_S_MAX))
+            if missed := tuple(deposit_id for deposit_id in dropped if deposit_id not in self._dropped):
+                self._drop(missed)
 
     async def inject(self, deposit: UserDeposit) -> dict[str, Any]:
         """Add a new deposit to a future L1 block and send it to every peer. Raises DepositRejected."""
@@ -129,7 +167,7 @@ class DepositRegistry:
         await asyncio.gather(*(peer.close() for peer in self._peers))
 
     def _store(self, number: int, deposit_id: bytes, deposit: UserDeposit) -> bool:
-        new = self._l1.add_deposit(number, deposit_id, deposit)
+        new = deposit_id not in self._dropped and self._l1.add_deposit(number, deposit_id, deposit)
         if new:
             self._dispatch(DepositAddedEvent(number, deposit_id, deposit))
         if new and self._path is not None:
@@ -170,3 +208,16 @@ def _to_json(number: int, deposit_id: bytes, deposit: UserDeposit) -> dict[str, 
         "gas": quantity(deposit.gas),
         "data": data(deposit.data),
     }
+
+
+def _parse_ids(values: Any) -> tuple[bytes, ...]:
+    if not isinstance(values, list):
+        raise WireError("expected an array of deposit ids")
+    return tuple(to_bytes(value, DEPOSIT_ID_BYTES, "id") for value in values)
+
+
+def _replace_file(path: Path, content: bytes) -> None:
+    path.parent.mkdir(parents=True, exist_ok=True)
+    temporary = path.with_suffix(".tmp")
+    temporary.write_bytes(content)
+    temporary.replace(path)

@@ -36,6 +36,7 @@ from flashblocks.actors.links.jsonrpc.operator_methods import restrict_to_operat
 from flashblocks.actors.links.jsonrpc.server import Probes
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.actors.rpc_node.admin import RpcAdmin
+from flashblocks.actors.rpc_node.cluster_queues import ClusterQueues
 from flashblocks.actors.rpc_node.deposit_injector import DepositInjector, no_prerequisites
 from flashblocks.actors.rpc_node.development import RpcDevelopment
 from flashblocks.actors.rpc_node.follower import PreconfFollower
@@ -240,16 +241,16 @@ class RpcNode:
         self._admin = RpcAdmin(view, self._sent, settings.ingress_urls or settings.execution_urls, platform)
         self.follower.listeners.append(self._subscriber.on_update)
         first = ChainBlock(genesis[1].header, (), (), None)
-        self._rewinding = RpcRewind(
-            self.follower,
+        queues = ClusterQueues(
             self._sender,
             self._sent,
-            first,
-            settings.ingress_urls,
-            settings.conductor_urls,
-            secret,
-            platform,
+            ingress_urls=settings.ingress_urls,
+            execution_urls=settings.execution_urls,
+            op_node_urls=settings.rewind_op_node_urls or settings.op_node_urls,
+            jwt_secret=secret,
+            platform=platform,
         )
+        self._rewinding = RpcRewind(follower, queues, first, settings.conductor_urls, secret, platform)
         commands = self._rewinding.methods() if settings.conductor_urls else {}
         if development is not None:
             commands |= development.operator_methods()

@@ -12,23 +12,32 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import Any, NoReturn
 
+import msgspec
+
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.actors.links.platform import Platform
+from flashblocks.actors.rpc_node.cluster_queues import ClusterQueues
 from flashblocks.actors.rpc_node.follower import PreconfFollower
-from flashblocks.actors.rpc_node.sender import RpcSender
 from flashblocks.execution.chain.block import ChainBlock
-from flashblocks.rpc_node.chain_updates import BlockInvalidated, ChainUpdate, FlashblockAppended, HeadChanged
+from flashblocks.rpc_node.chain_updates import (
+    BlockInvalidated,
+    ChainRewound,
+    ChainUpdate,
+    FlashblockAppended,
+    HeadChanged,
+)
 from flashblocks.rpc_node.events import BlockRef
 from flashblocks.rpc_node.evm_snapshots import EvmSnapshot, EvmSnapshots
-from flashblocks.rpc_node.sent_transactions import SentTransactions
 from flashblocks.wire.hexadecimal import data, quantity, to_int
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, SERVER_ERROR, RpcError
+from flashblocks.wire.keccak import keccak256
 
 RESPONSE_S_MAX = 3.0
 REWIND_S_MAX = 30.0
 PROPAGATION_S_MAX = 10.0
 POLL_INTERVAL_S = 0.05
+FORCED_DEPOSIT_BLOCKS_MAX = 3  # a deposit that takes longer is queued only at an op-node that is not the leader
 NOT_REWINDABLE = "this chain cannot be rewound; to use snapshots, start it with: flashblocks up --rewindable"
 
 
@@ -38,24 +47,18 @@ class RpcRewind:
     def __init__(
         self,
         follower: PreconfFollower,
-        sender: RpcSender,
-        sent: SentTransactions,
+        queues: ClusterQueues,
         genesis: ChainBlock,
-        ingress_urls: Sequence[str],
         conductor_urls: Sequence[str],
         jwt_secret: bytes | None,
         platform: Platform,
     ) -> None:
         self._now = platform.monotonic
         self._follower = follower
-        self._sender = sender
-        self._sent = sent
+        self._queues = queues
         self._genesis = BlockRef(genesis.number, genesis.hash)
         self._conductors = [
             platform.rpc_client(url, jwt_secret=jwt_secret, timeout_s=RESPONSE_S_MAX) for url in conductor_urls
-        ]
-        self._ingresses = [
-            platform.rpc_client(url, jwt_secret=jwt_secret, timeout_s=RESPONSE_S_MAX) for url in ingress_urls
         ]
         self._snapshots = EvmSnapshots()
         self._lock = asyncio.Lock()
@@ -75,7 +78,7 @@ class RpcRewind:
 
     async def close(self) -> None:
         """Close the connections."""
-        await asyncio.gather(*(client.close() for client in (*self._conductors, *self._ingresses)))
+        await asyncio.gather(*(client.close() for client in self._conductors), self._queues.close())
 
     async def reject(self, *_: Any) -> NoReturn:
         """Reject the call, because the chain is not rewindable."""
@@ -84,31 +87,33 @@ class RpcRewind:
     async def snapshot(self) -> str:
         """evm_snapshot: return a snapshot id.
 
-        If the open block has user transactions, wait for its seal to cover them.
+        A snapshot is a sealed block. So it first waits for the seal of forced deposits, and of an open block that has
+        more than its L1 attributes.
         """
+        chain = self._follower.chain
         async with self._lock:
+            # Read the queues before the head: whatever leaves them in between is then in the snapshot's block.
+            queued, forced = await asyncio.gather(self._queues.read(), self._queues.forced_deposits())
+            last_number = chain.head.number + FORCED_DEPOSIT_BLOCKS_MAX
+            await self._wait_until(lambda: all(map(chain.find_transaction, forced)) or chain.head.number >= last_number)
             pending = self._follower.pending()
-            if pending is not None and any(not transaction.is_deposit for transaction in pending.transactions):
-                await self._wait_until(lambda: self._follower.chain.head.number >= pending.number)
-            head = self._follower.chain.head
-            waiting = (self._sent.get(tx_hash) for tx_hash in self._sent.hashes())
-            raws = tuple(transaction.raw for transaction in waiting if transaction is not None)
-            return quantity(self._snapshots.add(EvmSnapshot(BlockRef(head.number, head.hash), raws)))
+            if pending is not None and pending.transaction_count > 1:
+                await self._wait_until(lambda: chain.head.number >= pending.number)
+            await self._follower.wait_until_published()  # a block's transactions are found just before it is the head
+            head = chain.head
+            unsealed = tuple(raw for raw in queued.transactions if chain.find_transaction(keccak256(raw)) is None)
+            queued = msgspec.structs.replace(queued, transactions=unsealed)
+            return quantity(self._snapshots.add(EvmSnapshot(BlockRef(head.number, head.hash), queued)))
 
     async def revert(self, name: Any) -> bool:
-        """evm_revert: restore the chain and the queued transactions, and return whether the snapshot existed."""
+        """evm_revert: restore the chain and the queues, and return whether the snapshot existed."""
         number = to_int(name, "snapshot id") if not isinstance(name, int) else name
         async with self._lock:
             snapshot = self._snapshots.get(number)
             if snapshot is None:
                 return False
-            await self._rewind_to(snapshot.block, f"evm_revert to snapshot {quantity(number)}")
+            await self._restore(snapshot, f"evm_revert to snapshot {quantity(number)}")
             self._snapshots.discard_from(number)
-            for raw in snapshot.queued:
-                try:
-                    await self._sender.send(data(raw))
-                except RpcError:
-                    pass  # the transaction depended on state that was rewound
             return True
 
     async def reset(self, options: Any = None) -> None:
@@ -119,29 +124,19 @@ class RpcRewind:
                 INVALID_PARAMS, "a reset cannot fork another chain; omit `forking` to reset to the genesis block"
             )
         async with self._lock:
-            await self._rewind_to(self._genesis, "anvil_reset")
+            await self._restore(EvmSnapshot(self._genesis), "anvil_reset")
             self._snapshots.clear()
 
-    async def _rewind_to(self, block: BlockRef, reason: str) -> None:
-        await asyncio.gather(*(self._clear_ingress(ingress) for ingress in self._ingresses))
+    async def _restore(self, snapshot: EvmSnapshot, reason: str) -> None:
+        block = snapshot.block
+        old_eras = await self._queues.clear(snapshot.queued)
         epoch = await self._request_rewind(block, reason)
         follower = self._follower
         await self._wait_until(lambda: follower.rewind_epoch >= epoch and _next_block_started(follower, block))
         with suppress(TimeoutError):  # a paused or slow component must not block the caller for long
             async with asyncio.timeout(PROPAGATION_S_MAX):
                 await self._wait_for_propagation(epoch, block.number + 1)
-        for tx_hash in self._sent.hashes():
-            self._sent.discard(tx_hash)
-
-    async def _clear_ingress(self, ingress: RpcClient) -> None:
-        """Clear an ingress and its pools, so that no in-flight transaction reaches a pool after the rewind.
-
-        The ingress responds once every pool has been cleared.
-        """
-        try:
-            await ingress.call("admin_clearTxpool")
-        except (RpcRejected, RpcNoResponse):
-            pass  # a pool that is down restarts empty
+        await self._queues.refill(snapshot.queued, old_eras)
 
     async def _wait_for_propagation(self, epoch: int, first_number: int) -> None:
         """Wait until no ingress or execution client serves nonces and balances of the rewound blocks any more."""
@@ -162,7 +157,7 @@ class RpcRewind:
                     await asyncio.sleep(POLL_INTERVAL_S)
 
         await asyncio.gather(
-            *(wait_for(ingress_rewound, ingress) for ingress in self._ingresses),
+            *(wait_for(ingress_rewound, ingress) for ingress in self._queues.ingresses),
             *(wait_for(client_rewound, peers.client(url)) for url in peers.urls),
         )
 
@@ -183,7 +178,7 @@ class RpcRewind:
             await asyncio.sleep(POLL_INTERVAL_S)
         raise RpcError(SERVER_ERROR, f"no leader committed the rewind: {problem}")
 
-    async def _wait_until(self, condition: Any) -> None:
+    async def _wait_until(self, condition: Callable[[], bool]) -> None:
         try:
             async with asyncio.timeout(REWIND_S_MAX):
                 while not condition():
@@ -195,7 +190,7 @@ class RpcRewind:
             ) from None
 
     def _on_update(self, update: ChainUpdate) -> None:
-        if isinstance(update, FlashblockAppended | HeadChanged | BlockInvalidated):
+        if isinstance(update, FlashblockAppended | HeadChanged | BlockInvalidated | ChainRewound):
             self._chain_changed.set()
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
@@ -11,11 +11,25 @@ from flashblocks.rpc_node.events import BlockRef
 SNAPSHOTS_MAX: Final = 10_000
 
 
+class QueueContents(msgspec.Struct, frozen=True):
+    """What waits for a block anywhere in the cluster.
+
+    Attributes:
+        transactions: The raw transactions.
+        bundles: The parameters of `eth_sendBundle`, by the URL of the builder that has them.
+        deposit_ids: The ids of all deposits in the simulated L1, whether or not an L2 block includes them yet.
+    """
+
+    transactions: tuple[bytes, ...] = ()
+    bundles: dict[str, list[Any]] = {}
+    deposit_ids: frozenset[str] = frozenset()
+
+
 class EvmSnapshot(msgspec.Struct, frozen=True):
-    """The head block and the raw queued transactions at the time of an `evm_snapshot` call."""
+    """The head block and the contents of the queues at the time of an `evm_snapshot` call."""
 
     block: BlockRef
-    queued: tuple[bytes, ...] = ()
+    queued: QueueContents = msgspec.field(default_factory=QueueContents)
 
 
 class EvmSnapshots:

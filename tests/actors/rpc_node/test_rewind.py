@@ -7,6 +7,7 @@ import structlog
 from flashblocks.actors.links.jsonrpc.execution_peers import ExecutionPeers
 from flashblocks.actors.links.jsonrpc.server import RpcServer
 from flashblocks.actors.links.platform import REAL_PLATFORM
+from flashblocks.actors.rpc_node.cluster_queues import ClusterQueues
 from flashblocks.actors.rpc_node.rewind import RpcRewind
 from flashblocks.rpc_node.events import BlockRef
 
@@ -32,7 +33,16 @@ async def test_rewind_waits_for_lagging_ingresses_and_clients():
     peers = ExecutionPeers([client.url])
     follower = SimpleNamespace(listeners=[], peers=peers, chain=SimpleNamespace(canonical_hash=lambda _: None))
     genesis = BlockRef(0, bytes(32))
-    rewinding = RpcRewind(follower, None, None, genesis, [ingress.url], [], None, REAL_PLATFORM)
+    queues = ClusterQueues(
+        None,
+        None,
+        ingress_urls=[ingress.url],
+        execution_urls=[],
+        op_node_urls=[],
+        jwt_secret=None,
+        platform=REAL_PLATFORM,
+    )
+    rewinding = RpcRewind(follower, queues, genesis, [], None, REAL_PLATFORM)
     await rewinding._wait_for_propagation(EPOCH, FIRST_REWOUND_NUMBER)
     assert responses == {"ingress": [], "client": []}
     await rewinding.close()

@@ -1,0 +1,132 @@
+"""The cluster's queues as `evm_snapshot` records and `evm_revert` restores them: transactions, bundles and deposits.
+
+A component that is down is skipped. Pools restart empty, and an op-node asks its peers which deposits were dropped.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from typing import Any
+
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
+from flashblocks.actors.links.platform import Platform
+from flashblocks.actors.rpc_node.sender import RpcSender
+from flashblocks.rpc_node.evm_snapshots import QueueContents
+from flashblocks.rpc_node.sent_transactions import SentTransactions
+from flashblocks.wire.hexadecimal import data, to_bytes
+from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
+from flashblocks.wire.keccak import keccak256
+
+RESPONSE_S_MAX = 3.0
+NEW_ERA_S_MAX = 10.0
+POLL_INTERVAL_S = 0.05
+
+
+class ClusterQueues:
+    """Reads, clears and refills the ingresses' outboxes, the pools, the bundles and the op-nodes' deposits."""
+
+    def __init__(
+        self,
+        sender: RpcSender,
+        sent: SentTransactions,
+        *,
+        ingress_urls: Sequence[str],
+        execution_urls: Sequence[str],
+        op_node_urls: Sequence[str],
+        jwt_secret: bytes | None,
+        platform: Platform,
+    ) -> None:
+        def connect(urls: Sequence[str]) -> list[RpcClient]:
+            return [platform.rpc_client(url, jwt_secret=jwt_secret, timeout_s=RESPONSE_S_MAX) for url in urls]
+
+        self._sender = sender
+        self._sent = sent
+        self.ingresses = connect(ingress_urls)
+        self._pools = connect(execution_urls)
+        self._op_nodes = connect(op_node_urls)
+
+    async def close(self) -> None:
+        """Close the connections."""
+        await asyncio.gather(*(client.close() for client in (*self.ingresses, *self._pools, *self._op_nodes)))
+
+    async def read(self) -> QueueContents:
+        """Return what is queued anywhere in the cluster. Raise RpcError if no op-node responds."""
+        local = [tx.raw for tx_hash in self._sent.hashes() if (tx := self._sent.get(tx_hash)) is not None]
+        outboxes, pools, deposit_ids = await asyncio.gather(
+            _call_all(self.ingresses, "admin_queuedTransactions"),
+            _call_all(self._pools, "admin_exportTxpool"),
+            self._deposit_ids(),
+        )
+        remote = [*outboxes.values(), *(pool["transactions"] for pool in pools.values())]
+        return QueueContents(
+            transactions=tuple(dict.fromkeys([*local, *(to_bytes(raw) for raws in remote for raw in raws)])),
+            bundles={url: pool["bundles"] for url, pool in pools.items() if pool["bundles"]},
+            deposit_ids=deposit_ids,
+        )
+
+    async def forced_deposits(self) -> set[bytes]:
+        """Return the hashes of the deposits that the op-nodes have queued for the next block."""
+        queues = await _call_all(self._op_nodes, "flashblocks_forcedDeposits")
+        return {keccak256(to_bytes(raw)) for raws in queues.values() for raw in raws}
+
+    async def clear(self, kept: QueueContents) -> dict[str, int]:
+        """Before a rewind, drop everything except the L1 deposits in `kept`, so that no later block includes it.
+
+        Returns:
+            The current era of each builder that has bundles in `kept`, by URL, to be passed to `refill`.
+        """
+        later_ids = sorted(await self._deposit_ids() - kept.deposit_ids)
+        builders = [pool for pool in self._pools if pool.url in kept.bundles]
+        pools = await _call_all(builders, "admin_exportTxpool")
+        await asyncio.gather(
+            _call_all(self.ingresses, "admin_clearTxpool"),  # an ingress responds once it has cleared every pool
+            _call_all(self._op_nodes, "flashblocks_dropDeposits", later_ids),
+        )
+        return {url: pool["era"] for url, pool in pools.items()}
+
+    async def refill(self, contents: QueueContents, old_eras: Mapping[str, int]) -> None:
+        """After a rewind, queue the transactions and bundles of `contents` again."""
+        for tx_hash in self._sent.hashes():
+            self._sent.discard(tx_hash)
+        for raw in contents.transactions:
+            with suppress(RpcError):  # the transaction depended on state that was rewound
+                await self._sender.send(data(raw))
+        builders = [pool for pool in self._pools if pool.url in old_eras]
+        await asyncio.gather(
+            *(_send_bundles(each, contents.bundles[each.url], old_eras[each.url]) for each in builders)
+        )
+
+    async def _deposit_ids(self) -> frozenset[str]:
+        known = await _call_all(self._op_nodes, "flashblocks_depositIds", if_rejected=[])
+        if self._op_nodes and not known:
+            raise RpcError(SERVER_ERROR, "no op-node responds; check the cluster with: flashblocks status")
+        return frozenset(deposit_id for ids in known.values() for deposit_id in ids)
+
+
+async def _call_all(clients: Sequence[RpcClient], method: str, *params: Any, if_rejected: Any = None) -> dict[str, Any]:
+    """Call all clients at once, and return the non-null results by URL. An external binary rejects these methods."""
+
+    async def call(client: RpcClient) -> Any:
+        try:
+            return await client.call(method, *params)
+        except RpcRejected:
+            return if_rejected
+        except RpcNoResponse:
+            return None
+
+    results = await asyncio.gather(*map(call, clients))
+    return {client.url: result for client, result in zip(clients, results, strict=True) if result is not None}
+
+
+async def _send_bundles(builder: RpcClient, bundles: Sequence[Any], old_era: int) -> None:
+    """Send bundles once the builder has entered the new era, because entering it drops all bundles."""
+    with suppress(TimeoutError, RpcRejected, RpcNoResponse):
+        async with asyncio.timeout(NEW_ERA_S_MAX):
+            while (await builder.call("admin_exportTxpool"))["era"] == old_era:  # noqa: ASYNC110 – no notification
+                await asyncio.sleep(POLL_INTERVAL_S)
+    with suppress(RpcNoResponse):
+        for bundle in bundles:
+            with suppress(RpcRejected):  # its last block has passed
+                await builder.call("eth_sendBundle", bundle)
