@@ -140,6 +140,13 @@ class Settings(CallLimits, frozen=True, kw_only=True, forbid_unknown_fields=True
             "development methods without a JWT"
         ),
     ] = ()
+    block_time_s: Annotated[
+        int,
+        Meta(
+            ge=0,
+            description="Block time that eth_simulateV1 uses before Denim, in seconds; 0 infers it from the chain",
+        ),
+    ] = 0
     flashblock_time_ms: FlashblockTimeMs = 200
     stale_after_ms: Annotated[
         int,
@@ -265,7 +272,7 @@ class RpcNode:
             {
                 **read_methods,
                 **forked.wrap_methods(RpcDebugTrace(view, self._background, settings, calls)).methods(),
-                **forked.wrap_methods(RpcSimulation(view, self._background, settings)).methods(),
+                **forked.wrap_methods(RpcSimulation(view, self._background, settings, settings.block_time_s)).methods(),
                 **self._sender.methods(),
                 **filler.methods(),
                 **keys.methods(),

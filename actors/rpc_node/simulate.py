@@ -9,13 +9,16 @@ from flashblocks.actors.execution.calls import run_with_timeout
 from flashblocks.actors.execution.view import ChainView
 from flashblocks.actors.links.jsonrpc.limits import CallLimits
 from flashblocks.actors.links.jsonrpc.server import Method
-from flashblocks.rpc_node.simulate import parse_simulation, simulate
+from flashblocks.rpc_node.simulate import infer_block_time_s, parse_simulation, simulate
+
+SAMPLED_BLOCKS = 8  # for inferring the block time
 
 
 class RpcSimulation:
-    """Serves `eth_simulateV1` for one rpc-node."""
+    """Serves `eth_simulateV1` for one rpc-node. A `block_time_s` of 0 is inferred from the chain."""
 
-    def __init__(self, view: ChainView, background: CallExecutor, limits: CallLimits) -> None:
+    def __init__(self, view: ChainView, background: CallExecutor, limits: CallLimits, block_time_s: int) -> None:
+        self._block_time_s = block_time_s
         self._view = view
         self._background = background
         self._limits = limits
@@ -28,6 +31,7 @@ class RpcSimulation:
         """eth_simulateV1: simulate blocks of calls on top of any block, including the pending one."""
         header, state = await self._view.state(block)
         hashes = self._view.chain.ancestor_hashes(header.parent_hash)
+        block_time_s = self._block_time_s or self._infer_block_time_s(header.number)
         return await run_with_timeout(
             self._background,
             self._limits.call_s_max,
@@ -37,8 +41,16 @@ class RpcSimulation:
                 state,
                 parse_simulation(request),
                 hashes,
+                block_time_s=block_time_s,
                 gas_max=self._limits.call_gas_max,
                 deadline=deadline,
                 clock=clock,
             ),
         )
+
+    def _infer_block_time_s(self, number: int) -> int:
+        """Infer the block time from the blocks around `number`, except the genesis, which may be much older."""
+        chain = self._view.chain
+        first = max(chain.genesis_number + 1, number - SAMPLED_BLOCKS // 2)
+        blocks = (chain.by_number(each) for each in range(first, first + SAMPLED_BLOCKS))
+        return infer_block_time_s([block.header.timestamp for block in blocks if block is not None])

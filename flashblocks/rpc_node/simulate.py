@@ -6,6 +6,7 @@ logs as token transfers of address 0xeeee…, but the block header does not comm
 """
 
 from collections.abc import Callable, Sequence
+from itertools import pairwise
 from typing import Any
 
 import msgspec
@@ -52,7 +53,7 @@ from flashblocks.wire.jsonrpc import EXECUTION_REVERTED, INTERNAL_ERROR, INVALID
 
 BLOCKS_MAX = 256
 CALLS_MAX = 1_000
-SLOW_BLOCK_TIME_MS = 2_000
+DEFAULT_BLOCK_TIME_S = 2
 
 INSUFFICIENT_FUNDS = -38014
 INTRINSIC_GAS = -38013
@@ -132,6 +133,13 @@ def _parse_call(obj: Any) -> SimulatedCall:
     return SimulatedCall(arguments, None if nonce is None else to_int(nonce, "nonce"), max_fee, max_tip)
 
 
+def infer_block_time_s(timestamps: Sequence[int]) -> int:
+    """Return the block time of consecutive blocks: their smallest interval, because slots may be skipped."""
+    return min(
+        (later - earlier for earlier, later in pairwise(timestamps) if later > earlier), default=DEFAULT_BLOCK_TIME_S
+    )
+
+
 def simulate(
     spec: ChainSpec,
     base: Header,
@@ -139,14 +147,15 @@ def simulate(
     simulation: Simulation,
     block_hashes: Callable[[int], bytes | None],
     *,
+    block_time_s: int = DEFAULT_BLOCK_TIME_S,
     gas_max: int = GAS_CAP_DEFAULT,
     deadline: float | None = None,
     clock: Callable[[], float] | None = None,
 ) -> list[dict[str, Any]]:
     """Simulate the requested blocks on top of `base`, and return them as JSON.
 
-    All calls together may use at most `gas_max` gas. Execution is aborted with an exception when `clock()` reaches
-    `deadline`.
+    Blocks are `block_time_s` apart, or 200 ms under Denim. All calls together may use at most `gas_max` gas. Execution
+    is aborted with an exception when `clock()` reaches `deadline`.
 
     Raises:
         RpcError: If one of the blocks or calls is invalid.
@@ -158,7 +167,7 @@ def simulate(
     part_ms = state.storage(BASE_TIME_PREDEPLOY, 0) if spec.is_denim(base.timestamp) else 0
     for block in _fill_number_gaps(base.number, simulation.blocks):
         time_ms = _next_block_time_ms(
-            spec, 1000 * parent.timestamp + part_ms, block.block_override.header.get("timestamp")
+            spec, 1000 * parent.timestamp + part_ms, block.block_override.header.get("timestamp"), block_time_s
         )
         seconds, part_ms = divmod(time_ms, 1000)
         changed = {**block.block_override.header, "timestamp": seconds}
@@ -204,11 +213,11 @@ def _fill_number_gaps(number: int, blocks: Sequence[SimulatedBlock]) -> list[Sim
     return filled
 
 
-def _next_block_time_ms(spec: ChainSpec, before_ms: int, wanted_s: int | None) -> int:
+def _next_block_time_ms(spec: ChainSpec, before_ms: int, wanted_s: int | None, block_time_s: int) -> int:
     """Return the next block's time in ms: one block time later, or within the requested second `wanted_s`."""
     before_s = before_ms // 1000
     if wanted_s is None:
-        return before_ms + (BLOCK_TIME_MS if spec.is_denim(before_s) else SLOW_BLOCK_TIME_MS)
+        return before_ms + (BLOCK_TIME_MS if spec.is_denim(before_s) else 1000 * block_time_s)
     if not spec.is_valid_child_timestamp(before_s, wanted_s):
         raise RpcError(TIMES_NOT_ASCENDING, f"block timestamps must be in order: {wanted_s} <= {before_s}")
     return max(1000 * wanted_s, min(before_ms + BLOCK_TIME_MS, 1000 * wanted_s + 1000 - BLOCK_TIME_MS))

@@ -8,7 +8,7 @@ from flashblocks.chaos.erc20 import SUPPLY, balance_of_calldata, deployment_code
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
 from flashblocks.execution.evm.assembler import assemble
-from flashblocks.rpc_node.simulate import parse_simulation, simulate
+from flashblocks.rpc_node.simulate import infer_block_time_s, parse_simulation, simulate
 from flashblocks.wire.base_time import BASE_TIME_PREDEPLOY
 from flashblocks.wire.hexadecimal import WireError, data, to_bytes
 from flashblocks.wire.jsonrpc import RpcError
@@ -76,6 +76,11 @@ def test_skipped_numbers_become_empty_blocks() -> None:
     assert [each["parentHash"] for each in chain[1:]] == [each["hash"] for each in chain[:-1]]
     times = [int(each["timestamp"], 16) for each in chain]
     assert times == sorted(set(times))
+
+
+@pytest.mark.parametrize(("timestamps", "expected_s"), [([], 2), ([5], 2), ([5, 6, 7], 1), ([5, 65, 77, 101], 12)])
+def test_block_time_is_the_smallest_interval(timestamps: list[int], expected_s: int) -> None:
+    assert infer_block_time_s(timestamps) == expected_s
 
 
 def test_denim_blocks_are_200_ms_apart() -> None:
