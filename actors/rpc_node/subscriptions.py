@@ -152,17 +152,18 @@ class RpcSubscriptions:
         """eth_newFilter: collect logs of new sealed blocks, or of flashblocks if the range ends at `pending`."""
         encode_bounded(criteria, "filter", PARAMETER_BYTES_MAX)
         kind = "pendingLogs" if parse_log_filter(criteria).to_block == PENDING else "logs"
-        return self._install(parse_subscription(kind, criteria), {} if criteria is None else criteria)
+        return await self._install(parse_subscription(kind, criteria), {} if criteria is None else criteria)
 
     async def new_block_filter(self) -> str:
         """eth_newBlockFilter."""
-        return self._install(emit_block_hashes)
+        return await self._install(emit_block_hashes)
 
     async def new_pending_filter(self, full: bool = False) -> str:
         """eth_newPendingTransactionFilter."""
-        return self._install(parse_subscription("newPendingTransactions", full))
+        return await self._install(parse_subscription("newPendingTransactions", full))
 
-    def _install(self, emit: Emitter, criteria: Any = None) -> str:
+    async def _install(self, emit: Emitter, criteria: Any = None) -> str:
+        await self._wait_until_published()  # otherwise the filter could report a block that the caller has already read
         return self._filters.install(emit, self._now(), self._client_address(), criteria)
 
     def _client_address(self) -> str:

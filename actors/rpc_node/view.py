@@ -28,7 +28,6 @@ from flashblocks.rpc_node.block_resolution import (
     resolve_state,
 )
 from flashblocks.rpc_node.chain_updates import ChainRewound, ChainUpdate, HeadChanged
-from flashblocks.rpc_node.pending_snapshot import PendingSnapshot
 from flashblocks.wire.jsonrpc import REQUEST_TIMED_OUT, RpcError
 
 SEAL_WAIT_S = 8.0
@@ -89,7 +88,8 @@ class PreconfView(ChainView):
         Use this when the result goes to the caller: none of its later reads is then older than the transaction.
         """
         location = self.find_transaction(tx_hash)
-        if location is not None and isinstance(location[0], PendingSnapshot):
+        # While the EVM thread seals a block, its transactions are found slightly before it is the head.
+        if location is not None and location[0].number > self.chain.head.number:
             self._watermarks.advance(self._client_address(), BlockPrefix(location[0].number, location[1] + 1))
         return location
 

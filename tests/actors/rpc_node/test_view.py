@@ -1,7 +1,7 @@
 """Tests of block tags over real sockets, for clients with and without a receipt from the open block."""
 
 import asyncio
-import time
+import threading
 from collections.abc import AsyncIterator
 from typing import Any
 
@@ -17,7 +17,7 @@ from flashblocks.wire.frames import RewindFrame
 from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.keccak import keccak256
 from tests.actors.op_node.single_sequencer import SingleSequencer, following_rpc_node
-from tests.waiting import until
+from tests.waiting import WAIT_S_MAX, until
 
 ALICE = TEST_ACCOUNTS[0]
 TOKEN = "0x5fbdb2315678afecb367f032d93f642f64180aa3"  # Alice's first contract
@@ -179,27 +179,38 @@ async def test_polled_filters_have_the_log_of_a_receipt(
     assert log["blockHash"] == block_hash == data(sealed.header.hash)
 
 
-async def test_readable_block_appears_in_polled_filters(
-    node: RpcNode, sequencer: SingleSequencer, client: RpcClient, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("paused_after", ["_index_transactions", "set_head"])
+async def test_reads_and_filters_agree_while_a_block_becomes_the_head(
+    node: RpcNode, sequencer: SingleSequencer, monkeypatch: pytest.MonkeyPatch, paused_after: str
 ) -> None:
-    logs, blocks = await client.call("eth_newFilter", {"address": TOKEN}), await client.call("eth_newBlockFilter")
-    set_head = node.follower.chain.set_head
+    """Pause the EVM thread once the block's receipts are readable, or once it is the head, but before its update."""
+    rpc = node.server.methods
+    logs, blocks = await rpc["eth_newFilter"]({"address": TOKEN}), await rpc["eth_newBlockFilter"]()
+    step = getattr(node.follower.chain, paused_after)
+    paused = threading.Event()
+    resumed = threading.Event()
 
-    def slowly(*hashes: bytes) -> Any:
-        """Set the head, then stall the EVM thread, so that the head is readable before its update is published."""
-        change = set_head(*hashes)
-        time.sleep(0.2)
-        return change
+    def step_and_pause(*arguments: Any) -> Any:
+        result = step(*arguments)
+        paused.set()
+        resumed.wait(WAIT_S_MAX)
+        return result
 
-    monkeypatch.setattr(node.follower.chain, "set_head", slowly)
+    monkeypatch.setattr(node.follower.chain, paused_after, step_and_pause)
     sequencer.start_block()
     sequencer.publish_flashblock(DEPLOY_TX, TRANSFER_TX)
     sealed = await sequencer.seal()
     sequencer.start_block()
-    await until(lambda: node.follower.chain.head.number == 1, "the block can be read")
-    (log,) = await client.call("eth_getFilterChanges", logs)
-    (block_hash,) = await client.call("eth_getFilterChanges", blocks)
-    assert log["blockHash"] == block_hash == data(sealed.header.hash)
+    await until(paused.is_set, "the block is being sealed")
+    receipt = await rpc["eth_getTransactionReceipt"](data(keccak256(TRANSFER_TX)))
+    polls = [rpc["eth_getFilterChanges"](name) for name in (logs, blocks)]
+    in_flight = asyncio.gather(*polls, rpc["eth_blockNumber"](), rpc["eth_newBlockFilter"]())
+    await asyncio.sleep(0)  # every call runs until it waits
+    resumed.set()
+    (log,), (block_hash,), number, later_filter = await in_flight
+    assert receipt["blockHash"] == log["blockHash"] == block_hash == data(sealed.header.hash)
+    assert number == "0x1"
+    assert await rpc["eth_getFilterChanges"](later_filter) == [], "a new filter reports only later blocks"
 
 
 async def test_log_polling_returns_each_log_once(node: RpcNode, sequencer: SingleSequencer, client: RpcClient) -> None:
