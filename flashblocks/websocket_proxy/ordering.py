@@ -17,7 +17,7 @@ from flashblocks.websocket_proxy.actions import (
 )
 from flashblocks.websocket_proxy.events import FlashblockEvent, Key
 from flashblocks.websocket_proxy.restart_detector import RestartDetector
-from flashblocks.wire.frames import RewindFrame
+from flashblocks.wire.frames import RewindFrame, merge_rewind
 
 
 class OrderSettings(msgspec.Struct, frozen=True, kw_only=True):
@@ -64,6 +64,8 @@ class _Gap(msgspec.Struct):
 
 class StreamMerger:
     """Merges upstreams into one ordered stream. Deterministic: the same inputs and `now` give the same actions."""
+
+    _rewinds: tuple[RewindFrame, ...] = ()  # a class-level default, because saved incident files may lack it
 
     def __init__(self, settings: OrderSettings | None = None, start: Key | None = None) -> None:
         """Begin the stream at position `start`, or at the first index 0 if `start` is None."""
@@ -129,13 +131,13 @@ class StreamMerger:
         self._rewind_epoch = rewind.epoch
         self.counters.rewinds += 1
         self._restart_detector.clear()
-        if rewind.epoch > self.epoch:
-            self._enter_epoch(rewind.epoch)
-        self._buffered = {
-            key: buffered for key, buffered in self._buffered.items() if (buffered.epoch or 0) >= rewind.epoch
-        }
+        self._rewinds = merge_rewind(self._rewinds, rewind)
+        self._buffered = {key: buffered for key, buffered in self._buffered.items() if not self._is_rewound(buffered)}
         self._gap = None
+        # A reader that has not passed the target keeps its epoch: it still needs the older blocks up to the target.
         if self.last is not None and self.last.number > rewind.number:
+            if rewind.epoch > self.epoch:
+                self._enter_epoch(rewind.epoch)
             self._delivered = {key: seen for key, seen in self._delivered.items() if key[0] <= rewind.number}
             self.last = self._delivered[max(self._delivered)] if self._delivered else None
             self._start = None
@@ -169,7 +171,9 @@ class StreamMerger:
 
     def _admit(self, arrival: FlashblockEvent) -> bool:
         """Return whether a flashblock is new. If not, count it as stale, duplicate, equivocating or late."""
-        if arrival.epoch is not None and arrival.epoch < self.epoch and not self._fills_gap(arrival):
+        if arrival.epoch is not None and (
+            (arrival.epoch < self.epoch and not self._fills_gap(arrival)) or self._is_rewound(arrival)
+        ):
             self.counters.stale_epochs += 1
             return False
         if arrival.epoch is not None and arrival.epoch > self.epoch:
@@ -190,6 +194,13 @@ class StreamMerger:
             return False
         return True
 
+    def _is_rewound(self, arrival: FlashblockEvent) -> bool:
+        """Return whether a later rewind discarded the flashblock's block."""
+        epoch = arrival.epoch or 0
+        return epoch < self._rewind_epoch and any(
+            epoch < rewind.epoch and arrival.number > rewind.number for rewind in self._rewinds
+        )
+
     def _detect_restart(self, arrival: FlashblockEvent, now: float) -> bool:
         """Return whether a dropped flashblock belongs to a restarted chain that should be followed."""
         last = self.last
@@ -206,6 +217,7 @@ class StreamMerger:
         self._restart_detector.clear()
         self.counters.restarts += 1
         self.epoch = arrival.epoch or 0
+        self._rewinds = ()
         self._buffered = {arrival.key: arrival}
         self._gap = None
         if self.last is not None and arrival.key > self.last.key:

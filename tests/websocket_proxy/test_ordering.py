@@ -458,6 +458,17 @@ class TestRewind:
         again = [arrival(8, i, epoch=2, payload=b"another", digest=b"new %d" % i) for i in range(3)]
         assert feed(merger, arrival(7, 2, epoch=2), *again) == [(8, 0), (8, 1), (8, 2)]
 
+    def test_resuming_reader_gets_the_blocks_that_survived_replayed_rewinds(self):
+        merger = StreamMerger(start=(6, 0))
+        merger.on_upstream_up(0, True)
+        merger.on_rewind(RewindFrame(2, 6, block_hash(6, 2), 1, "why"), 0.0)
+        merger.on_rewind(RewindFrame(3, 7, block_hash(7, 2), 2, "why"), 0.0)
+        assert feed(merger, *(arrival(6, i) for i in range(3))) == [(6, 0), (6, 1), (6, 2)]
+        assert feed(merger, arrival(7, 0)) == [], "rewound"
+        assert feed(merger, *(arrival(7, i, epoch=2) for i in range(3))) == [(7, 0), (7, 1), (7, 2)]
+        assert feed(merger, arrival(8, 0, epoch=2)) == [], "rewound"
+        assert feed(merger, arrival(8, 0, epoch=3)) == [(8, 0)]
+
     def test_rewind_beyond_window_resumes_with_next_block(self):
         merger = new_merger(window_blocks=1)
         feed(merger, *(arrival(n, i) for n in (7, 8, 9) for i in range(3)))
