@@ -377,6 +377,7 @@ class Ingress:
 
     def _execute_actions(self, actions: list[Action]) -> None:
         self._schedule_flush()
+        removed: dict[bytes, str] = {}
         for action in actions:
             match action:
                 case ForwardAction():
@@ -386,12 +387,14 @@ class Ingress:
                 case LookUpReceiptAction(tx_hash):
                     self._tasks.spawn(self._look_up_receipt(tx_hash), "look up receipt")
                 case ReportRemovalAction(tx_hash, reason, detail):
+                    removed[tx_hash] = detail
                     self._removed_counter(reason).inc()
                     if detail:
                         self._log.info("transaction dropped", tx=data(tx_hash), reason=reason, why=detail)
                         self._trace.on_dropped(tx_hash, time.time(), detail)
-                        self._write_journal(partial(_journal_drop, tx_hash, detail))
                         self._drop_notifier.on_dropped(action)
+        if removed:
+            self._write_journal(lambda journal: journal.add_removals(removed))
 
     def _schedule_flush(self) -> None:
         """Schedule a flush for the earliest due target, so that one waiting for a retry delays no other."""
@@ -431,7 +434,3 @@ class Ingress:
             self._execute_actions(self._outbox.tick(self._now()))
             if self._journal is not None and self._journal.needs_compaction():
                 self._compact_journal()
-
-
-def _journal_drop(tx_hash: bytes, detail: str, journal: OutboxJournal) -> None:
-    journal.add_drop(tx_hash, detail)

@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 import struct
 from collections.abc import Iterable, Mapping
+from itertools import starmap
 from pathlib import Path
 from types import MappingProxyType
 
@@ -18,7 +19,7 @@ from flashblocks.wire.keccak import keccak256
 
 JOURNAL_FILE = "outbox.log"
 KIND_TRANSACTION = 1
-KIND_DROPPED = 2  # a transaction hash and the reason it was dropped
+KIND_DROPPED = 2  # a transaction hash and the reason it was dropped; without a reason if it was sealed or rejected
 HASH_BYTES = 32
 COMPACTION_BYTES_MIN = 4 * 1024 * 1024  # bytes appended since the last compaction
 
@@ -38,7 +39,7 @@ class OutboxJournal:
     def load(self) -> list[tuple[float, bytes]]:
         """Return (arrival time in Unix seconds, raw bytes) for each journaled transaction; truncate a torn tail.
 
-        Dropped transactions are left out; their reasons are put in `loaded_drop_reasons`.
+        Removed transactions are left out; the reasons for the dropped ones are put in `loaded_drop_reasons`.
         """
         size = os.fstat(self._file).st_size
         found: dict[bytes, tuple[float, bytes]] = {}
@@ -49,7 +50,8 @@ class OutboxJournal:
             if kind == KIND_DROPPED:
                 tx_hash = payload[:HASH_BYTES]
                 found.pop(tx_hash, None)
-                drop_reasons[tx_hash] = payload[HASH_BYTES:].decode(errors="replace")
+                if reason := payload[HASH_BYTES:].decode(errors="replace"):
+                    drop_reasons[tx_hash] = reason
             elif len(payload) > _ARRIVAL_TIME.size:
                 raw = payload[_ARRIVAL_TIME.size :]
                 tx_hash = keccak256(raw)
@@ -64,9 +66,9 @@ class OutboxJournal:
         """Append a transaction. Once this returns, the record survives a process crash."""
         self._written_bytes += _append_record(self._file, _transaction_record(arrived_at, raw))
 
-    def add_drop(self, tx_hash: bytes, reason: str) -> None:
-        """Append a record that a transaction was dropped, with the reason."""
-        self._written_bytes += _append_record(self._file, frame_record(KIND_DROPPED, tx_hash + reason.encode()))
+    def add_removals(self, reasons: Mapping[bytes, str]) -> None:
+        """Append, in one write, that these transactions were removed. The reason is empty unless one was dropped."""
+        self._written_bytes += _append_record(self._file, b"".join(starmap(_removal_record, reasons.items())))
 
     def needs_compaction(self) -> bool:
         """Return whether compaction is worthwhile: as many bytes were appended as the last compaction kept."""
@@ -83,9 +85,7 @@ class OutboxJournal:
         path = self._path.with_suffix(".new")
         file = os.open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC, 0o600)
         try:
-            records = [
-                frame_record(KIND_DROPPED, tx_hash + reason.encode()) for tx_hash, reason in drop_reasons.items()
-            ]
+            records = list(starmap(_removal_record, drop_reasons.items()))
             records += [_transaction_record(arrived_at, raw) for arrived_at, raw in transactions]
             self._kept_bytes = sum(_append_record(file, record) for record in records)
             os.replace(path, self._path)
@@ -104,6 +104,10 @@ class OutboxJournal:
 
 def _transaction_record(arrived_at: float, raw: bytes) -> bytes:
     return frame_record(KIND_TRANSACTION, _ARRIVAL_TIME.pack(arrived_at) + raw)
+
+
+def _removal_record(tx_hash: bytes, reason: str) -> bytes:
+    return frame_record(KIND_DROPPED, tx_hash + reason.encode())
 
 
 def _append_record(file: int, record: bytes) -> int:

@@ -85,7 +85,7 @@ def test_drop_record_persists_unless_transaction_is_resent(tmp_path: Path) -> No
     for raw in (b"gone", b"again", b"held"):
         journal.add(1.0, raw)
     for raw in (b"gone", b"again"):
-        journal.add_drop(keccak256(raw), "why")
+        journal.add_removals({keccak256(raw): "why"})
     journal.add(2.0, b"again")
     journal.close()
     journal = OutboxJournal(tmp_path)

@@ -65,8 +65,8 @@ async def test_ingress_drop_fails_sync_call_and_frees_nonce(sequencer: SingleSeq
         waiting = asyncio.create_task(wallet.call("eth_sendRawTransactionSync", raw))
         await until(lambda: ingress.received, "the ingress receives the transaction")
         assert await wallet.call("eth_getTransactionCount", ALICE, "pending") == "0x1"
-        ingress.drop_all("another transaction has used its nonce, 0")
-        with pytest.raises(RpcRejected, match="dropped: another transaction has used its nonce") as rejected:
+        ingress.drop_all("another transaction has used nonce 0")
+        with pytest.raises(RpcRejected, match="dropped: another transaction has used nonce 0") as rejected:
             await waiting
         assert rejected.value.code == SYNC_NOT_READY
         assert await wallet.call("eth_getTransactionCount", ALICE, "pending") == "0x0"
