@@ -303,7 +303,12 @@ class Ingress:
     def on_rewind(self, number: int) -> None:
         """Handle a rewind of the chain to block `number`."""
         self._execute_actions(self._outbox.on_rewind(self._now(), number, clear=self.settings.rewindable))
-        if self.settings.rewindable:
+        self._compact_journal()
+
+    def on_reorg(self, number: int) -> None:
+        """Enqueue again the transactions of the sealed blocks after `number`, unless a revert discarded them."""
+        if not self.settings.rewindable:
+            self._execute_actions(self._outbox.on_reorg(self._now(), number))
             self._compact_journal()
 
     # Journal

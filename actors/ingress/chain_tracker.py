@@ -29,6 +29,7 @@ from flashblocks.wire.keccak import keccak256
 BLOCK_POLL_S = 0.5
 BLOCKS_PER_STEP_MAX = 32
 SEEN_FLASHBLOCKS_MAX = 512
+BLOCK_HASHES_MAX = 256
 
 
 class ChainListener(Protocol):
@@ -45,6 +46,9 @@ class ChainListener(Protocol):
 
     def on_rewind(self, number: int) -> None:
         """Handle a rewind of the chain to block `number`."""
+
+    def on_reorg(self, number: int) -> None:
+        """Handle the discovery that the sealed blocks reported after `number` are not canonical."""
 
 
 class ChainTracker:
@@ -74,6 +78,7 @@ class ChainTracker:
         self._new_block = asyncio.Event()
         self.rewind_epoch = 0  # leader epoch of the last rewind seen
         self._stream_epoch = 0  # highest leader epoch of a flashblock seen
+        self._block_hashes: dict[int, Any] = {}  # of the sealed blocks that were reported, by ascending number
         self._seen_digests: dict[bytes, None] = {}
         self._account_fetches: dict[bytes, asyncio.Task[AccountState | None]] = {}
 
@@ -137,7 +142,7 @@ class ChainTracker:
         """Return the number of the sealed block with this transaction, or None if another one used its nonce.
 
         Raises:
-            RpcNoResponse: If no sealed block has used the nonce yet, or no execution client responds.
+            RpcNoResponse: If no sealed block that was read has used the nonce yet, or no execution client responds.
             RpcRejected: If the execution client returns an error.
             WireError: If the response is malformed.
         """
@@ -148,7 +153,10 @@ class ChainTracker:
             ]
         )
         if receipt is not None:
-            return to_int(expect_object(receipt, "receipt").get("blockNumber"))
+            number = to_int(expect_object(receipt, "receipt").get("blockNumber"))
+            if self.sealed_number is None or number > self.sealed_number:  # the client may have yet to rewind
+                raise RpcNoResponse("the receipt's block has not been read")
+            return number
         if to_int(nonce) <= transaction.nonce:
             raise RpcNoResponse("no sealed block has used the nonce")
         return None
@@ -199,10 +207,14 @@ class ChainTracker:
         if self.stream_number < 0 or self._stream_epoch >= rewind.epoch:
             return
         self.stream_number = min(self.stream_number, rewind.number)
-        if self.sealed_number is not None:
-            self.sealed_number = min(self.sealed_number, rewind.number)
-        self._accounts = AccountCache()
+        self._forget_blocks_after(rewind.number)
         self._listener.on_rewind(rewind.number)
+
+    def _forget_blocks_after(self, number: int) -> None:
+        if self.sealed_number is not None:
+            self.sealed_number = min(self.sealed_number, number)
+        self._block_hashes = {each: block_hash for each, block_hash in self._block_hashes.items() if each <= number}
+        self._accounts = AccountCache()
 
     def _on_foreign_message(self, message: str | bytes) -> None:
         with contextlib.suppress(WireError):
@@ -245,11 +257,33 @@ class ChainTracker:
         newest = to_int(block.get("number"))
         if self.sealed_number is None:
             self.sealed_number = newest - 1
+        await self._detect_reorg(newest, block.get("hash"))
         first = max(self.sealed_number + 1, newest - BLOCKS_PER_STEP_MAX)
         for number in range(first, newest + 1):
             if number != newest:
                 block = expect_object(await self._peers.call("eth_getBlockByNumber", quantity(number), False), "block")
             else:
                 block = expect_object(latest, "block")
+            if await self._detect_reorg(number - 1, block.get("parentHash")):
+                return
             self._listener.on_sealed(number, [to_bytes(tx_hash, 32) for tx_hash in block.get("transactions", [])])
             self.sealed_number = number
+            self._block_hashes[number] = block.get("hash")
+            if len(self._block_hashes) > BLOCK_HASHES_MAX:
+                del self._block_hashes[next(iter(self._block_hashes))]
+
+    async def _detect_reorg(self, number: int, block_hash: Any) -> bool:
+        """If another block was reported at this height, go back to the common ancestor and return True.
+
+        The execution clients apply a rewind at different times, so a rewound block can be read after the rewind frame.
+        """
+        ancestor = number
+        while self._block_hashes.get(ancestor, block_hash) != block_hash:
+            block = expect_object(await self._peers.call("eth_getBlockByHash", block_hash, False), "block")
+            block_hash = block.get("parentHash")
+            ancestor -= 1
+        if ancestor == number:
+            return False
+        self._forget_blocks_after(ancestor)
+        self._listener.on_reorg(ancestor)
+        return True

@@ -7,6 +7,7 @@ told and when a transaction is removed. Its parts keep the state:
 - `TransactionTable`: the transactions, the replacement rules and the capacity limits.
 - `TargetRouter`: which targets receive a transaction immediately.
 - `TargetQueues`: what each target is still to be sent, in batches.
+- `RecentlySealed`: what to enqueue again after a rewind.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -22,6 +23,7 @@ from flashblocks.ingress.actions import (
     ReplyAction,
     ReportRemovalAction,
 )
+from flashblocks.ingress.recently_sealed import RecentlySealed
 from flashblocks.ingress.rejections import DROPPED_BY_OPERATOR, POOL_FULL, Rejection
 from flashblocks.ingress.routing import TargetRouter
 from flashblocks.ingress.target_queues import BATCH_INTERVAL_S, TargetQueues
@@ -59,6 +61,7 @@ class Outbox:
         self.drop_reasons: dict[bytes, str] = {}
         """The reason, by hash, for each accepted transaction that was dropped and not resent; newest last."""
         self._unincludable: dict[bytes, Rejection] = {}
+        self._sealed = RecentlySealed()
         self._resend_after_s = resend_after_s
         self._lifetime_s = lifetime_s
 
@@ -165,26 +168,41 @@ class Outbox:
                 self.table.set_included_in(entry, number)
                 self.queues.discard(tx_hash)
         old_blocks = [each for each in self.table.preconfirming_blocks() if each <= number - PRUNE_AFTER_BLOCKS]
-        return [self._remove(entry, "included") for old in old_blocks for entry in self.table.preconfirmed_in(old)]
+        return [self._remove_sealed(entry, old) for old in old_blocks for entry in self.table.preconfirmed_in(old)]
 
     def on_sealed(self, now: float, number: int, hashes: Iterable[bytes]) -> list[Action]:
         """Remove the transactions of sealed block `number`, and forward again preconfirmed ones that it lacks."""
-        actions = [self._remove(entry, "included") for entry in map(self.table.get, hashes) if entry is not None]
+        actions = [self._remove_sealed(entry, number) for entry in map(self.table.get, hashes) if entry is not None]
         for entry in self.table.preconfirmed_in(number):
             self.table.set_included_in(entry, None)
             self._queue_for(entry, self.queues.targets)
         return actions + self.flush(now)
 
     def on_rewind(self, now: float, number: int, *, clear: bool) -> list[Action]:
-        """Forward again the transactions that were preconfirmed after block `number`, to which the chain was rewound.
+        """Forward again the transactions of the blocks after `number`, to which the chain was rewound.
 
         With `clear`, empty the outbox instead, as a development chain that reverts to a snapshot requires.
         """
         if clear:
             self._unincludable.clear()
+            self._sealed = RecentlySealed()
             return [self._remove(entry, "dropped") for entry in list(self.table)]
-        rewound_blocks = [each for each in self.table.preconfirming_blocks() if each > number]
-        return [action for rewound in rewound_blocks for action in self.on_sealed(now, rewound, ())]
+        actions = self.on_reorg(now, number)
+        for rewound in [each for each in self.table.preconfirming_blocks() if each > number]:
+            actions += self.on_sealed(now, rewound, ())
+        return actions
+
+    def on_reorg(self, now: float, number: int) -> list[Action]:
+        """Enqueue again the transactions of the sealed blocks after `number`, which are no longer canonical.
+
+        A pool restores them only if it had imported those blocks. Those that exceed the limits are left to the pools.
+        """
+        actions: list[Action] = []
+        for transaction in self._sealed.pop_after(number):
+            is_nonce_free = self.table.get_by_nonce(transaction.sender, transaction.nonce) is None
+            if is_nonce_free and self.validate(transaction) is None:
+                actions += self.enqueue(now, transaction, replied=True)
+        return actions + self.flush(now)
 
     def on_receipt_lookup(self, tx_hash: bytes, number: int | None) -> list[Action]:
         """Handle the result of a `LookUpReceiptAction`.
@@ -195,7 +213,7 @@ class Outbox:
         if entry is None:
             return []
         if number is not None:
-            return [self._remove(entry, "included")]
+            return [self._remove_sealed(entry, number)]
         return [self._remove(entry, "refused", f"another transaction has used nonce {entry.transaction.nonce}")]
 
     # Timers
@@ -298,6 +316,10 @@ class Outbox:
         """Remove a transaction that the pools may still have, replying with `rejection` if its sender is waiting."""
         reply: list[Action] = [] if entry.replied else [ReplyAction(entry.transaction.hash, rejection)]
         return [*reply, self._remove(entry, reason, detail)]
+
+    def _remove_sealed(self, entry: OutboxEntry, number: int) -> Action:
+        self._sealed.add(number, entry.transaction)
+        return self._remove(entry, "included")
 
     def _remove(self, entry: OutboxEntry, reason: RemovalReason, detail: str = "") -> Action:
         """Remove an entry, and return the action that reports the removal."""

@@ -20,6 +20,7 @@ from flashblocks.execution.primitives.transaction import Transaction, recover_se
 from flashblocks.wire import transactions as handover
 from flashblocks.wire.hexadecimal import data, quantity, to_bytes
 from flashblocks.wire.jsonrpc import RpcError
+from flashblocks.wire.keccak import keccak256
 
 LOG = structlog.get_logger()
 KEY = TEST_ACCOUNTS[0].private_key
@@ -58,6 +59,7 @@ class FakeExecutionClient:
             {
                 "eth_chainId": self.chain_id,
                 "eth_getBlockByNumber": self.block,
+                "eth_getBlockByHash": self.block_by_hash,
                 "eth_getTransactionCount": self.nonce,
                 "eth_getBalance": self.balance,
                 "eth_sendRawTransaction": self.send,
@@ -92,10 +94,19 @@ class FakeExecutionClient:
         header = self.genesis.header
         return {
             "number": quantity(number),
+            "hash": self._block_hash(number),
+            "parentHash": self._block_hash(number - 1),
             "gasLimit": quantity(header.gas_limit),
             "baseFeePerGas": quantity(header.base_fee_per_gas),
             "transactions": self.blocks[number],
         }
+
+    async def block_by_hash(self, block_hash: str, full: bool) -> dict[str, Any] | None:
+        number = next((each for each in range(len(self.blocks)) if self._block_hash(each) == block_hash), None)
+        return None if number is None else await self.block(quantity(number), full)
+
+    def _block_hash(self, number: int) -> str:
+        return data(keccak256(repr(self.blocks[: number + 1]).encode()))
 
     async def nonce(self, address: str, tag: str) -> str:
         sender = to_bytes(address)

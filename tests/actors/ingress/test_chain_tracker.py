@@ -1,7 +1,8 @@
-"""Tests of how the ingress tells a new rewind from the earlier ones that proxies replay."""
+"""Tests of rewinds at the ingress: which ones take effect, and what happens to the transactions of rewound blocks."""
 
 import asyncio
 from collections.abc import Sequence
+from pathlib import Path
 
 import pytest
 import structlog
@@ -9,6 +10,9 @@ import structlog
 from flashblocks.actors.ingress.chain_tracker import ChainTracker
 from flashblocks.wire.flashblock import Flashblock, FlashblockDiff, FlashblockMetadata, encode_body
 from flashblocks.wire.frames import Frame, RewindFrame, build_frame
+from flashblocks.wire.hexadecimal import data
+from tests.actors.execution.fake_client import signed_transfer_hex
+from tests.actors.ingress.simulated import client_of, spawn_ingress, spawn_pools
 from tests.virtual_clock import World, on_virtual_clock
 
 
@@ -52,3 +56,33 @@ async def test_only_a_new_rewind_takes_effect(world: World, frames: list[Frame],
     await asyncio.sleep(1)
     assert listener.calls == expected
     assert tracker.rewind_epoch == 3
+
+
+@pytest.mark.parametrize("rewindable", [False, True])
+@pytest.mark.parametrize("client_lag_s", [0, 2])
+@on_virtual_clock
+async def test_rewound_sealed_transactions_are_forwarded_again_unless_reverted(
+    world: World, tmp_path: Path, client_lag_s: float, rewindable: bool
+) -> None:
+    stream = await world.start(world.platform.frame_server("127.0.0.1", 0))
+    (pool,) = spawn_pools(world, 1)
+    stream_urls = (f"ws://127.0.0.1:{stream.port}",)
+    ingress = await spawn_ingress(world, [pool], stream_urls=stream_urls, data_dir=str(tmp_path), rewindable=rewindable)
+    raws = [signed_transfer_hex(nonce) for nonce in range(3)]
+    blocks = pool.component.blocks
+    blocks += [[await client_of(world, ingress).call("eth_sendRawTransaction", raw)] for raw in raws]
+    stream.publish(flashblock(4, epoch=1))
+    await asyncio.sleep(1)
+    assert ingress.component.status()["held"] == 0
+
+    stream.publish(rewind(1, epoch=2))
+    if client_lag_s:
+        await asyncio.sleep(client_lag_s)
+    blocks[2:] = [[], []]
+    await asyncio.sleep(1)
+    for restart in (ingress, pool):
+        restart.kill()
+        restart.start()
+        await asyncio.sleep(1)
+    restored = sorted(pool.component.pool.transactions(), key=lambda transaction: transaction.nonce)
+    assert [data(transaction.raw) for transaction in restored] == ([] if rewindable else raws[1:])
