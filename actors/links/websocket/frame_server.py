@@ -175,6 +175,8 @@ class FrameServer:
             known: Whether the frame was already published elsewhere. It then goes only to binary subscribers, which can
                 detect duplicates.
         """
+        if isinstance(frame, RewindFrame):
+            self._predecessors.rewind_to(frame.number)
         messages = self._messages(frame)
         for peer, connection in list(self._peers.items()):
             if peer.frames or not known:
@@ -187,8 +189,6 @@ class FrameServer:
             self._send_or_shed(peer, connection, self._messages(frame))
 
     def _messages(self, frame: Frame) -> "_EncodedFrame":
-        if isinstance(frame, RewindFrame):
-            self._predecessors.rewind_to(frame.number)
         if not isinstance(frame, FlashblockFrame):
             return _EncodedFrame(frame)
         self._predecessors.record(frame.number, frame.index)

@@ -20,9 +20,17 @@ from flashblocks.wire.flashblock import (
     decode_body,
 )
 from flashblocks.wire.flashblock_json import decode_json, encode_json
-from flashblocks.wire.frames import FRAME_SIZE_BYTES_MAX, HealthFrame, LeadershipFrame, decode_frame, encode_frame
+from flashblocks.wire.frames import (
+    FRAME_SIZE_BYTES_MAX,
+    HealthFrame,
+    LeadershipFrame,
+    RewindFrame,
+    decode_frame,
+    encode_frame,
+)
 from flashblocks.wire.jwt import bearer_header
 from tests.actors.links.websocket.helpers import Inbox, flashblock_frame, start_server
+from tests.waiting import until
 
 
 async def get(server, path):
@@ -316,4 +324,15 @@ async def test_oldest_pending_handshakes_are_evicted_at_the_limit(monkeypatch):
         assert not silent[-1][0].at_eof()
     for _, writer in silent:
         writer.close()
+    await server.close()
+
+
+async def test_replayed_rewind_keeps_the_predecessors_of_current_blocks():
+    server = FrameServer("127.0.0.1", 0, greet=lambda query: [RewindFrame(2, 3, bytes(32), 1, "revert")])
+    url = await start_server(server)
+    server.publish(flashblock_frame(7, 2))
+    async with connect(url) as subscriber:
+        await until(lambda: server.peers, "the subscriber is registered")
+        server.publish(flashblock_frame(8, 0))
+        assert orjson.loads(await subscriber.recv())["metadata"].get("prev_flashblock_id") == "7-2"
     await server.close()
