@@ -31,7 +31,7 @@ from flashblocks.actors.external.programs import KNOWN_PROGRAMS
 from flashblocks.chaos import history
 from flashblocks.chaos.evaluation import percentile
 from flashblocks.chaos.history import FaultInjected, FlashblockSeen, HistoryEvent, SealedBlock, TransactionSent
-from flashblocks.chaos.target import ClusterClient
+from flashblocks.chaos.target import DrillTarget
 
 NAME = "race"
 POLL_S = 0.1
@@ -57,13 +57,13 @@ def measure_failovers(options: argparse.Namespace, conductor: Sequence[str]) -> 
             drill_process = subprocess.Popen(
                 [*FLASHBLOCKS, *drill, "--history", str(written), "--report", location], stdout=sys.stderr
             )
-            heads = asyncio.run(watch_heads(ClusterClient(running_clusters()[NAME].endpoints), drill_process))
+            heads = asyncio.run(watch_heads(DrillTarget(running_clusters()[NAME].endpoints), drill_process))
         finally:
             subprocess.run([*FLASHBLOCKS, "down", "--name", NAME], check=True, stdout=sys.stderr)
         return summarize(list(history.read(written)), heads)
 
 
-async def watch_heads(target: ClusterClient, drill_process: subprocess.Popen[bytes]) -> list[float]:
+async def watch_heads(target: DrillTarget, drill_process: subprocess.Popen[bytes]) -> list[float]:
     """Return the times at which any execution client first had each new block, until the drill ends."""
     urls = [group["actors"]["fallback-el"]["rpc"] for group in target.groups()]
     newest = 0

@@ -44,6 +44,7 @@ DISRUPTIVE_METHODS = frozenset(
         "conductor_overrideLeader",
         "debug_setExecutionMode",
         "miner_setGasLimit",
+        "miner_setGasPrice",
         "miner_setMaxDASize",
         "admin_setLogLevel",
         "admin_setRecoverMode",

@@ -15,7 +15,7 @@ from typing import Any
 
 import yaml
 
-from flashblocks.chaos.target import ClusterClient
+from flashblocks.chaos.target import DrillTarget
 from tests.hosts.machine import HOME, Machine, MachineError
 from tests.hosts.machines import Machines
 from tests.hosts.network import REPOSITORY
@@ -67,9 +67,9 @@ class Deployment:
         """The path of endpoints.json on the edge host, which the controller rewrites after every change."""
         return self.machines[self.edge].file(f"{RUN_DIRECTORY}/endpoints.json")
 
-    def target(self) -> ClusterClient:
+    def target(self) -> DrillTarget:
         """Return a `Target` for drills that run outside the hosts."""
-        return ClusterClient(self.endpoints_path, self.machines[self.edge].file(f"{DATA_DIRECTORY}/jwt.hex"))
+        return DrillTarget(self.endpoints_path, self.machines[self.edge].file(f"{DATA_DIRECTORY}/jwt.hex"))
 
     @property
     def endpoints(self) -> dict[str, Any]:

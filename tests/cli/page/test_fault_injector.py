@@ -11,7 +11,7 @@ import orjson
 import pytest
 
 from flashblocks.chaos import faults, network
-from flashblocks.chaos.target import ClusterClient, DrillError
+from flashblocks.chaos.target import DrillError, DrillTarget
 from flashblocks.cli.page.fault_injector import FaultInjector
 from flashblocks.cli.page.monitor import DOWN, HEALTHY, HUNG, process_state
 from flashblocks.page.events import FaultEvent
@@ -47,7 +47,7 @@ async def test_faults_hit_a_proxy_a_component_or_a_whole_group(
 ) -> None:
     builder, op_node, proxy = processes.values()
     events: list[FaultEvent] = []
-    injector = FaultInjector(ClusterClient(tmp_path / "endpoints.json"), events.append)
+    injector = FaultInjector(DrillTarget(tmp_path / "endpoints.json"), events.append)
     await injector.inject("restart", "proxy-0/websocket-proxy")
     wait_for(lambda: process_state(proxy.pid) == DOWN)
     await injector.inject("hang", "sequencer-0/builder")
@@ -66,7 +66,7 @@ async def test_faults_hit_a_proxy_a_component_or_a_whole_group(
 
 
 async def test_close_resumes_stopped_processes(processes: dict[str, subprocess.Popen[bytes]], tmp_path: Path) -> None:
-    injector = FaultInjector(ClusterClient(tmp_path / "endpoints.json"), lambda event: None)
+    injector = FaultInjector(DrillTarget(tmp_path / "endpoints.json"), lambda event: None)
     await injector.inject("hang", "sequencer-0")
     pids = [processes[f"sequencer-0/{actor}"].pid for actor in ("builder", "op-node")]
     wait_for(lambda: all(process_state(pid) == HUNG for pid in pids))
@@ -93,7 +93,7 @@ async def test_impossible_fault_raises_with_a_reason(
     text: str,
 ) -> None:
     monkeypatch.setattr(network, "partition_skip_reason", lambda target: "it needs the program nft")
-    injector = FaultInjector(ClusterClient(tmp_path / "endpoints.json"), lambda event: None)
+    injector = FaultInjector(DrillTarget(tmp_path / "endpoints.json"), lambda event: None)
     with pytest.raises(DrillError, match=text):
         await injector.inject(kind, who)
     assert all(process_state(process.pid) == HEALTHY for process in processes.values())
