@@ -55,7 +55,8 @@ class PeerPoller:
                 await asyncio.sleep(POLL_INTERVAL_S)
                 continue
             with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self._is_leader.wait(), FOLLOWER_POLL_INTERVAL_S)
+                async with asyncio.timeout(FOLLOWER_POLL_INTERVAL_S):
+                    await self._is_leader.wait()
 
     async def _query(self, node: str, client: RpcClient) -> PeerReport | None:
         try:
