@@ -234,6 +234,7 @@ class ConductorCore:
                 control.stopped = True
             case OverrideStartedEvent():
                 control.on_leadership(True)
+                self._sync.request_pass()
             case OverrideEndedEvent(stopped):
                 if stopped:
                     control.on_active(False)
@@ -316,7 +317,8 @@ class ConductorCore:
             if self.control.in_progress is None and event.request.operation_count == self.control.operation_count:
                 self.control.on_active(status.active)
         # Adopting needs this node's committed claim, which proves that its replicated state is up to date.
-        may_adopt = self._reorgs.adopting or not self.control.active
+        # Under an override, the op-node may still be sequencing on blocks that this process lost when it restarted.
+        may_adopt = self._reorgs.adopting or self.context.raft_status.overridden or not self.control.active
         self._on_sync_result(self._sync.on_status(event, self.epoch if may_adopt else None))
 
     def _on_op_node_result(self, event: Event, now: float) -> None:

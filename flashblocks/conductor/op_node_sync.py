@@ -261,7 +261,7 @@ class OpNodeSync:
         if status.head_hash in self._state.rewound_hashes or (self.rewind_pending and status.active):
             return self._rewind(status)
         self.rewind_pending = False
-        if 0 < self._schedule.required_number <= status.head_number:
+        if 0 < self._schedule.required_number <= status.head_number <= self._state.head_number:
             return self._succeed()
         match plan_catch_up(status.head_number, status.head_hash, self._state, self._progress.reorg_depth):
             case InSync():

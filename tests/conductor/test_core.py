@@ -35,6 +35,7 @@ from flashblocks.conductor.events import (
     OpNodeConnectionEvent,
     OpNodeStatus,
     OpNodeStatusEvent,
+    OverrideStartedEvent,
     PeerReportEvent,
     ProposalResultEvent,
     PushBlockResultEvent,
@@ -52,7 +53,7 @@ from flashblocks.conductor.events import (
 from flashblocks.conductor.health import HealthLimits, Readiness, UnhealthyReason
 from flashblocks.conductor.health_poller import FOLLOWER_TICK_S
 from flashblocks.conductor.lag import FOLLOWER_BATCH_INTERVAL_S
-from flashblocks.conductor.op_node_sync import STALL_S_MAX
+from flashblocks.conductor.op_node_sync import SELF_INSERT_GRACE_S, STALL_S_MAX
 from flashblocks.conductor.operations import ALREADY_RUNNING, STALE_HEAD_ERRORS
 from flashblocks.conductor.publishing import open_block_frames
 from flashblocks.replicated_state.commands import (
@@ -491,3 +492,24 @@ def test_paused_conductor_claims_but_starts_sequencer_only_after_resume() -> Non
     assert StartSequencerAction not in harness.action_types()
     harness.dispatch(ConductorResumedEvent(False))
     assert StartSequencerAction in harness.action_types()
+
+
+class OverriddenHarness(CoreHarness):
+    overridden = False
+
+    @property
+    def raft_status(self) -> RaftStatus:
+        return msgspec.structs.replace(super().raft_status, overridden=self.overridden, standalone=self.overridden)
+
+
+def test_override_adopts_the_head_of_an_op_node_that_is_still_sequencing() -> None:
+    harness = OverriddenHarness(blocks=2)
+    ahead = (5, b"\x05" * 32)
+    harness.core.control.on_active(True)
+    harness.overridden = True
+    harness.dispatch(OverrideStartedEvent())
+    harness.dispatch(StateChangedEvent(EpochClaimed(3, NODE), False))
+    harness.now += SELF_INSERT_GRACE_S
+    harness.dispatch(TickEvent())
+    harness.report_op_node_status(harness.last_action(QueryOpNodeAction), ahead, active=True)
+    assert harness.last_action(AdoptBlocksAction) == AdoptBlocksAction(3, *ahead)
