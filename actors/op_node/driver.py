@@ -29,6 +29,7 @@ from flashblocks.op_node.actions import (
     LookUpBlockHashAction,
     PollHeadAction,
     QueryOpenBlockAction,
+    ReadRewindTargetAction,
     RefreshHeadAction,
     Request,
     RespondAction,
@@ -245,8 +246,11 @@ class OpNodeDriver:
                 return head
             case ImportPayloadAction(received):
                 return await self._insert(received.envelope, headers)
-            case RewindAction(number, block_hash):
-                return await self._rewind_engine(number, block_hash)
+            case ReadRewindTargetAction(number):
+                return await self._read_block_ref(quantity(number))
+            case RewindAction(head):
+                await self.engine.set_head(self.core.forkchoice(head))
+                return head
             case PollHeadAction():
                 return await self._read_latest()
             case RefreshHeadAction():
@@ -288,13 +292,6 @@ class OpNodeDriver:
             raise EngineRejected(f"payload: {error}") from error
         await self.engine.new_payload(envelope, headers)
         await self.engine.set_head(self.core.forkchoice(head), headers)
-        return head
-
-    async def _rewind_engine(self, number: int, block_hash: bytes) -> L2BlockRef:
-        head = await self._read_block_ref(quantity(number))
-        if head is None or head.hash != block_hash:
-            raise EngineRejected(f"the engine has a different block at height {number}")
-        await self.engine.set_head(self.core.forkchoice(head))
         return head
 
     async def _read_latest(self) -> L2BlockRef:

@@ -82,14 +82,16 @@ class ImportPayloadAction(BaseAction, frozen=True):
     disposition: PayloadDisposition
 
 
-class RewindAction(BaseAction, frozen=True):
-    """Make this block the engine's head.
-
-    The result is the block's reference. The request fails if the engine has a different block at that height.
-    """
+class ReadRewindTargetAction(BaseAction, frozen=True):
+    """Read the engine's block at the height to rewind to. The result is its reference, or None."""
 
     number: int
-    block_hash: bytes
+
+
+class RewindAction(BaseAction, frozen=True):
+    """Make this block the engine's head. The result is `head`."""
+
+    head: L2BlockRef
 
 
 class PollHeadAction(BaseAction, frozen=True):
@@ -133,6 +135,7 @@ Request = (
     | RefreshHeadAction
     | LookUpBlockHashAction
     | ImportPayloadAction
+    | ReadRewindTargetAction
     | RewindAction
     | PollHeadAction
     | FetchPayloadAction

@@ -25,6 +25,7 @@ from flashblocks.op_node.actions import (
     LookUpBlockHashAction,
     PollHeadAction,
     QueryOpenBlockAction,
+    ReadRewindTargetAction,
     RefreshHeadAction,
     Request,
     RespondAction,
@@ -237,6 +238,9 @@ class OpNodeCore:
             case ImportPayloadAction(received, disposition):
                 self._set_head(result)
                 self._respond(received.token, disposition=disposition)
+            case ReadRewindTargetAction(number):
+                if not self._rewinds.on_target_read(result):
+                    self._on_rewind_failed(f"the engine has a different block at height {number}")
             case RewindAction() | PollHeadAction():
                 if self._rewinds.is_target(result.hash):
                     self._on_rewound(result)
@@ -277,11 +281,8 @@ class OpNodeCore:
                 )
             case LookUpBlockHashAction(received) | ImportPayloadAction(received):
                 self._reject_payload(received, failed.error)
-            case RewindAction():
-                if not self._rewinds.on_send_failed(now, failed):
-                    self._on_rewind_failed(failed.error)
-            case PollHeadAction():
-                if not self._rewinds.on_poll_failed(now):
+            case ReadRewindTargetAction() | RewindAction() | PollHeadAction():
+                if not self._rewinds.on_request_failed(now, failed):
                     self._on_rewind_failed(failed.error)
             case RefreshHeadAction():
                 self._refresh_head_at_s = now + HEAD_REFRESH_RETRY_S

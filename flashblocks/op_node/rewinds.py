@@ -10,8 +10,9 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Final
 
-from flashblocks.op_node.actions import PollHeadAction, RewindAction
+from flashblocks.op_node.actions import PollHeadAction, ReadRewindTargetAction, RewindAction
 from flashblocks.op_node.events import RequestFailedEvent, RewindEvent
+from flashblocks.op_node.references import L2BlockRef
 
 TIMEOUT_S_MIN: Final = 0.5
 """An error that took this long may be a timeout, because rollup-boost reports its own timeouts as error responses."""
@@ -24,6 +25,7 @@ REWIND_S_MAX: Final = 300.0
 class RewindPhase(Enum):
     """The request that the current rewind sends next."""
 
+    READ_TARGET = auto()
     SEND = auto()
     POLL = auto()
 
@@ -36,10 +38,13 @@ class _Rewind:
     block_hash: bytes
     tokens: list[int]
     deadline_s: float
-    phase: RewindPhase = RewindPhase.SEND
+    phase: RewindPhase = RewindPhase.READ_TARGET
+    target: L2BlockRef | None = None
     due_s: float = 0.0
     sent_at_s: float = 0.0
-    polled_at_s: float = 0.0
+    """When the `RewindAction` was last issued."""
+    requested_at_s: float = 0.0
+    """When the newest request of any kind was issued."""
 
 
 class RewindQueue:
@@ -64,33 +69,42 @@ class RewindQueue:
                 return
         self._rewinds.append(_Rewind(event.number, event.block_hash, [event.token], now + REWIND_S_MAX))
 
-    def next_request(self, now: float) -> RewindAction | PollHeadAction:
+    def next_request(self, now: float) -> ReadRewindTargetAction | RewindAction | PollHeadAction:
         """Return the current rewind's next request."""
         rewind = self._rewinds[0]
+        rewind.requested_at_s = now
+        if rewind.phase is RewindPhase.READ_TARGET:
+            return ReadRewindTargetAction(rewind.number)
         if rewind.phase is RewindPhase.POLL and now < rewind.sent_at_s + RESEND_AFTER_S:
-            rewind.polled_at_s = now
             return PollHeadAction()
+        assert rewind.target is not None
         rewind.phase = RewindPhase.SEND
         rewind.sent_at_s = now
-        return RewindAction(rewind.number, rewind.block_hash)
+        return RewindAction(rewind.target)
 
     def is_target(self, block_hash: bytes) -> bool:
         """Return whether the current rewind leads to this block."""
         return self._rewinds[0].block_hash == block_hash
 
-    def on_send_failed(self, now: float, failed: RequestFailedEvent) -> bool:
-        """Handle a failed `RewindAction`, and return whether the rewind continues."""
-        rewind = self._rewinds[0]
-        if now - rewind.sent_at_s >= TIMEOUT_S_MIN:
-            rewind.phase = RewindPhase.POLL
-        elif failed.rejected:
+    def on_target_read(self, block: L2BlockRef | None) -> bool:
+        """Handle the engine's block at the target height, and return whether it is the target."""
+        if block is None or not self.is_target(block.hash):
             return False
-        return self.wait(now)
+        self._rewinds[0].target = block
+        self._rewinds[0].phase = RewindPhase.SEND
+        return True
 
-    def on_poll_failed(self, now: float) -> bool:
-        """Handle a failed `PollHeadAction`, and return whether the rewind continues."""
-        if now - self._rewinds[0].polled_at_s < TIMEOUT_S_MIN:  # a busy engine times out; a dead one fails at once
-            self.on_connection_lost()
+    def on_request_failed(self, now: float, failed: RequestFailedEvent) -> bool:
+        """Handle the failure of the current rewind's request, and return whether the rewind continues."""
+        rewind = self._rewinds[0]
+        timed_out = now - rewind.requested_at_s >= TIMEOUT_S_MIN
+        match failed.request:
+            case RewindAction() if timed_out:
+                rewind.phase = RewindPhase.POLL
+            case PollHeadAction() if not timed_out:  # a busy engine times out; a dead one fails at once
+                rewind.phase = RewindPhase.SEND
+            case _ if failed.rejected and not timed_out:
+                return False
         return self.wait(now)
 
     def wait(self, now: float) -> bool:
@@ -101,7 +115,7 @@ class RewindQueue:
 
     def on_connection_lost(self) -> None:
         """Send the current rewind again, because the process that was handling it may have restarted."""
-        if self._rewinds:
+        if self._rewinds and self._rewinds[0].phase is RewindPhase.POLL:
             self._rewinds[0].phase = RewindPhase.SEND
 
     def finish(self) -> list[int]:

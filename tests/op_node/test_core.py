@@ -14,6 +14,7 @@ from flashblocks.op_node.actions import (
     LookUpBlockHashAction,
     PollHeadAction,
     QueryOpenBlockAction,
+    ReadRewindTargetAction,
     RefreshHeadAction,
     RespondAction,
     RewindAction,
@@ -82,6 +83,13 @@ class CoreHarness:
         """Report that the engine completed an import or insert request."""
         inserted = request.received.envelope if isinstance(request, ImportPayloadAction) else request.envelope
         return self.dispatch(RequestSucceededEvent(request, block_ref_from_payload(inserted.payload)))
+
+    def read_target(self, actions):
+        """Answer the read that starts a rewind to genesis, and return the rewind request."""
+        (read,) = actions
+        assert read == ReadRewindTargetAction(0)
+        (rewind,) = self.dispatch(RequestSucceededEvent(read, GENESIS))
+        return rewind
 
     def wait(self):
         self.now = self.wake_at
@@ -334,7 +342,7 @@ class OpNodeMachine(RuleBasedStateMachine):
                 return envelope(self.building.head, self.building.attributes)
             case InsertPayloadAction(_, built) | ImportPayloadAction(PayloadReceivedEvent(built)):
                 return block_ref_from_payload(built.payload)
-            case RewindAction() | PollHeadAction():
+            case ReadRewindTargetAction() | RewindAction() | PollHeadAction():
                 return GENESIS
             case RefreshHeadAction():
                 return self.core.head or GENESIS, None, None
@@ -351,6 +359,7 @@ class OpNodeMachine(RuleBasedStateMachine):
             if isinstance(
                 one,
                 RefreshHeadAction
+                | ReadRewindTargetAction
                 | RewindAction
                 | PollHeadAction
                 | LookUpBlockHashAction
@@ -383,8 +392,8 @@ def test_build_restarts_in_conductors_era_after_rewind():
     first = block_ref_from_payload(commit.envelope.payload)
     (insert,) = harness.dispatch(RequestSucceededEvent(commit))
     assert harness.dispatch(RewindEvent(9, 0, GENESIS.hash)) == [], "only one engine request is in flight at a time"
-    (rewind,) = harness.complete_insert(insert)
-    assert rewind == RewindAction(0, GENESIS.hash)
+    rewind = harness.read_target(harness.complete_insert(insert))
+    assert rewind == RewindAction(GENESIS)
     assert harness.core.head == first
     result, query = harness.dispatch(RequestSucceededEvent(rewind, GENESIS))
     assert result == RespondAction(9) and harness.core.head == GENESIS
@@ -394,7 +403,7 @@ def test_build_restarts_in_conductors_era_after_rewind():
 
 def test_rewind_cancels_step_in_flight_even_if_head_is_unchanged():
     harness, commit = committing_harness()
-    (rewind,) = harness.dispatch(RewindEvent(9, 0, GENESIS.hash))
+    rewind = harness.read_target(harness.dispatch(RewindEvent(9, 0, GENESIS.hash)))
     dropped, result, query = harness.dispatch(RequestSucceededEvent(rewind, GENESIS))
     assert (dropped, result) == (CancelStepAction(), RespondAction(9)) and isinstance(query, QueryOpenBlockAction)
     assert harness.dispatch(RequestSucceededEvent(commit)) == [], "the result of the cancelled step is ignored"
@@ -402,10 +411,23 @@ def test_rewind_cancels_step_in_flight_even_if_head_is_unchanged():
 
 def test_rewind_fails_if_engine_has_different_block():
     harness = following_harness()
-    (rewind,) = harness.dispatch(RewindEvent(9, 5, b"\5" * 32))
-    assert harness.dispatch(RequestFailedEvent(rewind, "another block", rejected=True)) == [
-        RespondAction(9, "another block")
-    ]
+    (read,) = harness.dispatch(RewindEvent(9, 0, b"\5" * 32))
+    error = "the engine has a different block at height 0"
+    assert harness.dispatch(RequestSucceededEvent(read, GENESIS)) == [RespondAction(9, error)]
+
+
+def test_rewind_fails_if_engine_rejects_it():
+    harness = following_harness()
+    rewind = harness.read_target(harness.dispatch(RewindEvent(9, 0, GENESIS.hash)))
+    assert harness.dispatch(RequestFailedEvent(rewind, "INVALID", rejected=True)) == [RespondAction(9, "INVALID")]
+
+
+def test_timeout_before_the_rewind_is_sent_is_not_waited_out():
+    harness = following_harness()
+    (read,) = harness.dispatch(RewindEvent(9, 0, GENESIS.hash))
+    harness.now += 1.0
+    assert harness.dispatch(RequestFailedEvent(read, "no response (13)", rejected=True)) == []
+    assert harness.read_target(harness.wait()) == RewindAction(GENESIS)
 
 
 def test_forced_deposits_are_dropped_on_request_and_by_a_rewind():
@@ -415,7 +437,7 @@ def test_forced_deposits_are_dropped_on_request_and_by_a_rewind():
     harness.dispatch(DepositsDroppedEvent(()))
     harness.dispatch(DepositsForcedEvent(2, (deposit(2),)))
     assert forced.for_next_block() == (deposit(2),)
-    (rewind,) = harness.dispatch(RewindEvent(9, 0, GENESIS.hash))
+    rewind = harness.read_target(harness.dispatch(RewindEvent(9, 0, GENESIS.hash)))
     harness.dispatch(RequestSucceededEvent(rewind, GENESIS))
     assert forced.for_next_block() == ()
 
@@ -425,7 +447,7 @@ def slow_rewind_harness():
     harness, commit = committing_harness()
     (insert,) = harness.dispatch(RequestSucceededEvent(commit))
     harness.dispatch(RewindEvent(9, 0, GENESIS.hash))
-    (rewind,) = harness.complete_insert(insert)
+    rewind = harness.read_target(harness.complete_insert(insert))
     harness.now += 1.0
     assert harness.dispatch(RequestFailedEvent(rewind, "no response (13)", rejected=True)) == []
     (poll,) = harness.wait()
@@ -457,7 +479,7 @@ def test_rewind_is_sent_again_if_the_call_may_be_lost(loss):
         harness.now += RESEND_AFTER_S
     failed = loss == "poll fails at once"
     harness.dispatch(RequestFailedEvent(poll, "refused") if failed else RequestSucceededEvent(poll, harness.core.head))
-    assert harness.wait() == [RewindAction(0, GENESIS.hash)]
+    assert harness.wait() == [RewindAction(GENESIS)]
 
 
 def test_rewind_is_given_up_at_its_limit():
@@ -472,7 +494,7 @@ def test_payloads_of_the_discarded_chain_are_not_imported_after_a_rewind():
     first, _, third = blocks(3)
     _, fetch = harness.dispatch(PayloadReceivedEvent(third, 1))
     harness.dispatch(RequestFailedEvent(fetch, "no peer has it"))
-    (rewind,) = harness.dispatch(RewindEvent(9, 0, GENESIS.hash))
+    rewind = harness.read_target(harness.dispatch(RewindEvent(9, 0, GENESIS.hash)))
     assert harness.dispatch(PayloadReceivedEvent(first, 2)) == []
     actions = harness.dispatch(RequestSucceededEvent(rewind, GENESIS))
     assert actions == [RespondAction(2, "the chain was rewound"), RespondAction(9)]
