@@ -21,8 +21,6 @@ from flashblocks.wire.frames import (
 from flashblocks.wire.hexadecimal import WireError, data
 from flashblocks.wire.keccak import keccak256
 
-__all__ = ["EventRecorder", "Subscriber", "stream_messages", "to_seen_event", "transactions_of"]
-
 EventRecorder = Callable[[HistoryEvent], None]
 
 

@@ -5,14 +5,12 @@ from __future__ import annotations
 import asyncio
 import time
 
-from flashblocks.actors.cluster.client import POLL_S, STATUS_S_MAX, ClusterError, Group, find_secret, select_leader
+from flashblocks.actors.cluster.client import POLL_S, STATUS_S_MAX, ClusterError, Group
 from flashblocks.actors.cluster.client import ClusterClient as _Client
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.chaos.history import SealedBlock, parse_sealed_block
 from flashblocks.conductor.health import UnhealthyReason
 from flashblocks.conductor.lag import is_in_sync
-
-__all__ = ["ClusterClient", "DrillError", "DrillTarget", "find_secret", "select_leader"]
 
 CONCURRENT_BLOCK_READS = 8
 EXECUTION_CLIENTS = ("fallback-el", "builder")
