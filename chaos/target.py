@@ -5,8 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 
-from flashblocks.actors.cluster.client import POLL_S, STATUS_S_MAX, ClusterError, Group
-from flashblocks.actors.cluster.client import ClusterClient as _Client
+from flashblocks.actors.cluster.client import POLL_S, STATUS_S_MAX, ClusterClient, ClusterError, Group
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.chaos.history import SealedBlock, parse_sealed_block
 from flashblocks.conductor.health import UnhealthyReason
@@ -19,7 +18,7 @@ DrillError = ClusterError
 """A drill could not be run or completed, because of the cluster or of the drill's own options."""
 
 
-class DrillTarget(_Client):
+class DrillTarget(ClusterClient):
     """Client of the cluster that a drill injects faults into."""
 
     async def wait_for_actor(self, group: str, actor: str, old_pid: int, timeout_s: float) -> int:
@@ -78,6 +77,3 @@ class DrillTarget(_Client):
                     raise DrillError(f"{source} at {url} does not have block {number}")
                 blocks.append(parse_sealed_block(source, response))
         return blocks
-
-
-ClusterClient = DrillTarget
