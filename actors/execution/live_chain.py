@@ -27,7 +27,7 @@ from flashblocks.builder.bundles import BundlePool
 from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.execution.chain.chain import Chain, HeadChange, ImportResult
 from flashblocks.execution.chain.execution_result import EMPTY_RESULT, ExecutionResult
-from flashblocks.execution.chain.follower import PayloadFollower, ValidationResult
+from flashblocks.execution.chain.follower import FollowedBlock, PayloadFollower, ValidationResult
 from flashblocks.execution.chain.persistence import ChainPersistence
 from flashblocks.execution.chain.stagger import ExecutionStagger
 from flashblocks.execution.chain.store import StoreError
@@ -111,6 +111,8 @@ class LiveChain:
         self.store_error: str | None = None
         self._rewindable = rewindable
         self.era = -1  # the rewind count of the newest payload, or -1 before the first
+        self._rewound_tips: set[tuple[bytes, int]] = set()
+        """The payload id and last index of each followed block, if the latest head change removed blocks."""
         self._stagger = ExecutionStagger(group, LONG_RUNNING_GAS_MIN)
         self.has_received_flashblocks = False
         self.apply_lock = asyncio.Lock()  # flashblocks are executed or built one at a time
@@ -347,6 +349,8 @@ class LiveChain:
             self._on_store_error(error)
             raise
         if change.added or change.removed:
+            outdated = self.follower.blocks() if change.removed else ()
+            self._rewound_tips = {(followed.payload_id, followed.last_index) for followed in outdated}
             now = self.platform.schedule_time()
             joined = {tx_hash for block in change.added for tx_hash in block.transaction_hashes()}
             relevant_blocks = change.added if len(self.pool) else ()  # a follower's pool is usually empty
@@ -368,9 +372,22 @@ class LiveChain:
         assert head.state is not None, "the head always has its state"
         return PoolHead.from_header(self.spec, head.header, self._with_fork_cache(head.state))
 
+    def open_blocks(self) -> list[FollowedBlock]:
+        """Return the followed blocks above the head, newest last, without those that a rewind or reorg has discarded.
+
+        The follower keeps discarded blocks, because the head may return to their branch.
+        """
+        return [
+            followed
+            for followed in self.follower.blocks()
+            if followed.number > self.chain.head.number
+            and payload_era(followed.payload_id) == self.era
+            and (followed.payload_id, followed.last_index) not in self._rewound_tips
+        ]
+
     def _pending_state(self) -> WorldState | None:
         """Return the state after the flashblocks of the newest payload on top of the head, or None."""
-        for followed in reversed(self.follower.blocks()):
+        for followed in reversed(self.open_blocks()):
             if followed.parent_hash == self.chain.head.hash and followed.steps:
                 return self._with_fork_cache(followed.header_and_state()[1])
         return None

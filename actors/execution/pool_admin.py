@@ -49,12 +49,7 @@ class PoolAdmin(DropMethods):
 
     def _drop(self, hashes: Iterable[bytes]) -> list[Transaction]:
         live = self._live
-        preconfirmed = {
-            tx.hash
-            for followed in live.follower.blocks()
-            if followed.number > live.chain.head.number
-            for tx in followed.transactions()
-        }
+        preconfirmed = {tx.hash for followed in live.open_blocks() for tx in followed.transactions()}
         dropped = live.drop_by_operator([tx_hash for tx_hash in hashes if tx_hash not in preconfirmed])
         if dropped:
             live.log.warning(

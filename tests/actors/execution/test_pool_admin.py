@@ -19,6 +19,7 @@ from flashblocks.wire.hexadecimal import data, to_bytes
 from tests.actors.execution.execution_driver import SECRET, running_fallback_el
 from tests.actors.execution.fake_client import FakeExecutionClient
 from tests.execution.block_factory import BlockFactory
+from tests.ports import CLOSED_ADDRESS
 from tests.waiting import until
 
 FORGE = BlockFactory()
@@ -137,7 +138,7 @@ async def test_error_names_the_pool_that_cannot_drop(tmp_path: Path) -> None:
 
 
 async def test_ingress_without_secret_has_no_admin_methods(tmp_path: Path) -> None:
-    async with running_ingress(tmp_path, "http://127.0.0.1:1", secret=False) as ingress:
+    async with running_ingress(tmp_path, f"http://{CLOSED_ADDRESS}", secret=False) as ingress:
         wallet = RpcClient(ingress.server.url)
         with pytest.raises(RpcRejected, match="does not exist"):
             await wallet.call("admin_clearTxpool")
@@ -216,7 +217,7 @@ async def test_pending_nonce_counts_transactions_at_all_ingresses(tmp_path: Path
         async with (
             running_ingress(tmp_path, url) as first,
             running_ingress(tmp_path, url, name="ingress-1") as second,
-            running_rpc_node(tmp_path, url, "http://127.0.0.1:1", first.server.url, second.server.url) as node,
+            running_rpc_node(tmp_path, url, f"http://{CLOSED_ADDRESS}", first.server.url, second.server.url) as node,
         ):
             for nonce, ingress in enumerate((first, first, second)):
                 sender = RpcClient(ingress.server.url)

@@ -295,6 +295,32 @@ async def test_reorg_returns_transactions_to_the_pool(tmp_path: Path) -> None:
         assert (await driver.rpc.call("eth_getTransactionReceipt", tx_hash))["blockNumber"] == "0x1"
 
 
+@on_virtual_clock
+async def test_rewind_returns_the_transactions_of_a_followed_block_to_the_pool(world: World, tmp_path: Path) -> None:
+    raw = FORGE.transfer(0, 0)
+    built = FORGE.flashblocks(FORGE.block.header, FORGE.state, [[raw]])
+    async with running_fallback_el(tmp_path, FORGE, platform=world.platform) as (_, driver):
+        await driver.apply_all(built, GENESIS_HASH, epoch=1)
+        await driver.forkchoice_updated(built[-1].diff.block_hash)
+        await driver.forkchoice_updated(GENESIS_HASH)
+        assert await driver.rpc.call("txpool_status") == {"pending": "0x1", "queued": "0x0"}
+        assert await driver.engine.call("admin_clearTxpool") == 1, "it is no longer preconfirmed"
+        await driver.send(raw)
+        assert (await driver.build_block()).payload.transactions[1:] == (raw,)
+
+
+@on_virtual_clock
+async def test_new_era_frees_the_nonces_of_the_discarded_open_block(world: World, tmp_path: Path) -> None:
+    raw = FORGE.transfer(0, 0)
+    async with running_fallback_el(tmp_path, FORGE, platform=world.platform) as (_, driver):
+        await driver.apply_all(FORGE.flashblocks(FORGE.block.header, FORGE.state, [[raw]]), GENESIS_HASH, epoch=1)
+        with pytest.raises(RpcRejected, match="nonce too low"):
+            await driver.send(raw)
+        started = await driver.forkchoice_updated(GENESIS_HASH, replace(FORGE.attributes(FORGE.block.header), era=1))
+        await driver.send(raw)
+        assert (await driver.get_payload(started["payloadId"])).payload.transactions[1:] == (raw,)
+
+
 async def test_validates_flashblocks_and_imports_their_block(tmp_path: Path) -> None:
     built = FORGE.flashblocks(FORGE.block.header, FORGE.state, [[FORGE.transfer(0, 0)], [FORGE.transfer(1, 0)]])
     async with running_fallback_el(tmp_path, FORGE) as (component, driver):
