@@ -41,13 +41,13 @@ function Drills({ page, model }) {
   };
   if (!drill) return null;
   return html`<div class="drills">
-    <label>Or run a full drill, with load and guarantee checks:
+    <label>Or run a full drill, with load and guarantee checks:${' '}
       <select value=${chosen} onChange=${(event) => setChosen(event.target.value)}>
         ${page.drills.map(({ name, slow }) => html`<option key=${name} value=${name}>${name}${slow ? ' (slow)' : ''}</option>`)}</select></label>
     <button class="quiet" disabled=${progress?.state === 'runs'} onClick=${run}>run drill</button>
     <span class="soft small">${drill.title}. The stream ${drill.expects}.</span>
     ${error && html`<p class="bad" role="alert">${error}</p>`}
-    ${progress && html`<p class="progress" role="status"><strong>${progress.name}</strong> <span class=${`badge ${progress.state}`}>${{ pass: '✓ passed', fail: '✕ failed', runs: '… running', 'given up': 'aborted' }[progress.state] ?? progress.state}</span>
+    ${progress && html`<p class="progress" role="status"><strong>${progress.name}</strong> <span class=${`badge ${progress.state}`}>${{ pass: '✓ passed', fail: '✕ failed', runs: '… running', 'given up': 'aborted' }[progress.state] ?? progress.state}</span>${' '}
       ${progress.text} ${progress.kept && html`<a href=${`/replay/${progress.kept}`}>view replay</a>`}</p>`}
   </div>`;
 }
