@@ -57,17 +57,23 @@ SeenEvent = SeenFlashblock | SeenGap | SeenRewind
 
 
 async def follow_stream(urls: Sequence[str]) -> AsyncGenerator[SeenEvent, None]:
-    """Yield stream events indefinitely from the first proxy that responds, reconnecting as needed."""
+    """Yield stream events indefinitely from the first proxy that responds, reconnecting as needed.
+
+    A proxy replays earlier rewinds to every new connection. Only those after the last flashblock seen are yielded.
+    """
+    epoch: int | None = None
     async with aclosing(stream_messages(urls)) as messages:
         async for message in messages:
             if isinstance(message, FlashblockFrame | ExternalFlashblock):
+                epoch = message.epoch if isinstance(message, FlashblockFrame) else epoch or 0
                 try:
                     yield summarize_flashblock(message, time.time())
                 except WireError:  # an undecodable flashblock is a gap for the subscriber
                     yield SeenGap(time.time(), message.number, message.index, message.index)
             elif isinstance(message, AnnounceGapFrame):
                 yield SeenGap(time.time(), message.number, message.index_from, message.index_to)
-            elif isinstance(message, RewindFrame):
+            elif isinstance(message, RewindFrame) and epoch is not None and message.epoch > epoch:
+                epoch = message.epoch
                 yield SeenRewind(time.time(), message.number, message.reason)
 
 
