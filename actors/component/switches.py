@@ -54,7 +54,8 @@ class SwitchStore(Generic[S]):
     def describe(self) -> dict[str, Any]:
         """Return the switches that are set, as JSON values by name."""
         described: dict[str, Any] = msgspec.json.decode(msgspec.json.encode(self.current))
-        return described
+        unset = type(self.current)()  # msgspec omits a tuple only if it is the default object itself
+        return {name: each for name, each in described.items() if getattr(self.current, name) != getattr(unset, name)}
 
     async def update(self, **changes: Any) -> None:
         """Change `current` immediately, and return once the change is on disk. Raises SwitchNotSaved."""

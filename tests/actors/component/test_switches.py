@@ -23,7 +23,7 @@ async def test_switches_survive_a_restart_and_leave_no_file_once_cleared(tmp_pat
     assert restarted.current == Example(paused=True, limits=(300, 2**70))
     await restarted.update(paused=False)
     assert open_store(tmp_path).describe() == {"limits": [300, 2**70]}
-    await restarted.update(limits=(0, 0))
+    await restarted.update(limits=tuple([0] * 2))  # equal to the default, but another object
     assert restarted.describe() == {}
     assert not (tmp_path / "example-switches.json").exists()
 
