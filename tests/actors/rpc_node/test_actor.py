@@ -17,8 +17,6 @@ from flashblocks.actors.rpc_node.actor import RpcNode
 from flashblocks.actors.rpc_node.forwarder import DIRECT_FORWARDS_MAX
 from flashblocks.actors.rpc_node.metrics import COUNTERS
 from flashblocks.execution.accounts import TEST_ACCOUNTS
-from flashblocks.execution.evm import backend
-from flashblocks.execution.pool.pool import LONG_RUNNING_GAS_MIN
 from flashblocks.execution.primitives.keccak import keccak256
 from flashblocks.wire.dialects import as_subblock
 from flashblocks.wire.flashblock import decode_body
@@ -53,27 +51,6 @@ async def test_before_any_flashblock_pending_is_latest(wallet: RpcClient, sequen
     assert (await wallet.get("/readyz"))[0] == 503
     assert (await wallet.get("/healthz"))[0] == 200
     assert int(await wallet.call("eth_getBalance", data(ALICE.address), "pending"), 16) == 10_000 * 10**18
-
-
-async def test_reuses_validator_result_for_long_transaction(
-    node: RpcNode, wallet: RpcClient, sequencer: SingleSequencer, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    reused = []
-    take = backend.apply_result
-    monkeypatch.setattr(backend, "apply_result", lambda *args, **how: reused.append(args) or take(*args, **how))
-    validator = sequencer.el.client.live
-    frame = sequencer.start_block()
-    await validator.apply(decode_body(frame.body), committed=False)
-    await wait_for_pending(node, 1, 0)
-    sequencer.withheld.add((1, 1))
-    frame = sequencer.publish_flashblock(sequencer.forge.long_transaction(0, 0, gas=LONG_RUNNING_GAS_MIN))
-    await validator.apply(decode_body(frame.body), committed=False)
-    sequencer.proxy.publish(frame)
-    await wait_for_pending(node, 1, 1)
-    assert len(reused) == 1
-    (_, mined) = (await wallet.call("eth_getBlockByNumber", "pending", False))["transactions"]
-    receipt = await wallet.call("eth_getTransactionReceipt", mined)
-    assert (receipt["status"], len(receipt["logs"])) == ("0x1", 1)
 
 
 async def test_all_methods_see_a_pending_flashblock(
@@ -224,6 +201,7 @@ async def test_late_start_backfills_and_joins_mid_block(sequencer: SingleSequenc
 async def test_a_missing_tail_comes_from_the_sealed_block(node: RpcNode, sequencer: SingleSequencer) -> None:
     sequencer.start_block()
     sequencer.publish_flashblock(sequencer.forge.transfer(0, 0))
+    await wait_for_pending(node, 1, 1)
     sequencer.withheld.add((1, 2))
     sequencer.resendable = False
     sequencer.publish_flashblock(sequencer.forge.transfer(0, 1))
@@ -256,7 +234,7 @@ async def test_pending_block_remains_while_stream_is_stale(sequencer: SingleSequ
         client = RpcClient(node.server.url, timeout_s=10)
         sequencer.start_block()
         sequencer.publish_flashblock(sequencer.forge.transfer(0, 0, value=5))
-        await until(lambda: node.follower.pending() is not None, "pending")
+        await wait_for_pending(node, 1, 1)
         await until(lambda: node.follower.machine.is_stale(time.monotonic()), "stale")
         status, text = await client.get("/readyz")
         assert status == 503

@@ -13,10 +13,10 @@ import websockets
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
 from flashblocks.actors.rpc_node.actor import RpcNode
-from flashblocks.wire.hexadecimal import data, to_bytes
+from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.keccak import keccak256
 from tests.actors.op_node.single_sequencer import SingleSequencer, following_rpc_node
-from tests.actors.rpc_node.token import ALICE, TOKEN, TRANSFER_TOPIC, deployment, token_transfer
+from tests.actors.rpc_node.token import TOKEN, TRANSFER_TOPIC, deployment, token_transfer
 from tests.waiting import until
 
 
@@ -246,21 +246,6 @@ async def test_sync_send_returns_preconfirmed_receipt(node: RpcNode, sequencer: 
     await client.close()
 
 
-async def test_concurrent_sync_sends_wait_for_earlier_nonces(node: RpcNode, sequencer: SingleSequencer) -> None:
-    """Arrival order does not matter. A timeout above the maximum is capped, and an invalid one is the default."""
-    client = RpcClient(node.server.url, timeout_s=10)
-    sequencer.start_block()
-    raws = [data(sequencer.forge.transfer(0, nonce)) for nonce in (2, 1, 0)]
-    sent = [
-        asyncio.create_task(client.call("eth_sendRawTransactionSync", raw, timeout))
-        for raw, timeout in zip(raws, (10**6, None, "soon"), strict=True)
-    ]
-    await until(lambda: len(sequencer.el.client.live.pool) == 3, "the pool has all")
-    sequencer.publish_flashblock()
-    assert [receipt["transactionIndex"] for receipt in await asyncio.gather(*sent)] == ["0x3", "0x2", "0x1"]
-    await client.close()
-
-
 async def test_sync_send_errors_use_eip_7966_codes(
     node: RpcNode, sequencer: SingleSequencer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -283,52 +268,6 @@ async def test_sync_send_errors_use_eip_7966_codes(
     await client.close()
 
 
-async def test_early_receipt_request_waits_for_flashblock(node: RpcNode, sequencer: SingleSequencer) -> None:
-    client = RpcClient(node.server.url, timeout_s=10)
-    sequencer.start_block()
-    tx_hash = await client.call("eth_sendRawTransaction", data(sequencer.forge.transfer(0, 0)))
-    request = asyncio.create_task(client.call("eth_getTransactionReceipt", tx_hash))
-    assert (
-        await client.call("eth_getTransactionReceipt", data(bytes(32))) is None
-    )  # an unknown transaction returns null without waiting
-    await until(lambda: node._sender._waiters.count == 1, "the receipt request is waiting")
-    sequencer.publish_flashblock()
-    assert (await request)["transactionHash"] == tx_hash
-    await client.close()
-
-
-async def test_receipt_wait_is_bounded_from_send_time(sequencer: SingleSequencer) -> None:
-    async with following_rpc_node(sequencer, flashblock_time_ms=100, stale_after_ms=60_000) as node:
-        client = RpcClient(node.server.url, timeout_s=10)
-        sender = node._sender
-        tx_hash = await client.call("eth_sendRawTransaction", data(sequencer.forge.transfer(0, 0)))
-        request = asyncio.create_task(client.call("eth_getTransactionReceipt", tx_hash))
-        await until(lambda: sender._waiters.count, "the receipt request is waiting")
-        assert await request is None
-        # Sent an hour ago, with a one-hour wait: a wait counted from now instead would time the test out.
-        transaction, sent_at = node._sent._sent[to_bytes(tx_hash)]
-        node._sent._sent[to_bytes(tx_hash)] = transaction, sent_at - 3600
-        sender._receipt_s_max = 3600
-        assert await client.call("eth_getTransactionReceipt", tx_hash) is None
-        await client.close()
-
-
-async def test_ethers_receipt_is_delayed_until_its_nonce_cache_expires(
-    node: RpcNode, sequencer: SingleSequencer, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("flashblocks.actors.rpc_node.sender.ETHERS_NONCE_CACHE_S", 3.0)
-    client = RpcClient(node.server.url, timeout_s=10)
-    sequencer.start_block()
-    await client.call("eth_getTransactionCount", data(ALICE.address), "pending")
-    tx_hash = await client.call("eth_sendRawTransaction", data(sequencer.forge.transfer(0, 0)))
-    sequencer.publish_flashblock()
-    ethers = asyncio.create_task(client.call("eth_getTransactionReceipt", tx_hash, headers={"User-Agent": ""}))
-    receipt = await client.call("eth_getTransactionReceipt", tx_hash)
-    assert not ethers.done(), "other clients get the receipt first"
-    assert await ethers == receipt
-    await client.close()
-
-
 async def test_disconnect_while_waiting_for_receipt_logs_no_error(
     node: RpcNode, sequencer: SingleSequencer, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -344,21 +283,6 @@ async def test_disconnect_while_waiting_for_receipt_logs_no_error(
     await until(lambda: node._sender._waiters.count == 0, "no receipt request is waiting")
     await node.server.close()  # waits for its request handlers to finish
     assert [record for record in caplog.records if record.name == "aiohttp.server"] == []
-
-
-async def test_receipt_waiters_are_bounded_per_client(
-    node: RpcNode, sequencer: SingleSequencer, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("flashblocks.actors.rpc_node.inclusion_waiters.RECEIPT_WAITERS_PER_CLIENT_MAX", 2)
-    client = RpcClient(node.server.url, timeout_s=10)
-    sequencer.start_block()
-    tx_hash = await client.call("eth_sendRawTransaction", data(sequencer.forge.transfer(0, 0)))
-    request = [asyncio.create_task(client.call("eth_getTransactionReceipt", tx_hash)) for _ in range(3)]
-    done, waiting = await asyncio.wait(request, return_when=asyncio.FIRST_COMPLETED)
-    assert ([task.result() for task in done], len(waiting)) == ([None], 2)
-    sequencer.publish_flashblock()
-    assert [receipt["status"] for receipt in await asyncio.gather(*waiting)] == ["0x1", "0x1"]
-    await client.close()
 
 
 async def test_http_batches_cors_and_errors(node: RpcNode) -> None:
