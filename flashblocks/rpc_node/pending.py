@@ -42,6 +42,7 @@ MAX_DISPUTES = 64
 MAX_REWOUND_HASHES = 1024
 # Stream silence after which rewound hashes are pruned, since the same blocks may have been rebuilt.
 REWOUND_HASHES_S_MAX = 10.0
+SLOW_REWIND_S_MAX = 300.0  # the same, until the stream has resumed: the execution clients may still be rewinding
 
 DUPLICATE = "duplicate"
 EQUIVOCATION = "equivocation"
@@ -181,6 +182,7 @@ class PendingStateMachine:
         self._polled_at = float("-inf")
         self._disputes: dict[tuple[int, bytes], set[str]] = {}
         self._rewind_epoch = 0
+        self._rewound_silence_s_max = REWOUND_HASHES_S_MAX
         self._unverified_rewind: RewindFrame | None = None
         """A rewind to a local block below the head, when it is unknown whether the blocks above it are the old ones."""
         self._rewound_hashes: dict[bytes, None] = {}
@@ -214,6 +216,7 @@ class PendingStateMachine:
             block.add(arrival, block_hash or arrival.block_hash)
             self._record_preconfirmed(block)
             self.last_appended_at = now
+            self._rewound_silence_s_max = REWOUND_HASHES_S_MAX
             if self._unverified_rewind is not None and arrival.epoch >= self._unverified_rewind.epoch:
                 self._unverified_rewind = None  # the chain after the rewind builds on the local blocks
             actions.append(PublishAction(arrival))
@@ -301,6 +304,7 @@ class PendingStateMachine:
         if rewind.epoch <= self._rewind_epoch:
             return []
         self._rewind_epoch = rewind.epoch
+        self._rewound_silence_s_max = SLOW_REWIND_S_MAX
         if rewind.epoch > self.epoch:
             self._fence.reset(rewind.epoch, rewind.number + 1)
         self._buffer.discard_older_epochs(rewind.epoch)
@@ -333,7 +337,7 @@ class PendingStateMachine:
 
     def tick(self, now: float) -> list[Action]:
         """Request flashblocks that have been missing for a while, and poll the clients while the stream is stale."""
-        if (self.stream_age_s(now) or 0.0) > REWOUND_HASHES_S_MAX:
+        if (self.stream_age_s(now) or 0.0) > self._rewound_silence_s_max:
             self._rewound_hashes.clear()
         actions = self._step(now)
         if self.is_stale(now) and now - self._polled_at >= STALE_POLL_S:

@@ -2,7 +2,7 @@
 
 from flashblocks.rpc_node.actions import BackfillAction, InvalidateAction, RewindAction
 from flashblocks.rpc_node.events import BlockRef, CanonicalBlockEvent
-from flashblocks.rpc_node.pending import REMEMBERED_BLOCKS, REWOUND_HASHES_S_MAX, PendingStateMachine
+from flashblocks.rpc_node.pending import REMEMBERED_BLOCKS, REWOUND_HASHES_S_MAX, SLOW_REWIND_S_MAX, PendingStateMachine
 from flashblocks.wire.frames import RewindFrame
 from tests.rpc_node.harness import HEAD, PendingHarness, block_flashblocks, fake_hash, flashblock
 
@@ -61,6 +61,9 @@ def test_identical_blocks_are_accepted_again_after_timeout() -> None:
     )
     harness.wait(REWOUND_HASHES_S_MAX + 1)
     block = CanonicalBlockEvent(rewound.number, rewound.hash, target.hash, ())
+    harness.execute_actions(harness.machine.on_canonical_block(harness.now, block))
+    assert harness.machine.head == target, "the client may still be rewinding"
+    harness.wait(SLOW_REWIND_S_MAX)
     harness.execute_actions(harness.machine.on_canonical_block(harness.now, block))
     assert harness.machine.head == rewound
 

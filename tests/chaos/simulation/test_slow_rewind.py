@@ -5,7 +5,6 @@ import asyncio
 import pytest
 
 from flashblocks.actors.rollup_boost.clients import NO_RESPONSE_ERROR_CODE
-from flashblocks.chaos.checker import PENDING_DIVERGES
 from flashblocks.chaos.simulation import cluster as clusters
 from flashblocks.chaos.simulation import components
 from flashblocks.chaos.simulation import schedule as faults
@@ -18,7 +17,7 @@ FORKCHOICE = "engine_forkchoiceUpdatedV3"
 L2_TIMEOUT_S = 1.0
 FAULT_AT_S = 4.35
 NO_FORK = 10**6
-IGNORED_RULES = (STALLED, PENDING_DIVERGES)
+IGNORED_RULES = (STALLED,)
 
 
 class SlowEngine:
