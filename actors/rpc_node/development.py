@@ -187,7 +187,8 @@ class RpcDevelopment:
         try:
             while self._follower.chain.head.number < wanted:
                 self._head_changed.clear()
-                await asyncio.wait_for(self._head_changed.wait(), BLOCK_S_MAX)
+                async with asyncio.timeout(BLOCK_S_MAX):
+                    await self._head_changed.wait()
         except TimeoutError:
             raise RpcError(
                 SERVER_ERROR, "timed out waiting for a block; check the cluster with: flashblocks status"

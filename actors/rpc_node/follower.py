@@ -257,7 +257,8 @@ class PreconfFollower:
                 await asyncio.sleep(TICK_S)
                 continue
             with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self._gap_opened.wait(), IDLE_TICK_S)
+                async with asyncio.timeout(IDLE_TICK_S):
+                    await self._gap_opened.wait()
 
     async def _confirm_loop(self) -> None:
         while True:
