@@ -23,6 +23,7 @@ from flashblocks.wire.flashblock import decode_body
 from flashblocks.wire.flashblock_json import encode_json
 from flashblocks.wire.hexadecimal import data
 from tests.actors.op_node.single_sequencer import SingleSequencer, following_rpc_node
+from tests.ports import CLOSED_ADDRESS
 from tests.waiting import until
 
 ALICE = TEST_ACCOUNTS[0]
@@ -274,7 +275,7 @@ async def test_a_restart_finds_its_chain_on_disk(sequencer: SingleSequencer, tmp
 
 
 async def test_forwards_to_execution_clients_when_ingress_is_down(sequencer: SingleSequencer) -> None:
-    async with following_rpc_node(sequencer, ingress_urls=["http://127.0.0.1:1"]) as node:
+    async with following_rpc_node(sequencer, ingress_urls=[f"http://{CLOSED_ADDRESS}"]) as node:
         client = RpcClient(node.server.url, timeout_s=10)
         tx_hash = await client.call("eth_sendRawTransaction", data(sequencer.forge.transfer(0, 0)))
         assert bytes.fromhex(tx_hash[2:]) in sequencer.el.client.live.pool
@@ -285,7 +286,7 @@ async def test_direct_forwards_to_slow_clients_are_bounded(sequencer: SingleSequ
     connected: list[asyncio.StreamWriter] = []
     silent = await asyncio.start_server(lambda _, writer: connected.append(writer), "127.0.0.1")
     url = f"http://127.0.0.1:{silent.sockets[0].getsockname()[1]}"
-    async with following_rpc_node(sequencer, ingress_urls=["http://127.0.0.1:1"], execution_urls=[url]) as node:
+    async with following_rpc_node(sequencer, ingress_urls=[f"http://{CLOSED_ADDRESS}"], execution_urls=[url]) as node:
         client = RpcClient(node.server.url)
         raws = [sequencer.forge.transfer(0, nonce) for nonce in range(40)]
         sent = [asyncio.create_task(client.call("eth_sendRawTransaction", data(raw))) for raw in raws]
