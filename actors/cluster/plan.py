@@ -449,6 +449,7 @@ class _PlanBuilder:
             "stream_urls": self._stream_urls(),
             "execution_urls": self._execution_urls(),
             "ingress_urls": self._ingress_urls(),
+            "block_time_s": self.options.slow_block_time_s,
             "flashblock_time_ms": self.options.flashblock_time_ms,
             **self._trusted_proxy_settings(),
         }
