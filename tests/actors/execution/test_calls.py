@@ -32,7 +32,7 @@ class CallHarness:
         view = ChainView(FORGE.chain())
         self.limits = CallLimits(**limits)
         calls = RpcCalls(view, self.executor, self.limits).methods()
-        self.methods = calls | RpcSimulation(view, self.executor, self.limits).methods()
+        self.methods = calls | RpcSimulation(view, self.executor, self.limits, block_time_s=2).methods()
 
     async def run(self, method: str, code: str, callee: str = "0x00") -> Any:
         """Execute `code` with the largest possible gas limit."""
