@@ -3,8 +3,6 @@
 from pathlib import Path
 from typing import Any
 
-import pytest
-
 from flashblocks.replicated_state.commands import EpochClaimed
 from tests.actors.group_under_test import Cluster, Group, StreamObserver, cluster
 from tests.idle_clock import IdleClock
@@ -163,7 +161,6 @@ async def test_standalone_blocks_that_quorum_cannot_adopt_are_replaced(world: Wo
         assert on_top[first] == state.sealed_block(first).block_hash
 
 
-@pytest.mark.slow
 @on_virtual_clock
 async def test_override_works_again_after_conductor_restart(world: World, tmp_path: Path) -> None:
     async with cluster(tmp_path, 3, world=world) as deployment, StreamObserver(deployment) as listener:
