@@ -30,7 +30,7 @@ def render_audit_report(audit: Audit, rpc: str, now: float) -> str:
     """Return the audit's HTML report. `rpc` is the URL from which the sealed blocks were read."""
     stats = audit.stats(now)
     found = sum(stats.found.values())
-    title = f"{audit.source}: {'no findings' if not found else f'{found} findings'}"
+    title = f"{audit.source}: {_count_violations(found)}"
     style = files("flashblocks.chaos").joinpath("report.css").read_text()
     parts = [
         '<!doctype html><html lang="en"><head><meta charset="utf-8">',
@@ -41,7 +41,7 @@ def render_audit_report(audit: Audit, rpc: str, now: float) -> str:
         f"The stream {'carries' if stats.tells_hashes else 'omits'} block hashes.</p>",
         f"<section>{_stats_section(stats)}</section>",
         _rules_table(stats),
-        f"<section><h3>Longest wait for a flashblock, milliseconds; red bars have findings</h3>"
+        f"<section><h3>Longest wait for a flashblock, milliseconds; red bars have violations</h3>"
         f'<div class="picture">{_interval_chart(audit.timeline)}</div></section>',
         _findings_section(audit),
         "</body></html>",
@@ -57,12 +57,12 @@ def _stats_section(stats: AuditStats) -> str:
         (f"{stats.not_in_block}", "not in their block"),
         (f"{stats.came_later}", "of these, in a later block"),
         (f"{stats.moved}", "reordered"),
-        (f"{stats.broken_percent:.4f} %", "preconfirmations violated"),
+        (f"{stats.broken_percent:.4f} %", "not honoured"),
         (f"{stats.flashblocks}", "flashblocks"),
         (f"{stats.blocks}", "blocks"),
-        (f"{interval.p50:.0f} ± {interval.deviation:.0f} ms", "between flashblocks"),
+        (f"{interval.p50:.0f} ± {interval.deviation:.0f} ms", "flashblock interval"),
         (f"{interval.p99:.0f} / {interval.most:.0f} ms", "p99 / longest"),
-        (f"{sealed.p50:.0f} / {sealed.p99:.0f} ms", "flashblock → sealed block, p50 / p99"),
+        (f"{sealed.p50:.0f} / {sealed.p99:.0f} ms", "time to seal, p50 / p99"),
         (f"{stats.connections}", "connections"),
     )
     return stats_row(entries)
@@ -74,9 +74,7 @@ def _rules_table(stats: AuditStats) -> str:
         f'<td class="number">{stats.found.get(rule, 0)}</td><td class="wide">{escape(text)}</td></tr>'
         for rule, text in RULE_DESCRIPTIONS.items()
     )
-    return (
-        f'<div class="table"><table><tr><th>finding</th><th class="number">count</th><th></th></tr>{rows}</table></div>'
-    )
+    return f'<div class="table"><table><tr><th>rule</th><th class="number">count</th><th></th></tr>{rows}</table></div>'
 
 
 def _interval_chart(timeline: Timeline) -> str:
@@ -89,7 +87,7 @@ def _interval_chart(timeline: Timeline) -> str:
         x = LABEL_PX + position * width
         over = " over" if each.findings else ""
         text = f"{_format_time(timeline.started_at + position * timeline.width_s)}: {each.flashblocks} flashblocks, "
-        text += f"longest wait {each.longest_ms:.0f} ms, {each.findings} findings"
+        text += f"longest wait {each.longest_ms:.0f} ms, {_count_violations(each.findings)}"
         parts.append(
             f'<rect class="bar{over}" x="{x:.1f}" y="{BARS_BASE_PX - bar_height:.1f}" '
             f'width="{max(1.0, width * 0.85):.1f}" height="{bar_height:.1f}"><title>{text}</title></rect>'
@@ -104,7 +102,7 @@ def _findings_section(audit: Audit) -> str:
     if not audit.findings:
         return ""
     pictures = [
-        f"<details open><summary>{escape(rule)}: stream around the latest finding</summary>"
+        f"<details open><summary>{escape(rule)}: stream around the latest violation</summary>"
         f'<div class="picture">{TimelineChart(events).subscribers(rule)}</div></details>'
         for rule, events in audit.context_by_rule.items()
         if events
@@ -113,7 +111,11 @@ def _findings_section(audit: Audit) -> str:
         f"<li>{_format_time(each.at)} <b>{escape(each.rule)}</b>: {escape(each.text)}</li>"
         for each in reversed(audit.findings)
     )
-    return f'<section>{"".join(pictures)}<h3>Recent findings</h3><ul class="broken">{items}</ul></section>'
+    return f'<section>{"".join(pictures)}<h3>Recent violations</h3><ul class="broken">{items}</ul></section>'
+
+
+def _count_violations(count: int) -> str:
+    return "1 violation" if count == 1 else f"{count or 'no'} violations"
 
 
 def _format_time(at: float) -> str:

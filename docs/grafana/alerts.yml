@@ -31,10 +31,12 @@ groups:
         annotations:
           summary: "{{ $labels.name }} received two different flashblocks with the same block number and index"
       - alert: FollowerBehind
-        expr: scalar(max(flashblocks_ledger_head)) - flashblocks_ledger_head > 3
+        # Measures time, because a number of blocks depends on the block time. Unlike `offset`, the minimum follows a
+        # rewind immediately.
+        expr: flashblocks_ledger_head < scalar(max(min_over_time(flashblocks_ledger_head[30s])))
         for: 30s
         annotations:
-          summary: "{{ $labels.name }} is {{ $value }} blocks behind and cannot take over as leader"
+          summary: "{{ $labels.name }} is about 30 s or more behind and cannot take over as leader"
       - alert: ComponentDown
         expr: flashblocks_scrape_up == 0 or up{job="flashblocks-components"} == 0
         for: 15s

@@ -1,4 +1,4 @@
-# Cases for `promtool test rules`. Each covers one way in which metrics can stop arriving.
+# Cases for `promtool test rules`. They cover metrics that stop arriving, and followers that lag.
 rule_files: [../../docs/grafana/alerts.yml]
 evaluation_interval: 5s
 tests:
@@ -44,3 +44,24 @@ tests:
         alertname: NotOneLeader
         exp_alerts:
           - exp_annotations: {summary: 0 conductors are publishing to the public stream; expected exactly one}
+  - interval: 5s
+    name: 200 ms blocks; one follower is scraped two seconds earlier, another is stuck
+    input_series:
+      - {series: 'flashblocks_ledger_head{name="sequencer-0"}', values: "1000+25x30"}
+      - {series: 'flashblocks_ledger_head{name="sequencer-1"}', values: "990+25x30"}
+      - {series: 'flashblocks_ledger_head{name="sequencer-2"}', values: "1000+25x8 1200x21"}
+    alert_rule_test:
+      - {eval_time: 1m, alertname: FollowerBehind, exp_alerts: []}
+      - eval_time: 2m
+        alertname: FollowerBehind
+        exp_alerts:
+          - exp_labels: {name: sequencer-2}
+            exp_annotations: {summary: sequencer-2 is about 30 s or more behind and cannot take over as leader}
+  - interval: 5s
+    name: a rewind, which one follower reports a scrape later, leaves nobody behind
+    input_series:
+      - {series: 'flashblocks_ledger_head{name="sequencer-0"}', values: "1000+25x11 100+25x18"}
+      - {series: 'flashblocks_ledger_head{name="sequencer-1"}', values: "1000+25x11 1275 125+25x17"}
+    alert_rule_test:
+      - {eval_time: 90s, alertname: FollowerBehind, exp_alerts: []}
+      - {eval_time: 2m, alertname: FollowerBehind, exp_alerts: []}

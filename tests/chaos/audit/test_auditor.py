@@ -137,7 +137,8 @@ def test_each_fault_produces_only_its_own_finding(fault: str, hashes: bool) -> N
     streamed = {each.number for each in what if isinstance(each, FlashblockSeen)}
     assert blocks == [number for number in BLOCKS if number in streamed]
     text = render_audit_report(audit, "http://node", 99.0)
-    assert text.count('class="badge fail"') == len(rules) == text.count("stream around the latest finding")
+    assert text.count('class="badge fail"') == len(rules) == text.count("stream around the latest violation")
+    assert "finding" not in text
 
 
 def test_stats_match_the_input() -> None:
