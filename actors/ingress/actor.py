@@ -31,7 +31,7 @@ from flashblocks.actors.ingress.settings import Settings
 from flashblocks.actors.ingress.targets import PoolTarget
 from flashblocks.actors.links.jsonrpc.caller import CALLER, Caller
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
-from flashblocks.actors.links.jsonrpc.nonce_queries import highest_pending_nonce
+from flashblocks.actors.links.jsonrpc.nonce_queries import highest_pending_nonce, next_pooled_nonce
 from flashblocks.actors.links.jsonrpc.operator_methods import require_token
 from flashblocks.actors.links.jsonrpc.server import Probes
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
@@ -259,8 +259,8 @@ class Ingress:
         builder = self._outbox.router.active_builder
         pooled = None if builder is None else await highest_pending_nonce([self._targets[builder].rpc], sender)
         if pooled is None:
-            others = (target.rpc for url, target in self._targets.items() if url != builder)
-            pooled = await highest_pending_nonce(others, sender)
+            others = [target.rpc for url, target in self._targets.items() if url != builder]
+            pooled = await next_pooled_nonce(others, sender, nonce)
         return quantity(self._outbox.table.next_nonce(sender, max(nonce, pooled or 0)))
 
     async def _get_transaction(self, tx_hash: str) -> str | None:

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import ExecutionPeers
-from flashblocks.actors.links.jsonrpc.nonce_queries import POOL_QUERY_S_MAX, highest_pending_nonce, query_nonce
+from flashblocks.actors.links.jsonrpc.nonce_queries import POOL_QUERY_S_MAX, next_pooled_nonce, query_nonce
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.pool.validation import decode_for_pool
 from flashblocks.execution.primitives.transaction import Transaction
@@ -58,7 +58,7 @@ class PoolLookup:
         nonce = self._sent.next_nonce(sender, nonce)
         responses = await self._query_ingresses(self._ingresses, sender, nonce)
         if not responses or len(responses) < len(self._ingresses):
-            pooled = await highest_pending_nonce(map(self._peers.client, self._peers.urls), sender)
+            pooled = await next_pooled_nonce([self._peers.client(url) for url in self._peers.urls], sender, nonce)
             if pooled is None and not responses and (self._ingresses or self._peers.urls):
                 text = "the pending nonce is unknown: no ingress and no execution client responds; try again"
                 raise RpcError(SERVER_ERROR, text)

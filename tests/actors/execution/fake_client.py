@@ -61,6 +61,7 @@ class FakeExecutionClient:
                 "eth_getBlockByNumber": self.block,
                 "eth_getBlockByHash": self.block_by_hash,
                 "eth_getTransactionCount": self.nonce,
+                "txpool_contentFrom": self.content_from,
                 "eth_getBalance": self.balance,
                 "eth_sendRawTransaction": self.send,
             },
@@ -112,6 +113,9 @@ class FakeExecutionClient:
         sender = to_bytes(address)
         nonce = self.state.nonce(sender)
         return quantity(self.pool.next_nonce(sender, nonce) if tag == "pending" else nonce)
+
+    async def content_from(self, address: str) -> dict[str, Any]:
+        return {"queued": {str(each.nonce): {} for each in self.pool.queue(to_bytes(address))}}
 
     async def balance(self, address: str, tag: str) -> str:
         return quantity(self.state.balance(to_bytes(address)))

@@ -187,3 +187,14 @@ async def test_nonce_is_not_guessed_when_nothing_responds(world: World, tmp_path
         slot.kill()
     with pytest.raises(RpcRejected, match="the pending nonce is unknown"):
         await wallet.pending_nonce(wallet.nodes[1])
+
+
+@on_virtual_clock
+async def test_standby_pools_have_a_transaction_behind_a_gap(world: World, tmp_path: Path) -> None:
+    wallet = Wallet(world, tmp_path)
+    ingress = await wallet.add_ingress_and_two_nodes()
+    await wallet.send_in_turn(1)
+    ingress.kill()
+    wallet.builder.kill()
+    await client_of(world, wallet.nodes[1]).call("eth_sendRawTransaction", signed_transfer_hex(1))
+    assert await wallet.pending_nonce(wallet.nodes[0]) == 2
