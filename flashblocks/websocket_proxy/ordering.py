@@ -66,6 +66,7 @@ class StreamMerger:
     """Merges upstreams into one ordered stream. Deterministic: the same inputs and `now` give the same actions."""
 
     _rewinds: tuple[RewindFrame, ...] = ()  # a class-level default, because saved incident files may lack it
+    _rewound_to: int | None = None  # target of the rewinds that discarded every delivered flashblock
 
     def __init__(self, settings: OrderSettings | None = None, start: Key | None = None) -> None:
         """Begin the stream at position `start`, or at the first index 0 if `start` is None."""
@@ -141,6 +142,9 @@ class StreamMerger:
             self._delivered = {key: seen for key, seen in self._delivered.items() if key[0] <= rewind.number}
             self.last = self._delivered[max(self._delivered)] if self._delivered else None
             self._start = None
+            self._rewound_to = rewind.number if self.last is None else None
+        elif self.last is None and self._rewound_to is not None:
+            self._rewound_to = min(self._rewound_to, rewind.number)
         return [RewindAction(rewind), *self._advance(now)]
 
     def tick(self, now: float) -> list[Action]:
@@ -189,6 +193,8 @@ class StreamMerger:
             self.counters.equivocations += 1
             return False
         earliest = self.last.key if self.last is not None else self._start
+        if earliest is None and self._rewound_to is not None:
+            earliest = (self._rewound_to + 1, 0)  # the leader republishes the target, which precedes the stream
         if earliest is not None and arrival.key < earliest:
             self.counters.late += 1
             return False

@@ -62,6 +62,13 @@ def test_no_nonce_is_offered_twice_while_the_ingress_restarts():
     assert {event.transaction for event in accepted} <= sealed
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("seed", [22, 39])
+def test_restarted_proxy_survives_a_rewind_below_its_first_delivered_block(seed):
+    kinds = (faults.REWIND, faults.CRASH, faults.HANG, faults.LOSE_JOURNAL, faults.PARTITION)
+    assert Selection(kinds=kinds, execution=REAL).create_cluster(seed).run().report.violations == ()
+
+
 def test_seed_replays_exactly_in_another_process_and_leaves_no_file(tmp_path, monkeypatch):
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     open_files = len(os.listdir("/proc/self/fd"))
