@@ -248,7 +248,7 @@ def _point_evaluation(curve: Any) -> Precompile:
         proof = data[144:]
         if versioned != b"\1" + hashlib.sha256(commitment).digest()[1:]:
             raise PrecompileError("mismatched versioned hash")
-        if not run_curve_operation(lambda _: curve.kzg_proof_holds(commitment, z, y, proof), data):
+        if not run_curve_operation(lambda _: curve.verify_kzg_proof(commitment, z, y, proof), data):
             raise PrecompileError("error verifying kzg proof")
         computation._output = output
 

@@ -222,6 +222,13 @@ def kzg_input(commitment: bytes, z: bytes, y: bytes, proof: bytes) -> bytes:
     return b"\1" + hashlib.sha256(commitment).digest()[1:] + z + y + commitment + proof
 
 
+def test_point_evaluation_accepts_a_valid_proof_and_rejects_a_wrong_value() -> None:
+    commitment, y, proof = map(bytes.fromhex, (COMMITMENT, KZG_Y, KZG_PROOF))
+    valid = kzg_input(commitment, word(5), y, proof)
+    assert run(NATIVE, precompiles.POINT_EVALUATION, valid) == (word(4096) + word(BLS_ORDER), 50_000)
+    assert run(NATIVE, precompiles.POINT_EVALUATION, kzg_input(commitment, word(5), word(1), proof)) is None
+
+
 @pytest.mark.long
 def test_point_evaluation_agrees_with_ckzg(monkeypatch: pytest.MonkeyPatch) -> None:
     from eth.precompiles import point_evaluation
