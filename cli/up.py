@@ -180,7 +180,7 @@ def _add_network_options(group: argparse._ArgumentGroup, defaults: ClusterOption
     group.add_argument(
         "--host",
         default=defaults.host,
-        help="address on which the RPC nodes, proxies and ingresses listen; all other servers stay on loopback",
+        help="address on which the RPC nodes, proxies and ingresses listen; all other components stay on loopback",
     )
     group.add_argument(
         "--trusted-proxy-addresses",
@@ -571,7 +571,7 @@ def format_exposed_ports(host: str, endpoints: Mapping[str, Any]) -> list[str]:
         if found
     )
     return [
-        f"ports open to anyone who can reach {host}: {', '.join(opened)}; all others are on loopback",
+        f"ports open to anyone who can reach {host}: {', '.join(opened)}; all other components are on loopback",
         "the keys of the funded accounts above are publicly known; do not use them for anything of value",
     ]
 
