@@ -10,6 +10,12 @@ RESERVED_MAX = 200
 _reserved: deque[socket.socket] = deque()
 
 
+@atexit.register
+def _release_all() -> None:
+    while _reserved:
+        _reserved.pop().close()
+
+
 def free_ports(count: int) -> list[int]:
     """Return free loopback TCP ports. Each stays bound here, so only a server that asks for that port can get it."""
     _reserved.extend(holders := reserve_ports([0] * count))

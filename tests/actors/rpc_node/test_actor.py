@@ -282,6 +282,7 @@ async def test_forwards_to_execution_clients_when_ingress_is_down(sequencer: Sin
         await client.close()
 
 
+@pytest.mark.usefixtures("idle_clock")  # no forward may time out before all 40 have arrived
 async def test_direct_forwards_to_slow_clients_are_bounded(sequencer: SingleSequencer) -> None:
     connected: list[asyncio.StreamWriter] = []
     silent = await asyncio.start_server(lambda _, writer: connected.append(writer), "127.0.0.1")

@@ -271,7 +271,8 @@ async def test_sync_send_errors_use_eip_7966_codes(
 async def test_disconnect_while_waiting_for_receipt_logs_no_error(
     node: RpcNode, sequencer: SingleSequencer, caplog: pytest.LogCaptureFixture
 ) -> None:
-    client = RpcClient(node.server.url, timeout_s=10)
+    node._sender._receipt_s_max = 600  # only the disconnect or the flashblock may end the wait
+    client = RpcClient(node.server.url, timeout_s=600)
     sequencer.start_block()
     tx_hash = await client.call("eth_sendRawTransaction", data(sequencer.forge.transfer(0, 0)))
     request = asyncio.create_task(client.call("eth_getTransactionReceipt", tx_hash))
