@@ -255,13 +255,15 @@ class Ingress:
         lost with the end of the journal. The active builder has those; without one, any pool may have them.
         """
         sender = to_bytes(address, 20)
-        nonce = self._outbox.table.next_nonce(sender, to_int(from_nonce))
+        # A revert discards sealed transactions, so on a rewindable chain only the pools know if their nonces are used.
+        next_nonce = self._outbox.table.next_nonce if self.settings.rewindable else self._outbox.next_unused_nonce
+        nonce = next_nonce(sender, to_int(from_nonce))
         builder = self._outbox.router.active_builder
         pooled = None if builder is None else await highest_pending_nonce([self._targets[builder].rpc], sender)
         if pooled is None:
             others = [target.rpc for url, target in self._targets.items() if url != builder]
             pooled = await next_pooled_nonce(others, sender, nonce)
-        return quantity(self._outbox.table.next_nonce(sender, max(nonce, pooled or 0)))
+        return quantity(next_nonce(sender, max(nonce, pooled or 0)))
 
     async def _get_transaction(self, tx_hash: str) -> str | None:
         """Return the raw bytes of a queued transaction, or null."""

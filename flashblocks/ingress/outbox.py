@@ -204,6 +204,16 @@ class Outbox:
                 actions += self.enqueue(now, transaction, replied=True)
         return actions + self.flush(now)
 
+    def next_unused_nonce(self, sender: bytes, from_nonce: int) -> int:
+        """Return the first nonce at or after `from_nonce` that no queued or recently sealed transaction has.
+
+        A sealed transaction keeps its nonce even if its block was rewound, because `on_reorg` will enqueue it again.
+        """
+        nonce = self.table.next_nonce(sender, from_nonce)
+        while self._sealed.has_nonce(sender, nonce):
+            nonce = self.table.next_nonce(sender, nonce + 1)
+        return nonce
+
     def on_receipt_lookup(self, tx_hash: bytes, number: int | None) -> list[Action]:
         """Handle the result of a `LookUpReceiptAction`.
 

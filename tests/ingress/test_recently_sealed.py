@@ -14,5 +14,8 @@ def test_oldest_are_evicted_and_each_is_returned_once(monkeypatch: pytest.Monkey
     for _ in range(2):
         for number in range(5):
             sealed.add(number, transaction(0, number, size_bytes=1_000))
+        sender = transaction(0, 0).sender
+        assert [nonce for nonce in range(6) if sealed.has_nonce(sender, nonce)] == [2, 3, 4]
         assert [each.nonce for each in sealed.pop_after(2)] == [3, 4]
+        assert [nonce for nonce in range(6) if sealed.has_nonce(sender, nonce)] == [2]
         assert [each.nonce for each in sealed.pop_after(0)] == [2]

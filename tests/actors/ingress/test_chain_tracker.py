@@ -8,9 +8,10 @@ import pytest
 import structlog
 
 from flashblocks.actors.ingress.chain_tracker import ChainTracker
+from flashblocks.ingress.validation import decode_with_sender
 from flashblocks.wire.flashblock import Flashblock, FlashblockDiff, FlashblockMetadata, encode_body
 from flashblocks.wire.frames import Frame, RewindFrame, build_frame
-from flashblocks.wire.hexadecimal import data
+from flashblocks.wire.hexadecimal import data, to_bytes
 from tests.actors.execution.fake_client import signed_transfer_hex
 from tests.actors.ingress.simulated import client_of, spawn_ingress, spawn_pools
 from tests.virtual_clock import World, on_virtual_clock
@@ -86,3 +87,27 @@ async def test_rewound_sealed_transactions_are_forwarded_again_unless_reverted(
         await asyncio.sleep(1)
     restored = sorted(pool.component.pool.transactions(), key=lambda transaction: transaction.nonce)
     assert [data(transaction.raw) for transaction in restored] == ([] if rewindable else raws[1:])
+
+
+@pytest.mark.parametrize(("rewindable", "expected"), [(False, "0x3"), (True, "0x0")])
+@on_virtual_clock
+async def test_nonces_stay_used_while_a_client_still_serves_the_rewound_blocks(
+    world: World, rewindable: bool, expected: str
+) -> None:
+    stream = await world.start(world.platform.frame_server("127.0.0.1", 0))
+    (pool,) = spawn_pools(world, 1)
+    ingress = await spawn_ingress(world, [pool], stream_urls=(f"ws://127.0.0.1:{stream.port}",), rewindable=rewindable)
+    client = client_of(world, ingress)
+    raws = [signed_transfer_hex(nonce) for nonce in range(3)]
+    hashes = [await client.call("eth_sendRawTransaction", raw) for raw in raws]
+    pool.component.blocks.append(hashes)
+    stream.publish(flashblock(2, epoch=1))
+    await asyncio.sleep(1)
+
+    stream.publish(rewind(0, epoch=2))
+    await asyncio.sleep(1)
+    for tx_hash in hashes:
+        await pool.component.drop(tx_hash)
+    assert ingress.component.status()["held"] == 0
+    sender = data(decode_with_sender(to_bytes(raws[0])).sender)
+    assert await client.call("ingress_nextNonce", sender, "0x0") == expected
