@@ -264,6 +264,7 @@ async def test_send_timeout_disconnects_stuck_subscriber():
                 cluster.conductors[0].publish(flashblock_frame(7, index, size=500_000))
                 assert position_of(await quick.recv()) == (7, index)
                 index += 1
+                await asyncio.sleep(0.001)  # the clock advances only while the loop waits
         with pytest.raises(ConnectionClosed) as closed:
             while True:
                 await stuck.recv()
