@@ -396,9 +396,19 @@ class WebsocketProxy:
 
     # Subscriber side.
 
+    def _start_position(self, query: Query) -> tuple[int, int] | None:
+        """Return where a subscriber's stream starts: at its position, or earlier if it has missed a rewind.
+
+        A position alone cannot tell, because the same positions exist before and after a rewind.
+        """
+        if query.start is None or query.rewind_epoch is None:
+            return query.start
+        rebuilt = [(rewind.number + 1, 0) for rewind in self._rewinds if rewind.epoch > query.rewind_epoch]
+        return min([query.start, *rebuilt])
+
     async def _wait_until_resumable(self, query: Query) -> None:
         """Briefly delay a resuming subscriber until the history is fetched and the proxy has reached its position."""
-        start = query.start
+        start = self._start_position(query)
         oldest = self._backlog.oldest
         if start is None:
             return
@@ -420,7 +430,7 @@ class WebsocketProxy:
         if self._closing:
             # The subscriber is about to be disconnected and must not be told of gaps that the next proxy lacks.
             return [], []
-        catch_up = self._backlog.catch_up_from(query.start)
+        catch_up = self._backlog.catch_up_from(self._start_position(query))
         missing = [AnnounceGapFrame(*catch_up.missing, catch_up.missing[1])] if catch_up.missing is not None else []
         return catch_up.items, [*self._rewinds, *missing]
 

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from functools import partial
 
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
+from flashblocks.actors.links.websocket.connections import Query
 from flashblocks.chaos.history import (
     FlashblockSeen,
     GapAnnounced,
@@ -105,12 +106,12 @@ class StreamObserver:
                 slot,
                 note,
                 change,
-                partial(self._resume_position, slot) if edge else lambda: None,
+                partial(self._resume_query, slot) if edge else lambda: None,
             )
 
-    def _resume_position(self, slot: str) -> tuple[int, int] | None:
+    def _resume_query(self, slot: str) -> Query | None:
         last = self._last.get(slot)
-        return None if last is None else (last[0], last[1] + 1)
+        return None if last is None else Query("/ws", (last[0], last[1] + 1), {}, self._rewound.get(slot, 0))
 
     def _on_change(self, slot: str, up: bool) -> None:
         if up:

@@ -62,9 +62,10 @@ class Subscribers:
         for peer in self._peers:
             peer.to_client(frame)
 
-    def on_peer(self, peer: Connection, start: tuple[int, int] | None) -> None:
-        """Accept a subscriber and replay the flashblocks from its start position."""
-        self._process.spawn(self._replay_and_subscribe(peer, Query("/ws", start, {})))
+    def on_peer(self, peer: Connection, start: Query | tuple[int, int] | None) -> None:
+        """Accept a subscriber and replay the flashblocks from its start position, given alone or in a query."""
+        query = start if isinstance(start, Query) else Query("/ws", start, {})
+        self._process.spawn(self._replay_and_subscribe(peer, query))
 
     async def _replay_and_subscribe(self, peer: Connection, query: Query) -> None:
         await self._resume_waiter(query)

@@ -86,7 +86,14 @@ class StreamMerger:
     @property
     def next_position(self) -> Key | None:
         """The position at which a reconnecting upstream should resume; `start` before the first delivery."""
-        return (self.last.number, self.last.index + 1) if self.last is not None else self._start
+        if self.last is not None:
+            return self.last.number, self.last.index + 1
+        return self._start if self._rewound_to is None else (self._rewound_to + 1, 0)
+
+    @property
+    def rewind_epoch(self) -> int:
+        """The epoch of the last rewind received, or 0."""
+        return self._rewind_epoch
 
     @property
     def gap_open(self) -> bool:
@@ -192,9 +199,8 @@ class StreamMerger:
         if self.last is not None and self._is_other_payload(arrival, self.last):
             self.counters.equivocations += 1
             return False
-        earliest = self.last.key if self.last is not None else self._start
-        if earliest is None and self._rewound_to is not None:
-            earliest = (self._rewound_to + 1, 0)  # the leader republishes the target, which precedes the stream
+        # After a rewind the leader republishes the target, which may precede the stream.
+        earliest = self.last.key if self.last is not None else self.next_position
         if earliest is not None and arrival.key < earliest:
             self.counters.late += 1
             return False
@@ -230,6 +236,7 @@ class StreamMerger:
             return self._advance(now)  # only the Raft log restarted; `_with_monotonic_epoch` keeps the delivered epoch
         self.last = None
         self._start = None
+        self._rewound_to = None
         self._delivered = {}
         return [RestartAction(self.epoch, arrival.number), *self._advance(now)]
 
@@ -315,10 +322,17 @@ class StreamMerger:
         """
         last = self.last
         if last is None:
-            return arrival.index == 0 or arrival.key == self._start
+            return (arrival.index == 0 and not self._skips_rebuilt_block(arrival)) or arrival.key == self._start
         if arrival.number == last.number:
             return arrival.index == last.index + 1
         return arrival.index == 0 and self._may_be_next_block(arrival, last)
+
+    def _skips_rebuilt_block(self, arrival: FlashblockEvent) -> bool:
+        """Return whether blocks are missing before this one, after a rewind discarded every delivered flashblock."""
+        target = self._rewound_to
+        if self.last is not None or target is None or arrival.number == target + 1:
+            return False
+        return arrival.index > 0 or arrival.previous is None or arrival.previous[0] > target
 
     @staticmethod
     def _may_be_next_block(arrival: FlashblockEvent, last: FlashblockEvent) -> bool:
@@ -362,6 +376,8 @@ class StreamMerger:
         if last is not None and first.number == last.number:
             return [AnnounceGapAction(first.number, last.index + 1, first.index - 1)]
         missing: list[Action] = []
+        if self._rewound_to is not None and self._skips_rebuilt_block(first):
+            missing.append(AnnounceGapAction(self._rewound_to + 1, 0, 0))
         if last is not None and not self._may_be_next_block(first, last):
             previous = first.previous if first.previous is not None and first.previous > last.key else None
             if first.number > last.number + 1 and (previous is None or previous[0] > last.number):

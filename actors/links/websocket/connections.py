@@ -58,12 +58,14 @@ class Query(NamedTuple):
     """The parsed request target of a subscriber.
 
     `start` is the (block number, index) of the first flashblock to send, from `?from=<block>.<index>`, or None if the
-    subscriber did not ask to resume.
+    subscriber did not ask to resume. `rewind_epoch` is the epoch of the last rewind that the subscriber received (0 if
+    it received none), from `?rewind_epoch=`, or None if it did not say.
     """
 
     path: str
     start: tuple[int, int] | None
     parameters: Mapping[str, str]
+    rewind_epoch: int | None = None
 
 
 class BadQuery(ValueError):
@@ -71,13 +73,22 @@ class BadQuery(ValueError):
 
 
 def parse_query(target: str) -> Query:
-    """Parse a request target; raise `BadQuery` if it or its `?from=` value is malformed."""
+    """Parse a request target; raise `BadQuery` if it or its resume position is malformed."""
     try:
         parts = urlsplit(_without_surrogates(target))
     except ValueError as error:
         raise BadQuery(f"request target: {error}") from None
     parameters = dict(parse_qsl(parts.query, keep_blank_values=True))
-    return Query(parts.path, parse_start(parameters.get("from")), parameters)
+    start = parse_start(parameters.get("from"))
+    return Query(parts.path, start, parameters, _parse_rewind_epoch(parameters.get("rewind_epoch")))
+
+
+def _parse_rewind_epoch(text: str | None) -> int | None:
+    if not text:
+        return None
+    if not (text.isascii() and text.isdigit()) or len(text) > 19:
+        raise BadQuery("rewind_epoch must be a decimal number of at most 19 digits")
+    return int(text)
 
 
 def parse_start(text: str | None) -> tuple[int, int] | None:

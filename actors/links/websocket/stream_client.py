@@ -91,7 +91,7 @@ async def stream(
     while True:
         started_at = loop.time()
         try:
-            async with _connect(url, ordering.next_position) as connection:
+            async with _connect(url, ordering) as connection:
                 reader = _MessageReader(connection, ordering, on_gap, on_rewind)
                 async for message in connection:
                     for flashblock in reader.read(message, loop.time()):
@@ -134,10 +134,14 @@ def _find_preconfirmation(flashblock: Flashblock, wanted: bytes) -> Preconfirmat
     return Preconfirmation(wanted, flashblock.number, flashblock.index, receipt)
 
 
-def _connect(url: str, start: tuple[int, int] | None) -> connect:
+def _connect(url: str, ordering: StreamMerger) -> connect:
+    start = ordering.next_position
     if start is not None:
+        parameters = {"from": f"{start[0]}.{start[1]}"}
+        if ordering.counters.delivered:  # the caller's own start position refers to the current chain
+            parameters["rewind_epoch"] = str(ordering.rewind_epoch)
         separator = "&" if urlsplit(url).query else "?"
-        url = f"{url}{separator}{urlencode({'from': f'{start[0]}.{start[1]}'})}"
+        url = f"{url}{separator}{urlencode(parameters)}"
     return connect(
         url,
         subprotocols=[FRAME_SUBPROTOCOL],

@@ -69,6 +69,12 @@ def test_restarted_proxy_survives_a_rewind_below_its_first_delivered_block(seed)
     assert Selection(kinds=kinds, execution=REAL).create_cluster(seed).run().report.violations == ()
 
 
+@pytest.mark.long
+def test_subscriber_that_missed_a_rewind_receives_the_rebuilt_block():
+    kinds = (faults.REWIND, faults.CRASH, faults.HANG, faults.LOSE_JOURNAL, faults.PARTITION)
+    assert Selection(kinds=kinds, execution=REAL).create_cluster(37).run().report.violations == ()
+
+
 def test_seed_replays_exactly_in_another_process_and_leaves_no_file(tmp_path, monkeypatch):
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     open_files = len(os.listdir("/proc/self/fd"))
