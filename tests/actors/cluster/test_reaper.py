@@ -10,7 +10,7 @@ import pytest
 from flashblocks.actors.cluster import reaper
 from tests.waiting import wait_until
 
-MARKER = "FLASHBLOCKS_RUN=reaper-test"
+MARKER = f"FLASHBLOCKS_RUN=reaper-test-{os.getpid()}"  # one test kills every process on the machine that has it
 
 # Leaves an orphan in its own session and prints the orphan's pid.
 ORPHAN_SCRIPT = """
