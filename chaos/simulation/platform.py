@@ -25,6 +25,7 @@ from flashblocks.actors.links.websocket.frame_server import LinkCounters
 from flashblocks.chaos.simulation.forwarding import LOCAL_CALLER, SimulatedForwardingClient, WebSocketPort
 from flashblocks.chaos.simulation.kernel import Process
 from flashblocks.chaos.simulation.network import Connection, Network, ReconnectingLink, split_url
+from flashblocks.tracing.logs import Logger
 from flashblocks.tracing.stages import StageRecorder
 from flashblocks.tracing.tracer import noop_tracer
 from flashblocks.wire.engine import Envelope
@@ -380,7 +381,7 @@ class Lifeline:
 class Backfill(PayloadBackfill):
     """The production source of blocks from execution clients, over simulated RPC clients."""
 
-    def __init__(self, rpc_client: Any, process: Process, urls: list[str], log: Any) -> None:
+    def __init__(self, rpc_client: Any, process: Process, urls: list[str], log: Logger) -> None:
         super().__init__([], log)
         self._peers = ExecutionPeers(urls, rpc_client, process.clock.time)
 
@@ -388,7 +389,7 @@ class Backfill(PayloadBackfill):
 class ModelBackfill:
     """Source of blocks from modelled execution clients, whose blocks are objects without an encoding."""
 
-    def __init__(self, network: Network, process: Process, urls: list[str], log: Any) -> None:
+    def __init__(self, network: Network, process: Process, urls: list[str], log: Logger) -> None:
         self._network = network
         self._process = process
         self._slots = [url.rpartition(":")[0] for url in urls]

@@ -37,6 +37,7 @@ from flashblocks.chaos.simulation.wallets import Wallets
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
 from flashblocks.execution.chain.chain import Chain
 from flashblocks.op_node.rollup import rollup_config_from_genesis
+from flashblocks.tracing.logs import Logger
 from flashblocks.wire.frames import FlashblockFrame, Frame
 from flashblocks.wire.hexadecimal import data
 
@@ -213,7 +214,7 @@ class _CorruptibleBuilder(Builder):
 
     publishes_wrong_roots = False
 
-    def __init__(self, settings: BuilderSettings, log: Any, platform: Platform) -> None:
+    def __init__(self, settings: BuilderSettings, log: Logger, platform: Platform) -> None:
         super().__init__(settings, log, platform)
         stream: Any = self.stream
         stream.corrupt = self._corrupt
