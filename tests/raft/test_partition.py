@@ -75,6 +75,13 @@ class PartitionableNetwork:
         await asyncio.sleep(0)
 
 
+@pytest.fixture
+async def network():
+    network = PartitionableNetwork()
+    yield network
+    await network.close()
+
+
 class Client:
     """A client that keeps proposing on one node, like a conductor, and records when each command is acknowledged."""
 
@@ -86,8 +93,11 @@ class Client:
     async def run(self) -> None:
         while True:
             if self.node.is_leader:
-                epoch = max(self.node.replicated_state.epoch, self.node.term)
-                if self.node.replicated_state.owner != self.node.node_id or self.node.replicated_state.epoch != epoch:
+                state, term = self.node.replicated_state, self.node.term
+                epoch = state.epoch
+                if state.owner != self.node.node_id or epoch < term:
+                    # The term alone may be taken: a deposed leader can read its successor's term and claim that.
+                    epoch = max(epoch + 1, term)
                     await self.node.propose(Claim(epoch, self.node.node_id), 1.0)
                 command = next_append(self.node.replicated_state, epoch, self.node.node_id, 1000)
                 if command.index < self.index_max and await self.node.propose(command, 1.0) == Accepted():
@@ -106,12 +116,11 @@ def directions_to_cut(kind: str, leader: str, names: list[str]) -> set[tuple[str
 
 
 @pytest.mark.parametrize("kind", ["isolated", "deaf", "mute", "two of five"])
-async def test_majority_continues_and_minority_acknowledges_nothing(make_group, until, kind):
+async def test_majority_continues_and_minority_acknowledges_nothing(network, make_group, until, kind):
     group = make_group(
         5, raft_min_timeout_s=0.3, raft_max_timeout_s=0.4, leader_fallback_timeout_s=0.3, connection_timeout_s=0.5
     )
     names = sorted(group.nodes)
-    network = PartitionableNetwork()
     listening = dict(zip(names, (f"127.0.0.1:{port}" for port in free_ports(5)), strict=True))
     for name in names:
         # The member with the later name dials, so only that direction needs a forwarder.
@@ -122,7 +131,8 @@ async def test_majority_continues_and_minority_acknowledges_nothing(make_group, 
         group.nodes[name] = RaftNode(group.settings(name, peers=peers))
     acknowledged: list[tuple[str, float, Append]] = []
     await group.start()
-    leader = (await group.leader()).node_id
+    # A member that is still joining does not vote, so the majority side might lack a quorum.
+    await until(lambda: not any(node.status()["rejoining"] for node in group.nodes.values()))
     clients = [Client(node, acknowledged) for node in group.nodes.values()]
     running = [asyncio.create_task(client.run()) for client in clients]
     try:
@@ -155,5 +165,3 @@ async def test_majority_continues_and_minority_acknowledges_nothing(make_group, 
     assert block is not None
     kept = {entry.index: entry.digest for entry in block.entries}
     assert all(kept[command.index] == command.digest for _, _, command in acknowledged)
-    await group.close()
-    await network.close()
