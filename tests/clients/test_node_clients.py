@@ -17,7 +17,6 @@ from tests.clients.rpc_stack import RpcStack, running_rpc_stack
 SUITE = Path(__file__).parent / "node"
 INSTALL_S_MAX = 120
 SUITE_S_MAX = 150
-DEFAULT_CONFIG_RECEIPT_MS_MAX = 1_000  # about 250 ms on an idle machine
 VIEM_KEY = "0x7c852118294e51e653712a81e05800f419141751be58f605c371e15141b007a6"
 ETHERS_KEY = "0x47e179ec197488593b187f80a00eb0da91f1b9d0b13f8733639f19c30a34926a"
 
@@ -60,9 +59,6 @@ def test_viem_and_ethers(suite: Path, stack: RpcStack) -> None:
     results = run_suite(suite, stack, rounds=3)
     assert {name: result["error"] for name, result in results.items() if not result["ok"]} == {}
     assert len(results) == 9
-    # With default settings, a receipt takes a flashblock or two, not the 4 s block polling interval.
-    for client in ("viem", "ethers"):
-        assert results[f"{client} waits"]["median_ms"] < DEFAULT_CONFIG_RECEIPT_MS_MAX
 
 
 @pytest.mark.slow  # the default test run kills real leaders instead, in the client tests under tests/system
