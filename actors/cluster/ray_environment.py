@@ -42,6 +42,9 @@ def local_ray_environment(workers: int, token_path: Path) -> dict[str, str]:
     return {
         **SERVER_ENVIRONMENT,
         "RAY_AUTH_TOKEN_PATH": str(token_path),
+        # Despite its name this applies on Linux too. Otherwise Ray replaces 127.0.0.1 with the address of the default
+        # route, and listens on all interfaces.
+        "RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER": "0",
         "RAY_worker_maximum_startup_concurrency": str(workers),
         "RAY_enable_worker_prestart": "1",
         "RAY_gcs_server_port_wait_time_s": "90",  # tolerate a busy machine
