@@ -20,6 +20,7 @@ from flashblocks.cli.discovery import (
     read_cluster_secret,
 )
 from flashblocks.cli.output import CommandError, print_json, print_line, print_notice
+from flashblocks.wire.files import FileError, read_text
 
 RESPONSE_S_MAX = 20.0
 SUFFIX = ".story.jsonl"
@@ -73,7 +74,7 @@ def run(options: argparse.Namespace) -> int:
             continue
         try:
             _, moments, ahead_s = read_story(story)
-        except (ValueError, KeyError, TypeError, AttributeError) as error:
+        except (ValueError, KeyError, TypeError, AttributeError, RecursionError) as error:
             raise CommandError(f"cannot read the story of {node}: {error}") from None
         moments_by_node[node] = [moment._replace(now=moment.now + ahead_s) for moment in moments]
     claim = last_claim_time(moments_by_node)
@@ -152,9 +153,9 @@ def _http_origin(url: str) -> str:
 def _load_stories(directory: Path) -> Stories:
     try:
         found: Stories = {
-            path.name.removesuffix(SUFFIX): path.read_text().splitlines() for path in directory.glob(f"*{SUFFIX}")
+            path.name.removesuffix(SUFFIX): read_text(path).splitlines() for path in directory.glob(f"*{SUFFIX}")
         }
-    except (OSError, UnicodeDecodeError) as error:
+    except (OSError, FileError) as error:
         raise CommandError(f"--from {directory}: {error}") from None
     if not found:
         raise CommandError(f"--from {directory}: no *{SUFFIX} files found")

@@ -2,22 +2,30 @@
 
 Byte order marks, UTF-16, CRLF, gzip and zstd are handled transparently. JSON may contain the comments and trailing
 commas that editors and JavaScript tools leave, and integers of any size. Errors name the file and the position but
-never quote the content, which may be a secret.
+never quote the content, which may be a secret. Time and memory grow linearly with the size, which is limited.
 """
 
 from __future__ import annotations
 
 import gzip
 import json
+import math
 import re
 import sys
 import zlib
+from collections.abc import Iterable
 from io import BytesIO
+from itertools import accumulate
 from pathlib import Path
-from typing import Any, Final, NoReturn
+from typing import Any, BinaryIO, Final, NoReturn
 
-CONTENT_BYTES_MAX: Final = 1 << 30
-"""Limit on the decompressed size: about ten times the largest genesis file of a public chain."""
+FILE_BYTES_MAX: Final = 1 << 30
+UNPACKED_BYTES_MAX: Final = 256 << 20
+"""Limit on what a compressed file expands to. An alloc of a million accounts has about 100 MB."""
+VALUES_MAX: Final = 16_000_000
+"""Limit on the values and comments in a JSON file. An account of an alloc has two to eight values."""
+DEPTH_MAX: Final = 100
+CHUNK_BYTES: Final = 1 << 20
 
 MILLISECONDS_THRESHOLD: Final = 10**11
 """Timestamps from this value on are assumed to be milliseconds; in seconds it is the year 5138."""
@@ -25,11 +33,13 @@ BYTE_ORDER_MARKS: Final = (b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff")
 
 _COMPRESSION_MAGIC = {b"\x1f\x8b": "gzip", b"\x28\xb5\x2f\xfd": "zstd"}
 _UNSUPPORTED_MAGIC = {b"PK\x03\x04": "a zip archive", b"\xfd7zXZ": "xz", b"BZh": "bzip2"}
-# _JSON_EXTENSIONS matches a string (which is kept), a comment or a trailing comma.
-_WHITESPACE_OR_COMMENTS = r"(?:\s|//[^\n]*|/\*.*?\*/)*"
-_JSON_EXTENSIONS = re.compile(
-    rf'("(?:[^"\\]|\\.)*")|//[^\n]*|/\*.*?\*/|,(?={_WHITESPACE_OR_COMMENTS}[}}\]])', re.DOTALL
-)
+# Each pattern matches the text up to the next comment or trailing comma, and then that. Neither backtracks.
+_STRING = r'"(?:[^"\\]++|\\.)*+"?'
+_UP_TO_COMMENT = re.compile(rf'((?:[^"/]++|{_STRING}|/(?![/*]))*+)(//[^\n]*+|/\*.*?(?:\*/|\Z)|)', re.DOTALL)
+_UP_TO_TRAILING_COMMA = re.compile(rf'((?:[^",]++|{_STRING}|,(?!\s*+[\]}}]))*+)(,?)', re.DOTALL)
+_TRAILING_COMMA = re.compile(r",\s*+[\]}]")
+_NEITHER_QUOTE_NOR_BRACKET = bytes(byte for byte in range(256) if byte not in b'"[]{}')
+_DEPTH_CHANGES = bytes.maketrans(b"[{]}", b"\x01\x01\xff\xff")  # as signed bytes
 _HEX = re.compile("0[xX][0-9a-fA-F]+")
 _DECIMAL = re.compile("[0-9]+")
 
@@ -40,12 +50,15 @@ class FileError(ValueError):
 
 def read_text(path: Path | str) -> str:
     """Read a text file and normalize its line endings to LF. Raises FileError or OSError."""
-    return decode_text(Path(path).read_bytes(), str(path))
+    try:
+        return decode_text(_read_bytes(path), str(path))
+    except MemoryError:
+        raise _out_of_memory(str(path)) from None
 
 
 def read_json(path: Path | str) -> Any:
     """Read the JSON value in a file. Raises FileError or OSError."""
-    return parse_json(Path(path).read_bytes(), str(path))
+    return _parse_text(read_text(path), str(path))
 
 
 def decode_text(content: bytes, name: str) -> str:
@@ -63,26 +76,18 @@ def decode_text(content: bytes, name: str) -> str:
             else f"invalid text encoding at byte {error.start + 1}: save the file as UTF-8"
         )
         raise FileError(f"{name}: {reason}") from None
-    return text.replace("\r\n", "\n").replace("\r", "\n")
+    return text.replace("\r\n", "\n").replace("\r", "\n") if "\r" in text else text
 
 
 def parse_json(content: bytes, name: str) -> Any:
     """Parse `content` as JSON, keeping integers exact. Raises FileError, whose message starts with `name`."""
-    text = decode_text(content, name)
-    try:
-        return _loads(text)
-    except (ValueError, RecursionError):
-        pass
-    try:
-        return _loads(_JSON_EXTENSIONS.sub(_blank_out, text))
-    except json.JSONDecodeError as error:
-        if not text.strip():
-            raise FileError(f"{name}: the file is empty") from None
-        raise FileError(f"{name}, line {error.lineno}, column {error.colno}: invalid JSON: {error.msg}") from None
-    except ValueError as error:
-        raise FileError(f"{name}: invalid JSON: {error}") from None
-    except RecursionError:
-        raise FileError(f"{name}: nested too deeply") from None
+    return _parse_text(decode_text(content, name), name)
+
+
+def with_canonical_keys(obj: dict[str, Any], names: Iterable[str]) -> dict[str, Any]:
+    """Return an object as Go's JSON decoder sees it: keys match `names` in any case, and null fields are absent."""
+    by_folded_name = {name.casefold(): name for name in names}
+    return {by_folded_name.get(key.casefold(), key): value for key, value in obj.items() if value is not None}
 
 
 def parse_uint(value: Any, name: str, bits: int = 256) -> int:
@@ -127,6 +132,28 @@ def _short_repr(value: Any) -> str:
     return text if len(text) <= 80 else text[:79] + "…"
 
 
+def _out_of_memory(name: str) -> FileError:
+    return FileError(f"{name}: not enough memory to read the file; raise this process's memory limit")
+
+
+def _read_bytes(path: Path | str) -> bytes:
+    with open(path, "rb") as file:
+        content = None if Path(path).stat().st_size > FILE_BYTES_MAX else _read_at_most(file, FILE_BYTES_MAX)
+    if content is None:
+        raise FileError(f"{path}: larger than the limit of {FILE_BYTES_MAX >> 20} MiB")
+    return content
+
+
+def _read_at_most(file: BinaryIO, bytes_max: int) -> bytes | None:
+    """Return the rest of a stream, or None if it is longer. `file.read(bytes_max)` would allocate that much at once."""
+    content = BytesIO()
+    while chunk := file.read(CHUNK_BYTES):
+        if content.tell() + len(chunk) > bytes_max:
+            return None
+        content.write(chunk)
+    return content.getvalue()
+
+
 def _decompress(content: bytes, name: str) -> bytes:
     kind = next((kind for magic, kind in _COMPRESSION_MAGIC.items() if content.startswith(magic)), "")
     if not kind:
@@ -134,11 +161,14 @@ def _decompress(content: bytes, name: str) -> bytes:
     opened, errors = _open_decompressor(kind, BytesIO(content))
     try:
         with opened as file:
-            raw: bytes = file.read(CONTENT_BYTES_MAX + 1)
+            raw = _read_at_most(file, UNPACKED_BYTES_MAX)
     except errors as error:
         raise FileError(f"{name}: corrupt {kind} data: {error}") from None
-    if len(raw) > CONTENT_BYTES_MAX:
-        raise FileError(f"{name}: more than {CONTENT_BYTES_MAX >> 20} MiB when unpacked")
+    if raw is None:
+        raise FileError(
+            f"{name}: more than {UNPACKED_BYTES_MAX >> 20} MiB when unpacked, the limit for compressed files; "
+            "unpack it first"
+        )
     return raw
 
 
@@ -153,8 +183,36 @@ def _open_decompressor(kind: str, content: BytesIO) -> tuple[Any, tuple[type[Exc
     return zstd.ZstdFile(content), (EOFError, zstd.ZstdError)
 
 
-def _loads(text: str) -> Any:
-    return json.loads(text, parse_float=_parse_exact_number, parse_constant=_reject_constant)
+def _parse_text(text: str, name: str) -> Any:
+    # Every value but the outermost follows one of the first three. Those in strings only make the limit stricter.
+    if sum(text.count(mark) for mark in (",", "[", "{", "//", "/*") if mark[0] in text) > VALUES_MAX:
+        raise FileError(f"{name}: more than the limit of {VALUES_MAX:,} JSON values")
+    try:
+        if "/" in text:
+            text = _UP_TO_COMMENT.sub(_blank_out_comment, text)
+        if _is_too_deep(text):
+            raise ValueError(f"nested deeper than the limit of {DEPTH_MAX} levels")
+        if _TRAILING_COMMA.search(text):
+            text = _UP_TO_TRAILING_COMMA.sub(lambda found: found[1] + " " * len(found[2]), text)
+        return json.loads(text, parse_float=_parse_exact_number, parse_constant=_reject_constant)
+    except json.JSONDecodeError as error:
+        if not text or text.isspace():
+            raise FileError(f"{name}: the file is empty") from None
+        raise FileError(f"{name}, line {error.lineno}, column {error.colno}: invalid JSON: {error.msg}") from None
+    except ValueError as error:
+        raise FileError(f"{name}: invalid JSON: {error}") from None
+    except MemoryError:
+        raise _out_of_memory(name) from None
+
+
+def _is_too_deep(text: str) -> bool:
+    """Return whether JSON without comments nests deeper than `DEPTH_MAX`. The parser could overflow the stack on it."""
+    if "\\" in text:
+        text = text.replace("\\\\", "").replace('\\"', "")
+    # Dropping two adjacent quotes does not change which brackets are in strings, and leaves few strings.
+    marks = text.encode().translate(_DEPTH_CHANGES, _NEITHER_QUOTE_NOR_BRACKET).replace(b'""', b"")
+    changes = re.sub(b'"[^"]*+"?', b"", marks)
+    return max(accumulate(memoryview(changes).cast("b")), default=0) > DEPTH_MAX
 
 
 def _parse_exact_number(text: str) -> int | float:
@@ -162,14 +220,20 @@ def _parse_exact_number(text: str) -> int | float:
     mantissa, _, exponent = text.lower().partition("e")
     whole, _, fraction = mantissa.partition(".")
     zeros = int(exponent or 0) - len(fraction)
-    return int(whole + fraction) * 10**zeros if exponent and 0 <= zeros <= 80 else float(text)
+    if exponent and 0 <= zeros <= 80:
+        return int(whole + fraction) * int(10**zeros)
+    if math.isinf(number := float(text)):
+        raise ValueError("a number is out of range")
+    return number
 
 
 def _reject_constant(text: str) -> NoReturn:
     raise ValueError(f"{text} is not a number")
 
 
-def _blank_out(found: re.Match[str]) -> str:
-    """Replace a comment or trailing comma with spaces, so that error positions stay correct."""
-    kept: str | None = found[1]
-    return kept if kept is not None else re.sub(r"[^\n]", " ", found[0])
+def _blank_out_comment(found: re.Match[str]) -> str:
+    """Replace the comment with whitespace, so that error positions stay correct."""
+    before, comment = found.groups("")
+    if comment.startswith("/*") and not comment.endswith("*/", 2):
+        raise json.JSONDecodeError("Unterminated comment", found.string, found.start(2))
+    return before + "\n" * comment.count("\n") + " " * (len(comment) - comment.rfind("\n") - 1)

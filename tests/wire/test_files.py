@@ -3,6 +3,7 @@
 import gzip
 import json
 import sys
+import tracemalloc
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -54,6 +55,11 @@ def test_file_encoding_does_not_change_the_value(saved: str, tmp_path: Path) -> 
         (gzip.compress(b"1" * 99, mtime=0)[:-9], "f: corrupt gzip data"),
         (zstd.compress(b"1" * 99)[:-4], "f: corrupt zstd data"),
         (b"NaN", "f: invalid JSON: NaN is not a number"),
+        (b"1e999", "f: invalid JSON: a number is out of range"),
+        (b'{"a": 1, /* one\n two */ "b" 2}', "f, line 2, column 13: invalid JSON: Expecting ':' delimiter"),
+        (b"[1]\n /*/", "f, line 2, column 2: invalid JSON: Unterminated comment"),
+        (b"[" * 101 + b"]" * 101, "f: invalid JSON: nested deeper than the limit of 100 levels"),
+        (rb'["]\\", "\"]", /* " ] */' * 101, "f: invalid JSON: nested deeper than the limit of 100 levels"),
         (b"9" * 5000, "f: invalid JSON: Exceeds the limit"),
     ],
 )
@@ -64,8 +70,36 @@ def test_invalid_json_error_names_the_location(content: bytes, text: str) -> Non
     assert "\n" not in str(rejected.value)
 
 
+def test_brackets_in_strings_and_comments_do_not_count_as_nesting() -> None:
+    text = '"' + "[" * 200
+    assert parse_json(f"// {text}\n{json.dumps([text, text])}".encode(), "f") == [text, text]
+    assert parse_json(b"[" * 100 + b"]" * 100, "f")
+
+
+@pytest.mark.parametrize("saved", ["clean", "gzip", "zstd"])
+def test_small_file_needs_little_memory(saved: str, tmp_path: Path) -> None:
+    (tmp_path / "f").write_bytes(ENCODERS[saved](to_plain_json(VALUE)))
+    tracemalloc.start()
+    try:
+        assert read_json(tmp_path / "f") == VALUE
+        assert tracemalloc.get_traced_memory()[1] < 8 << 20
+    finally:
+        tracemalloc.stop()
+
+
+def test_rejects_too_many_values() -> None:
+    with pytest.raises(FileError, match="more than the limit of 16,000,000 JSON values"):
+        parse_json(b"[" + b"{}," * 8_000_000 + b"{}]", "f")
+
+
+def test_rejects_endless_file(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(files, "FILE_BYTES_MAX", 1 << 20)
+    with pytest.raises(FileError, match="larger than the limit of 1 MiB"):
+        read_json("/dev/zero")
+
+
 def test_rejects_oversized_decompressed_content(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(files, "CONTENT_BYTES_MAX", 1 << 20)
+    monkeypatch.setattr(files, "UNPACKED_BYTES_MAX", 1 << 20)
     with pytest.raises(FileError, match="more than 1 MiB when unpacked"):
         decode_text(gzip.compress(bytes((1 << 20) + 1)), "f")
 

@@ -8,14 +8,10 @@ from flashblocks.wire.files import FileError, parse_json
 
 CPU_TIME_S_MAX = 2
 
-pytestmark = pytest.mark.xfail(
-    raises=(FileError, TimeoutError), strict=True, reason="the comment pattern mismatches and backtracks exponentially"
-)
-
 
 @pytest.fixture
 def cpu_time_limit():
-    """Raise TimeoutError in a test that uses far more processor time than parsing 100 bytes needs."""
+    """Raise TimeoutError in a test that uses far more processor time than parsing in linear time needs."""
 
     def expire(*_):
         raise TimeoutError
@@ -38,3 +34,10 @@ def cpu_time_limit():
 )
 def test_comments_are_ignored(text, cpu_time_limit):
     assert parse_json(text.encode(), "file") == {"a": 1, "b": 2}
+
+
+@pytest.mark.parametrize("unit", ["/* ", '\\"', '"\\', ", ", ",/**/", "/ ", "[]", " ", "*"])
+@pytest.mark.parametrize("start", ["[,", '[/**/,]"'])
+def test_malformed_text_is_rejected_in_linear_time(start, unit, cpu_time_limit):
+    with pytest.raises(FileError):
+        parse_json((start + unit * 50_000).encode(), "file")
