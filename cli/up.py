@@ -24,7 +24,7 @@ from flashblocks.actors.cluster.preflight import DirectoryInUse
 from flashblocks.actors.cluster.run_directory import AlreadyRunning, RunDirectory
 from flashblocks.actors.cluster.start import LocalClusterHandle, start
 from flashblocks.actors.component.aliases import RAFT_ALWAYS_SYNCS, parse_duration_s
-from flashblocks.actors.component.chain_files import CHAIN_FILE, parse_chain_id, read_chain_id
+from flashblocks.actors.component.chain_files import CHAIN_FILE, parse_chain_id, read_block_time_s, read_chain_id
 from flashblocks.actors.component.host_health import with_host_problems
 from flashblocks.actors.component.log_levels import LOG_LEVELS, parse_log_level
 from flashblocks.actors.hosts import start as multi_host
@@ -121,9 +121,9 @@ def _add_chain_options(group: argparse._ArgumentGroup, defaults: ClusterOptions)
     group.add_argument(
         "--block-time",
         type=parse_block_time,
-        default=defaults.block_time_s,
         metavar="S",
-        help="time between blocks, in whole seconds; or 0.2 for a single-flashblock block every 200 ms",
+        help="time between blocks, in whole seconds; or 0.2 for a single-flashblock block every 200 ms "
+        f"(default: that of the chain in --data-dir, else {defaults.block_time_s})",
     )
     group.add_argument(
         "--flashblock-time",
@@ -273,6 +273,9 @@ def run(options: argparse.Namespace) -> int:
     command_at = _process_started_at()
     if options.raft_fsync:
         print_notice(f"--raft-fsync has no effect: {RAFT_ALWAYS_SYNCS}")
+    if options.block_time is None:
+        stored_s = None if options.data_dir is None else read_block_time_s(options.data_dir)
+        options.block_time = stored_s or ClusterOptions().block_time_s
     fork = fork_options.prepare_fork(options)
     try:
         custom = read_custom_genesis(options.genesis, options.alloc)

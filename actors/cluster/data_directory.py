@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import secrets
 from collections.abc import Callable, Mapping
@@ -24,6 +25,7 @@ from flashblocks.actors.component.chain_files import CHAIN_FILE, RUN_ID_BYTES
 from flashblocks.actors.external.programs import L1_CHAIN_FILE, ROLLUP_FILE
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis_files import (
+    GENESIS_FORMAT,
     activation_time,
     check_genesis,
     plan_chain_start,
@@ -110,7 +112,10 @@ def check_chain(data_dir: Path, options: ClusterOptions) -> bool:
     path = data_dir / CHAIN_FILE
     if not path.exists():
         return not (data_dir / GENESIS_FILE).exists()
-    chain = read_json(path)
+    try:
+        chain = read_json(path)
+    except FileError as error:
+        raise ChainMismatch(str(error)) from None
     for key, value in {"chain_id": options.chain_id, "block_time_s": options.block_time_s}.items():
         if chain[key] != value:
             raise ChainMismatch(f"{data_dir} holds a chain with {key} {chain[key]}, not {value}")
@@ -128,7 +133,7 @@ def _existing_chain(
     if not (data_dir / CHAIN_FILE).exists():
         return None
     check_chain(data_dir, options)
-    genesis = read_genesis(data_dir / GENESIS_FILE)
+    genesis = _read_stored_genesis(data_dir)
     if custom is not None:
         _check_same_genesis(data_dir, genesis, _requested_genesis(custom, options, int(genesis["timestamp"], 0)))
     changed = _with_rewind_config(_with_rescheduled_upgrades(data_dir, genesis, options.upgrades, now), options)
@@ -143,7 +148,7 @@ def _existing_chain(
 
 def _new_chain(data_dir: Path, options: ClusterOptions, now: int, custom: CustomGenesis | None) -> _ChainFiles:
     path = data_dir / GENESIS_FILE
-    existing = read_genesis(path) if path.exists() else None  # placed there by the operator
+    existing = _read_stored_genesis(data_dir) if path.exists() else None  # placed there by the operator
     if existing is None:
         genesis = _requested_genesis(custom or CustomGenesis(), options, now)
     else:
@@ -161,6 +166,7 @@ def _new_chain(data_dir: Path, options: ClusterOptions, now: int, custom: Custom
     chain = {
         "chain_id": spec.chain_id,
         "block_time_s": options.block_time_s,
+        **GENESIS_FORMAT,
         "begins_at": first.begins_at,
         "genesis_hash": "0x" + block.header.hash.hex(),
         "run": secrets.token_hex(RUN_ID_BYTES),  # distinguishes two chains that start from the same genesis
@@ -172,6 +178,13 @@ def _new_chain(data_dir: Path, options: ClusterOptions, now: int, custom: Custom
     }
     files = {GENESIS_FILE: first.genesis} if first.genesis != existing else {}
     return chain, files | _external_config_files(first.genesis, options.slow_block_time_s) | {CHAIN_FILE: chain}
+
+
+def _read_stored_genesis(data_dir: Path) -> dict[str, Any]:
+    try:
+        return read_genesis(data_dir / GENESIS_FILE)
+    except ValueError as error:
+        raise OptionsError(str(error)) from None
 
 
 def _fork_metadata(path: Path, genesis: dict[str, Any]) -> dict[str, Any]:
@@ -278,12 +291,22 @@ def _check_same_genesis(data_dir: Path, existing: dict[str, Any], wanted: dict[s
 
 def _external_config_files(genesis: dict[str, Any], block_time_s: int) -> dict[str, Any]:
     """Return the chain configuration files that external binaries need, by file name."""
-    return {L1_CHAIN_FILE: chain_config(), ROLLUP_FILE: build_rollup_config(genesis, block_time_s)}
+    try:
+        return {L1_CHAIN_FILE: chain_config(), ROLLUP_FILE: build_rollup_config(genesis, block_time_s)}
+    except (AttributeError, ValueError, msgspec.ValidationError) as error:
+        raise OptionsError(f"invalid genesis: {error}") from None
+
+
+def _encode_json(content: Any) -> bytes:
+    try:
+        return orjson.dumps(content, option=orjson.OPT_INDENT_2)
+    except TypeError:  # orjson is much faster, but rejects integers above 64 bits and unpaired surrogates
+        return json.dumps(content, indent=2).encode()
 
 
 def _write_json_files(data_dir: Path, files: Mapping[str, Any]) -> None:
     for name, content in files.items():
-        write_atomically(data_dir / name, orjson.dumps(content, option=orjson.OPT_INDENT_2))
+        write_atomically(data_dir / name, _encode_json(content))
 
 
 def build_rollup_config(genesis: dict[str, Any], block_time_s: int) -> dict[str, Any]:

@@ -10,7 +10,7 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
-from flashblocks.wire.files import FileError, parse_uint, read_json, read_text
+from flashblocks.wire.files import FileError, parse_uint, read_json, read_text, with_canonical_keys
 from flashblocks.wire.hexadecimal import to_bytes
 
 CHAIN_FILE = "chain.json"
@@ -53,10 +53,10 @@ def read_chain_id(genesis_path: str) -> int:
 
 def parse_chain_id(document: Any) -> int:
     """Return the chain id in a parsed `chain.json`, rollup.json or genesis; 0 if absent, ValueError if malformed."""
-    config = document.get("config") if isinstance(document, dict) else None
+    config = with_canonical_keys(document, ["config"]).get("config") if isinstance(document, dict) else None
     for table, name in ((document, "chain_id"), (document, "l2_chain_id"), (config, "chainId")):
-        if isinstance(table, dict) and table.get(name) is not None:
-            return parse_uint(table[name], name)
+        if isinstance(table, dict) and (found := with_canonical_keys(table, [name]).get(name)) is not None:
+            return parse_uint(found, name)
     return 0
 
 
@@ -70,6 +70,15 @@ def read_genesis_number(genesis_path: str) -> int:
         return int(read_json(Path(genesis_path).with_name(CHAIN_FILE)).get("genesis_number", 0))
     except (OSError, ValueError, TypeError):
         return 0
+
+
+def read_block_time_s(data_dir: Path) -> int | float | None:
+    """Return the block time of the chain in a cluster's data directory; None if it holds no chain."""
+    try:
+        found = read_json(data_dir / CHAIN_FILE)["block_time_s"]
+    except (OSError, ValueError, KeyError, TypeError):
+        return None
+    return found if isinstance(found, int | float) else None
 
 
 def read_start_time(genesis_path: str) -> int:

@@ -25,13 +25,18 @@ from flashblocks.actors.op_node.rpc import OpNodeRpc
 from flashblocks.actors.op_node.settings import Settings
 from flashblocks.actors.op_node.switches import OpNodeSwitches
 from flashblocks.actors.op_node.trace import OpNodeTrace
-from flashblocks.execution.block.genesis_files import check_genesis
+from flashblocks.execution.block.genesis_files import check_genesis, is_legacy_genesis
 from flashblocks.op_node.core import OpNodeCore
 from flashblocks.op_node.events import HeadInvalidatedEvent, MaxSafeLagSetEvent, RecoverModeSetEvent
 from flashblocks.op_node.l1 import SimulatedL1, read_origin
-from flashblocks.op_node.rollup import RollupConfig, read_rollup_json, rollup_config_from_genesis
+from flashblocks.op_node.rollup import (
+    RollupConfig,
+    read_rollup_genesis_time,
+    read_rollup_json,
+    rollup_config_from_genesis,
+)
 from flashblocks.tracing.logs import Logger, set_level
-from flashblocks.wire.files import parse_uint, read_json
+from flashblocks.wire.files import read_json
 from flashblocks.wire.hexadecimal import to_int
 
 
@@ -169,11 +174,9 @@ def load_chain(settings: Settings) -> tuple[RollupConfig, SimulatedL1]:
 
 
 def _parse_chain(file: Any, settings: Settings) -> tuple[RollupConfig, SimulatedL1]:
-    rollup = isinstance(file, dict) and "l2_chain_id" in file
-    file = file if rollup else check_genesis(file, with_state=False)
-    genesis_time = (
-        parse_uint(file["genesis"]["l2_time"], "l2_time") if rollup else to_int(file.get("timestamp"), "timestamp")
-    )
+    rollup = isinstance(file, dict) and "l2_chain_id" in map(str.casefold, file)
+    file = file if rollup else check_genesis(file, with_state=False, legacy=is_legacy_genesis(settings.genesis_path))
+    genesis_time = read_rollup_genesis_time(file) if rollup else to_int(file["timestamp"], "timestamp")
     start_time = read_start_time(settings.genesis_path) or genesis_time
     l1 = SimulatedL1(settings.l1_seed.encode(), start_time, origin=read_origin(file))
     if rollup:

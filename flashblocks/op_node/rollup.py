@@ -11,7 +11,7 @@ from flashblocks.l1.headers import BATCHER, DEPOSIT_CONTRACT, PROTOCOL_VERSIONS_
 from flashblocks.l1.headers import CHAIN_ID as L1_CHAIN_ID
 from flashblocks.op_node.references import BlockId, L2BlockRef
 from flashblocks.wire.base_time import BLOCK_TIME_MS, GAS_LIMIT_DIVISOR, BlockSchedule
-from flashblocks.wire.files import parse_uint, parse_unix_seconds
+from flashblocks.wire.files import parse_uint, parse_unix_seconds, with_canonical_keys
 from flashblocks.wire.hexadecimal import WireError, data, to_bytes, to_int
 
 BLOCK_TIME_S: Final = 2
@@ -28,6 +28,10 @@ BASE_FEE_SCALAR: Final = 1368
 BLOB_BASE_FEE_SCALAR: Final = 810_949
 EIP1559_DENOMINATOR: Final = 250
 EIP1559_ELASTICITY: Final = 6
+_MIXED_CASE_KEYS: Final = (
+    "batcherAddr", "gasLimit", "eip1559Params", "operatorFeeParams", "minBaseFee", "daFootprintGasScalar",
+    "eip1559Elasticity", "eip1559DenominatorCanyon",
+)  # fmt: skip
 DA_FOOTPRINT_GAS_SCALAR: Final = 400
 FORK_TIMES: Final = ("jovian_time", "karst_time", "lagoon_time", "denim_time")
 """Optional forks. The field names are the same as in rollup.json."""
@@ -229,13 +233,14 @@ def read_rollup_json(obj: Mapping[str, Any], genesis_l1: BlockId, start_time: in
 
     `genesis_l1` is the first block of the L1 in use, and overrides the value in the file.
     """
+    obj = _with_rollup_keys(obj)
     genesis = _object_field(obj, "genesis")
     system = _object_field(genesis, "system_config")
-    constants = obj.get("chain_op_config") or {}
+    constants = _object_field(obj, "chain_op_config") if obj.get("chain_op_config") else {}
     scalar = to_bytes(system.get("scalar"), 32, "scalar")
     params = to_bytes(system.get("eip1559Params", "0x" + "0" * 16), 8, "eip1559Params")
     operator_fee = to_bytes(system.get("operatorFeeParams", "0x" + "0" * 64), 32, "operatorFeeParams")
-    genesis_time = _number_field(genesis, "l2_time", parse_unix_seconds)
+    genesis_time = read_rollup_genesis_time(obj)
     jovian, karst, lagoon, denim = (None if obj.get(fork) is None else _number_field(obj, fork) for fork in FORK_TIMES)
     return RollupConfig(
         l2_chain_id=_number_field(obj, "l2_chain_id"),
@@ -269,10 +274,20 @@ def read_rollup_json(obj: Mapping[str, Any], genesis_l1: BlockId, start_time: in
     )
 
 
+def read_rollup_genesis_time(obj: Mapping[str, Any]) -> int:
+    """Return the Unix time of the genesis block in a rollup.json. Raises WireError naming an invalid field."""
+    return _number_field(_object_field(_with_rollup_keys(obj), "genesis"), "l2_time", parse_unix_seconds)
+
+
+def _with_rollup_keys(obj: Mapping[str, Any]) -> dict[str, Any]:
+    """Return an object of a rollup.json as op-node reads it: keys match in any case."""
+    return with_canonical_keys({key.casefold(): value for key, value in obj.items()}, _MIXED_CASE_KEYS)
+
+
 def _object_field(obj: Mapping[str, Any], name: str) -> Mapping[str, Any]:
     if not isinstance(found := obj.get(name), Mapping):
         raise WireError(f"{name}: expected an object, got {found!r}")
-    return found
+    return _with_rollup_keys(found)
 
 
 def _number_field(obj: Mapping[str, Any], name: str, read: Callable[[Any, str], int] = parse_uint) -> int:

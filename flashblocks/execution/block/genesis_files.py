@@ -1,7 +1,14 @@
-"""Read user-supplied genesis and account files, as written by op-deployer, geth, reth, Foundry and anvil."""
+"""Read user-supplied genesis and account files, as written by op-deployer, geth, reth, Foundry and anvil.
 
+As in geth, keys match in any case, a null field is absent, an empty number is zero, and unknown keys have no effect.
+Release 0.1.0 matched keys exactly; the chains that it created are still read that way, which keeps their hashes.
+"""
+
+import logging
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from difflib import get_close_matches
 from pathlib import Path
 from typing import Any, Final
 
@@ -9,17 +16,37 @@ import msgspec
 
 from flashblocks.execution.chain_spec import ChainSpec
 from flashblocks.wire.base_time import BASE_TIME_PREDEPLOY as BASE_TIME
-from flashblocks.wire.files import parse_json, parse_uint, parse_unix_seconds, read_json
+from flashblocks.wire.files import parse_json, parse_uint, parse_unix_seconds, read_json, with_canonical_keys
 
 UPGRADES: Final = ("jovian", "karst", "lagoon", "denim")
 """The forks that a running chain can still activate, in order. Lagoon and Denim exclude each other."""
 
-_CONFIG_NUMBER = re.compile("chainId|terminalTotalDifficulty|eip1559.*|(?!skipsLostTime).*(Block|Time)")
-_HEADER_NUMBERS = (
-    "timestamp", "gasLimit", "nonce", "difficulty", "number", "gasUsed", "baseFeePerGas", "excessBlobGas",
-    "blobGasUsed",
+GENESIS_FORMAT: Final = {"genesis_format": 2}
+"""The entry of a cluster's chain.json that says that its genesis is read by geth's rules."""
+GETH_DEFAULT_GAS_LIMIT: Final = 4_712_388
+"""What geth uses if a genesis has a gas limit of zero."""
+UNKNOWN_KEYS_NAMED_MAX: Final = 10
+TYPO_SIMILARITY_MIN: Final = 0.8
+
+_CONFIG_NUMBER = re.compile("(terminalTotalDifficulty|.*Block)|chainId|eip1559.*|(?!skipsLostTime).*Time")
+"""Matches the numeric fields of a chain config. Those in the group may exceed 64 bits."""
+_CONFIG_KEYS = (
+    "chainId", "terminalTotalDifficulty", "holoceneTime", "isthmusTime", "jovianTime", "osakaTime", "karstTime",
+    "lagoonTime", "skipsLostTime", "base", "optimism", "eip1559Elasticity", "eip1559Denominator",
+    "eip1559DenominatorCanyon",
 )  # fmt: skip
+_HEADER_BITS = {
+    "timestamp": 64, "gasLimit": 64, "nonce": 64, "difficulty": 256, "number": 64, "gasUsed": 64,
+    "baseFeePerGas": 256, "excessBlobGas": 64, "blobGasUsed": 64,
+}  # fmt: skip
 _HEADER_BYTES = {"extraData": None, "mixHash": 32, "parentHash": 32, "coinbase": 20}
+_GENESIS_KEYS = ("config", "alloc", "stateHash", *_HEADER_BITS, *_HEADER_BYTES)
+_ACCOUNT_FIELDS = ("balance", "nonce", "code", "storage")
+_ACCOUNT_KEYS = frozenset((*_ACCOUNT_FIELDS, "part", "secretKey", "root", "codeHash", "address", "key"))
+"""`part` marks partial storage in the genesis of a fork. The rest are in geth's files and dumps, and have no effect."""
+_ADDRESS = re.compile("(0x|0X)?[0-9a-fA-F]{40}")
+_HEX_BYTES = re.compile("(?:0x|0X)?([0-9a-fA-F]*)")
+_WORD = re.compile("(0x)?[0-9a-fA-F]{0,64}")
 
 
 class ChainStart(msgspec.Struct, frozen=True):
@@ -32,40 +59,54 @@ class ChainStart(msgspec.Struct, frozen=True):
 def read_genesis(path: Path | str, *, with_state: bool = True) -> dict[str, Any]:
     """Read and normalize a genesis file (see `check_genesis`). Raises ValueError or OSError."""
     try:
-        return check_genesis(read_json(path), with_state=with_state)
+        return check_genesis(read_json(path), with_state=with_state, legacy=is_legacy_genesis(path))
     except ValueError as error:
         raise ValueError(str(error) if str(error).startswith(str(path)) else f"{path}: {error}") from None
 
 
-def check_genesis(genesis: Any, *, with_state: bool = True) -> dict[str, Any]:
-    """Validate a parsed genesis and return it with every value in geth's notation.
+def is_legacy_genesis(path: Path | str) -> bool:
+    """Return whether the genesis at `path` belongs to a data directory that release 0.1.0 created."""
+    try:
+        chain = read_json(Path(path).with_name("chain.json"))
+    except (OSError, ValueError):
+        return False
+    # A chain.json written by hand for a single component has no `funded`.
+    return isinstance(chain, dict) and "funded" in chain and chain.keys().isdisjoint(GENESIS_FORMAT)
 
-    Components that execute no blocks pass `with_state=False`, which makes `alloc` optional.
+
+def check_genesis(document: Any, *, with_state: bool = True, legacy: bool = False) -> dict[str, Any]:
+    """Validate a parsed genesis and return it with every key and value in geth's notation.
+
+    Args:
+        with_state: False for components that execute no blocks. The `alloc` is then neither needed nor returned.
+        legacy: Read it as release 0.1.0 did; see `is_legacy_genesis`.
 
     Raises:
         ValueError: Naming the missing or invalid field.
     """
-    if not isinstance(genesis, dict):
+    if not isinstance(document, dict):
         raise ValueError("a genesis file must contain one JSON object")
+    genesis = _read_object(document, "", _GENESIS_KEYS, legacy)
     needed = ("config", "alloc", "gasLimit") if with_state and "forked" not in genesis else ("config", "gasLimit")
-    missing = [name for name in needed if not genesis.get(name)]
-    if missing and genesis.get("stateHash"):
+    if "alloc" in needed and genesis.get("stateHash") and not genesis.get("alloc"):
         raise ValueError("the genesis has only a stateHash; provide one that lists its accounts in alloc")
-    if missing:
+    if missing := [name for name in needed if name not in genesis]:
         raise ValueError(f"not a genesis file: {' and '.join(missing)} missing")
-    normalized = {
-        name: _normalize_quantity(genesis[name], name) for name in _HEADER_NUMBERS if genesis.get(name) is not None
-    }
-    parse_unix_seconds(genesis.get("timestamp") or 0, "timestamp")
+    genesis.setdefault("timestamp", "0x0")
+    for name, bits in _HEADER_BITS.items():
+        if name in genesis:
+            genesis[name] = _normalize_quantity(genesis[name], name, bits)
+    parse_unix_seconds(genesis["timestamp"], "timestamp")
+    if not legacy and not int(genesis["gasLimit"], 16):
+        genesis["gasLimit"] = hex(GETH_DEFAULT_GAS_LIMIT)
     for name, length in _HEADER_BYTES.items():
-        if genesis.get(name) is not None:
-            normalized[name] = _check_hex_bytes(genesis[name], name, length)
-    return {
-        **genesis,
-        **normalized,
-        "config": _normalize_config(genesis["config"]),
-        "alloc": _normalize_accounts(genesis.get("alloc") or {}, "alloc"),
-    }
+        if name in genesis:
+            genesis[name] = _normalize_bytes(genesis[name], name, legacy, length)
+    genesis["config"] = _normalize_config(genesis["config"], "config", legacy)
+    if "chainId" not in genesis["config"]:
+        raise ValueError("config.chainId is missing")
+    genesis["alloc"] = _normalize_accounts(genesis.get("alloc", {}), "alloc", legacy) if with_state else {}
+    return genesis
 
 
 def read_alloc(document: Any) -> dict[str, dict[str, Any]]:
@@ -78,16 +119,18 @@ def read_alloc(document: Any) -> dict[str, dict[str, Any]]:
     """
     if isinstance(document, dict) and "result" in document:
         document = document["result"]
-    if isinstance(document, str) and (packed := re.fullmatch("0x((?:[0-9a-fA-F]{2})+)", document.strip())):
-        document = parse_json(bytes.fromhex(packed[1]), "the hex-encoded state dump")
+    if isinstance(document, str):
+        packed = b""
+        with suppress(ValueError):
+            packed = bytes.fromhex(document.strip().removeprefix("0x"))
+        document = packed and parse_json(packed, "the hex-encoded state dump")
     if isinstance(document, dict):
-        for name in ("accounts", "alloc"):
-            if isinstance(document.get(name), dict):
-                document = document[name]
-                break
-    if not isinstance(document, dict) or not document or not all(map(_is_address, document)):
+        nested = (value for key, value in document.items() if key.casefold() in ("accounts", "alloc"))
+        document = next((value for value in nested if isinstance(value, dict)), document)
+    if not isinstance(document, dict) or not any(map(_ADDRESS.fullmatch, document)):
         raise ValueError("no accounts by address found; expected {address: {balance, nonce, code, storage}}")
-    return {_normalize_address(address): account for address, account in _normalize_accounts(document, "").items()}
+    accounts = _normalize_accounts(document, "", legacy=False)
+    return {_normalize_address(address): account for address, account in accounts.items()}
 
 
 def with_alloc(genesis: dict[str, Any], alloc: Mapping[str, dict[str, Any]]) -> dict[str, Any]:
@@ -145,43 +188,79 @@ def _check_base_time(genesis: Mapping[str, Any]) -> None:
         raise ValueError(f"Denim requires the BaseTime proxy at 0x{BASE_TIME.hex()}; the genesis has none")
 
 
-def _normalize_config(config: Any) -> dict[str, Any]:
+def _read_object(value: Any, json_path: str, keys: Iterable[str], legacy: bool) -> dict[str, Any]:
+    if not isinstance(value, dict):
+        raise ValueError(f"{json_path}: expected an object")
+    return with_canonical_keys(value, () if legacy else keys)
+
+
+def _normalize_config(value: Any, json_path: str, legacy: bool) -> dict[str, Any]:
     """Convert the numeric fields of a chain config to integers; some tools write them as strings."""
-    if not isinstance(config, dict):
-        raise ValueError("config: expected an object")
-    numbers: dict[str, Any] = {
-        name: parse_uint(value, f"config.{name}")
-        for name, value in config.items()
-        if value is not None and _CONFIG_NUMBER.fullmatch(name)
-    }
+    config = _read_object(value, json_path, _CONFIG_KEYS, legacy)
+    for name, number in config.items():
+        if field := _CONFIG_NUMBER.fullmatch(name):
+            config[name] = parse_uint(number, f"{json_path}.{name}", 256 if field[1] else 64)
     if config.get("optimism"):
-        numbers["optimism"] = _normalize_config(config["optimism"])
+        config["optimism"] = _normalize_config(config["optimism"], f"{json_path}.optimism", legacy)
     if config.get("base"):
-        numbers["base"] = {name: parse_uint(value, f"config.base.{name}") for name, value in config["base"].items()}
-    return {**config, **numbers}
+        times = _read_object(config["base"], f"{json_path}.base", UPGRADES, legacy)
+        config["base"] = {name: parse_uint(time, f"{json_path}.base.{name}", 64) for name, time in times.items()}
+    return config
 
 
-def _normalize_accounts(alloc: Any, json_path: str) -> dict[str, dict[str, Any]]:
+def _normalize_accounts(alloc: Any, json_path: str, legacy: bool) -> dict[str, dict[str, Any]]:
+    """Normalize all accounts, and log a warning for each unknown key in them."""
     if not isinstance(alloc, dict):
         raise ValueError(f"{json_path}: expected an object")
-    return {
-        address: _normalize_account(address, account, f"{json_path}.{address}".lstrip("."))
-        for address, account in alloc.items()
-    }
+    accounts = {}
+    unknown_keys: set[str] = set()
+    for address, account in alloc.items():
+        path = f"{json_path}.{address}".lstrip(".")
+        if not _ADDRESS.fullmatch(address):
+            raise ValueError(f"{path[:80]}: expected an address of 40 hexadecimal digits")
+        if not isinstance(account, dict):
+            raise ValueError(f"{path}: expected {{address: {{balance, nonce, code, storage}}}}")
+        fields = account
+        if not legacy and not _ACCOUNT_KEYS.issuperset(account):
+            fields = _without_unknown_keys(with_canonical_keys(account, _ACCOUNT_KEYS), path, unknown_keys)
+        accounts[address.replace("0X", "0x")] = _normalize_account(fields, path, legacy)
+    return accounts
 
 
-def _normalize_account(address: str, account: Any, json_path: str) -> dict[str, Any]:
-    if not _is_address(address) or not isinstance(account, dict):
-        raise ValueError(f"{json_path}: expected {{address: {{balance, nonce, code, storage}}}}")
-    normalizers: dict[str, Callable[[Any, str], Any]] = {
-        "balance": _normalize_quantity,
-        "nonce": _normalize_quantity,
-        "code": _check_hex_bytes,
-        "storage": _normalize_storage,
-    }
-    return account | {
-        name: normalizers[name](account[name], f"{json_path}.{name}") for name in normalizers if account.get(name)
-    }
+def _without_unknown_keys(account: dict[str, Any], json_path: str, named: set[str]) -> dict[str, Any]:
+    """Drop the unknown keys of an account, warning of those not yet in `named`.
+
+    Raises:
+        ValueError: If a key looks like a misspelling of a field that the account lacks.
+    """
+    for key in account:
+        if key in _ACCOUNT_KEYS or key in named or len(named) >= UNKNOWN_KEYS_NAMED_MAX:
+            continue
+        absent = [name for name in _ACCOUNT_FIELDS if name not in account]
+        if meant := get_close_matches(key[:80].casefold(), absent, 1, TYPO_SIMILARITY_MIN):
+            raise ValueError(f"{json_path}: unknown key {key!r}; did you mean {meant[0]!r}?")
+        named.add(key)
+        logging.getLogger(__name__).warning(
+            "%s: ignoring the unknown key %.80r; an account has balance, nonce, code and storage", json_path, key
+        )
+    return {key: value for key, value in account.items() if key in _ACCOUNT_KEYS}
+
+
+def _normalize_account(account: dict[str, Any], json_path: str, legacy: bool) -> dict[str, Any]:
+    normalized: dict[str, Any] = {}
+    for name, value in account.items():
+        if not value and (legacy or value is not False):
+            continue  # zero, empty or null
+        if name == "balance":
+            normalized[name] = _normalize_quantity(value, f"{json_path}.balance")
+        elif name == "nonce":
+            normalized[name] = _normalize_quantity(value, f"{json_path}.nonce", 256 if legacy else 64)
+        elif name == "code":
+            normalized[name] = _normalize_bytes(value, f"{json_path}.code", legacy)
+        elif name == "storage":
+            normalized[name] = _normalize_storage(value, f"{json_path}.storage")
+    # Most accounts need no change, and a million copies would double the memory.
+    return account if normalized.items() <= account.items() else account | normalized
 
 
 def _normalize_storage(slots: Any, json_path: str) -> dict[str, str]:
@@ -194,27 +273,27 @@ def _normalize_storage(slots: Any, json_path: str) -> dict[str, str]:
 
 def _normalize_word(value: Any, json_path: str) -> str:
     """Normalize a storage key or value: keep hex strings, and convert numbers to hex."""
-    if isinstance(value, str) and re.fullmatch("(0x)?[0-9a-fA-F]{0,64}", value):
+    if isinstance(value, str) and _WORD.fullmatch(value):
         return value
     return _normalize_quantity(value, json_path)
 
 
-def _normalize_quantity(value: Any, json_path: str) -> str:
+def _normalize_quantity(value: Any, json_path: str, bits: int = 256) -> str:
     """Return a number as a hex quantity; a value that is already hex is unchanged."""
-    number = parse_uint(value, json_path)
-    return value if isinstance(value, str) and value[:2] == "0x" else hex(number)
+    number = 0 if value == "" else parse_uint(value, json_path, bits)
+    return value.rstrip() if isinstance(value, str) and value[:2] == "0x" else hex(number)
 
 
-def _check_hex_bytes(value: Any, json_path: str, length: int | None = None) -> str:
-    if not isinstance(value, str) or not re.fullmatch("(0x)?[0-9a-fA-F]*", value):
+def _normalize_bytes(value: Any, json_path: str, legacy: bool, length: int | None = None) -> str:
+    found = _HEX_BYTES.fullmatch(value) if isinstance(value, str) else None
+    if found is None:
         raise ValueError(f"{json_path}: expected hexadecimal digits")
-    if length is not None and len(value.removeprefix("0x")) > 2 * length:
-        raise ValueError(f"{json_path}: expected at most {length} bytes")
-    return value
-
-
-def _is_address(text: str) -> bool:
-    return re.fullmatch("(0x|0X)?[0-9a-fA-F]{40}", text) is not None
+    digits = len(found[1])
+    if not legacy and length is not None and digits != 2 * length:
+        raise ValueError(f"{json_path}: expected {length} bytes ({2 * length} hexadecimal digits), got {digits} digits")
+    if not legacy and digits % 2:
+        raise ValueError(f"{json_path}: expected an even number of hexadecimal digits, got {digits}")
+    return found[0].replace("0X", "0x")
 
 
 def _normalize_address(address: str) -> str:
