@@ -8,6 +8,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 
 from prometheus_client import CollectorRegistry, Counter
 
+from flashblocks.actors.execution.engine_fallbacks import report_engine_fallbacks
 from flashblocks.execution.chain.chain import Chain
 from flashblocks.execution.chain.cross_check import EngineMismatch, cross_check_block
 from flashblocks.execution.errors import OutOfTime
@@ -41,6 +42,7 @@ class CrossChecker:
             ["result"],
             registry=registry,
         )
+        report_engine_fallbacks(registry, log)
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="second-opinion")
         self._running: Future[EngineMismatch | None] | None = None
         self._next_s = time.monotonic() + INTERVAL_S_MIN
@@ -54,7 +56,7 @@ class CrossChecker:
         """Report finished results and start a new check when one is due. Does not block."""
         while backend.revm_faults:
             self._results.labels("fault").inc()
-            self._log.error("wasm EVM failed; fell back to the interpreter", error=backend.revm_faults.popleft())
+            backend.revm_faults.popleft()
         if self._running is not None:
             if self._running.done():
                 self._report(self._running)

@@ -1,7 +1,8 @@
-"""A per-machine cache of the compiled EVM engine. Later processes map it in a millisecond and share its memory.
+"""A per-machine cache of the compiled EVM engine. Later processes map it in milliseconds and share its memory.
 
 The file is in the user's cache directory. It is executed as is, so it is used only if no other user can have written
-it. wasmtime rejects a file that this processor cannot run, and then it is recompiled.
+it and it ends with the SHA-256 of its code. wasmtime rejects a file that this processor cannot run. In all these cases
+the engine is recompiled and the file replaced.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from typing import BinaryIO
 from flashblocks.execution.evm import backend
 
 WRITABLE_BY_OTHERS = stat.S_IWGRP | stat.S_IWOTH
+CHECKSUM_BYTES = sha256().digest_size
 
 
 def load_engine(directory: Path | None = None) -> None:
@@ -35,11 +37,15 @@ def load_engine(directory: Path | None = None) -> None:
         return
     raw = backend.engine_code()
     name = sha256(f"{VERSION} {platform.machine()} ".encode() + raw).hexdigest()[:16]
-    path = (directory or cache_directory()) / f"engine-{name}.bin"
-    with suppress(OSError, WasmtimeError):
-        with _open_if_private(path) as file:
-            backend.select_module(Module.load(f"/dev/fd/{file.fileno()}"))
+    try:
+        path = (directory or cache_directory()) / f"engine-{name}.bin"
+    except RuntimeError:
+        backend.select_module(Module.compile(raw))
         return
+    with suppress(OSError, WasmtimeError), _open_if_private(path) as file:
+        if _has_valid_checksum(file.read()):
+            backend.select_module(Module.load(f"/dev/fd/{file.fileno()}"))
+            return
     module = Module.compile(raw)
     with suppress(OSError):
         _write_atomically(path, module.machine_code())
@@ -47,8 +53,16 @@ def load_engine(directory: Path | None = None) -> None:
 
 
 def cache_directory() -> Path:
-    """Return this user's flashblocks cache directory, under `XDG_CACHE_HOME` or `~/.cache`."""
+    """Return this user's flashblocks cache directory, under `XDG_CACHE_HOME` or `~/.cache`.
+
+    Raises:
+        RuntimeError: If the user has no home directory, as with an arbitrary user id in a container.
+    """
     return Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "flashblocks"
+
+
+def _has_valid_checksum(content: bytes) -> bool:
+    return sha256(content[:-CHECKSUM_BYTES]).digest() == content[-CHECKSUM_BYTES:]
 
 
 @contextmanager
@@ -62,12 +76,16 @@ def _open_if_private(path: Path) -> Iterator[BinaryIO]:
 
 
 def _write_atomically(path: Path, code: bytes) -> None:
-    """Write the file atomically, because another process may be about to load it."""
+    """Write the code and its checksum atomically, because another process may be about to load it."""
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    mode = path.parent.stat().st_mode
+    if mode & WRITABLE_BY_OTHERS:  # created under a umask such as 002; the file would never be trusted
+        path.parent.chmod(stat.S_IMODE(mode) & ~WRITABLE_BY_OTHERS)
     with tempfile.NamedTemporaryFile(dir=path.parent, delete=False) as file:  # mode 0600
         try:
-            file.write(code)
-            file.close()
+            file.write(code + sha256(code).digest())  # wasmtime ignores what follows its ELF image
+            file.flush()
+            os.fsync(file.fileno())
             os.replace(file.name, path)
         except OSError:
             os.unlink(file.name)

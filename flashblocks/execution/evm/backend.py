@@ -1,13 +1,16 @@
 """Select the EVM backend: revm if `wasmtime` is installed, otherwise (and for most tracing) the interpreter.
 
 Idle revm instances are kept for the next transaction. Popping one from the list is thread-safe, and each instance runs
-one transaction at a time.
+one transaction at a time. An instance that is not kept is closed at once.
 """
 
 import atexit
 import gzip
 import struct
 from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from enum import StrEnum
 from functools import cache
 from importlib.resources import files
 from typing import TYPE_CHECKING
@@ -23,9 +26,23 @@ if TYPE_CHECKING:
     from flashblocks.execution.evm.wasm import Module
 
 ENGINE_FILE = "engine.wasm.gz"
+IDLE_PAGES_MAX = 640
+"""Limit on the total memory of the idle instances, in 64 KiB pages: 40 MiB."""
+
+
+class Fallback(StrEnum):
+    """Why the interpreter runs a call that revm should have run."""
+
+    NOT_INSTALLED = "not_installed"
+    OUT_OF_MEMORY = "out_of_memory"
+    FAULT = "fault"
+
+
+on_fallback: Callable[[Fallback, str], None] | None = None
+"""Set by the hosting process. Called with the reason and its details, in the thread that runs the call."""
 
 revm_faults: "deque[str]" = deque(maxlen=16)
-"""Messages of recent revm traps, newest last. The hosting process drains and logs them."""
+"""Messages of recent revm traps, newest last. The hosting process drains and counts them."""
 
 _idle_instances: "list[RevmInstance]" = []
 _selected_module: "list[Module | None]" = []
@@ -39,7 +56,7 @@ def engine_code() -> bytes:
 def select_module(module: "Module | None") -> None:
     """Run code on this compiled module from now on, or only on the interpreter if `module` is None."""
     _selected_module[:] = [module]
-    _idle_instances.clear()
+    _close_idle_instances()
     fastlz.native_fastlz_size = None if module is None else _fastlz_size
 
 
@@ -89,8 +106,9 @@ def run(state: BlockState, call: EvmCall) -> EvmResult:
         return instance.run(state, call)
     except WasmTrap as error:
         # revm itself failed and left the state untouched, so run the transaction on the interpreter instead.
-        revm_faults.append(str(error))
+        instance.close()
         instance = None
+        _report_fallback(Fallback.FAULT, str(error))
         return _interpret(state, call)
     finally:
         if instance is not None:
@@ -137,18 +155,40 @@ def _acquire_instance() -> "RevmInstance | None":
     except IndexError:
         wasm_module = selected_module()
     if wasm_module is None:
+        _report_fallback(Fallback.NOT_INSTALLED, "the wasmtime package is not installed")
         return None
     from flashblocks.execution.evm.revm_host import RevmInstance
 
     try:
         return RevmInstance(wasm_module)
-    except MemoryError:  # the process's address space may be limited
-        return None
+    except MemoryError as error:
+        _report_fallback(Fallback.OUT_OF_MEMORY, f"an instance needs 4 GiB of addresses; raise ulimit -v: {error}")
+    except WasmTrap as error:
+        _report_fallback(Fallback.FAULT, str(error))
+    return None
 
 
 def _release_instance(instance: "RevmInstance") -> None:
-    if not instance.exceeds_memory_limit:
+    pages = instance.pages
+    for idle in _idle_instances:
+        pages += idle.pages
+    if pages <= IDLE_PAGES_MAX:
         _idle_instances.append(instance)
+    else:
+        instance.close()
+
+
+def _close_idle_instances() -> None:
+    with suppress(IndexError):  # another thread may take the last one
+        while True:
+            _idle_instances.pop().close()
+
+
+def _report_fallback(reason: Fallback, details: str) -> None:
+    if reason is Fallback.FAULT:
+        revm_faults.append(details)
+    if on_fallback is not None:
+        on_fallback(reason, details)
 
 
 def selected_module() -> "Module | None":
@@ -162,7 +202,7 @@ def selected_module() -> "Module | None":
 def _release_all() -> None:
     """Release all WebAssembly objects at exit; wasmtime cannot free them once its own modules are unloaded."""
     _selected_module[:] = [None]
-    _idle_instances.clear()
+    _close_idle_instances()
     _compile_module.cache_clear()
 
 
@@ -180,6 +220,11 @@ def _fastlz_size(data: bytes) -> int:
     instance = _acquire_instance()
     if instance is None:
         return fastlz.python_fastlz_size(data)
-    size = instance.fastlz_size(data)
+    try:
+        size = instance.fastlz_size(data)
+    except WasmTrap as error:
+        instance.close()
+        _report_fallback(Fallback.FAULT, str(error))
+        return fastlz.python_fastlz_size(data)
     _release_instance(instance)
     return size

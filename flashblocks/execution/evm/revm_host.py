@@ -28,8 +28,6 @@ LAST_PRECOMPILE_BEFORE_ISTHMUS, LAST_PRECOMPILE_SINCE_ISTHMUS, P256_VERIFY = (
     0x11,
     0x100,
 )  # last Ethereum precompile; OP's P256VERIFY
-# WebAssembly memory never shrinks, so an instance that grew beyond this many 64 KiB pages is discarded.
-MEMORY_PAGES_MAX = 1_024
 MESSAGE_BUFFER_BYTES = 16_384  # enough for nearly all messages; the buffer grows once for a longer one
 
 ACCOUNT_EXISTS = 1
@@ -49,7 +47,11 @@ _SLOT = Struct("x20s32s")
 
 
 class RevmInstance:
-    """A WebAssembly instance of revm, with the host callbacks that it invokes during execution."""
+    """A WebAssembly instance of revm, with the host callbacks that it invokes during execution.
+
+    Attributes:
+        pages: The size of the instance's memory in 64 KiB pages. WebAssembly memory never shrinks.
+    """
 
     def __init__(self, module: Module) -> None:
         callbacks = (
@@ -74,12 +76,13 @@ class RevmInstance:
         self._codes: dict[bytes, Code] = {}
         self._pending_bytes = b""
         self._host_error: BaseException | None = None
-        self._pages = self._message_at = self._message_bytes_max = 0
+        self._message_at = self._message_bytes_max = 0
+        self.pages = instance.pages()
 
-    @property
-    def exceeds_memory_limit(self) -> bool:
-        """Whether a transaction has grown the memory so much that the instance should be discarded."""
-        return self._pages > MEMORY_PAGES_MAX
+    def close(self) -> None:
+        """Free the instance's memory without waiting for the garbage collector, which may be disabled."""
+        del self._reserve_message, self._run, self._fastlz_size  # calling them now would crash the process
+        self._instance.close()
 
     def run(self, state: BlockState, call: EvmCall) -> EvmResult:
         """Run a call on `state` and apply its writes.
@@ -115,9 +118,11 @@ class RevmInstance:
         if self._host_error is not None:
             host_error = self._host_error
             self._host_error = None
+            self.pages = self._instance.pages()
             raise host_error
         result = self._read(location)
-        self._pages = memory_pages(result)
+        # Asking wasmtime is slower, but a long result may itself have grown the memory.
+        self.pages = memory_pages(result) if len(result) <= MESSAGE_BUFFER_BYTES else self._instance.pages()
         return result
 
     def fastlz_size(self, data: bytes) -> int:
@@ -134,6 +139,7 @@ class RevmInstance:
         if size > self._message_bytes_max:
             self._message_bytes_max = max(size, MESSAGE_BUFFER_BYTES)
             self._message_at = self._reserve_message(self._engine, self._message_bytes_max) & 0xFFFFFFFF
+            self.pages = self._instance.pages()
         self._memory[self._message_at : self._message_at + size] = message
         return size
 

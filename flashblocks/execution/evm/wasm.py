@@ -6,6 +6,7 @@ would wait to reacquire it in every callback. Other threads run during the callb
 """
 
 import ctypes
+import errno
 from collections.abc import Callable, Mapping
 from importlib.metadata import version
 from typing import Any
@@ -70,10 +71,13 @@ def _engine() -> wasmtime.Engine:
 
 
 class Instance:
-    """A module instance and its linear memory, which stay valid as long as this object lives.
+    """A module instance and its linear memory, which stay valid until `close` or as long as this object lives.
 
-    `imports` are functions without arguments that must not raise. Raises MemoryError if the instance cannot be
-    allocated.
+    `imports` are functions without arguments that must not raise.
+
+    Raises:
+        MemoryError: If the operating system refuses the instance's memory or its 4 GiB of addresses.
+        WasmTrap: If the module cannot be instantiated for another reason.
     """
 
     def __init__(self, module: Module, imports: Mapping[str, Callable[[], None]]) -> None:
@@ -85,13 +89,26 @@ class Instance:
         ]
         try:
             self._exports = wasmtime.Instance(self._store, module.module, functions).exports(self._store)
-        except WasmtimeError as error:
-            raise MemoryError(str(error)) from None
+        except (WasmtimeError, wasmtime.Trap) as error:
+            self._store.close()
+            reason = " ".join(str(error).split())
+            raise (MemoryError if f"(os error {errno.ENOMEM})" in reason else WasmTrap)(reason) from None
         memory = self._exports["memory"]
         assert isinstance(memory, wasmtime.Memory)
+        self._linear_memory = memory
         base = ctypes.addressof(memory.data_ptr(self._store).contents)
         # Map the maximum size: the memory never moves, and callers do not read beyond its current size.
         self.memory = memoryview((ctypes.c_ubyte * MEMORY_END_BYTES).from_address(base)).cast("B")
+
+    def pages(self) -> int:
+        """Return the current size of the memory, in 64 KiB pages."""
+        return self._linear_memory.size(self._store)
+
+    def close(self) -> None:
+        """Return the memory to the operating system now. The instance's functions must not be called afterwards."""
+        self.memory.release()
+        self._store.close()
+        self._callbacks.clear()  # they usually refer to this object's owner, which makes a reference cycle
 
     def _create_import(self, kind: Any, run: Callable[[], None]) -> wasmtime.Func:
         def called() -> int:

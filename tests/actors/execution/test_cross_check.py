@@ -89,7 +89,7 @@ def test_mismatch_is_logged_with_the_transaction(
 
 
 def test_engine_fault_is_logged_and_counted(checker: CrossChecker, registry: CollectorRegistry, log: FakeLog) -> None:
-    backend.revm_faults.append("index out of bounds")
+    backend._report_fallback(backend.Fallback.FAULT, "index out of bounds")
     checker.step()
     assert count(registry, "fault") == 1
     assert log.errors == [("wasm EVM failed; fell back to the interpreter", {"error": "index out of bounds"})]

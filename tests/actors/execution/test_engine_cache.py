@@ -55,12 +55,16 @@ def test_cache_file_depends_on_processor_and_wasmtime_version(
     assert (len(compiled), len(list(tmp_path.iterdir()))) == (2, 2)
 
 
-@pytest.mark.parametrize("spoil", ["directory", "file", "content", "link"])
+@pytest.mark.parametrize("spoil", ["directory", "file", "content", "zeros", "link"])
 def test_recompiles_when_cache_file_is_untrusted_or_corrupt(tmp_path: Path, compiled: list[int], spoil: str) -> None:
     reload_engine(tmp_path)
     (file,) = tmp_path.iterdir()
     if spoil == "content":
         file.write_bytes(b"something else")
+    elif spoil == "zeros":
+        content = file.read_bytes()
+        file.unlink()  # this process may have mapped it
+        file.write_bytes(content[:65536] + bytes(65536) + content[131072:])
     elif spoil == "link":
         other = tmp_path.parent / "elsewhere"
         os.replace(file, other)
@@ -68,12 +72,22 @@ def test_recompiles_when_cache_file_is_untrusted_or_corrupt(tmp_path: Path, comp
     else:
         (tmp_path if spoil == "directory" else file).chmod(0o777)
     reload_engine(tmp_path)
+    reload_engine(tmp_path)  # from the repaired cache
     assert len(compiled) == 2
 
 
 def test_compiles_when_cache_directory_is_unusable(tmp_path: Path, compiled: list[int]) -> None:
     (tmp_path / "file").write_text("in the way")
     reload_engine(tmp_path / "file" / "cache")
+    assert len(compiled) == 1
+
+
+def test_compiles_without_home_directory(monkeypatch: pytest.MonkeyPatch, compiled: list[int]) -> None:
+    monkeypatch.delenv("XDG_CACHE_HOME", raising=False)
+    monkeypatch.delenv("HOME", raising=False)
+    monkeypatch.setattr("pwd.getpwuid", {}.__getitem__)
+    backend._selected_module.clear()
+    load_engine()
     assert len(compiled) == 1
 
 

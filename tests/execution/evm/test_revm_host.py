@@ -1,9 +1,13 @@
 """The revm backend, including its built-in precompiles and host callbacks, compared with the interpreter."""
 
+import gc
 import gzip
 import random
+import resource
 import shutil
 import subprocess
+from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -12,10 +16,11 @@ import pytest
 
 pytest.importorskip("wasmtime")
 
-from flashblocks.execution.errors import OutOfTime
+from flashblocks.execution.errors import OutOfTime, WasmTrap
 from flashblocks.execution.evm import backend
 from flashblocks.execution.evm.assembler import assemble
 from flashblocks.execution.evm.precompiles import BLAKE2F, BN254_ADD, RIPEMD160
+from flashblocks.execution.evm.revm_host import RevmInstance
 from flashblocks.execution.primitives.keccak import hashed_address, hashed_slot, keccak256
 from flashblocks.execution.rpc.calls import AccountOverride, call
 from flashblocks.execution.state import trie
@@ -161,6 +166,73 @@ def test_instance_over_memory_limit_is_not_reused(chain: Any) -> None:
         backend._idle_instances.clear()
         assert call(chain.spec, chain.head, chain.state, to=TARGET, gas=10**12, **code_override(source)).error is None
         assert bool(backend._idle_instances) is is_kept
+
+
+@pytest.fixture
+def fallbacks(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[backend.Fallback]]:
+    """Start without idle instances and without the garbage collector; return the reasons of all fallbacks."""
+    reasons: list[backend.Fallback] = []
+    backend.select_module(backend.selected_module())
+    backend.load_interpreter()
+    monkeypatch.setattr(backend, "on_fallback", lambda reason, _: reasons.append(reason))
+    gc.disable()
+    yield reasons
+    gc.enable()
+    backend.revm_faults.clear()
+
+
+def address_space_bytes() -> int:
+    return int(Path("/proc/self/statm").read_text().split()[0]) * resource.getpagesize()
+
+
+@pytest.mark.parametrize("ending", ["out of gas", "deadline", "trap"])
+def test_dropped_instance_is_unmapped_at_once(
+    chain: Any, fallbacks: list[backend.Fallback], monkeypatch: pytest.MonkeyPatch, ending: str
+) -> None:
+    def trap(*_: Any) -> None:
+        raise WasmTrap("unreachable")
+
+    ticks = iter(range(10**6))
+    message: dict[str, Any] = {"gas": 50_000, **code_override("stop")}
+    if ending == "trap":
+        monkeypatch.setattr(RevmInstance, "_execute", trap)
+    elif ending == "deadline":
+        endless = code_override("1 50000000 mstore x: @x jump")
+        message = {"gas": 10**12, "deadline": 9.0, "clock": lambda: next(ticks), **endless}
+    else:
+        message = {"gas": 10**12, **code_override("1 50000000 mstore 1 4000000000 mstore")}
+    before = address_space_bytes()
+    with suppress(OutOfTime):
+        call(chain.spec, chain.head, chain.state, to=TARGET, **message)
+    assert address_space_bytes() - before < 1 << 30  # an instance maps 4 GiB
+    assert fallbacks == ([backend.Fallback.FAULT] if ending == "trap" else [])
+
+
+def test_idle_instances_share_one_memory_limit(fallbacks: list[backend.Fallback]) -> None:
+    for instance in [backend._acquire_instance() for _ in range(60)]:
+        backend._release_instance(instance)
+    assert 1 < len(backend._idle_instances) < 60
+    assert sum(instance.pages for instance in backend._idle_instances) <= backend.IDLE_PAGES_MAX
+
+
+def test_falls_back_when_address_space_is_limited(chain: Any, fallbacks: list[backend.Fallback]) -> None:
+    limits = resource.getrlimit(resource.RLIMIT_AS)
+    resource.setrlimit(resource.RLIMIT_AS, (address_space_bytes() + (1 << 30), limits[1]))
+    try:
+        result = call(chain.spec, chain.head, chain.state, to=TARGET, **code_override("1 push0 return"))
+    finally:
+        resource.setrlimit(resource.RLIMIT_AS, limits)
+    assert (result.output, set(fallbacks)) == (b"\0", {backend.Fallback.OUT_OF_MEMORY})
+
+
+@pytest.mark.parametrize("code", ["ef01", "ef0100", "ef0101" + "44" * 20, "ef0100" + "44" * 21])
+def test_malformed_delegation_is_invalid_code(chain: Any, fallbacks: list[backend.Fallback], code: str) -> None:
+    malformed = AccountOverride(code=bytes.fromhex(code))
+    caller = AccountOverride(code=assemble(f"{FORWARD_CALLDATA.format(number=0x5555)} {RETURN_CALL_RESULT}"))
+    for overrides in ({TARGET: malformed}, {TARGET: caller, (0x5555).to_bytes(20): malformed}):
+        revm, interpreter = call_on_both_engines(chain, gas=1_000_000, overrides=overrides)
+        assert revm == interpreter
+    assert fallbacks == []
 
 
 @pytest.mark.long

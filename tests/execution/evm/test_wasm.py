@@ -70,6 +70,13 @@ def test_trap_raises_with_its_message(module: Module) -> None:
         instance.function("fail")()
 
 
+@pytest.mark.parametrize("body", ["(func $f unreachable) (start $f)", '(data (i32.const 65536) "x")'])
+def test_instantiation_error_is_not_reported_as_lack_of_memory(body: str) -> None:
+    broken = Module.compile(bytes(wasmtime.wat2wasm(f'(module (memory (export "memory") 1) {body})')))
+    with pytest.raises(WasmTrap, match=r"unreachable|out of bounds"):
+        Instance(broken, {})
+
+
 def test_serialized_machine_code_loads(module: Module, tmp_path: Path) -> None:
     code = module.machine_code()
     file = tmp_path / "code"

@@ -7,7 +7,7 @@ use crate::message::Reader;
 use revm::{
     Database,
     database_interface::DBErrorMarker,
-    primitives::{Address, AddressMap, B256, B256Map, KECCAK_EMPTY, StorageKey, StorageValue, U256},
+    primitives::{Address, AddressMap, B256, B256Map, Bytes, KECCAK_EMPTY, StorageKey, StorageValue, U256},
     state::{AccountInfo, Bytecode},
 };
 
@@ -159,7 +159,9 @@ impl Host {
             return Ok(code.clone());
         }
         let size = self.request_host(&[&hash[..]], host_code)?.size();
-        let code = Bytecode::new_raw(self.fetch(size)?.into());
+        let raw: Bytes = self.fetch(size)?.into();
+        // A state override or a genesis can hold code that starts like an EIP-7702 delegation but is none.
+        let code = Bytecode::new_raw_checked(raw.clone()).unwrap_or_else(|_| Bytecode::new_legacy(raw));
         self.codes_bytes += size + size / 8;
         self.codes.insert(hash, code.clone());
         Ok(code)
