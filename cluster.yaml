@@ -69,6 +69,9 @@ worker_setup_commands: []
 # command. It does nothing if Ray is already running, and leaves a watchdog that restarts Ray after a crash.
 # With --gcs-storage, a restarted head recovers the same cluster and actors; redis://HOST:6379 keeps that state on
 # another host. Without it, the chain continues when the head dies, but a new head would not recognize the hosts.
+# For Ray's dashboard, add --dashboard here and the command below to setup_commands. It listens on the head's loopback
+# interface; open it with `ray dashboard cluster.yaml`.
+#   ~/.flashblocks/venv/bin/pip install --quiet 'ray[default]'
 head_start_ray_commands:
   - flashblocks ray start --head --gcs-storage rocksdb:~/.flashblocks/gcs --autoscaling-config=~/ray_bootstrap_config.yaml
 

@@ -16,7 +16,7 @@ import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from flashblocks.actors.cluster.ray_environment import TOKEN_PATH_DEFAULT
+from flashblocks.actors.cluster.ray_environment import TOKEN_PATH_DEFAULT, missing_dashboard_extra
 from flashblocks.actors.hosts.ray_options import (
     RayOptions,
     RayOptionsError,
@@ -115,6 +115,11 @@ def _add_start_options(start: argparse.ArgumentParser) -> None:
         help="cluster config for the head's autoscaler, as supplied by 'ray up' (default: none)",
     )
     start.add_argument(
+        "--dashboard",
+        action="store_true",
+        help="serve Ray's dashboard on the head's loopback interface, for 'ray dashboard'; needs ray[default]",
+    )
+    start.add_argument(
         "--temp-dir", default="", metavar="DIR", help="Ray's temporary directory; head only (default: Ray's default)"
     )
     start.add_argument(
@@ -145,6 +150,8 @@ def _start(options: argparse.Namespace) -> int:
             print_line(f"{name}={shlex.quote(value)}")
         print_line(redact_command(config.command))
         return 0
+    if wanted.dashboard and (remedy := missing_dashboard_extra()):
+        raise CommandError(remedy)
     if not token_path().is_file():
         raise CommandError(f"no Ray token at {token_path()}; create it on one host with: flashblocks ray token")
     files = WatchdogFiles(wanted.address)
@@ -207,6 +214,7 @@ def _ray_options(options: argparse.Namespace) -> RayOptions:
         redis_password=os.environ.get(REDIS_PASSWORD_VARIABLE, "") if options.head else "",
         temporary=options.temp_dir,
         port_offset=options.port_offset,
+        dashboard=options.dashboard,
     )
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import argparse
 import importlib
+import os
 import re
 import shlex
 import sys
@@ -40,6 +41,7 @@ COMMANDS = {
         "flashblocks.cli.replace_host",
         "replace a permanently lost host of a multi-host cluster",
     ),
+    "env": ("flashblocks.cli.env", "print the environment variables for using Ray's own client and CLI on a cluster"),
     "ray": (
         "flashblocks.cli.host_ray",
         "manage Ray on one host of a multi-host cluster",
@@ -111,6 +113,10 @@ def _expand_option_files(words: Sequence[str], depth: int = OPTION_FILE_DEPTH_MA
 
 
 def _run(command: str, arguments: list[str]) -> int:
+    if "RAY_AUTH_TOKEN_PATH" in os.environ:  # possibly from `flashblocks env`
+        from flashblocks.actors.cluster.ray_access import forget_local_access
+
+        forget_local_access(os.environ)
     module_name, summary = COMMANDS[command]
     module = importlib.import_module(module_name)
     if hasattr(module, "app"):  # the module parses its own subcommands

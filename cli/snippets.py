@@ -24,8 +24,11 @@ def introduction(endpoints: Mapping[str, Any]) -> str:
 def addresses_section(endpoints: Mapping[str, Any]) -> str:
     """Return the section that lists the chain id, genesis hash, URLs and log directory."""
     rpc = endpoints["rpc"]
+    dashboard = endpoints.get("ray", {}).get("dashboard")
+    show_token = f'eval "$(flashblocks env --name {endpoints.get("name")})"; ray get-auth-token'
     lines = [
         *([f"  live page    {endpoints['page']}"] if endpoints.get("page") else []),
+        *([f"  dashboard    {dashboard}  (token: {show_token})"] if dashboard else []),
         f"  chain id     {endpoints['chain_id']}",
         f"  genesis      {endpoints['genesis_hash']}",
         f"  RPC          {rpc['http']}  {rpc['ws']}" if rpc else "  RPC          none (--rpc-nodes 0)",

@@ -241,6 +241,11 @@ def _add_observability_options(group: argparse._ArgumentGroup, defaults: Cluster
         metavar="URL",
         help="export traces to this OTLP collector, such as http://127.0.0.1:4318 (default: write them to files)",
     )
+    group.add_argument(
+        "--dashboard",
+        action="store_true",
+        help="run unmodified Ray with its dashboard, for 'ray status' and 'ray list'; slower, and needs ray[default]",
+    )
     group.add_argument("--no-page", action="store_true", help="do not serve the live web page")
 
 
@@ -304,6 +309,7 @@ def run(options: argparse.Namespace) -> int:
         log_level=options.log_level,
         rewindable=options.rewindable,
         page=not options.no_page,
+        dashboard=options.dashboard,
     )
     if options.otlp is not None:
         os.environ[OTLP_VARIABLE] = options.otlp  # every actor's process inherits it
@@ -333,6 +339,8 @@ def _start(
 ) -> LocalClusterHandle | MultiHostClusterHandle:
     if options.address is None:
         return start(wanted, options.data_dir, command_at, custom, None if fork is None else fork.install)
+    if wanted.dashboard:
+        raise OptionsError("with --address, the Ray head runs the dashboard: flashblocks ray start --head --dashboard")
     if custom is not None:
         raise OptionsError(
             "--genesis and --alloc cannot be used with --address; put genesis.json into --data-dir on one host"

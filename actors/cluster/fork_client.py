@@ -16,8 +16,6 @@ import os
 import sys
 
 SOCKET_VARIABLE = "FLASHBLOCKS_FORK_SOCKET"
-FULL_RAY_VARIABLE = "FLASHBLOCKS_WHOLE_RAY"
-"""When this variable is set, Ray's real agents run instead of the stubs."""
 WORKER_PROGRAM = "default_worker.py"
 AGENTS = {
     "/dashboard/agent.py": ("metrics_agent_port", "metrics_export_port", "dashboard_agent_listen_port"),
@@ -38,19 +36,18 @@ def main(python: str, arguments: list[str]) -> None:
     if path and arguments and os.path.basename(arguments[0]) == WORKER_PROGRAM and _request_fork(path, arguments):
         return
     program = next((argument for argument in arguments if argument.endswith(".py")), "")
-    if FULL_RAY_VARIABLE not in os.environ:
-        for agent, ports in AGENTS.items():
-            if program.endswith(agent):
-                return _run_agent_stub(ports, arguments)
+    options = dict(argument[2:].partition("=")[::2] for argument in arguments if argument.startswith("--"))
+    for agent, ports in AGENTS.items():
+        if program.endswith(agent) and {"session-dir", "node-id"} <= options.keys():
+            return _run_agent_stub(ports, options)
     os.execv(python, [python, *arguments])
 
 
-def _run_agent_stub(ports: tuple[str, ...], arguments: list[str]) -> None:
+def _run_agent_stub(ports: tuple[str, ...], options: dict[str, str]) -> None:
     """Report to Ray that this agent has no ports, then wait until the parent process (the raylet) exits."""
     import time
 
     parent = os.getppid()
-    options = dict(argument[2:].partition("=")[::2] for argument in arguments if argument.startswith("--"))
     for port in ports:
         path = os.path.join(options["session-dir"], f"{port}_{options['node-id']}")
         with open(f"{path}.new", "w") as file:

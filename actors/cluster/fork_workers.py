@@ -52,15 +52,9 @@ class ForkedWorkers:
         self._process = subprocess.Popen([*command, *modules], stdin=subprocess.DEVNULL)
 
     @contextlib.contextmanager
-    def as_interpreter(self, *, full_ray: bool) -> Iterator[None]:
-        """Make Ray start its workers and agents through the launcher script, by replacing `sys.executable`.
-
-        Args:
-            full_ray: Whether to run Ray's real agents instead of stubs.
-        """
+    def as_interpreter(self) -> Iterator[None]:
+        """Make Ray start its workers and agents through the launcher script, by replacing `sys.executable`."""
         original = sys.executable
-        if full_ray:
-            os.environ[fork_client.FULL_RAY_VARIABLE] = "1"
         os.environ[fork_client.SOCKET_VARIABLE] = str(self._socket)
         sys.executable = str(self._launcher)
         try:

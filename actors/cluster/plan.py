@@ -89,6 +89,8 @@ class ClusterOptions(msgspec.Struct, frozen=True, kw_only=True):
     """L1 RPC URL for external op-nodes. If empty, a cluster with external op-nodes runs a simulated L1."""
     page: bool = True
     """Whether to serve the live page. Applies only to single-machine clusters."""
+    dashboard: bool = False
+    """Whether to run unmodified Ray with its dashboard. Applies only to single-machine clusters."""
 
     def check(self) -> None:
         """Raise `OptionsError` for the first invalid option."""

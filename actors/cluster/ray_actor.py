@@ -5,22 +5,22 @@ and never wait for Ray. If the component fails, the process logs the error and e
 pid file tells the supervisor its pid and whether the component is serving.
 
 Ray wakes an idle worker's main thread 100 times a second, which would be a sixth of an idle cluster's CPU time. On a
-single machine the main thread therefore waits in `block_until_stopped`. Ray cannot call any other method meanwhile, so
-a named pipe next to the pid files signals shutdown (`ShutdownPipe`).
+single machine the main thread therefore sleeps in `serve`. Ray cannot call any other method meanwhile, so a named pipe
+next to the pid files wakes it when a user asks for Ray access, or when the cluster stops (`wake_actors`).
 """
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import gc
 import hashlib
 import json
 import os
+import select
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -31,12 +31,12 @@ PROGRAM = "program"  # the settings key that marks an external binary
 STATUS_S_MAX = 1.0
 STOP_S_MAX = 5.0
 DELIVERY_POLL_S = 0.1
-SHUTDOWN_PIPE = "end"  # file name, in the directory of the pid files
+WAKE_PIPE = "wake"  # file name, in the directory of the pid files
 RESTART_PAUSE_S = 1.0  # minimum interval between attempts to start a component that fails at startup
 
 
 class ComponentActor:
-    """Hosts one component. `flashblocks.actors.cluster.ray_cluster` makes this class a Ray actor.
+    """Hosts one component. Ray runs a subclass that is named after the component (`actor_class`).
 
     The constructor returns immediately and never raises, because Ray does not restart an actor whose constructor
     failed.
@@ -72,8 +72,17 @@ class ComponentActor:
             "pid": os.getpid(),
             "serving": self._started.is_set(),
             "settings": settings_digest(self._settings),
-            "status": self._status(),
+            "status": self.status(),
         }
+
+    def status(self) -> dict[str, Any] | None:
+        """Return the component's status, or None if it is starting or does not respond within `STATUS_S_MAX`."""
+        if not self._started.is_set() or self._loop is None:
+            return None
+        try:
+            return asyncio.run_coroutine_threadsafe(_status_of(self._component), self._loop).result(STATUS_S_MAX)
+        except (TimeoutError, RuntimeError):
+            return None
 
     def stop(self) -> bool:
         """Stop the component gracefully and return whether it stopped within `STOP_S_MAX`."""
@@ -81,9 +90,18 @@ class ComponentActor:
             self._loop.call_soon_threadsafe(self._stopping.set)
         return self._stopped.wait(STOP_S_MAX)
 
-    def block_until_stopped(self) -> None:
-        """Block the calling thread until the component has stopped."""
-        self._stopped.wait()
+    def serve(self) -> None:
+        """Sleep while the component serves, until `wake_actors` is called. Return at once if it was called before."""
+        pipe = self._pid_file.with_name(WAKE_PIPE)
+        try:
+            descriptor = os.open(pipe, os.O_RDONLY | os.O_NONBLOCK)
+        except FileNotFoundError:
+            return
+        if pipe.exists():  # otherwise the writer came and went during `open`
+            hangup = select.poll()
+            hangup.register(descriptor)
+            hangup.poll()
+        os.close(descriptor)
 
     def _write_pid_file(self) -> None:
         """Publish the pid and serving state. After a restart this is two seconds faster than a Ray call."""
@@ -97,14 +115,6 @@ class ComponentActor:
             os.replace(temporary, path)
         except OSError:
             pass  # the run directory is being removed, so the cluster is shutting down
-
-    def _status(self) -> dict[str, Any] | None:
-        if not self._started.is_set() or self._loop is None:
-            return None
-        try:
-            return asyncio.run_coroutine_threadsafe(_status_of(self._component), self._loop).result(STATUS_S_MAX)
-        except (TimeoutError, RuntimeError):
-            return None
 
     def _run_thread(self) -> None:
         # After a host reboots, Ray may restart the actor before the host's files have been delivered again.
@@ -123,13 +133,7 @@ class ComponentActor:
         log = get_logger(name, group, log_dir=Path(self._log_dir), level=self._log_level)
         forward_standard_library(log)
         try:
-            asyncio.run(
-                _host_component(
-                    lambda: self._create_component(log),
-                    lambda: self._on_started(log),
-                    self._pid_file.with_name(SHUTDOWN_PIPE),
-                )
-            )
+            asyncio.run(_host_component(lambda: self._create_component(log), lambda: self._on_started(log)))
         except BaseException as error:
             if not self._started.is_set():
                 self._write_atomically(start_error_path(self._pid_file), str(error) if str(error) else repr(error))
@@ -159,14 +163,11 @@ class ComponentActor:
 # These coroutines are not methods: Ray would make a class with any coroutine method an asyncio actor.
 
 
-async def _host_component(
-    create: Callable[[], tuple[Any, asyncio.Event]], on_started: Callable[[], None], shutdown_pipe: Path
-) -> None:
+async def _host_component(create: Callable[[], tuple[Any, asyncio.Event]], on_started: Callable[[], None]) -> None:
     from flashblocks.actors.component.process import run_until_stopped
 
     component, stopping = create()
-    with watch_shutdown_pipe(shutdown_pipe, stopping.set):
-        await run_until_stopped(component, stopping, on_started)
+    await run_until_stopped(component, stopping, on_started)
 
 
 async def _status_of(component: Any) -> dict[str, Any]:
@@ -174,42 +175,26 @@ async def _status_of(component: Any) -> dict[str, Any]:
     return found
 
 
-class ShutdownPipe:
-    """A named pipe that the supervisor holds open. Closing it stops every component gracefully."""
-
-    def __init__(self, pid_dir: Path) -> None:
-        path = pid_dir / SHUTDOWN_PIPE
-        path.unlink(missing_ok=True)  # left by an earlier attempt
-        os.mkfifo(path, 0o600)
-        # Opening write-only would block until there is a reader.
-        self._descriptor: int | None = os.open(path, os.O_RDWR)
-
-    def close(self) -> None:
-        """Signal the components to stop. Idempotent."""
-        if self._descriptor is not None:
-            os.close(self._descriptor)
-            self._descriptor = None
+def actor_class(component: str) -> type[ComponentActor]:
+    """Return a subclass with the name that Ray and ``ps`` show for *component*, such as ``OpNode`` for op-node."""
+    words = component.rpartition(":")[2].split("-")
+    return type("".join(word[0].upper() + word[1:] for word in words), (ComponentActor,), {})
 
 
-@contextlib.contextmanager
-def watch_shutdown_pipe(pipe: Path, on_shutdown: Callable[[], None]) -> Iterator[None]:
-    """Call *on_shutdown* on the running loop when the writer closes *pipe*; do nothing if it does not exist."""
-    if not pipe.exists():
-        yield
-        return
-    loop = asyncio.get_running_loop()
-    descriptor = os.open(pipe, os.O_RDONLY | os.O_NONBLOCK)
+def create_wake_pipe(pid_dir: Path) -> None:
+    """Make the actors of *pid_dir* sleep in `ComponentActor.serve`."""
+    os.mkfifo(pid_dir / WAKE_PIPE, 0o600)
 
-    def read() -> None:
-        loop.remove_reader(descriptor)
-        on_shutdown()
 
-    loop.add_reader(descriptor, read)
+def wake_actors(pid_dir: Path) -> None:
+    """End `ComponentActor.serve` in the current and future actors of *pid_dir*, so that they respond to Ray calls."""
+    pipe = pid_dir / WAKE_PIPE
     try:
-        yield
-    finally:
-        loop.remove_reader(descriptor)
-        os.close(descriptor)
+        descriptor = os.open(pipe, os.O_RDWR)  # opening write-only would block until there is a reader
+    except FileNotFoundError:
+        return
+    pipe.unlink(missing_ok=True)
+    os.close(descriptor)
 
 
 def settings_digest(settings: dict[str, Any]) -> str:

@@ -1,10 +1,10 @@
-"""All Ray calls of a single-machine cluster: start Ray, create the actors, stop them, shut Ray down."""
+"""All Ray calls of a single-machine cluster: start Ray, create the actors, connect to them, shut Ray down."""
 
 from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
@@ -13,10 +13,9 @@ from typing import Any
 import ray
 
 from flashblocks.actors.cluster.plan import LOG_DIRECTORY, ComponentPlan
-from flashblocks.actors.cluster.ray_actor import ComponentActor, ShutdownPipe
-from flashblocks.actors.cluster.ray_environment import OBJECT_STORE_BYTES, disable_serialization_addons
+from flashblocks.actors.cluster.ray_actor import actor_class, wake_actors
+from flashblocks.actors.cluster.ray_environment import NAMESPACE, OBJECT_STORE_BYTES, disable_serialization_addons
 
-NAMESPACE = "flashblocks"
 UNLIMITED = -1
 CREATE_CONCURRENCY = 8
 REGISTER_S_MAX = 30.0  # matches Ray's own timeout
@@ -31,76 +30,83 @@ class LocalRayCluster:
         self._pid_dir = pid_dir
         self._log_dir = data_dir / LOG_DIRECTORY
         self._log_level = log_level
-        self._shutdown_pipe: ShutdownPipe | None = None
-        self._actor_class: Any = ray.remote(ComponentActor)
-        self._actors: list[Any] = []  # Ray kills an actor once no handle refers to it
-        self._blocking_calls: list[Any] = []
+        self.address = ""  # host:port of the GCS, once Ray has started
+        self.dashboard_url: str | None = None
+        self._classes: dict[str, Any] = {}  # by component
+        self._plans: dict[str, ComponentPlan] = {}  # by actor name
+        self._actors: dict[str, Any] = {}  # by actor name; Ray kills an actor once no handle refers to it
 
-    def start(self, workers: int, *, full_ray: bool) -> None:
-        """Start Ray (blocks for 1–2 s). Ray's processes exit when this process does.
+    def start_fast(self, workers: int) -> None:
+        """Like `start`, but patch Ray to skip its auxiliary processes. Takes 1–2 s."""
+        disable_serialization_addons()
+        with _patch_ray_startup():
+            self.start(workers, dashboard=False)
+
+    def start(self, workers: int, *, dashboard: bool) -> None:
+        """Start unmodified Ray with *workers* prestarted workers. Ray's processes exit when this process does.
 
         After a failure the call may be retried, but the caller must first kill the processes that it started.
-
-        Args:
-            workers: Number of worker processes to prestart.
-            full_ray: Whether to start unpatched Ray, with all of its auxiliary processes.
         """
-        disable_serialization_addons()
         ray.shutdown()  # clear any state that an earlier attempt left in this process
-        if full_ray:
-            return self._init(workers)
-        with _patch_ray_startup():
-            self._init(workers)
-
-    def _init(self, workers: int) -> None:
-        ray.init(
+        context = ray.init(
             address="local",
             num_cpus=workers,
             num_gpus=0,
             object_store_memory=OBJECT_STORE_BYTES,
-            include_dashboard=False,
+            include_dashboard=dashboard,
+            dashboard_host="127.0.0.1",
             configure_logging=False,
             log_to_driver=False,
             namespace=NAMESPACE,
             _node_ip_address="127.0.0.1",
             _temp_dir=str(self._temp_dir),
         )
+        self.address = connected_address()
+        self.dashboard_url = f"http://{context.dashboard_url}" if dashboard else None
 
     def create_actors(self, plan: Sequence[ComponentPlan]) -> None:
         """Create the actors of *plan* concurrently. Ray restarts each one without limit."""
-        self._shutdown_pipe = self._shutdown_pipe or ShutdownPipe(self._pid_dir)
+        others = []
+        for each in plan:
+            self._plans[each.actor_name] = each
+            if each.component in self._classes:
+                others.append(each)
+            else:
+                self._classes[each.component] = ray.remote(actor_class(each.component))
+                self._create_actor(each)  # the first actor makes Ray export the class
+        with ThreadPoolExecutor(CREATE_CONCURRENCY) as pool:  # creating a named actor takes two calls to Ray's GCS
+            list(pool.map(self._create_actor, others))
 
-        def create_one(each: ComponentPlan) -> None:
-            actor: Any = self._actor_class.options(
-                name=each.actor_name,
+    def _create_actor(self, plan: ComponentPlan) -> None:
+        actor = (
+            self._classes[plan.component]
+            .options(
+                name=plan.actor_name,
                 num_cpus=0,
                 max_restarts=UNLIMITED,
-                max_task_retries=UNLIMITED,  # so that `block_until_stopped` runs again after every restart
-            ).remote(
-                each.component,
-                each.settings,
+                max_task_retries=UNLIMITED,  # so that `serve` runs again after every restart
+            )
+            .remote(
+                plan.component,
+                plan.settings,
                 str(self._log_dir),
                 self._log_level,
-                str(self._pid_dir / each.pid_file_name),
+                str(self._pid_dir / plan.pid_file_name),
             )
-            self._actors.append(actor)
-            self._blocking_calls.append(actor.block_until_stopped.remote())
-
-        others = list(plan)
-        if not self._actors:
-            create_one(others.pop(0))  # the first actor makes Ray export the class
-        with ThreadPoolExecutor(CREATE_CONCURRENCY) as pool:  # creating a named actor takes two calls to Ray's GCS
-            list(pool.map(create_one, others))
-
-    async def stop_components(self, timeout_s: float) -> int:
-        """Stop all components gracefully and return how many stopped within *timeout_s*."""
-        if self._shutdown_pipe is None:
-            return 0
-        self._shutdown_pipe.close()
-        done, _ = await asyncio.wait(
-            [asyncio.wrap_future(call.future()) for call in self._blocking_calls], timeout=timeout_s
         )
-        return sum(1 for each in done if each.exception() is None)
+        self._actors[plan.actor_name] = actor
+        actor.serve.remote()
+
+    def recreate_missing(self, names: Collection[str]) -> None:
+        """Create those of the actors *names* again that Ray has removed instead of restarting."""
+        for name in set(names) - set(ray.util.list_named_actors()):
+            self._create_actor(self._plans[name])
+
+    async def stop_components(self, timeout_s: float) -> None:
+        """Stop all components gracefully, waiting at most *timeout_s*."""
+        wake_actors(self._pid_dir)
+        if calls := [asyncio.wrap_future(actor.stop.remote().future()) for actor in list(self._actors.values())]:
+            await asyncio.wait([asyncio.gather(*calls, return_exceptions=True)], timeout=timeout_s)
 
     def stop_polling_gcs(self) -> None:
         """Stop Ray's error-polling thread, which busy-loops (half a core or more) once the GCS has died."""
@@ -109,6 +115,42 @@ class LocalRayCluster:
     def shutdown(self) -> None:
         """Shut Ray down (blocks for about 1.5 s)."""
         ray.shutdown()
+
+
+def connected_address() -> str:
+    """Return ``host:port`` of the Ray instance to which this process is connected, or "" if there is none."""
+    return str(ray.get_runtime_context().gcs_address) if ray.is_initialized() else ""
+
+
+def connect_driver(address: str, namespace: str) -> None:
+    """Connect this process to the running Ray instance at *address*, with the current environment variables."""
+    reload_environment()
+    ray.init(address=address, namespace=namespace, configure_logging=False, log_to_driver=False)
+
+
+def disconnect_driver() -> None:
+    """Disconnect this process from a Ray instance, which keeps running."""
+    ray.shutdown()
+
+
+def reload_environment() -> None:
+    """Make Ray read again the variables that it reads only once: its token, and those of `LOCAL_CLIENT_ENVIRONMENT`.
+
+    A test usually imports Ray before its cluster exists. Ray has no public API for this.
+    """
+    ray._raylet.Config.initialize("")
+    ray._raylet.AuthenticationTokenLoader.instance().reset_cache()
+    constants = ray._private.ray_constants
+    constants.ENABLE_RAY_CLUSTER = constants.env_bool("RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER", True)
+    constants.RAY_ENABLE_UV_RUN_RUNTIME_ENV = constants.env_bool("RAY_ENABLE_UV_RUN_RUNTIME_ENV", True)
+
+
+def find_actor(name: str, namespace: str) -> Any:
+    """Return the handle of the actor *name*, or None if it does not exist."""
+    try:
+        return ray.get_actor(name, namespace=namespace)
+    except ValueError:
+        return None
 
 
 @contextmanager

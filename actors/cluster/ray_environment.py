@@ -3,10 +3,16 @@
 from __future__ import annotations
 
 import importlib
+import importlib.util
+import shlex
+import sys
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+NAMESPACE = "flashblocks"
+TOKEN_FILE = "ray-token"  # in the run directory of a single-machine cluster
+DASHBOARD_MODULES = ("aiohttp_cors", "grpc", "opencensus", "opentelemetry.exporter.prometheus", "pydantic")
 HEAD_ABSENT_S_MAX = 7 * 24 * 3600
 OBJECT_STORE_BYTES = 80 * 1024 * 1024  # Ray's minimum; no application data goes through the object store
 TOKEN_PATH_DEFAULT = "~/.ray/auth_token"  # Ray's default
@@ -16,6 +22,15 @@ RAY_PROCESSES = ("raylet", GCS)
 
 CLIENT_ENVIRONMENT = {"RAY_AUTH_MODE": "token", "RAY_USAGE_STATS_ENABLED": "0"}
 """Require token authentication and disable Ray's usage reporting."""
+LOCAL_CLIENT_ENVIRONMENT = {
+    **CLIENT_ENVIRONMENT,
+    # Despite its name this applies on Linux too. Otherwise Ray replaces 127.0.0.1 with the address of the default
+    # route, and listens on all interfaces.
+    "RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER": "0",
+    # Under `uv run`, Ray would package the current directory and start each worker through uv.
+    "RAY_ENABLE_UV_RUN_RUNTIME_ENV": "0",
+}
+"""For every process that connects to a single-machine Ray instance."""
 SERVER_ENVIRONMENT = {
     **CLIENT_ENVIRONMENT,
     # Actors survive this long without the Ray head, which is not on the data path. Ray's default is only 60 s.
@@ -29,33 +44,44 @@ SERVER_ENVIRONMENT = {
 PYTHON_MATCH_ENVIRONMENT = {"RAY_DEFAULT_PYTHON_VERSION_MATCH_LEVEL": "minor"}
 
 
+def namespace_of(name: str) -> str:
+    """Return the Ray namespace of the multi-host cluster *name*. Several clusters can share one Ray cluster."""
+    return NAMESPACE if name == "default" else f"{NAMESPACE}/{name}"
+
+
+def missing_dashboard_extra() -> str:
+    """Return how to install the packages of Ray's dashboard, or "" if they are installed."""
+    if all(importlib.util.find_spec(module) for module in DASHBOARD_MODULES):
+        return ""
+    from importlib.metadata import version
+
+    command = shlex.join([sys.executable, "-m", "pip", "install", f"ray[default]=={version('ray')}"])
+    return f"--dashboard needs Ray's optional packages; install them with: {command}"
+
+
 def driver_environment(environment: Mapping[str, str]) -> dict[str, str]:
     """Return *environment* with the defaults for connecting to Ray, including token authentication."""
     return {**CLIENT_ENVIRONMENT, **PYTHON_MATCH_ENVIRONMENT, **environment}
 
 
-def local_ray_environment(workers: int, token_path: Path) -> dict[str, str]:
+def local_ray_environment(workers: int, token_path: Path, *, dashboard: bool = False) -> dict[str, str]:
     """Return the supervisor's environment variables for a single-machine Ray instance.
 
     They let Ray start all *workers* concurrently, and prestart the first ones during `ray.init`.
     """
     return {
         **SERVER_ENVIRONMENT,
+        **LOCAL_CLIENT_ENVIRONMENT,
         "RAY_AUTH_TOKEN_PATH": str(token_path),
-        # Despite its name this applies on Linux too. Otherwise Ray replaces 127.0.0.1 with the address of the default
-        # route, and listens on all interfaces.
-        "RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER": "0",
         "RAY_worker_maximum_startup_concurrency": str(workers),
         "RAY_enable_worker_prestart": "1",
         "RAY_gcs_server_port_wait_time_s": "90",  # tolerate a busy machine
         # The raylet connects to itself before it listens, then sleeps for 1 s. Retry sooner, for the same 10 s total.
         "RAY_raylet_client_connect_timeout_milliseconds": "20",
         "RAY_raylet_client_num_connect_attempts": "500",
-        # Run fewer threads in each worker; task events are unused.
+        # Run fewer threads in each worker; only the dashboard uses task events.
         "RAY_worker_num_grpc_internal_threads": "1",
-        "RAY_task_events_report_interval_ms": "0",
-        # Under `uv run`, Ray would package the current directory and start each worker through uv.
-        "RAY_ENABLE_UV_RUN_RUNTIME_ENV": "0",
+        **({} if dashboard else {"RAY_task_events_report_interval_ms": "0"}),
     }
 
 

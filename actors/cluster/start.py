@@ -22,7 +22,7 @@ import msgspec
 from flashblocks.actors.cluster import reaper
 from flashblocks.actors.cluster.data_directory import CustomGenesis, check_chain, prepare_data_directory, write_secret
 from flashblocks.actors.cluster.placement import LOOPBACK
-from flashblocks.actors.cluster.plan import ClusterOptions, ComponentPlan, build_plan
+from flashblocks.actors.cluster.plan import ClusterOptions, ComponentPlan, OptionsError, build_plan
 from flashblocks.actors.cluster.ports import ClusterPorts, can_listen, choose_ports
 from flashblocks.actors.cluster.preflight import (
     check_disk_space,
@@ -31,7 +31,7 @@ from flashblocks.actors.cluster.preflight import (
     lock_data_directory,
 )
 from flashblocks.actors.cluster.progress import ProgressReader
-from flashblocks.actors.cluster.ray_environment import local_ray_environment
+from flashblocks.actors.cluster.ray_environment import TOKEN_FILE, local_ray_environment, missing_dashboard_extra
 from flashblocks.actors.cluster.run_directory import (
     ENDPOINTS_FILE,
     MARKER_VARIABLE,
@@ -48,7 +48,6 @@ DETACH_MESSAGE = b"detach"
 STOP_S_MAX = 20.0
 KILL_S_MAX = 10.0
 STOP_POLL_S = 0.05
-RAY_TOKEN_FILE = "ray-token"
 
 
 class LaunchSpec(msgspec.Struct, frozen=True, kw_only=True):
@@ -124,6 +123,8 @@ def start(
         OptionsError, AlreadyRunning, DirectoryInUse, NoFreePorts, ChainMismatch, OSError: If the cluster cannot start.
     """
     options.check()
+    if options.dashboard and (remedy := missing_dashboard_extra()):
+        raise OptionsError(remedy)
     check_host(options.host)
     check_external_binaries(options)
     data_lock = None if data_dir is None else lock_data_directory(data_dir)
@@ -195,11 +196,11 @@ def launch(
     """
     directory = claim.directory
     directory.options.write_bytes(msgspec.json.encode(spec))
-    token = directory.path / RAY_TOKEN_FILE
+    token = directory.path / TOKEN_FILE
     write_secret(token)
     environment = {
         **os.environ,
-        **local_ray_environment(len(spec.plan), token),
+        **local_ray_environment(len(spec.plan), token, dashboard=spec.options.dashboard),
         MARKER_VARIABLE: claim.marker,
     }
     read_end, write_end = os.pipe()

@@ -17,6 +17,7 @@ import time
 import traceback
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -30,7 +31,7 @@ from flashblocks.actors.cluster.fork_workers import ForkedWorkers
 from flashblocks.actors.cluster.operator_config import OPERATOR_CONFIG_FILE, operator_config
 from flashblocks.actors.cluster.plan import ComponentPlan, count_needed_for_first_block
 from flashblocks.actors.cluster.progress import ProgressWriter
-from flashblocks.actors.cluster.ray_actor import read_pid_file, start_error_path
+from flashblocks.actors.cluster.ray_actor import create_wake_pipe, read_pid_file, start_error_path
 from flashblocks.actors.cluster.ray_environment import GCS, RAY_PROCESSES
 from flashblocks.actors.cluster.reaper import descendants, find_descendants_by_name
 from flashblocks.actors.cluster.run_directory import ENDPOINTS_FILE, RunDirectory, clean_after_crash
@@ -48,6 +49,8 @@ The wait is bounded because an external binary that the operator starts by hand 
 """
 START_TRIES_MAX = 3
 RAY_TRIES_MAX = 3
+MISSING_ACTORS_POLL_S = 0.5
+OTHER_CLUSTER_VARIABLES = ("RAY_ADDRESS", "RAY_AUTH_TOKEN")  # they would override this cluster's address and token
 NEED_GENESIS_HASH = ("conductor", "op-node")
 
 
@@ -72,6 +75,9 @@ class Supervisor:
         self._restarts: dict[str, int] = {}
         self._serving: set[str] = set()
         self._is_ray_up = False
+        self._is_gcs_lost = False
+        self._without_process: set[str] = set()  # actor names
+        self._actor_exited = asyncio.Event()
         self._watchers: set[asyncio.Task[None]] = set()
 
     async def run(self) -> int:
@@ -131,13 +137,14 @@ class Supervisor:
             for pid, process in find_descendants_by_name(os.getpid(), RAY_PROCESSES).items():
                 if _is_alive(pid):  # skip zombies of an earlier attempt
                     self._start_watcher(self._watch_ray(process, pid))
+            self._start_watcher(self._recreate_killed_actors())
             first = count_needed_for_first_block(plan)
             first_batch = await self._create_actors(plan[:first])
             self._progress.emit("actors-created", actors=len(plan))
             await asyncio.wait([first_batch], timeout=FIRST_BATCH_S_MAX)
             await asyncio.gather(first_batch, await self._create_actors(plan[first:]))
-        assert self._forked is not None
-        self._forked.mark_started()
+        if self._forked is not None:
+            self._forked.mark_started()
         self._progress.emit("ready")
 
     async def _create_actors(self, plan: Sequence[ComponentPlan]) -> asyncio.Future[Any]:
@@ -152,36 +159,46 @@ class Supervisor:
     async def _start_ray(self) -> None:
         """Start Ray, retrying because its fixed 30 s startup timeout can expire on a busy machine.
 
-        The last attempt uses unpatched Ray, in case a newer version needs its auxiliary processes.
+        Only the first attempt uses the fast start, because a newer Ray may fail with its patches.
         """
         self._directory.pid_dir.mkdir()
-        for tries_left in reversed(range(RAY_TRIES_MAX)):
+        dashboard = self._spec.options.dashboard
+        if not dashboard:
+            create_wake_pipe(self._directory.pid_dir)
+        for attempt in range(1, RAY_TRIES_MAX + 1):
             before = set(descendants(os.getpid()))
-            self._forked = ForkedWorkers(self._directory.path, self._spec.plan)
+            if attempt == 1 and not dashboard:
+                self._forked = ForkedWorkers(self._directory.path, self._spec.plan)
             try:
-                await self._in_ray_thread(partial(self._start_ray_once, full_ray=tries_left == 0))
+                await self._in_ray_thread(self._start_ray_once)
                 break
             except Exception as error:
-                if tries_left == 0:
+                if attempt == RAY_TRIES_MAX:
                     raise
                 self._progress.emit("ray-again", error=str(error))
                 spawned = set(descendants(os.getpid())) - before
                 for pid in spawned:
-                    os.kill(pid, signal.SIGKILL)
+                    with suppress(ProcessLookupError):
+                        os.kill(pid, signal.SIGKILL)
                 while any(map(_is_alive, spawned)):  # noqa: ASYNC110
                     await asyncio.sleep(EXIT_POLL_S)
-                self._forked.stop()
+                if self._forked is not None:
+                    self._forked.stop()
+                    self._forked = None
         self._is_ray_up = True
         self._progress.emit("ray-up")
 
-    def _start_ray_once(self, *, full_ray: bool) -> None:
+    def _start_ray_once(self) -> None:
         from flashblocks.actors.cluster.ray_cluster import LocalRayCluster
 
-        assert self._forked is not None
         options = self._spec.options
         self._cluster = LocalRayCluster(self._directory.ray, self._directory.pid_dir, self._data_dir, options.log_level)
-        with self._forked.as_interpreter(full_ray=full_ray):
-            self._cluster.start(count_needed_for_first_block(self._spec.plan), full_ray=full_ray)
+        workers = count_needed_for_first_block(self._spec.plan)
+        if self._forked is None:
+            self._cluster.start(workers, dashboard=options.dashboard)
+            return
+        with self._forked.as_interpreter():
+            self._cluster.start_fast(workers)
 
     async def _prepare_chain(self) -> list[ComponentPlan]:
         """Prepare the data directory and return the plan with the genesis hash filled in."""
@@ -206,6 +223,7 @@ class Supervisor:
         pid_file = self._directory.pid_dir / plan.pid_file_name
         while True:
             pid = await self._wait_for_new_pid(pid_file, self._pids.get(name))
+            self._without_process.discard(name)
             self._pids[name] = pid
             self._write_endpoints()
             up = asyncio.create_task(self._report_when_serving(name, pid_file, pid, serving))
@@ -213,11 +231,30 @@ class Supervisor:
                 await wait_for_exit(pid)
             finally:
                 up.cancel()
+            self._without_process.add(name)
+            self._actor_exited.set()
             self._restarts[name] = tries = self._restarts.get(name, 0) + 1
             reason = "" if serving.is_set() else _read_or_empty(start_error_path(pid_file))
             self._progress.emit("component-ended", component=name, pid=pid, restarts=tries, why=reason)
             if reason and tries >= START_TRIES_MAX:
                 raise RuntimeError(f"{name} cannot start: {reason}")
+
+    async def _recreate_killed_actors(self) -> None:
+        """Recreate the actors that Ray does not restart, which are those that `ray.kill` removed.
+
+        The check repeats while any actor has no process, because an actor can also be killed while it restarts.
+        """
+        while await self._actor_exited.wait():
+            await asyncio.sleep(MISSING_ACTORS_POLL_S)  # also leaves the processor to a failover
+            if self._is_gcs_lost:
+                return
+            if not self._without_process:
+                self._actor_exited.clear()
+                continue
+            try:
+                await self._in_ray_thread(partial(self._cluster.recreate_missing, set(self._without_process)))
+            except Exception:  # a failed Ray call must not stop the chain
+                traceback.print_exc()
 
     async def _wait_for_new_pid(self, pid_file: Path, last: int | None) -> int:
         """Wait until the pid file holds a pid other than *last*, and return it."""
@@ -243,6 +280,7 @@ class Supervisor:
         await wait_for_exit(pid)
         if process != GCS or self._cluster is None:
             raise RuntimeError(f"Ray's {process} (pid {pid}) exited")
+        self._is_gcs_lost = True
         self._cluster.stop_polling_gcs()
         self._progress.emit(
             "ray-lost", process=process, pid=pid, remark="components that crash will no longer be restarted"
@@ -274,6 +312,7 @@ class Supervisor:
             data_dir=self._data_dir,
             chain=self._chain,
         )
+        found["ray"] = {"address": self._cluster.address, "dashboard": self._cluster.dashboard_url}
         content = orjson.dumps(found, option=orjson.OPT_INDENT_2)
         data_directory.write_atomically(self._directory.endpoints, content)
         data_directory.write_atomically(self._data_dir / ENDPOINTS_FILE, content)
@@ -349,6 +388,8 @@ def main(arguments: list[str]) -> int:
     alive = int(arguments[2])
     for descriptor in (lock, alive):
         os.set_inheritable(descriptor, False)
+    for variable in OTHER_CLUSTER_VARIABLES:
+        os.environ.pop(variable, None)
     directory = RunDirectory(name)
     spec = msgspec.json.decode(directory.options.read_bytes(), type=LaunchSpec)
     reaper_pid = os.getppid()

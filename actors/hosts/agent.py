@@ -2,7 +2,7 @@
 
 The agent is a Ray actor pinned to its host. The controller uses it to deliver the genesis, secrets and cluster spec,
 and to learn what runs there. The spec is also stored in the data directory, so a rebooted host can recover on its own.
-The agent makes no decisions.
+The agent's only decision is to recreate a controller that `ray.kill` removed.
 """
 
 from __future__ import annotations
@@ -13,8 +13,10 @@ import hashlib
 import os
 import signal
 import stat
+import threading
 import time
-from collections.abc import Mapping, Sequence
+import traceback
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
 import msgspec
@@ -32,18 +34,25 @@ from flashblocks.actors.hosts.spec import DATA_FILES, FORK_FILES, SPEC_FILE, Clu
 RUN_FILES = (SPEC_FILE, STATE_FILE, ENDPOINTS_FILE)
 DELIVERED_PREFIX = "delivered-"
 PID_FILES_POLL_S = 0.1
+CONTROLLER_SILENT_S_MAX = 5.0  # a running controller polls every 2 s
 PRIVATE_DIRECTORY_MODE = 0o700
 
 
 class HostAgent:
     """The agent of one host. `flashblocks.actors.hosts.ray_cluster` makes this class a Ray actor."""
 
-    def __init__(self, run_dir: str, data_dir: str, marker: str) -> None:
+    def __init__(
+        self, run_dir: str, data_dir: str, marker: str, recreate_controller: Callable[[ClusterSpec], None] | None = None
+    ) -> None:
         self._run_dir = Path(run_dir)
         self._data_dir = Path(data_dir)
         self._marker = marker
         self._spec: ClusterSpec | None = self._read_spec()
         self._restore()
+        self._polled_at = time.monotonic()
+        self._stopping = threading.Event()
+        if recreate_controller is not None:
+            threading.Thread(target=self._watch_controller, args=(recreate_controller,), daemon=True).start()
 
     def prepare(self) -> str:
         """Create the run and data directories. Return an error message, or "" on success.
@@ -113,7 +122,8 @@ class HostAgent:
         Returns:
             The digest and the JSON-encoded `HostReport`.
         """
-        deadline = time.monotonic() + timeout_s
+        self._polled_at = time.monotonic()
+        deadline = self._polled_at + timeout_s
         while True:
             report = self._report()
             digest = report_digest(report)
@@ -127,6 +137,18 @@ class HostAgent:
             return False
         os.kill(pid, signal.Signals(number))
         return True
+
+    def stop_watching_controller(self) -> None:
+        """Stop recreating the controller, because the cluster is being torn down."""
+        self._stopping.set()
+
+    def _watch_controller(self, recreate_controller: Callable[[ClusterSpec], None]) -> None:
+        while not self._stopping.wait(CONTROLLER_SILENT_S_MAX):
+            if self._spec is not None and time.monotonic() - self._polled_at > CONTROLLER_SILENT_S_MAX:
+                try:
+                    recreate_controller(self._spec)
+                except Exception:  # the Ray head is down, or another agent was faster
+                    traceback.print_exc()
 
     def remove(self) -> None:
         """Remove this run's files. A persistent data directory and its logs are kept."""

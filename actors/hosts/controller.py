@@ -48,6 +48,7 @@ START_S_MAX = 240.0
 REPORT_POLL_S = 2.0
 SILENT_S_MAX = 5.0  # a host that does not respond for this long is considered down
 RETRY_S = 1.0
+MISSING_ACTORS_POLL_S = 1.0
 FETCH_POLL_S = 1.0
 SEND_S_MAX = 2.0
 INFO_S_MAX = 10.0
@@ -112,6 +113,7 @@ class Controller:
         self._endpoints = b""
         self._sent_endpoints: dict[str, bytes] = {}  # by host address
         self._changed = asyncio.Event()
+        self._recreating = asyncio.Lock()  # a rollout removes actors on purpose
         self._is_ready = False
         self._rolled_out = False
 
@@ -133,6 +135,7 @@ class Controller:
             for address in self._agents:
                 tasks.create_task(self._watch_host(address))
             tasks.create_task(self._publish_endpoints())
+            tasks.create_task(self._recreate_killed_actors())
             if self._spec.version > 1:
                 tasks.create_task(self._roll_out())
 
@@ -248,10 +251,10 @@ class Controller:
 
     async def _watch_host(self, address: str) -> None:
         """Monitor one host until cancelled: track its processes and reachability, and redeliver missing files."""
-        agent = self._agents[address]
         known = ""
         pending: asyncio.Future[Any] | None = None
         while True:
+            agent = self._agents[address]
             pending = pending or asyncio.wrap_future(agent.poll_report.remote(known, REPORT_POLL_S).future())
             await asyncio.wait({pending}, timeout=SILENT_S_MAX)
             try:
@@ -275,6 +278,28 @@ class Controller:
                 known = ""
                 self._on_unreachable(address, error)
                 await asyncio.sleep(RETRY_S)
+
+    async def _recreate_killed_actors(self) -> None:
+        """Recreate the actors that Ray does not restart, which are those that `ray.kill` removed."""
+        while True:
+            await asyncio.sleep(MISSING_ACTORS_POLL_S)
+            if self._registry.all_serving and self._registry.reachable >= self._agents.keys():
+                continue
+            try:
+                async with self._recreating:
+                    await self._recreate_missing()
+            except Exception as error:  # for example, the Ray head is down
+                self._log.warning("recreating killed actors failed", error=repr(error))
+
+    async def _recreate_missing(self) -> None:
+        cluster = self._ray.ClusterActors(self._spec)
+        existing = await asyncio.to_thread(cluster.existing_names)
+        for address in self._agents:
+            if self._ray.AGENT_PREFIX + address not in existing:
+                self._agents[address] = await asyncio.to_thread(cluster.ensure_agent, address)
+        if missing := [each for each in self._plan if each.actor_name not in existing]:
+            self._log.info("recreating killed actors", components=[each.actor_name for each in missing])
+            self._handles |= await asyncio.to_thread(cluster.ensure_components, missing)
 
     def _on_report(self, address: str, report: HostReport) -> None:
         self._emit_all(self._registry.on_report(address, report))
@@ -320,7 +345,8 @@ class Controller:
             return
         self._emit("renewing", host=address, components=[each.actor_name for each in stale])
         cluster = self._ray.ClusterActors(self._spec)
-        self._handles |= await asyncio.to_thread(cluster.recreate, stale)
+        async with self._recreating:
+            self._handles |= await asyncio.to_thread(cluster.recreate, stale)
         self._registry.mark_restarting(stale)
         async with asyncio.timeout(ROLLOUT_S_MAX):
             await asyncio.sleep(CATCH_UP_S)  # a report may predate the restart

@@ -89,15 +89,9 @@ def join(request: JoinRequest, directory: RunDirectory, progress: ProgressWriter
     progress.emit("placed", hosts=list(placement.hosts()), remarks=list(placement.remarks))
     write_private(directory.path / SPEC_FILE, msgspec.json.encode(spec))
     write_atomically(directory.state, msgspec.json.encode(spec.run_state()))
-    settings = {
-        "order": msgspec.to_builtins(spec),
-        "data_dir": spec.data_dir,
-        "log_level": spec.options.log_level,
-        "brought": {path.name: path.read_text() for path in (directory.path / SEED_FILES_DIRECTORY).glob("*")},
-    }
-    return forward_controller_events(
-        ray_cluster.ClusterActors(spec).ensure_controller(settings), spec, directory, progress
-    )
+    seed_files = {path.name: path.read_text() for path in (directory.path / SEED_FILES_DIRECTORY).glob("*")}
+    controller = ray_cluster.ClusterActors(spec).ensure_controller(seed_files)
+    return forward_controller_events(controller, spec, directory, progress)
 
 
 def fetch_jwt_secret(spec: ClusterSpec, directory: RunDirectory) -> None:

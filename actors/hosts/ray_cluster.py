@@ -13,6 +13,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import ray
 from ray.util import list_named_actors, placement_group_table, remove_placement_group
 from ray.util.placement_group import PlacementGroup, get_placement_group, placement_group
@@ -21,10 +22,11 @@ from ray.util.scheduling_strategies import PlacementGroupSchedulingStrategy
 from flashblocks.actors.cluster.endpoints import GROUP_COMPONENTS
 from flashblocks.actors.cluster.placement import NODE_PREFIX, SEQUENCER
 from flashblocks.actors.cluster.plan import LOG_DIRECTORY, ComponentPlan
-from flashblocks.actors.cluster.ray_actor import ComponentActor
+from flashblocks.actors.cluster.ray_actor import actor_class
+from flashblocks.actors.cluster.ray_environment import NAMESPACE, namespace_of
 from flashblocks.actors.cluster.run_directory import PID_FILES_DIRECTORY
 from flashblocks.actors.hosts.agent import HostAgent, delivered_file_name
-from flashblocks.actors.hosts.spec import CONTROLLER_NAME, ClusterSpec, namespace_of
+from flashblocks.actors.hosts.spec import CONTROLLER_NAME, ClusterSpec
 
 PIN_AMOUNT = 0.001  # resource amount that pins an actor to a node, small enough never to run out
 ACTOR_CONCURRENCY = 2  # lets an actor respond to `info` while `stop` is waiting
@@ -76,8 +78,22 @@ class ClusterActors:
         self._spec = spec
         self._run_dir = Path(spec.run_dir)
 
-    def ensure_controller(self, settings: dict[str, Any]) -> Any:
-        """Return the controller actor, creating it on any host of the right role if needed."""
+    def existing_names(self) -> set[str]:
+        """Return the names of the actors that are running, or that Ray will start or restart."""
+        return {each["name"] for each in list_named_actors(True) if each["namespace"] == self._spec.namespace}
+
+    def ensure_controller(self, seed_files: Mapping[str, str]) -> Any:
+        """Return the controller actor, creating it on any host of the right role if needed.
+
+        Args:
+            seed_files: The files of a prebuilt chain by name, used if no host has a chain.
+        """
+        settings = {
+            "order": msgspec.to_builtins(self._spec),
+            "data_dir": self._spec.data_dir,
+            "log_level": self._spec.options.log_level,
+            "brought": dict(seed_files),
+        }
         kind = {self._spec.placement.keeper_kind: PIN_AMOUNT}
         return self._ensure_component_actor(
             CONTROLLER_NAME, CONTROLLER_COMPONENT, settings, CONTROLLER_NAME, wait_for="", resources=kind
@@ -97,7 +113,7 @@ class ClusterActors:
                 num_cpus=0,
                 resources=_pinned_to(address),
             )
-            .remote(spec.run_dir, spec.data_dir, spec.marker)
+            .remote(spec.run_dir, spec.data_dir, spec.marker, recreate_controller)
         )
 
     def ensure_components(self, plan: Sequence[ComponentPlan]) -> dict[str, Any]:
@@ -153,7 +169,7 @@ class ClusterActors:
         if spec.otlp_url:
             scheduling["runtime_env"] = {"env_vars": {OTLP_VARIABLE: spec.otlp_url}}
         return (
-            ray.remote(ComponentActor)
+            ray.remote(actor_class(component))
             .options(  # type: ignore[attr-defined]
                 name=name,
                 namespace=spec.namespace,
@@ -173,6 +189,13 @@ class ClusterActors:
                 wait_for,
             )
         )
+
+
+def recreate_controller(spec: ClusterSpec) -> None:
+    """Create the controller of *spec* again if `ray.kill` removed it."""
+    actors = ClusterActors(spec)
+    if CONTROLLER_NAME not in actors.existing_names():
+        actors.ensure_controller({})
 
 
 def _pinned_to(address: str) -> dict[str, float]:
@@ -198,12 +221,12 @@ def retire_removed_hosts(spec: ClusterSpec) -> None:
 
 def named_actors(name: str) -> dict[str, Any]:
     """Return the handles of all actors of the cluster *name*, by actor name."""
-    namespace = namespace_of(name)
+    namespaces = {namespace_of(name), f"{NAMESPACE}/{name}"}  # earlier releases used the second for every name
     found = {}
     for each in list_named_actors(all_namespaces=True):
-        if each["namespace"] == namespace:
+        if each["namespace"] in namespaces:
             try:
-                found[each["name"]] = ray.get_actor(each["name"], namespace=namespace)
+                found[each["name"]] = ray.get_actor(each["name"], namespace=each["namespace"])
             except ValueError:  # the actor was killed meanwhile
                 continue
     return found

@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from flashblocks.actors.cluster.placement import EDGE, SEQUENCER
+from flashblocks.actors.cluster.placement import EDGE, LOOPBACK, SEQUENCER
 from flashblocks.actors.cluster.ray_environment import OBJECT_STORE_BYTES, PYTHON_MATCH_ENVIRONMENT, SERVER_ENVIRONMENT
 
 GCS_PORT = 6379
@@ -24,6 +24,7 @@ AGENT_GRPC_PORT = 6383
 AGENT_HTTP_PORT = 6384
 METRICS_PORT = 6385
 CLIENT_PORT = 6386
+DASHBOARD_PORT = 8265  # Ray's default, which `ray dashboard` forwards
 AUTOSCALER_METRICS_PORT = 44217  # fixed by Ray
 WORKER_PORT_FIRST = 20_000
 WORKER_PORT_LAST = 20_999
@@ -59,11 +60,14 @@ class RayOptions(msgspec.Struct, frozen=True, kw_only=True):
     redis_password: str = ""
     temporary: str = ""  # Ray's temporary directory; empty for Ray's default
     port_offset: int = 0
+    dashboard: bool = False  # head only
 
     def check(self) -> None:
         """Raise `RayOptionsError` if the options conflict."""
         if self.head == bool(self.head_address):
             raise RayOptionsError("specify either --head or --head-address HOST")
+        if self.dashboard and not self.head:
+            raise RayOptionsError("--dashboard requires --head")
         if self.gcs_storage and not self.head:
             raise RayOptionsError("--gcs-storage requires --head")
         if self.gcs_storage and not self.gcs_storage.startswith(("rocksdb:/", "redis://", "rediss://")):
@@ -110,10 +114,15 @@ def ray_start_command(options: RayOptions, ray: str) -> list[str]:
     """Return the ``ray start`` command line for a host. *ray* is the path of the executable."""
     options.check()
     offset = options.port_offset
+    dashboard = [
+        "--include-dashboard=true",
+        f"--dashboard-host={LOOPBACK}",
+        f"--dashboard-port={DASHBOARD_PORT + offset}",
+    ]
     head = [
         "--head",
         f"--port={GCS_PORT + offset}",
-        "--include-dashboard=false",
+        *(dashboard if options.dashboard else ["--include-dashboard=false"]),
         f"--ray-client-server-port={CLIENT_PORT + offset}",  # Ray always opens this port
         *([f"--autoscaling-config={options.autoscaling_config}"] if options.autoscaling_config else []),
         *([REDIS_PASSWORD_FLAG + options.redis_password] if options.redis_password else []),

@@ -23,6 +23,7 @@ from flashblocks.actors.cluster.plan import (
     build_plan,
 )
 from flashblocks.actors.cluster.ports import CONTROLLER_PORT, ClusterPorts, placed_ports
+from flashblocks.actors.cluster.ray_environment import namespace_of
 from flashblocks.actors.cluster.run_directory import RunState
 from flashblocks.actors.component.chain_files import CHAIN_FILE, FORK_FILE
 
@@ -36,7 +37,6 @@ FORK_FILES = (FORK_FILE, ACCOUNTS_FILE)
 """Additional files that a forked chain may have."""
 CONTROLLER_NAME = "keeper"
 """The controller's Ray actor name, also used in its status and in ``endpoints.json``."""
-NAMESPACE_PREFIX = "flashblocks/"
 SPEC_KNOWN_WAIT_S = 20.0
 SPEC_UNKNOWN_WAIT_S = 120.0  # long, because a slow host would be skipped without checking its chain and ports
 
@@ -108,11 +108,6 @@ class ClusterSpec(msgspec.Struct, frozen=True, kw_only=True):
         """Return the next version, with host *old* replaced by *new*. Raise `PlacementError` if that is invalid."""
         placement = self.placement.with_host_replaced(old, new)
         return msgspec.structs.replace(self, version=self.version + 1, placement=placement)
-
-
-def namespace_of(name: str) -> str:
-    """Return the Ray namespace of the cluster *name*."""
-    return NAMESPACE_PREFIX + name
 
 
 def newest_spec(specs: list[ClusterSpec], marker: str) -> ClusterSpec | None:

@@ -15,11 +15,15 @@ import orjson
 from flashblocks.actors.hosts import ray_cluster
 
 STOP_S_MAX = 6.0
+STOP_WATCHING_S_MAX = 2.0
 
 
 def tear_down(name: str) -> dict[str, Any]:
     """Stop all actors of the cluster *name*, remove its files from reachable hosts, and return a summary."""
     controller, agents, components = ray_cluster.actors_by_role(name)
+    # The agents of earlier releases do not watch the controller.
+    watching = {address: agent for address, agent in agents.items() if hasattr(agent, "stop_watching_controller")}
+    ray_cluster.call_all(watching, "stop_watching_controller", timeout_s=STOP_WATCHING_S_MAX)
     if controller is not None:  # kill the controller first, or it would recreate the actors
         ray_cluster.kill_actor(controller)
     stopped = ray_cluster.call_all(components, "stop", timeout_s=STOP_S_MAX)
@@ -28,7 +32,7 @@ def tear_down(name: str) -> dict[str, Any]:
     ray_cluster.remove_placement_groups(name)
     ray_cluster.wait_until_gone(name, components)
     cleaned = ray_cluster.call_all(agents, "remove", timeout_s=ray_cluster.REMOVE_S_MAX)
-    for handle in agents.values():
+    for handle in ray_cluster.named_actors(name).values():  # the agents, and any actor that was being recreated
         ray_cluster.kill_actor(handle)
     ray_cluster.wait_until_gone(name, ray_cluster.named_actors(name))
     return {

@@ -1,12 +1,17 @@
 """The short scenario that CI runs: deploy to seven hosts, preconfirm, lose the leader's host and recover."""
 
+import sys
+from typing import Any
+
 import pytest
 
 from flashblocks.chaos.drill import FaultContext
+from tests.actors.cluster import ray_user
 from tests.clients.first_transaction import first_transactions
-from tests.hosts.deployment import EDGE, HEAD, SEQUENCERS, Deployment
+from tests.hosts.deployment import EDGE, HEAD, NAME, RAY_S_MAX, SEQUENCERS, Deployment
 from tests.hosts.drills import run_drill
 from tests.hosts.host_faults import HostKilled
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.hosts, pytest.mark.timeout(900)]
 
@@ -20,8 +25,21 @@ def test_each_group_has_its_own_host_and_head_runs_no_actors(deployment: Deploym
     assert deployment.endpoints["rpc"]["http"] == f"http://{edge}:8545"
     assert all(url.startswith(f"ws://{edge}:") for url in deployment.endpoints["stream"])
     ours = deployment.machines[HEAD].run("ps", "-e", "-o", "args=").stdout
-    assert "Component" not in ours
-    assert "HostAgent" not in ours
+    assert not [name for name in ("Conductor", "RpcNode", "Keeper", "HostAgent") if f"ray::{name}" in ours]
+    titles = deployment.machines[SEQUENCERS[0]].run("ps", "-e", "-o", "args=").stdout
+    assert all(f"ray::{name}" in titles for name in ("OpNode", "Conductor", "RollupBoost", "Builder", "FallbackEl"))
+
+
+def test_actor_returns_after_ray_kill(deployment: Deployment) -> None:
+    def builder() -> dict[str, Any]:
+        entry: dict[str, Any] = deployment.endpoints["groups"][4]["actors"]["builder"]
+        return entry
+
+    before = builder()["restarts"]
+    script = f'eval "$(flashblocks env --name {NAME})"; "$@"'
+    user = (sys.executable, ray_user.__file__, "sequencer-4/builder", "True", "False")
+    deployment.machines[HEAD].run("sh", "-c", script, "sh", *user, timeout_s=RAY_S_MAX)
+    wait_until(lambda: builder()["restarts"] == before + 2)
 
 
 def test_transactions_are_preconfirmed_and_sealed(deployment: Deployment) -> None:

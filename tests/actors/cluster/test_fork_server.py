@@ -91,14 +91,14 @@ def test_workers_start_normally_without_fork_server(program: Path, tmp_path: Pat
     assert run_worker(program, tmp_path / "no-server")["warm"] is False
 
 
-def start_ray_agent(path: str, tmp_path: Path, **environment: str) -> subprocess.Popen[bytes]:
+def start_ray_agent(path: str, tmp_path: Path, node_option: str = "--node-id") -> subprocess.Popen[bytes]:
     """Start one of Ray's agent programs through the client, as a child of this process."""
     program = tmp_path / path
     program.parent.mkdir(parents=True, exist_ok=True)
     program.write_text("print('runs')")
-    options = [f"--session-dir={tmp_path}", "--node-id=ab12"]
+    options = [f"--session-dir={tmp_path}", f"{node_option}=ab12"]
     command = [sys.executable, "-I", "-S", fork_client.__file__, sys.executable, "-u", str(program), *options]
-    return subprocess.Popen(command, env={**os.environ, **environment}, stdout=subprocess.PIPE)
+    return subprocess.Popen(command, stdout=subprocess.PIPE)
 
 
 def test_agent_stub_reports_no_ports_and_keeps_running(tmp_path: Path) -> None:
@@ -116,7 +116,10 @@ def test_agent_stub_reports_no_ports_and_keeps_running(tmp_path: Path) -> None:
             assert {(tmp_path / name).read_text() for name in names} == {"-1"}
             assert agent.poll() is None
             agent.kill()
-    assert start_ray_agent("dashboard/agent.py", tmp_path, FLASHBLOCKS_WHOLE_RAY="1").communicate()[0] == b"runs\n"
+
+
+def test_real_agent_runs_if_ray_renamed_its_options(tmp_path: Path) -> None:
+    assert start_ray_agent("dashboard/agent.py", tmp_path, "--node").communicate()[0] == b"runs\n"
 
 
 def test_agent_stub_exits_with_its_parent(tmp_path: Path) -> None:

@@ -10,7 +10,14 @@ from pathlib import Path
 
 import pytest
 
-from flashblocks.actors.cluster.ray_actor import ComponentActor, format_pid_file, read_pid_file, start_error_path
+from flashblocks.actors.cluster.ray_actor import (
+    ComponentActor,
+    actor_class,
+    format_pid_file,
+    read_pid_file,
+    start_error_path,
+)
+from flashblocks.actors.component.registry import COMPONENTS, locate_component
 
 # The actor runs in a subprocess because it freezes the collector, takes over logging and exits on failure.
 HOST_SCRIPT = """
@@ -29,22 +36,23 @@ print(json.dumps(actor.stop()), flush=True)
 
 BLOCKING_SCRIPT = """
 import sys, threading, time
-from flashblocks.actors.cluster.ray_actor import ComponentActor, ShutdownPipe, read_pid_file
+from flashblocks.actors.cluster.ray_actor import ComponentActor, create_wake_pipe, read_pid_file, wake_actors
 from pathlib import Path
 pid_file = Path(sys.argv[1])
-pipe = ShutdownPipe(pid_file.parent)
+create_wake_pipe(pid_file.parent)
 actor = ComponentActor("tiny_component:Tiny", {"port": 0}, sys.argv[3], "info", str(pid_file))
 
-def close_pipe():
+def wake():
     deadline = time.monotonic() + 20
     while read_pid_file(pid_file)[1] is False and time.monotonic() < deadline:
         time.sleep(0.01)
-    print("closed", flush=True)
-    pipe.close()
+    print("waking", flush=True)
+    wake_actors(pid_file.parent)
 
-threading.Thread(target=close_pipe).start()
-actor.block_until_stopped()
-print("left", flush=True)
+threading.Thread(target=wake).start()
+actor.serve()
+actor.serve()  # as after a restart
+print(actor.status()["component"], actor.stop(), flush=True)
 """
 
 
@@ -65,13 +73,18 @@ def test_hosts_component_writes_pid_file_and_stops(tmp_path: Path) -> None:
     assert events == ["serving", "ended"]
 
 
+def test_actor_classes_are_named_like_the_components() -> None:
+    for component, target in COMPONENTS.items():
+        assert actor_class(component).__name__ == actor_class(target).__name__ == locate_component(component)[1]
+
+
 def test_actor_has_no_coroutine_methods() -> None:
     assert not [name for name, each in vars(ComponentActor).items() if inspect.iscoroutinefunction(each)]
 
 
-def test_blocking_call_returns_after_shutdown_pipe_closes(tmp_path: Path) -> None:
+def test_serve_blocks_until_actors_are_woken(tmp_path: Path) -> None:
     done = run_script(tmp_path, 0, BLOCKING_SCRIPT)
-    assert done.stdout.split() == ["closed", "left"], done.stderr
+    assert done.stdout.split() == ["waking", "tiny", "True"], done.stderr
     events = [json.loads(line)["event"] for line in (tmp_path / "logs" / "Tiny-0.jsonl").read_text().splitlines()]
     assert events == ["serving", "ended"]
 

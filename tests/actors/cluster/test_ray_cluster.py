@@ -24,11 +24,26 @@ from flashblocks.actors.cluster.run_directory import (
     ports_of_running_clusters,
 )
 from flashblocks.actors.cluster.start import LaunchSpec, LocalClusterHandle, launch, stop, write_state
+from tests.actors.cluster import ray_user
 from tests.ports import free_ports
 from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(400)]
 WAIT_S_MAX = 100.0
+RAY_WITHOUT_A_PATCHED_FUNCTION = """
+import sys
+if "flashblocks.actors.cluster.supervisor" in sys.orig_argv:
+    from ray._private.node import Node
+    start_monitor = Node.start_monitor
+    del Node.start_monitor
+    initialize = Node.__init__
+
+    def initialize_with_monitor(node, *arguments, **options):
+        node.start_monitor = lambda: start_monitor(node)
+        initialize(node, *arguments, **options)
+
+    Node.__init__ = initialize_with_monitor
+"""
 
 
 @pytest.fixture(autouse=True)
@@ -123,6 +138,21 @@ def kill_fork_server(directory: RunDirectory) -> None:
     raise AssertionError("no fork server")
 
 
+def run_ray_user(directory: RunDirectory, access: str, *no_restart: str) -> None:
+    """Kill the second actor with `ray.kill` once per value of *no_restart*, in a process with the given *access*."""
+    command = [sys.executable, ray_user.__file__, "tiny-1/tiny_component:Tiny", *no_restart]
+    if access == "env":
+        command = [
+            "sh",
+            "-c",
+            f'eval "$("$0" -m flashblocks.cli.main env --name {directory.name})"; "$0" "$@"',
+            *command,
+        ]
+    else:
+        command += ["--connect", directory.name]
+    subprocess.run(command, check=True, timeout=WAIT_S_MAX)
+
+
 def test_cluster_starts_restarts_actors_and_stops() -> None:
     started = start_tiny_cluster("heals")
     directory = started.directory
@@ -149,6 +179,10 @@ def test_cluster_starts_restarts_actors_and_stops() -> None:
     wait_until(lambda: query_pid(third) == entries(directory)[0]["pid"])
     assert "this is our own bug" in (directory.temporary_data / "logs" / "Tiny-1.jsonl").read_text()
 
+    assert Path(f"/proc/{entries(directory)[1]['pid']}/cmdline").read_bytes().startswith(b"ray::Tiny.serve")
+    run_ray_user(directory, "connect", "True")
+    wait_until(lambda: entries(directory)[1]["restarts"] == 2)
+
     assert stop(directory)
     assert started.has_exited() or started.wait(WAIT_S_MAX) == 0
     assert_nothing_is_left(directory, marker)
@@ -169,6 +203,31 @@ def test_two_clusters_coexist_and_a_name_can_be_used_again() -> None:
     wait_ready(again)
     again.stop()
     two.stop()
+
+
+@pytest.mark.long
+def test_env_lets_ray_kill_an_actor_repeatedly(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("RAY_AUTH_TOKEN", "of-another-cluster")
+    started = start_tiny_cluster("env")
+    wait_ready(started)
+    run_ray_user(started.directory, "env", "True", "False", "True", "False", "False", "True")
+    wait_until(lambda: [entry["restarts"] for entry in entries(started.directory)] == [0, 6])
+    started.stop()
+
+
+@pytest.mark.long
+def test_falls_back_to_unmodified_ray_if_a_patch_does_not_apply(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    (tmp_path / "sitecustomize.py").write_text(RAY_WITHOUT_A_PATCHED_FUNCTION)
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
+    started = start_tiny_cluster("plain", 1)
+    wait_ready(started)
+    (retry,) = (event for event in events(started.directory) if event["event"] == "ray-again")
+    assert "start_monitor" in retry["error"]
+    (entry,) = entries(started.directory)
+    assert query_pid(entry) == entry["pid"]
+    started.stop()
 
 
 @pytest.mark.long

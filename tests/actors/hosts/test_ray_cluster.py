@@ -16,6 +16,7 @@ from flashblocks.actors.cluster.ports import can_listen
 from flashblocks.actors.cluster.run_directory import ROOT_VARIABLE, RunDirectory
 from flashblocks.actors.hosts.ray_options import GCS_PORT, METRICS_PORT
 from flashblocks.actors.hosts.ray_watchdog import WatchdogFiles
+from tests.actors.cluster import ray_user
 from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.timeout(500)]
@@ -121,6 +122,15 @@ def test_killed_component_restarts_and_controller_reports_it(endpoints: dict[str
         return found["pid"] not in (0, before) and found["restarts"] == 1 and found["status"] is not None
 
     wait_until(is_back, "the ingress did not come back")
+
+
+@pytest.mark.parametrize("actor", ["keeper", f"host/{EDGE}", "rpc-0/rpc-node", "sequencer-0/builder"])
+def test_actor_returns_after_ray_kill(endpoints: dict[str, Any], actor: str) -> None:
+    variables = orjson.loads(run_cli("env", "--name", NAME, "--json").stdout)
+    assert variables["RAY_NAMESPACE"] == f"flashblocks/{NAME}"
+    command = [sys.executable, ray_user.__file__, actor, "True", "False", "True"]
+    subprocess.run(command, env={**os.environ, **variables}, check=True, timeout=COMMAND_S_MAX)
+    wait_until(lambda: run_cli("status", "--name", NAME, check=False).returncode == 0)
 
 
 @pytest.mark.slow  # takes a minute; tests/hosts covers replacement on separate hosts

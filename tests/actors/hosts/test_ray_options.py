@@ -32,6 +32,14 @@ def test_head_has_no_resources_for_actors() -> None:
     assert "--autoscaling-config=/root/c.yaml" in arguments
 
 
+def test_dashboard_is_optional_and_listens_on_the_heads_loopback() -> None:
+    assert "--include-dashboard=false" in ray_start_command(options(head=True, head_address=""), "ray")
+    arguments = ray_start_command(options(head=True, head_address="", dashboard=True), "ray")
+    assert {"--include-dashboard=true", "--dashboard-host=127.0.0.1", "--dashboard-port=8265"} <= set(arguments)
+    with pytest.raises(RayOptionsError, match="--dashboard requires --head"):
+        options(dashboard=True).check()
+
+
 def test_redis_password_is_passed_to_ray_and_redacted_in_logs() -> None:
     arguments = ray_start_command(options(head=True, head_address="", redis_password="s3cret"), "ray")
     assert "--redis-password=s3cret" in arguments

@@ -1,0 +1,35 @@
+"""``flashblocks env``: print the environment variables with which Ray's client and CLI reach a running cluster."""
+
+from __future__ import annotations
+
+import argparse
+import shlex
+
+from flashblocks.actors.cluster.ray_access import RayAccessError, request_access
+from flashblocks.cli.discovery import add_name_option, find_cluster
+from flashblocks.cli.output import CommandError, print_json, print_line
+
+EPILOG = """Run eval "$(flashblocks env)". Then ray.init(namespace="flashblocks") connects, and
+ray.get_actor("sequencer-0/conductor") returns an actor. 'ray status' and 'ray list actors' also need a cluster that was
+started with --dashboard. The output names the token's file, never the token."""
+
+
+def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
+    """Add the options of ``flashblocks env`` to *parser*."""
+    parser.epilog = EPILOG
+    add_name_option(parser)
+    parser.add_argument("--json", action="store_true", help="print the variables as one JSON object")
+
+
+def run(options: argparse.Namespace) -> int:
+    """Print the variables as shell commands or as JSON."""
+    try:
+        variables = request_access(find_cluster(options.name))
+    except RayAccessError as error:
+        raise CommandError(str(error)) from None
+    if options.json:
+        print_json({name: value for name, value in variables.items() if value is not None})
+        return 0
+    for name, value in variables.items():
+        print_line(f"unset {name};" if value is None else f"export {name}={shlex.quote(value)};")
+    return 0
