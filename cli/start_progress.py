@@ -49,7 +49,8 @@ class StartProgress:
         elif kind == "ray-up":
             self._show(f"{after}  Ray is up")
         elif kind == "ray-again":
-            self._show(f"{after}  Ray did not start ({event['error']}); retrying with unmodified Ray")
+            how = " with unmodified Ray" if event.get("unmodified") else ""
+            self._show(f"{after}  Ray did not start ({event['error']}); retrying{how}")
         elif kind == "chain-prepared":
             self._show(f"{after}  chain {event['chain_id']}, genesis {event['genesis_hash']}")
         elif kind == "awaited":

@@ -36,7 +36,7 @@ from flashblocks.actors.cluster.ray_environment import GCS, RAY_PROCESSES
 from flashblocks.actors.cluster.reaper import descendants, find_descendants_by_name
 from flashblocks.actors.cluster.run_directory import ENDPOINTS_FILE, RunDirectory, clean_after_crash
 from flashblocks.actors.cluster.start import DETACH_MESSAGE, LaunchSpec
-from flashblocks.actors.component.host_health import with_host_problems
+from flashblocks.actors.component.host_health import describe_host_problems, with_host_problems
 
 STOP_COMPONENTS_S_MAX = 4.0
 START_S_MAX = 180.0
@@ -49,6 +49,7 @@ The wait is bounded because an external binary that the operator starts by hand 
 """
 START_TRIES_MAX = 3
 RAY_TRIES_MAX = 3
+PATCH_ERRORS = (AttributeError, ImportError, LookupError, TypeError, ValueError)  # Ray's internals have changed
 MISSING_ACTORS_POLL_S = 0.5
 OTHER_CLUSTER_VARIABLES = ("RAY_ADDRESS", "RAY_AUTH_TOKEN")  # they would override this cluster's address and token
 NEED_GENESIS_HASH = ("conductor", "op-node")
@@ -159,15 +160,16 @@ class Supervisor:
     async def _start_ray(self) -> None:
         """Start Ray, retrying because its fixed 30 s startup timeout can expire on a busy machine.
 
-        Only the first attempt uses the fast start, because a newer Ray may fail with its patches.
+        A newer Ray may fail with the patches of the fast start, so the next attempt uses unmodified Ray. If overload
+        explains the failure, only the last attempt does, because unmodified Ray needs far more CPU time.
         """
         self._directory.pid_dir.mkdir()
-        dashboard = self._spec.options.dashboard
-        if not dashboard:
+        fast = not self._spec.options.dashboard
+        if fast:
             create_wake_pipe(self._directory.pid_dir)
         for attempt in range(1, RAY_TRIES_MAX + 1):
             before = set(descendants(os.getpid()))
-            if attempt == 1 and not dashboard:
+            if fast:
                 self._forked = ForkedWorkers(self._directory.path, self._spec.plan)
             try:
                 await self._in_ray_thread(self._start_ray_once)
@@ -175,7 +177,9 @@ class Supervisor:
             except Exception as error:
                 if attempt == RAY_TRIES_MAX:
                     raise
-                self._progress.emit("ray-again", error=str(error))
+                may_be_overload = not isinstance(error, PATCH_ERRORS) and bool(describe_host_problems())
+                fast = fast and may_be_overload and attempt + 1 < RAY_TRIES_MAX
+                self._progress.emit("ray-again", error=str(error), unmodified=not fast)
                 spawned = set(descendants(os.getpid())) - before
                 for pid in spawned:
                     with suppress(ProcessLookupError):

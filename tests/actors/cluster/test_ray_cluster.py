@@ -225,6 +225,7 @@ def test_falls_back_to_unmodified_ray_if_a_patch_does_not_apply(
     wait_ready(started)
     (retry,) = (event for event in events(started.directory) if event["event"] == "ray-again")
     assert "start_monitor" in retry["error"]
+    assert retry["unmodified"]
     (entry,) = entries(started.directory)
     assert query_pid(entry) == entry["pid"]
     started.stop()
