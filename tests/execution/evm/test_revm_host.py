@@ -208,6 +208,20 @@ def test_dropped_instance_is_unmapped_at_once(
     assert fallbacks == ([backend.Fallback.FAULT] if ending == "trap" else [])
 
 
+@pytest.mark.long
+@pytest.mark.timeout(900)
+def test_memory_returns_after_a_thousand_large_calls(chain: Any, fallbacks: list[backend.Fallback]) -> None:
+    def resident_bytes() -> int:
+        return int(Path("/proc/self/statm").read_text().split()[1]) * resource.getpagesize()
+
+    recursive = code_override("200000 mload push0 push0 push0 push0 push0 address gas call")  # 75 MB over all frames
+    before = resident_bytes()
+    for _ in range(1_000):
+        assert call(chain.spec, chain.head, chain.state, to=TARGET, gas=50_000_000, **recursive).error is None
+    assert resident_bytes() - before < 50_000_000
+    assert fallbacks == []
+
+
 def test_idle_instances_share_one_memory_limit(fallbacks: list[backend.Fallback]) -> None:
     for instance in [backend._acquire_instance() for _ in range(60)]:
         backend._release_instance(instance)
