@@ -19,6 +19,7 @@ from flashblocks.cli.output import CommandError, discard_stdout
 
 INTERRUPTED_STATUS = 130
 OPTION_FILE_DEPTH_MAX = 8
+OPTION_FILE_CHARACTERS_MAX = 100_000
 # Matches quoted or escaped text (group 1, which is kept) or a comment.
 _QUOTED_OR_COMMENT = re.compile(r"""('[^']*'|"(?:\\.|[^"\\])*"|\\.)|(?<!\S)#[^\n]*""", re.DOTALL)
 
@@ -103,7 +104,8 @@ def _expand_option_files(words: Sequence[str], depth: int = OPTION_FILE_DEPTH_MA
         from flashblocks.wire.files import read_text
 
         try:
-            text = _QUOTED_OR_COMMENT.sub(lambda match: match[1] or "", read_text(word[1:]).replace("\\\n", ""))
+            text = read_text(word[1:], OPTION_FILE_CHARACTERS_MAX).replace("\\\n", "")
+            text = _QUOTED_OR_COMMENT.sub(lambda match: match[1] or "", text)
             found += _expand_option_files(shlex.split(text), depth - 1)
         except OSError as error:
             raise CommandError(f"{word}: {error.strerror}", 2) from None

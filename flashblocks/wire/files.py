@@ -48,12 +48,15 @@ class FileError(ValueError):
     """A file has invalid content. The message names the file and the position."""
 
 
-def read_text(path: Path | str) -> str:
+def read_text(path: Path | str, characters_max: int = FILE_BYTES_MAX) -> str:
     """Read a text file and normalize its line endings to LF. Raises FileError or OSError."""
     try:
-        return decode_text(_read_bytes(path), str(path))
+        text = decode_text(_read_bytes(path), str(path))
     except MemoryError:
         raise _out_of_memory(str(path)) from None
+    if len(text) > characters_max:
+        raise FileError(f"{path}: longer than the limit of {characters_max:,} characters")
+    return text
 
 
 def read_json(path: Path | str) -> Any:
@@ -81,7 +84,10 @@ def decode_text(content: bytes, name: str) -> str:
 
 def parse_json(content: bytes, name: str) -> Any:
     """Parse `content` as JSON, keeping integers exact. Raises FileError, whose message starts with `name`."""
-    return _parse_text(decode_text(content, name), name)
+    try:
+        return _parse_text(decode_text(content, name), name)
+    except MemoryError:
+        raise _out_of_memory(name) from None
 
 
 def with_canonical_keys(obj: dict[str, Any], names: Iterable[str]) -> dict[str, Any]:

@@ -92,6 +92,12 @@ def test_rejects_too_many_values() -> None:
         parse_json(b"[" + b"{}," * 8_000_000 + b"{}]", "f")
 
 
+def test_rejects_text_longer_than_the_caller_allows(tmp_path: Path) -> None:
+    (tmp_path / "f").write_bytes(gzip.compress(b"x" * 1001))
+    with pytest.raises(FileError, match="longer than the limit of 1,000 characters"):
+        files.read_text(tmp_path / "f", 1000)
+
+
 def test_rejects_endless_file(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(files, "FILE_BYTES_MAX", 1 << 20)
     with pytest.raises(FileError, match="larger than the limit of 1 MiB"):
