@@ -36,6 +36,9 @@ def commands() -> list[tuple[str, str]]:
 @pytest.mark.parametrize(("page", "line"), commands())
 def test_documented_command_parses(page: str, line: str) -> None:
     program, *tokens = shlex.split(line.removeprefix("sudo "), comments=True)
+    if program == "eval":
+        test_documented_command_parses(page, tokens[0].removeprefix("$(").removesuffix(")"))
+        return
     if program == "ray":
         check_ray(page, tokens)
         return
@@ -62,7 +65,9 @@ def test_documented_command_parses(page: str, line: str) -> None:
 
 
 def check_ray(page: str, tokens: list[str]) -> None:
-    """Check a Ray launcher command: its config file must exist, and any command it executes must parse."""
+    """Check a Ray command. For a launcher command, the config file must exist and any command in it must parse."""
+    if tokens in (["status"], ["list", "actors"], ["get-auth-token"]):
+        return
     assert tokens[0] in ("up", "down", "exec"), tokens
     file = next(word for word in tokens[1:] if not word.startswith("-"))
     assert (ROOT / file).exists() or (ROOT / "docs" / file).exists(), f"{page}: {file}"
