@@ -7,6 +7,14 @@ from collections.abc import Iterable
 from flashblocks.tracing.logs import Logger
 from flashblocks.wire.forwarded_for import AddressAllowlist
 
+LOCAL = "local"
+"""An entry that trusts the header from localhost, without declaring that every request from there is a proxy's."""
+
+
+def named_proxies(addresses: Iterable[str]) -> list[str]:
+    """Return the entries that the operator declared as proxies. Their requests are never an operator's."""
+    return [address for address in addresses if address != LOCAL]
+
 
 def trusted_proxies(addresses: Iterable[str], log: Logger) -> AddressAllowlist:
     """Return the trusted proxy addresses. Any other address that sends X-Forwarded-For is logged once."""
@@ -18,4 +26,4 @@ def trusted_proxies(addresses: Iterable[str], log: Logger) -> AddressAllowlist:
             remark=f"if this is your load balancer, add --trusted-proxy-addresses {address}",
         )
 
-    return AddressAllowlist(addresses, warn_untrusted)
+    return AddressAllowlist(("127.0.0.1" if each == LOCAL else each for each in addresses), warn_untrusted)

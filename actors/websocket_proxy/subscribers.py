@@ -44,7 +44,7 @@ from flashblocks.wire.dialects import Dialect, FlashblockPosition, as_subblock
 from flashblocks.wire.external_stream import ExternalFlashblock
 from flashblocks.wire.flashblock import decode_body
 from flashblocks.wire.flashblock_json import encode_json
-from flashblocks.wire.forwarded_for import client_address
+from flashblocks.wire.forwarded_for import client_address, join_forwarded_for
 from flashblocks.wire.frames import AnnounceGapFrame, FlashblockFrame, RewindFrame, encode_frame
 from flashblocks.wire.hexadecimal import WireError, data
 from flashblocks.wire.jwt import has_valid_token
@@ -344,7 +344,7 @@ class SubscriberServer:
 
     def _client_ip(self, connection: ProxyConnection, request: Request) -> str:
         address = connection.remote_address
-        forwarded_for = get_header(request, self._options.ip_header) or ""
+        forwarded_for = join_forwarded_for(request.headers.get_all(self._options.ip_header))
         return client_address(str(address[0]) if address else "", forwarded_for, self._options.trusted_proxies)
 
     def _on_connection_lost(self, connection: ProxyConnection) -> None:

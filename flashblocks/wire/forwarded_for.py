@@ -4,6 +4,7 @@ Each proxy appends its peer's address to `X-Forwarded-For`, so the header is rea
 are trusted.
 """
 
+import re
 from collections.abc import Callable, Container, Iterable
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
@@ -14,13 +15,17 @@ IPV6_PREFIX_BITS = 64
 PARSE_CACHE_SIZE = 4096
 UNTRUSTED_REPORTS_MAX = 8
 LOOKUP_CACHE_SIZE = 64
+FORWARDED_FOR_CHARS_MAX = 1024
+"""How much of the header's end is read: at least 20 hops. Clients control its beginning."""
+LOCALHOST = (IPv4Address("127.0.0.1"), IPv6Address("::1"))
+_THROUGH_LAST_UNPRINTABLE_ENTRY = re.compile(r"\A.*[^\t -~][^,]*,?", re.DOTALL)
 
 
 class AddressAllowlist(Container[str]):
     """A set of addresses and networks configured by the operator: `10.0.0.9`, `10.1.0.0/16` or `*`.
 
     `on_untrusted` is called once for each address outside the set that sends `X-Forwarded-For`. The constructor raises
-    ValueError for an invalid entry.
+    ValueError for an invalid entry. 127.0.0.1 and ::1 include each other, because `localhost` resolves to either.
     """
 
     def __init__(self, entries: Iterable[str], on_untrusted: Callable[[str], None] | None = None) -> None:
@@ -36,9 +41,10 @@ class AddressAllowlist(Container[str]):
 
     def _lookup(self, address: str) -> bool:
         found = _parse_address(address)
-        return found is not None and (
-            self._allows_any or any(_in_network(found, network) for network in self._networks)
-        )
+        if found is None:
+            return False
+        same = LOCALHOST if found in LOCALHOST else (found,)
+        return self._allows_any or any(_in_network(each, network) for each in same for network in self._networks)
 
     def report_untrusted(self, address: str) -> None:
         """Report, once per address, that an untrusted peer sent `X-Forwarded-For`."""
@@ -49,6 +55,14 @@ class AddressAllowlist(Container[str]):
         ):
             self._reported.add(address)
             self._on_untrusted(address)
+
+
+def join_forwarded_for(lines: Iterable[str]) -> str:
+    """Join a request's header lines, which form one list (RFC 9110 §5.3). HAProxy adds a line of its own.
+
+    An entry that is not printable ASCII is dropped with those before it. The proxy's entry after it still counts.
+    """
+    return _THROUGH_LAST_UNPRINTABLE_ENTRY.sub("", ",".join(lines)[-FORWARDED_FOR_CHARS_MAX:])
 
 
 def client_address(socket_address: str, forwarded_for: str, trusted: Container[str]) -> str:
@@ -62,11 +76,18 @@ def client_address(socket_address: str, forwarded_for: str, trusted: Container[s
     if isinstance(trusted, AddressAllowlist) and socket_address not in trusted:
         trusted.report_untrusted(socket_address)
     for entry in reversed(forwarded_for.split(",")):
-        hop = _parse_address(entry.strip())
+        hop = _parse_address(_without_port(entry.strip()))
         if address not in trusted or hop is None:
             break
         address = str(hop)
     return rate_limit_key(address)
+
+
+def _without_port(entry: str) -> str:
+    """Return the address in `1.2.3.4:80` or `[::1]:80`, as some load balancers write it."""
+    if entry.startswith("["):
+        return entry[1:].partition("]")[0]
+    return entry.partition(":")[0] if entry.count(":") == 1 else entry
 
 
 @lru_cache(PARSE_CACHE_SIZE)

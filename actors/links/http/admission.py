@@ -65,7 +65,8 @@ class ConnectionLimiter:
             task.add_done_callback(self._handler_tasks.discard)
             task.add_done_callback(partial(_on_connection_closed, handler))
         self._awaiting_request.add(transport)
-        asyncio.get_running_loop().call_later(self._service.idle_s_max, self._close_if_idle, transport)
+        head_s_max = min(self._service.idle_s_max, self._service.request_s_max)
+        asyncio.get_running_loop().call_later(head_s_max, self._close_if_idle, transport)
         handler.data_received(received)
 
     async def close_fast_path(self, seconds: float) -> None:
@@ -179,9 +180,9 @@ def is_local_request(transport: asyncio.BaseTransport | None, headers: Container
     return is_loopback(str(peer[0])) or peer[0] == transport.get_extra_info("sockname")[0]
 
 
-def is_foreign_origin(origin: str | None) -> bool:
-    """Return whether the Origin header names a page that is not served from this machine."""
-    if origin is None:
+def is_foreign_origin(origin: str | None, host: str) -> bool:
+    """Return whether the Origin header names a page that is served neither by this port nor on localhost."""
+    if origin is None or origin in same_origin(host):
         return False
     name = _hostname(origin.partition("://")[2])
     return not (name.endswith(".localhost") or is_loopback(name))

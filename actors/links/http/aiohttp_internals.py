@@ -1,6 +1,7 @@
 """All uses of aiohttp's private names; review this module when upgrading aiohttp.
 
-- `RequestHandler`: `_task_handler`, `_messages`, `_reading_paused`, `_message_tail`, `_payload_parser`
+- `RequestHandler`: `_task_handler`, `_messages`, `_reading_paused`, `_message_tail`, `_payload_parser`, `_waiter`,
+  `_current_request`
 - `WebSocketResponse`: `_post_start`, `_parser`, `_reader`
 """
 
@@ -15,6 +16,25 @@ from aiohttp.web_protocol import RequestHandler
 from aiohttp.web_request import BaseRequest
 
 from flashblocks.actors.links.memory_budget import strip_exception
+
+EOF_POLL_S = 0.05
+
+
+class HalfCloseHandler(RequestHandler):
+    """A connection handler that answers the complete requests of a half-closed connection before it closes."""
+
+    at_eof = False
+
+    def eof_received(self) -> bool:  # type: ignore[override]
+        """Return whether to keep the connection open, because a response is outstanding."""
+        is_idle = self._waiter is not None and not self._waiter.done()
+        is_truncated = self._current_request is not None and not self._current_request.content.is_eof()
+        if is_idle or is_truncated or self._payload_parser is not None or self.transport is None:
+            return False
+        self.at_eof = True
+        self.transport.pause_reading()
+        asyncio.get_running_loop().call_later(EOF_POLL_S, self.transport.resume_reading)  # reports the EOF again
+        return True
 
 
 def connection_task(handler: RequestHandler) -> asyncio.Task[None] | None:

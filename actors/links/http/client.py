@@ -23,7 +23,7 @@ HEAD_CACHE_SIZE: Final = 16
 IDLE_S_MAX: Final = 20.0
 """Idle time after which a connection is not reused.
 
-Servers close idle connections (this project's after 30 s), and a request that races with the close gets no response.
+Servers close idle connections (this project's after 120 s), and a request that races with the close gets no response.
 """
 
 

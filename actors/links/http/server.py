@@ -8,16 +8,18 @@ from __future__ import annotations
 
 import asyncio
 import re
+import time
 from collections.abc import Awaitable, Callable, Mapping
+from email.utils import formatdate
 from functools import lru_cache
 from http import HTTPStatus
 from typing import Final, NamedTuple
 
 import msgspec
-from aiohttp.helpers import rfc822_formatted_time
 from aiohttp.http import SERVER_SOFTWARE
 from aiohttp.log import server_logger
 
+from flashblocks.actors.links.http.compression import GZIP_HEADERS
 from flashblocks.actors.links.memory_budget import MemoryBudget, strip_exception
 
 BODY_BYTES_MAX: Final = 4 * 1024 * 1024
@@ -39,6 +41,7 @@ class PostResponse(msgspec.Struct, frozen=True):
     body: bytes
     content_type: str = "application/msgpack"
     status: int = 200
+    is_gzip: bool = False
 
     @staticmethod
     def text(status: int, text: str) -> PostResponse:
@@ -87,7 +90,8 @@ class FastPostProtocol(asyncio.Protocol):
         self._handler_tasks = handler_tasks
         self._hand_off = hand_off
         self._loop = asyncio.get_running_loop()
-        self._transport: asyncio.Transport | None = None
+        self.transport: asyncio.Transport | None = None
+        self.at_eof = False
         self._received = bytearray()
         self._head_end = self._request_end = 0  # body offsets of a partially received request
         self._partial_body = service.request_budget.reserve(address, self._cancel_and_abort)
@@ -108,7 +112,7 @@ class FastPostProtocol(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Store the transport and start the idle timer."""
         assert isinstance(transport, asyncio.Transport)
-        self._transport = transport
+        self.transport = transport
         transport.set_write_buffer_limits(0)  # so that resume_writing signals a completely written response
         self._timer = self._loop.call_later(self._service.idle_s_max, self._check_idle)
 
@@ -122,8 +126,16 @@ class FastPostProtocol(asyncio.Protocol):
         self._received += data
         if self._handler_task is None:
             self._parse_request()
-        elif len(self._received) > PIPELINED_BYTES_MAX and self._transport is not None:
-            self._transport.pause_reading()
+        elif len(self._received) > PIPELINED_BYTES_MAX and self.transport is not None:
+            self.transport.pause_reading()
+
+    def eof_received(self) -> bool:
+        """Keep a half-closed connection open while a request is being handled."""
+        if self._handler_task is None or self.transport is None:
+            return False
+        self.at_eof = True
+        self.transport.pause_reading()  # resuming after the response reports the EOF again
+        return True
 
     def pause_writing(self) -> None:
         """Note that the response could not be written at once."""
@@ -137,7 +149,7 @@ class FastPostProtocol(asyncio.Protocol):
     def _parse_request(self) -> None:
         """Start handling the next request once it has arrived completely."""
         received = self._received
-        transport = self._transport
+        transport = self.transport
         if not received or transport is None:
             return
         if len(received) < self._request_end:
@@ -173,7 +185,7 @@ class FastPostProtocol(asyncio.Protocol):
     def _hand_off_to_aiohttp(self) -> None:
         """Pass the connection, and any data received for the next request, to aiohttp."""
         received = self._received
-        transport = self._transport
+        transport = self.transport
         self._detach()
         if transport is not None:
             transport.set_write_buffer_limits()
@@ -191,26 +203,26 @@ class FastPostProtocol(asyncio.Protocol):
             strip_exception(error)
         except Exception:
             server_logger.exception("Error handling request")
-            if self._transport is not None:
-                self._transport.write(INTERNAL_ERROR_RESPONSE)
-                self._transport.close()
+            if self.transport is not None:
+                self.transport.write(INTERNAL_ERROR_RESPONSE)
+                self.transport.close()
         finally:
             reservation.shrink()
             if self._handler_task is not None:
                 self._handler_tasks.discard(self._handler_task)
             self._handler_task = None
         self._idle_since = self._loop.time()
-        if self._transport is not None and not self._transport.is_closing():
-            self._transport.resume_reading()
+        if self.transport is not None and not self.transport.is_closing():
+            self.transport.resume_reading()
             self._parse_request()
 
     async def _write(self, response: PostResponse) -> None:
-        if self._transport is None:
+        if self.transport is None:
             return
         head = _encode_response_head(
-            response.status, response.content_type, self._service.headers, rfc822_formatted_time()
+            response.status, response.content_type, response.is_gzip, self._service.headers, int(time.time())
         )
-        self._transport.write(b"%b\r\nContent-Length: %d\r\n\r\n%b" % (head, len(response.body), response.body))
+        self.transport.write(b"%b\r\nContent-Length: %d\r\n\r\n%b" % (head, len(response.body), response.body))
         if self._drained is None:
             return
         unread = self._service.response_budget.reserve(self._address, self._cancel_and_abort)
@@ -238,11 +250,11 @@ class FastPostProtocol(asyncio.Protocol):
         self._abort()
 
     def _abort(self) -> None:
-        if self._transport is not None:
-            self._transport.abort()
+        if self.transport is not None:
+            self.transport.abort()
 
     def _detach(self) -> None:
-        self._transport, self._received = None, bytearray()
+        self.transport, self._received = None, bytearray()
         self._release_partial_body()
         if self._timer is not None:
             self._timer.cancel()
@@ -269,9 +281,12 @@ _parse_head_cached = lru_cache(HEAD_CACHE_SIZE)(_parse_head)
 
 
 @lru_cache(HEAD_CACHE_SIZE)
-def _encode_response_head(status: int, content_type: str, headers: tuple[str, ...], date: str) -> bytes:
+def _encode_response_head(status: int, content_type: str, is_gzip: bool, headers: tuple[str, ...], now: int) -> bytes:
     """Encode the status line and all headers except Content-Length."""
     first = f"HTTP/1.1 {status} {HTTPStatus(status).phrase}"
+    date = formatdate(now, usegmt=True)
+    if is_gzip:
+        headers += tuple(f"{name}: {value}" for name, value in GZIP_HEADERS.items())
     return "\r\n".join(
         (first, f"Content-Type: {content_type}", *headers, f"Date: {date}", f"Server: {SERVER_SOFTWARE}")
     ).encode()
@@ -286,4 +301,4 @@ def _parse_headers(lines: bytes) -> dict[str, str] | None:
         if name in headers or name in AIOHTTP_ONLY_HEADERS:
             return None
         headers[name] = value.strip()
-    return headers if headers.get("connection", "keep-alive").lower() == "keep-alive" else None
+    return headers if "host" in headers and headers.get("connection", "keep-alive").lower() == "keep-alive" else None

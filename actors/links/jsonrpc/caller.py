@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Container, Mapping
+from collections.abc import Container, Mapping, Sequence
 from contextvars import ContextVar
 from typing import NamedTuple
 
 from flashblocks.actors.links.http.admission import is_foreign_origin, is_local_request
 from flashblocks.actors.links.jsonrpc.parsing import sanitize_header
-from flashblocks.wire.forwarded_for import client_address
+from flashblocks.wire.forwarded_for import client_address, join_forwarded_for
 
 
 class Caller(NamedTuple):
@@ -17,7 +17,7 @@ class Caller(NamedTuple):
 
     Attributes:
         address: IP address of the socket's peer.
-        forwarded_for: Raw X-Forwarded-For header; meaningful only if the peer is a trusted proxy.
+        forwarded_for: All X-Forwarded-For lines, joined; meaningful only if the peer is a trusted proxy.
         traceparent: Raw W3C trace context header.
         authorization: Raw Authorization header, which may carry a JWT.
         user_agent: Raw User-Agent header.
@@ -43,12 +43,13 @@ CALLER: ContextVar[Caller] = ContextVar("caller", default=UNKNOWN_CALLER)
 """The caller of the running RPC method, for per-address limits; set for every HTTP request and WebSocket."""
 
 
-def caller_from_request(address: str, transport: asyncio.BaseTransport | None, headers: Mapping[str, str]) -> Caller:
-    """Build a `Caller` from a request's socket and headers. `headers` must accept lowercase names."""
-    names = ("x-forwarded-for", "traceparent", "authorization", "user-agent")
-    forwarded_for, traceparent, authorization, agent = [
-        sanitize_header(headers[name]) if name in headers else "" for name in names
-    ]
-    foreign_origin = is_foreign_origin(headers.get("origin"))
+def caller_from_request(
+    address: str, transport: asyncio.BaseTransport | None, headers: Mapping[str, str], forwarded_lines: Sequence[str]
+) -> Caller:
+    """Build a `Caller` from a request's socket, headers and X-Forwarded-For lines. Header names are lowercase."""
+    names = ("traceparent", "authorization", "user-agent")
+    traceparent, authorization, agent = [sanitize_header(headers[name]) if name in headers else "" for name in names]
+    forwarded_for = join_forwarded_for(forwarded_lines) if forwarded_lines else ""
+    foreign_origin = is_foreign_origin(headers.get("origin"), headers.get("host", ""))
     is_local = not foreign_origin and is_local_request(transport, headers)
     return Caller(address, forwarded_for, traceparent, authorization, agent, is_local, foreign_origin)

@@ -13,12 +13,11 @@ from urllib.parse import urlsplit
 import aiohttp
 import orjson
 
-from flashblocks.actors.links.http.client import ConnectionPool, ResponseTooLarge, direct_address
+from flashblocks.actors.links.http.client import IDLE_S_MAX, ConnectionPool, ResponseTooLarge, direct_address
 from flashblocks.actors.links.memory_budget import strip_exception
 from flashblocks.wire.jwt import bearer_header
 
 CONNECTIONS_MAX = 32
-KEEPALIVE_S = 300.0
 RESPONSE_SIZE_BYTES_MAX = 256 * 1024 * 1024  # eight full blocks in hex, which a syncing node requests in one batch
 
 
@@ -135,7 +134,7 @@ class RpcClient:
 
     def _get_session(self) -> aiohttp.ClientSession:
         if self._session is None:
-            connector = aiohttp.TCPConnector(limit=self.connections_max, keepalive_timeout=KEEPALIVE_S)
+            connector = aiohttp.TCPConnector(limit=self.connections_max, keepalive_timeout=IDLE_S_MAX)
             self._session = aiohttp.ClientSession(connector=connector, auto_decompress=True)
         return self._session
 

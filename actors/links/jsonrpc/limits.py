@@ -21,8 +21,12 @@ class ServerLimits(msgspec.Struct, frozen=True, kw_only=True):
         ),
     ] = 1024
     idle_s_max: Annotated[
-        float, Meta(description="Seconds that a connection may be idle, before its first request or between requests")
-    ] = 30.0
+        float,
+        Meta(
+            description="Seconds that a connection may be idle, before its first request or between requests; keep it "
+            "above the idle timeout of a load balancer"
+        ),
+    ] = 120.0
     request_size_bytes_max: Annotated[int, Meta(description="Maximum size of one request, in bytes")] = 32 * 1024 * 1024
     # Parsing a megabyte of empty objects would take 40 MB and 0.2 s.
     request_values_max: Annotated[

@@ -12,12 +12,13 @@ from collections.abc import Iterable, Mapping
 from functools import wraps
 from typing import Any
 
-from flashblocks.actors.links.jsonrpc.caller import CALLER
+from flashblocks.actors.links.jsonrpc.caller import CALLER, Caller
 from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.wire.forwarded_for import AddressAllowlist
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 from flashblocks.wire.jwt import TokenError, check_token
 
+EXCLUDED_PREFIX = "!"
 OPERATOR_NAMESPACES = ("admin_", "conductor_", "debug_", "flashblocks_", "miner_")
 READ_ONLY_METHODS = frozenset(
     {
@@ -42,10 +43,47 @@ READ_ONLY_METHODS = frozenset(
         "debug_traceTransaction",
         "flashblocks_deposits",
         "flashblocks_openBlock",
+        "flashblocks_partsFor",
         "flashblocks_readiness",
         "flashblocks_status",
     }
 )
+
+
+def excluded(addresses: Iterable[str]) -> list[str]:
+    """Return the entries for `operator_addresses` with which `addresses` always need a token."""
+    return [EXCLUDED_PREFIX + address for address in addresses]
+
+
+class Operators:
+    """Decides who is an operator: a holder of the JWT secret, a local program, or a caller from `addresses`.
+
+    An entry such as `!127.0.0.1` overrides the last two. It is for a reverse proxy, whose requests are anybody's.
+    """
+
+    def __init__(self, secret: bytes | None, addresses: Iterable[str]) -> None:
+        entries = tuple(addresses)
+        self._secret = secret
+        self._allowed = AddressAllowlist(each for each in entries if not each.startswith(EXCLUDED_PREFIX))
+        self._excluded = AddressAllowlist(each[1:] for each in entries if each.startswith(EXCLUDED_PREFIX))
+
+    def rejection(self, caller: Caller) -> str | None:
+        """Return the reason why `caller` is not an operator, or None if it is one."""
+        is_allowed = caller.is_local or (caller.address in self._allowed and not caller.is_foreign_origin)
+        if is_allowed and caller.address not in self._excluded:
+            return None
+        if self._secret is None:
+            who = "from a web page" if caller.is_foreign_origin else f"from {caller.address}"
+            return f"calls {who} are not allowed"
+        try:
+            check_token(self._secret, caller.authorization, time.time())
+        except TokenError as error:
+            return f"{error}; {caller.address} is a trusted proxy" if is_allowed else str(error)
+        return None
+
+    def include_caller(self) -> bool:
+        """Return whether the caller of the running method is an operator."""
+        return self.rejection(CALLER.get()) is None
 
 
 def guard_operator_methods(
@@ -63,23 +101,17 @@ def guard_operator_methods(
 def restrict_to_operators(
     methods: Mapping[str, Method], secret: bytes | None, operator_addresses: Iterable[str]
 ) -> dict[str, Method]:
-    """Restrict `methods` to local callers, callers with a valid JWT, and callers from `operator_addresses`."""
-    operators = AddressAllowlist(operator_addresses)
-    return {name: _wrap_operator_check(secret, operators, name, method) for name, method in methods.items()}
+    """Restrict `methods` to the callers that `Operators` accepts."""
+    operators = Operators(secret, operator_addresses)
+    return {name: _wrap_operator_check(operators, name, method) for name, method in methods.items()}
 
 
-def _wrap_operator_check(secret: bytes | None, operators: AddressAllowlist, name: str, method: Method) -> Method:
-    checked = None if secret is None else _wrap_token_check(secret, name, method)
-
+def _wrap_operator_check(operators: Operators, name: str, method: Method) -> Method:
     @wraps(method)
     async def call(*params: Any) -> Any:
-        caller = CALLER.get()
-        if caller.is_local or (caller.address in operators and not caller.is_foreign_origin):
-            return await method(*params)
-        if checked is None:
-            who = "from a web page" if caller.is_foreign_origin else f"from {caller.address}"
-            raise RpcError(SERVER_ERROR, f"{name} is for operators: calls {who} are not allowed")
-        return await checked(*params)
+        if (reason := operators.rejection(CALLER.get())) is not None:
+            raise RpcError(SERVER_ERROR, f"{name} is for operators: {reason}")
+        return await method(*params)
 
     return call
 

@@ -10,21 +10,27 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+from functools import partial
 from itertools import groupby
-from typing import Any, NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol, cast
 
 import orjson
-from aiohttp import WSCloseCode, WSMsgType, web
+from aiohttp import HttpVersion11, WSCloseCode, WSMsgType, web
 from aiohttp.log import server_logger
 from prometheus_client import CollectorRegistry, Counter
 
 from flashblocks.actors.links.http.admission import ConnectionLimiter, check_origin_and_host, same_origin
+from flashblocks.actors.links.http.aiohttp_internals import HalfCloseHandler
+from flashblocks.actors.links.http.compression import COMPRESSED_BYTES_MIN, GZIP_HEADERS, accepts_gzip, compress
+from flashblocks.actors.links.http.cors import cors_headers
+from flashblocks.actors.links.http.half_close import is_client_gone
 from flashblocks.actors.links.http.server import Headers, PostHandler, PostResponse, PostService
 from flashblocks.actors.links.http.websocket_limits import LimitedWebSocket
 from flashblocks.actors.links.jsonrpc.caller import CALLER, caller_from_request
 from flashblocks.actors.links.jsonrpc.limits import ServerLimits
 from flashblocks.actors.links.jsonrpc.parsing import HttpLogFilter, accepts_params, calls_only, parse_json, read_body
 from flashblocks.actors.links.jsonrpc.session import RpcSession, abort_transport
+from flashblocks.actors.links.listening import listen_addresses
 from flashblocks.actors.links.memory_budget import MemoryBudget, strip_exception
 from flashblocks.tracing.exposition import encoder_for
 from flashblocks.tracing.logs import Logger
@@ -152,6 +158,7 @@ class RpcServer:
         self._app = web.Application(
             client_max_size=limits.request_size_bytes_max, middlewares=[self._access_middleware]
         )
+        self._app.on_response_prepare.append(self._add_cors_headers)
         self._app.router.add_post("/", self._handle_http)
         self._app.router.add_get("/", self._handle_websocket)
         self._app.router.add_get("/ws", self._handle_websocket)
@@ -178,32 +185,31 @@ class RpcServer:
     async def start(self) -> None:
         """Bind and serve; raise OSError, naming the address, if the port is in use."""
         limits = self._limits
-        self._runner = web.AppRunner(
-            self._app,
-            access_log=None,
-            handle_signals=False,
-            shutdown_timeout=SHUTDOWN_S_MAX,
+        self._runner = web.AppRunner(self._app, handle_signals=False, shutdown_timeout=SHUTDOWN_S_MAX)
+        await self._runner.setup()
+        assert self._runner.server is not None
+        loop = asyncio.get_running_loop()
+        make_handler = partial(
+            HalfCloseHandler,
+            self._runner.server,
+            loop=loop,
+            access_log=cast(Any, None),
             keepalive_timeout=limits.idle_s_max,
             lingering_time=LINGER_S_MAX,
             auto_decompress=False,  # Ethereum clients do not compress requests, and decompression would allow zip bombs
-            logger=HttpLogFilter(server_logger, lambda: self._errors.labels(str(PARSE_ERROR)).inc()),
+            logger=cast(Any, HttpLogFilter(server_logger, lambda: self._errors.labels(str(PARSE_ERROR)).inc())),
         )
-        await self._runner.setup()
-        assert self._runner.server is not None
         service = PostService(
             self._find_post_handler,
             self._request_budget,
             self._response_budget,
             *(limits.idle_s_max, limits.request_s_max, limits.answer_s_max),
-            headers=tuple(f"{name}: {value}" for name, value in self._cors_headers({}).items()),
+            headers=tuple(f"{name}: {value}" for name, value in cors_headers(self._origins, {}).items()),
         )
-        self._limiter = ConnectionLimiter(
-            self._runner.server, service, limits.connections_max, limits.connections_per_ip_max
-        )
+        self._limiter = ConnectionLimiter(make_handler, service, limits.connections_max, limits.connections_per_ip_max)
         try:
-            self._listener = await asyncio.get_running_loop().create_server(
-                self._limiter, self.host, self.port, reuse_address=True
-            )
+            with listen_addresses(self.host, self.port) as (hosts, port):
+                self._listener = await loop.create_server(self._limiter, hosts, port, reuse_address=True)
         except OSError as error:
             await self._runner.cleanup()
             self._runner = None
@@ -347,15 +353,28 @@ class RpcServer:
             if check_origin_and_host(None, host, self._origins, self.host) is not None:
                 return None
             self._last_valid_host = host
-        caller = caller_from_request(str(transport.get_extra_info("peername")[0]), transport, headers)
+        address = str(transport.get_extra_info("peername")[0])
+        forwarded_for = headers.get("x-forwarded-for")  # a request with repeated lines goes to aiohttp
+        caller = caller_from_request(address, transport, headers, (forwarded_for,) if forwarded_for else ())
 
         async def handle(body: bytes) -> PostResponse:
             CALLER.set(caller)
             if post is not None:
                 return await post(body)
-            return PostResponse(await self._handle_body(body, None, transport.is_closing) or b"", "application/json")
+            response = await self._handle_body(body, None, lambda: is_client_gone(transport)) or b""
+            if self._should_compress(response, headers):
+                return PostResponse(await compress(response), "application/json", is_gzip=True)
+            return PostResponse(response, "application/json")
 
         return handle
+
+    def _should_compress(self, body: bytes, headers: Headers) -> bool:
+        """Return whether to compress a response. The Engine API, which has a secret, is too sensitive to latency."""
+        return (
+            len(body) >= COMPRESSED_BYTES_MIN
+            and self._secret is None
+            and accepts_gzip(headers.get("accept-encoding", ""))
+        )
 
     async def _handle_http(self, request: web.Request) -> web.StreamResponse:
         limits = self._limits
@@ -374,12 +393,15 @@ class RpcServer:
             if TOKEN_ERROR_KEY in request and not calls_only(raw, self._open_methods, limits.request_values_max):
                 return web.Response(status=401, text=request[TOKEN_ERROR_KEY])
             transport = request.transport
-            body = await self._handle_body(raw, None, lambda: transport is None or transport.is_closing()) or b""
+            body = await self._handle_body(raw, None, lambda: is_client_gone(transport)) or b""
+            is_gzip = self._should_compress(body, request.headers)
+            if is_gzip:
+                body = await compress(body)
         except TimeoutError:
             return web.Response(status=408, text="timed out reading the request body\n")
         finally:
             reservation.shrink()
-        response = web.Response(body=body, content_type="application/json", headers=self._cors_headers(request.headers))
+        response = web.Response(body=body, content_type="application/json", headers=GZIP_HEADERS if is_gzip else None)
         unread = self._response_budget.reserve(address, abort)
         unread.grow(len(body))
         try:
@@ -489,6 +511,9 @@ class RpcServer:
     ) -> web.StreamResponse:
         if self._limiter is not None:
             self._limiter.on_request(request.transport)
+        headers = request.headers
+        if "Host" not in headers and request.version >= HttpVersion11:
+            return web.Response(status=400, text="missing Host header\n")
         open_paths = ("/healthz", "/readyz", "/livez", "/metrics", "/lifeline")
         if self._secret is not None and request.path not in open_paths:
             try:
@@ -497,10 +522,10 @@ class RpcServer:
                 if not self._open_methods or (request.method, request.path) != ("POST", "/"):
                     return web.Response(status=401, text=str(error))
                 request[TOKEN_ERROR_KEY] = str(error)
-        headers = request.headers
-        CALLER.set(caller_from_request(request.remote or "", request.transport, headers))
+        forwarded_lines = headers.getall("X-Forwarded-For", ())
+        CALLER.set(caller_from_request(request.remote or "", request.transport, headers, forwarded_lines))
         if self._origins and request.method == "OPTIONS":
-            return web.Response(status=204, headers=self._cors_headers(request.headers))
+            return web.Response(status=204)
         host = headers.get("Host", "")
         allowed = self._origins | same_origin(host) if self._home is not None else self._origins
         rejection = check_origin_and_host(headers.get("Origin"), host, allowed, self.host)
@@ -508,25 +533,14 @@ class RpcServer:
             return web.Response(status=403, text=rejection + "\n")
         if not headers.get("Sec-WebSocket-Key", "").isascii():  # aiohttp would raise on a non-ASCII key
             return web.Response(status=400, text="invalid Sec-WebSocket-Key\n")
-        response = await handler(request)
-        if not response.prepared:
-            response.headers.update(self._cors_headers(request.headers))
-        return response
+        if headers.get("Content-Encoding", "").lower() not in ("", "identity"):
+            text = "compressed requests are not supported\n"
+            return web.Response(status=415, text=text, headers={"Accept-Encoding": "identity"})
+        return await handler(request)
 
-    def _cors_headers(self, request_headers: Headers) -> dict[str, str]:
-        """Return the CORS response headers; if several origins are allowed, name only the requesting one."""
-        if not self._origins:
-            return {}
-        any_origin = "*" in self._origins
-        origin = "*" if any_origin else request_headers.get("origin", "")
-        if origin not in self._origins:
-            return {"Vary": "Origin"}
-        return {
-            "Access-Control-Allow-Origin": origin,
-            **({} if any_origin else {"Vary": "Origin"}),
-            "Access-Control-Allow-Methods": "POST, GET, OPTIONS",
-            "Access-Control-Allow-Headers": "Content-Type, Authorization, traceparent, tracestate",
-        }
+    async def _add_cors_headers(self, request: web.Request, response: web.StreamResponse) -> None:
+        """Add the CORS headers to any response. Without them a browser hides even the status of an error."""
+        response.headers.extend(cors_headers(self._origins, request.headers))
 
 
 async def _discard_messages(websocket: LimitedWebSocket, request: web.Request) -> None:

@@ -364,7 +364,7 @@ class SubscriberConnection(IdlePingConnection, ServerConnection):
         self._queued: deque[Message] = deque()
         self._writing = False
         self._backlog_queued = 0
-        self._paused_since = 0.0
+        self._paused_since: float | None = None
         self._serving = False
 
     async def serve(self, handler: Callable[[ServerConnection], Awaitable[None]]) -> None:
@@ -408,12 +408,12 @@ class SubscriberConnection(IdlePingConnection, ServerConnection):
         self.mark_busy()
         if self.protocol.state is not State.OPEN or self.transport.is_closing():
             return True
-        if not self.paused and not self._queued:
+        if self._paused_since is None and not self._queued:
             self.transport.write(message)
             return True
         if len(self._queued) >= self.queue_messages_max + self._backlog_queued:
             return False
-        if self.paused and self.loop.time() - self._paused_since > self.send_timeout_s:
+        if self._paused_since is not None and self.loop.time() - self._paused_since > self.send_timeout_s:
             return False
         self._queued.append(message)
         return True
@@ -459,6 +459,7 @@ class SubscriberConnection(IdlePingConnection, ServerConnection):
     def resume_writing(self) -> None:
         """Resume writing, starting with the queued messages."""
         super().resume_writing()
+        self._paused_since = None
         self._write_queued()
 
     def _write_queued(self) -> None:
@@ -467,7 +468,7 @@ class SubscriberConnection(IdlePingConnection, ServerConnection):
         if self.protocol.state is not State.OPEN or self.transport.is_closing():
             self._queued.clear()
         for _ in range(WRITE_BATCH_MESSAGES):
-            if not self._queued or self.paused:
+            if not self._queued or self._paused_since is not None:
                 return
             self._backlog_queued = max(0, self._backlog_queued - 1)
             queued = self._queued.popleft()

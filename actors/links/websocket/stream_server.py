@@ -8,6 +8,7 @@ from websockets.asyncio.server import Server, ServerConnection, serve
 from websockets.http11 import Request, Response
 from websockets.typing import Subprotocol
 
+from flashblocks.actors.links.listening import listen_addresses
 from flashblocks.actors.links.websocket.connections import (
     ConnectionTracker,
     Routes,
@@ -65,18 +66,19 @@ class StreamServer:
 
     async def start(self) -> None:
         """Bind and serve; raise OSError if the port is in use."""
-        self._server = await serve(
-            self._serve,
-            self._host,
-            self._port,
-            process_request=self._process_request,
-            compression=None,
-            open_timeout=HANDSHAKE_TIMEOUT_S,
-            close_timeout=CLOSE_TIMEOUT_S,
-            write_limit=WRITE_HIGH_WATER_BYTES,
-            create_connection=cast(Any, self._tracker),
-            **self._options,
-        )
+        with listen_addresses(self._host, self._port) as (hosts, port):
+            self._server = await serve(
+                self._serve,
+                cast(Any, hosts),  # passed to `create_server`, which takes a list
+                port,
+                process_request=self._process_request,
+                compression=None,
+                open_timeout=HANDSHAKE_TIMEOUT_S,
+                close_timeout=CLOSE_TIMEOUT_S,
+                write_limit=WRITE_HIGH_WATER_BYTES,
+                create_connection=cast(Any, self._tracker),
+                **self._options,
+            )
 
     async def _serve(self, connection: ServerConnection) -> None:
         assert isinstance(connection, SubscriberConnection)

@@ -95,7 +95,7 @@ async def test_fast_path_response_matches_aiohttp(server):
     ("special", "status"),
     [
         (request(CALL, "Origin: http://localhost"), 200),
-        (request(CALL, "Content-Encoding: gzip"), 200),
+        (request(CALL, "Content-Encoding: gzip"), 415),
         (request(CALL, "X-Forwarded-For: 10.0.0.1", "x-forwarded-for: 10.0.0.2"), 200),
         (request(CALL, path="/nowhere"), 404),
         (b"GET /livez HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n", 200),

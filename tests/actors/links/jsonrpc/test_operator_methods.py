@@ -4,11 +4,12 @@ import time
 from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
 
+import aiohttp
 import pytest
 import structlog
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
-from flashblocks.actors.links.jsonrpc.operator_methods import guard_operator_methods
+from flashblocks.actors.links.jsonrpc.operator_methods import excluded, guard_operator_methods
 from flashblocks.actors.links.jsonrpc.server import RpcServer
 from flashblocks.wire.jwt import bearer_header
 
@@ -35,6 +36,25 @@ async def guarded_server(
     finally:
         await client.close()
         await server.close()
+
+
+@pytest.mark.parametrize("proxy", ["127.0.0.1", "::1", "127.0.0.0/8", "*"])
+async def test_trusted_proxy_is_an_operator_only_with_a_token(proxy: str) -> None:
+    """A proxy may add no header at all, and its address may also be among the operators'."""
+    request = {"jsonrpc": "2.0", "id": 1, "method": "conductor_pause"}
+    async with guarded_server(operators=["*", *excluded([proxy])]) as client, aiohttp.ClientSession() as session:
+        assert await client.call("conductor_leader") == "done"
+        with pytest.raises(RpcRejected, match=r"for operators: .*127\.0\.0\.1 is a trusted proxy"):
+            await client.call("conductor_pause")
+        async with session.ws_connect(client.url) as websocket:
+            await websocket.send_json(request)
+            assert "for operators" in (await websocket.receive_json())["error"]["message"]
+        assert await client.call("conductor_pause", headers=bearer_header(SECRET, time.time())) == "done"
+
+
+async def test_proxy_at_another_address_leaves_local_callers_alone() -> None:
+    async with guarded_server(operators=excluded(["127.0.0.2"])) as client:
+        assert await client.call("conductor_pause") == "done"
 
 
 async def test_local_caller_needs_no_token() -> None:

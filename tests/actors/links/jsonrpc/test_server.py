@@ -162,7 +162,7 @@ async def test_compressed_body_is_not_decompressed(server):
         aiohttp.ClientSession() as session,
         session.post(server.url, data=bomb, headers={"Content-Encoding": "gzip"}) as answer,
     ):
-        assert (await answer.json())["error"]["code"] == -32700
+        assert (answer.status, answer.headers["Accept-Encoding"]) == (415, "identity")
 
 
 @pytest.mark.parametrize(
