@@ -39,8 +39,7 @@ from flashblocks.chaos.full_disk import FullDisk
 from flashblocks.chaos.incident_drills import incident_drills
 from flashblocks.chaos.operator_faults import StandaloneOverride
 from flashblocks.chaos.parameter_faults import clock_jump, slow_disk
-from flashblocks.chaos.signalling import remote_hosts_skip_reason
-from flashblocks.chaos.target import DrillError
+from flashblocks.chaos.target import DrillError, remote_hosts_skip_reason
 from flashblocks.chaos.upgrade_day import single_flashblock_skip_reason
 
 HALT_S = 8.0

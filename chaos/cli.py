@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import argparse
-import asyncio
 import os
 import sys
+import traceback
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
@@ -14,25 +14,26 @@ import msgspec
 
 from flashblocks.actors.cluster.plan import ClusterOptions, OptionsError, parse_block_time
 from flashblocks.actors.cluster.ports import NoFreePorts
-from flashblocks.actors.cluster.run_directory import AlreadyRunning, RunDirectory, running_clusters
+from flashblocks.actors.cluster.run_directory import AlreadyRunning, running_clusters
 from flashblocks.actors.component.help import HelpFormatter
 from flashblocks.actors.component.host_health import with_host_problems
 from flashblocks.chaos import history as histories
 from flashblocks.chaos import soak
 from flashblocks.chaos.catalogue import ALL, CATALOGUE, DRILLS, select_drills
-from flashblocks.chaos.drill import Drill
-from flashblocks.chaos.drill_cluster import START_S_MAX, drill_cluster
-from flashblocks.chaos.evaluation import DrillResult, evaluate
+from flashblocks.chaos.chain import Chain
+from flashblocks.chaos.custom_drills import is_drill_file, load_drills
+from flashblocks.chaos.drill import Drill, Scenario
+from flashblocks.chaos.drill_cluster import drill_cluster
+from flashblocks.chaos.evaluation import DrillResult
 from flashblocks.chaos.faults import ACTORS, HANG, KILL, TRANSFER, WHOLE_GROUP
 from flashblocks.chaos.history import HistoryEvent
 from flashblocks.chaos.html_report import render_report
 from flashblocks.chaos.incident_drills import upgrade_day_drill
-from flashblocks.chaos.load import drill_load
 from flashblocks.chaos.result_store import REPORT_FILE, SUMMARY_FILE, ResultStore, load_results, pretty_json
 from flashblocks.chaos.runner import DrillOptions, DrillRunner
 from flashblocks.chaos.simulation import cli as simulation
 from flashblocks.chaos.summary import catalogue_json, catalogue_table, format_result, results_table
-from flashblocks.chaos.target import DrillError, DrillTarget
+from flashblocks.chaos.target import DrillError
 from flashblocks.execution.block.genesis_files import UPGRADES
 
 EXIT_FAILED = 1
@@ -79,7 +80,8 @@ def parser() -> argparse.ArgumentParser:
         "drills",
         nargs="+",
         metavar="NAME",
-        help=f"drill names from `drill list`, glob patterns, or `{ALL}` for every drill that is not slow",
+        help=f"drill names from `drill list`, glob patterns, `{ALL}` for every drill that is not slow, "
+        "or FILE.py or FILE.py:FUNCTION for your own drills",
     )
     running.add_argument(
         "--fork",
@@ -191,7 +193,8 @@ def _report_command(options: argparse.Namespace, print_progress: ProgressPrinter
 
 
 def _run_command(options: argparse.Namespace, print_progress: ProgressPrinter) -> int:
-    drills = select_drills(options.drills)
+    selected = [load_drills(name) if is_drill_file(name) else select_drills([name]) for name in options.drills]
+    drills = list({drill.name: drill for group in selected for drill in group}.values())
     if options.fork:
         changed = upgrade_day_drill(options.fork)
         if not any(drill.name == changed.name for drill in drills):
@@ -244,18 +247,18 @@ def _run_drills(
     found: list[tuple[str, list[HistoryEvent], DrillResult]] = []
     skipped: list[str] = []
     store = ResultStore((options.report or Path(f"drill-{os.getpid()}").absolute()) / subdirectory)
-    with drill_cluster(options.name, print_progress, options.block_time, getattr(options, "fork", "")) as directory:
-        logs = Path(DrillTarget(directory.endpoints).endpoints()["log_dir"])
+    with drill_cluster(options.name, print_progress, options.block_time, getattr(options, "fork", "")) as chain:
+        logs = Path(chain.endpoints["log_dir"])
         try:
             for drill in drills:
-                missing = drill.skip_reason(DrillTarget(directory.endpoints))
+                missing = drill.skip_reason(chain.target)
                 if missing is not None and len(drills) == 1:
                     raise DrillError(f"cannot run {drill.name} on this cluster: {missing}")
                 if missing is not None:
                     skipped.append(f"{drill.name}: {missing}")
                     continue
                 print_progress(f"{drill.name}: {drill.title}")
-                found.append(_run_and_evaluate(drill, options, directory, store, print_progress, history_path))
+                found.append(_run_and_evaluate(drill, options, chain, store, print_progress, history_path))
                 if len(drills) > 1:
                     print_progress(format_result(found[-1][2]))
         finally:
@@ -272,39 +275,27 @@ def _run_drills(
 def _run_and_evaluate(
     drill: Drill,
     options: argparse.Namespace,
-    directory: RunDirectory,
+    chain: Chain,
     store: ResultStore,
     print_progress: ProgressPrinter,
     history_path: Path | None,
 ) -> tuple[str, list[HistoryEvent], DrillResult]:
     count = 1 if drill.destroys_cluster else options.count
     drill_options = DrillOptions(count=count, seed=options.seed, tps=options.tps)
-    target = DrillTarget(directory.endpoints)
-    runner = DrillRunner(target, drill, drill_options, print_progress)
-    finished = False
+    runner = DrillRunner(chain, drill, drill_options, print_progress)
+    report = runner.report
     try:
-        asyncio.run(_run_with_load(runner, target, drill_options))
-        finished = True
+        runner.run()
     except DrillError as error:
         print_progress(with_host_problems(f"drill aborted: {error}"))
+    except Exception:
+        if not isinstance(drill.fault, Scenario):
+            raise
+        print_progress(traceback.format_exc().rstrip())
     finally:
-        result = evaluate(runner.history)
         if history_path is not None:
-            histories.write(history_path, runner.history)
+            histories.write(history_path, report.history)
             print_progress(f"history: {history_path}")
-        if options.report is not None or not finished or result.verdict != "pass":
-            print_progress(f"history: {store.save(drill.name, runner.history, result)}")
-    return drill.name, runner.history, result
-
-
-async def _run_with_load(runner: DrillRunner, target: DrillTarget, drill_options: DrillOptions) -> None:
-    def load(record: Callable[[HistoryEvent], None]) -> object:
-        endpoints = target.endpoints()
-        # The last account is reserved for faults that send their own transactions.
-        return drill_load({**endpoints, "accounts": endpoints["accounts"][:-1]}, drill_options.tps, record)
-
-    try:
-        await target.wait_for_leader(START_S_MAX)
-        await runner.run(load)  # type: ignore[arg-type]
-    finally:
-        await target.close()
+        if options.report is not None or not report.passed:
+            print_progress(f"history: {store.save(drill.name, report.history, report.result)}")
+    return drill.name, report.history, report.result

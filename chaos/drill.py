@@ -32,14 +32,20 @@ class FaultContext(msgspec.Struct, frozen=True):
         return [self.leader, *self.followers]
 
 
+class Scenario(msgspec.Struct, frozen=True):
+    """The body of a custom drill: a function that receives the `Chain` and injects faults by any means."""
+
+    function: Callable[[Any], object]
+
+
 class Drill(msgspec.Struct, frozen=True, kw_only=True):
-    """A catalogue entry. `fault` creates a new fault for each run of the drill."""
+    """A built-in or custom drill. `fault` creates a new fault for each run, or is a scenario that each run calls."""
 
     name: str
     title: str
     row: str
     """The failure scenario that the drill covers; listed as `row` in `drill list --json`."""
-    fault: Callable[[FaultContext], Fault]
+    fault: Callable[[FaultContext], Fault] | Scenario
     expect: StreamExpectation = StreamExpectation.CONTINUES
     bound: RecoveryBound | None = None
     guarantees: tuple[int, ...] = (1, 2, 3, 4, 5, 6)

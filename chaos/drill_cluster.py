@@ -6,6 +6,7 @@ import contextlib
 import os
 import signal
 import tempfile
+import threading
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -15,12 +16,12 @@ from flashblocks.actors.cluster.run_directory import RunDirectory, running_clust
 from flashblocks.actors.cluster.start import start
 from flashblocks.actors.component.fault_points import FAULT_POINTS_VARIABLE
 from flashblocks.actors.component.host_health import with_host_problems
+from flashblocks.actors.hosts.signalling import connect_to_hosts
+from flashblocks.chaos.chain import START_S_MAX, Chain
 from flashblocks.chaos.full_disk import mount_group_disks
-from flashblocks.chaos.signalling import connect_to_hosts
-from flashblocks.chaos.target import DrillError
+from flashblocks.chaos.target import DrillError, DrillTarget
 
 TEMPORARY_CLUSTER_NAME = "drill"
-START_S_MAX = 150.0
 FAR_FUTURE_S = 365 * 86_400
 
 
@@ -30,7 +31,7 @@ def drill_cluster(
     print_progress: Callable[[str], None],
     block_time_s: float = ClusterOptions().block_time_s,
     fork: str = "",
-) -> Iterator[RunDirectory]:
+) -> Iterator[Chain]:
     """Yield the cluster to run drills on, starting a temporary one if none is running.
 
     A temporary cluster has the block time `block_time_s`, is configured so that it can later activate the upgrade
@@ -46,16 +47,30 @@ def drill_cluster(
         raise DrillError(f"no cluster named {name!r} is running; start one: flashblocks up --name {name}")
     with (
         _sigterm_as_sigint(),
-        connect_to_hosts(running[name or next(iter(running))])
+        contextlib.nullcontext(running[name or next(iter(running))])
         if running
         else _temporary_cluster(print_progress, block_time_s, fork) as directory,
+        open_chain(directory) as chain,
     ):
-        yield directory
+        yield chain
+
+
+@contextlib.contextmanager
+def open_chain(directory: RunDirectory) -> Iterator[Chain]:
+    """Yield the `Chain` of a running cluster, connected to its remote hosts if it has any."""
+    with connect_to_hosts(directory) as reached:
+        target = DrillTarget(reached.endpoints)
+        endpoints = DrillTarget(directory.endpoints).endpoints()  # with the hosts' own pids
+        with contextlib.closing(Chain(directory.name, endpoints, target)) as chain:
+            yield chain
 
 
 @contextlib.contextmanager
 def _sigterm_as_sigint() -> Iterator[None]:
     """Treat SIGTERM like Ctrl-C, so that no stopped process or firewall rule is left behind."""
+    if threading.current_thread() is not threading.main_thread():  # only the main thread can handle signals
+        yield
+        return
     before = signal.signal(signal.SIGTERM, lambda number, frame: signal.raise_signal(signal.SIGINT))
     try:
         yield

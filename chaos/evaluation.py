@@ -35,6 +35,8 @@ from flashblocks.chaos.history import (
     TransactionIncluded,
     TransactionPreconfirmed,
     TransactionSent,
+    WindowClosed,
+    WindowOpened,
 )
 
 UNAFFECTED_SILENCE_S_MAX = 2.0
@@ -112,12 +114,17 @@ def evaluate(history: Sequence[HistoryEvent]) -> DrillResult:
     report = check(history)
     runs = list(fault_runs(history, expect))
     violations = [f"{violation.rule}: {violation.text}" for violation in report.violations]
-    violations += check_expectation(history, runs, expect)
+    silence_ms = window_silence_ms(history)
+    if silence_ms is None or expect in MAY_PAUSE:
+        violations += check_expectation(history, runs, expect)
+    else:
+        violations += _check_window_expectation(silence_ms, expect)
     violations += check_accepted_included(history)
     violations += [f"given up: {event.reason}" for event in history if isinstance(event, DrillAborted)]
     if started is not None:
         violations += _check_drill_completed(history, started, runs)
-    gaps = sorted(run.gap_ms for run in runs)
+    silences = [] if silence_ms is None else [silence_ms]
+    gaps = sorted(run.gap_ms for run in runs) or silences
     return DrillResult(
         drill=started.drill if started is not None else "",
         verdict="fail" if violations else "pass",
@@ -127,7 +134,7 @@ def evaluate(history: Sequence[HistoryEvent]) -> DrillResult:
         gaps=report.count(GAP),
         gap_ms_p50=percentile(gaps, 50),
         gap_ms_p99=percentile(gaps, 99),
-        gap_ms_max=percentile(gaps, 100),
+        gap_ms_max=max([0.0, *gaps, *silences]),
         within_bound=is_within_bound(started.bound, gaps) if started is not None and runs else None,
         broken_promises=list(report.violated_guarantees()),
         seed=started.seed if started is not None else 0,
@@ -199,6 +206,33 @@ def longest_silence_ms(sightings: Sequence[FirstSighting], since: float, until: 
     return round(max(longest, until - last) * 1000, 1)
 
 
+def window_silence_ms(history: Sequence[HistoryEvent]) -> float | None:
+    """Return the longest time without a new flashblock during a user's code and the recovery from it.
+
+    A pause that never ended counts until the drill was aborted. Return None if the history has no such window.
+    """
+    since = next((event.at for event in history if isinstance(event, WindowOpened)), None)
+    if since is None:
+        return None
+    until = next((event.at for event in history if isinstance(event, WindowClosed | DrillAborted)), None)
+    sightings: list[FirstSighting] = []
+    newest = (-1, -1, -1)
+    for event in history:  # the epoch comes first, so that the blocks built after a rewind count as new
+        if isinstance(event, FlashblockSeen) and event.edge and (event.epoch, event.number, event.index) > newest:
+            newest = (event.epoch, event.number, event.index)
+            sightings.append(FirstSighting(event.at, event.number, event.index, event.epoch))
+    return longest_silence_ms(sightings, since, until or max([since, *(each.at for each in sightings)]))
+
+
+def _check_window_expectation(silence_ms: float, expect: StreamExpectation) -> list[str]:
+    """Check the expectation over a whole window, whose faults may overlap or be missing from the history."""
+    if expect is StreamExpectation.UNAFFECTED and silence_ms > UNAFFECTED_SILENCE_S_MAX * 1000:
+        return [f"noticed: no flashblock for {silence_ms:.0f} ms"]
+    if expect is StreamExpectation.HALTS and silence_ms < HALT_GRACE_S * 1000:
+        return [f"did not halt: the longest time without a flashblock was {silence_ms:.0f} ms"]
+    return []
+
+
 def _resume_ms(sightings: Sequence[FirstSighting], since: float, until: float, expect: StreamExpectation) -> float:
     """Return the milliseconds until the stream resumed, ignoring the dead leader's in-flight flashblocks.
 
@@ -267,7 +301,12 @@ def check_accepted_included(history: Sequence[HistoryEvent]) -> list[str]:
     sealed = {transaction for event in history if isinstance(event, SealedBlock) for transaction in event.transactions}
     if not sealed:
         return []
-    end = max((event.at for event in history if isinstance(event, FlashblockSeen) and event.edge), default=0.0)
+    # The stream runs on while the drill waits for the nodes, but later blocks are not read.
+    head = max(event.number for event in history if isinstance(event, SealedBlock))
+    end = max(
+        (event.at for event in history if isinstance(event, FlashblockSeen) and event.edge and event.number <= head),
+        default=0.0,
+    )
     lost = [
         event.transaction
         for event in history
@@ -286,9 +325,19 @@ def _check_drill_completed(
         texts.append(f"unfinished: only {len(runs)} of {started.count} faults were completed")
     elif not any(isinstance(event, SealedBlock) for event in history):
         texts.append("unfinished: the sealed chain was not read, so losses could not be checked")
-    if started.tps and not any(isinstance(event, TransactionAcknowledged) for event in history):
-        texts.append("no transaction was accepted, so nothing was tested")
-    return texts
+    return texts + check_load_observed(history)
+
+
+def check_load_observed(history: Sequence[HistoryEvent]) -> list[str]:
+    """Return a violation message if the drill was to send load, but none of it was accepted and streamed."""
+    if not any(isinstance(event, DrillStarted) and event.tps for event in history):
+        return []
+    accepted = {event.transaction for event in history if isinstance(event, TransactionAcknowledged)}
+    if not accepted:
+        return ["no transaction was accepted, so nothing was tested"]
+    if all(accepted.isdisjoint(event.transactions) for event in history if isinstance(event, FlashblockSeen)):
+        return ["no accepted transaction was in a flashblock, so nothing was tested"]
+    return []
 
 
 def is_within_bound(bound: RecoveryBound | None, gaps: Sequence[float]) -> bool | None:

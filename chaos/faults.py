@@ -14,9 +14,9 @@ from typing import Any
 
 import msgspec
 
-from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
+from flashblocks.actors.hosts.signalling import send_signal as send_signal  # noqa: PLC0414 (used by the live page)
+from flashblocks.actors.hosts.signalling import signal_process
 from flashblocks.chaos.history import ActorRestored, FaultInjected, HistoryEvent
-from flashblocks.chaos.signalling import signal_process
 from flashblocks.chaos.target import DrillError, DrillTarget
 
 ACTORS = ("conductor", "op-node", "rollup-boost", "builder", "fallback-el")
@@ -195,21 +195,19 @@ class KeepDown(Fault):
 
 
 class LeadershipTransfer(Fault):
-    """Transfer leadership as an operator would, to a successor that the conductor chooses."""
+    """Transfer leadership as an operator would, to the named group or to one that the conductor chooses."""
 
     kind = TRANSFER
 
-    def __init__(self, target: DrillTarget, leader: dict[str, Any]) -> None:
+    def __init__(self, target: DrillTarget, leader: dict[str, Any], successor: str | None = None) -> None:
         self.victims = select_victims([leader], ["conductor"])
-        self._url = leader["actors"]["conductor"]["rpc"]
         self._target = target
+        self._leader = leader
+        self._successor = successor
 
     async def inject(self) -> None:
-        """Call conductor_transferLeader. Raises DrillError if the call fails."""
-        try:
-            await self._target.client(self._url).call("conductor_transferLeader", timeout_s=TRANSFER_S_MAX)
-        except (RpcRejected, RpcNoResponse) as error:
-            raise DrillError(f"{self.victims[0].group} failed to transfer leadership: {error}") from None
+        """Request the transfer. Raises DrillError if the call fails."""
+        await self._target.transfer_leadership(self._leader, self._successor)
 
 
 class CombinedFault(Fault):
@@ -251,11 +249,3 @@ async def wait_until_restored(target: DrillTarget, old_pids: dict[Victim, int], 
         pid = await target.wait_for_actor(victim.group, victim.actor, old, RESTORED_S_MAX)
         found.append(ActorRestored(time.time(), run, pid))
     return found
-
-
-def send_signal(pid: int, number: signal.Signals) -> None:
-    """Signal a process. Raises DrillError if the process does not exist."""
-    try:
-        signal_process(pid, number)
-    except ProcessLookupError:
-        raise DrillError(f"process {pid} does not exist, so endpoints.json is stale; try again in a second") from None

@@ -10,9 +10,9 @@ import signal
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from flashblocks.chaos.faults import Fault, Victim, send_signal, wait_until_restored
+from flashblocks.actors.hosts.signalling import send_signal, signal_process
+from flashblocks.chaos.faults import Fault, Victim, wait_until_restored
 from flashblocks.chaos.history import HistoryEvent
-from flashblocks.chaos.signalling import signal_process
 from flashblocks.chaos.target import DrillError, DrillTarget
 
 TORN_BYTES = 37

@@ -30,6 +30,19 @@ class DrillStarted(msgspec.Struct, frozen=True, tag="began", kw_only=True):
     tps: float
     expect: StreamExpectation = StreamExpectation.CONTINUES
     bound: RecoveryBound | None = None
+    title: str = ""
+
+
+class WindowOpened(msgspec.Struct, frozen=True, tag="opened"):
+    """A user's code started, which may inject faults that the history does not record."""
+
+    at: float
+
+
+class WindowClosed(msgspec.Struct, frozen=True, tag="closed"):
+    """The user's code has ended and the cluster has recovered."""
+
+    at: float
 
 
 class FlashblockSeen(msgspec.Struct, frozen=True, tag="seen"):
@@ -222,6 +235,8 @@ def parse_sealed_block(source: str, response: Any) -> SealedBlock:
 HistoryEvent = (
     DrillStarted
     | DrillAborted
+    | WindowOpened
+    | WindowClosed
     | FlashblockSeen
     | GapAnnounced
     | RewindAnnounced

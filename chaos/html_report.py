@@ -86,8 +86,9 @@ def _drill_section(name: str, history: Sequence[HistoryEvent], result: DrillResu
     runs = sorted(result.runs, key=lambda run: -run.gap_ms)[:CLOSE_UPS_MAX]
     limits = (drill.bound.p50_ms, drill.bound.p99_ms) if drill is not None and drill.bound is not None else None
     parts = [f'<section id="{escape(name)}"><div class="head"><h2>{escape(name)}</h2>{_badge(result.verdict)}</div>']
-    if drill is not None:
-        parts.append(f'<p class="sub">Fault: {escape(drill.title)}. Expected stream behaviour: {drill.expect}.</p>')
+    header = next((event for event in history if isinstance(event, DrillStarted)), None)
+    if header is not None and (title := header.title or (drill.title if drill is not None else "")):
+        parts.append(f'<p class="sub">Fault: {escape(title)}. Expected stream behaviour: {header.expect}.</p>')
     parts += [_stats_row(result), _guarantee_badges(result), _violation_list(result)]
     if result.runs or chart.sightings:
         parts += ["<h3>Timeline</h3>", f'<div class="picture">{chart.overview()}</div>', _legend()]

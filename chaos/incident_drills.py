@@ -12,9 +12,9 @@ from flashblocks.chaos.drill import Drill, FaultContext
 from flashblocks.chaos.expectation import BOUND_MEMBER, BOUND_SLOW, StreamExpectation
 from flashblocks.chaos.faults import HANG_S, KILL, CombinedFault, Fault, LeadershipTransfer, SignalFault, select_victims
 from flashblocks.chaos.operator_faults import DisableBuilder, OperatorRewind, PauseConductors, TransferToPaused
-from flashblocks.chaos.outages import FailingTransactions, RayProcessKilled, TransferToUnready
+from flashblocks.chaos.outages import FailingTransactions, RayKill, RayProcessKilled, TransferToUnready
 from flashblocks.chaos.senders import Sender
-from flashblocks.chaos.signalling import remote_hosts_skip_reason
+from flashblocks.chaos.target import remote_hosts_skip_reason
 from flashblocks.chaos.upgrade_day import UpgradeDay, upgrade_skip_reason
 
 
@@ -137,6 +137,16 @@ def incident_drills() -> list[Drill]:
             row="flood of bad transactions and bad RPC during a failover",
             fault=flood,
         ),
+        *(
+            Drill(
+                name=f"ray-kill-{actor}",
+                title=f"ray.kill the leader's {actor}; it must be recreated under its name and catch up",
+                row="an actor killed through Ray",
+                fault=partial(_ray_kill_leader, actor),
+                bound=BOUND_MEMBER,
+            )
+            for actor in ("conductor", "builder")
+        ),
         Drill(
             name="kill-gcs",
             title="SIGKILL Ray's GCS and run for 75 s without it; the data path must be unaffected",
@@ -148,6 +158,10 @@ def incident_drills() -> list[Drill]:
             preconditions=(remote_hosts_skip_reason,),
         ),
     ]
+
+
+def _ray_kill_leader(actor: str, context: FaultContext) -> Fault:
+    return RayKill(context.target, context.leader, actor)
 
 
 def _kill_leader_conductor(context: FaultContext) -> Fault:

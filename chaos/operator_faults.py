@@ -36,13 +36,8 @@ async def operator_call(
 
 
 async def transfer_leadership(target: DrillTarget, leader: dict[str, Any], successor: dict[str, Any]) -> None:
-    """Transfer leadership to `successor` with conductor_transferLeaderToServer. Raises DrillError on failure."""
-    url = leader["actors"]["conductor"]["rpc"]
-    membership = await operator_call(target, leader, "conductor", url, "conductor_clusterMembership")
-    address = next(one["addr"] for one in membership["servers"] if one["id"] == successor["name"])
-    await operator_call(
-        target, leader, "conductor", url, "conductor_transferLeaderToServer", successor["name"], address
-    )
+    """Transfer leadership to `successor`. Raises DrillError on failure."""
+    await target.transfer_leadership(leader, successor["name"])
 
 
 class ReversibleCalls(Fault):
@@ -194,7 +189,7 @@ class TransferToPaused(PauseConductors):
 
     async def inject(self) -> None:
         """Transfer leadership to the paused conductor."""
-        await transfer_leadership(self._target, self._leader, self._successor)
+        await self._target.transfer_leadership(self._leader, self._successor["name"])
 
 
 class DisableBuilder(ReversibleCalls):

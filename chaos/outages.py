@@ -6,16 +6,25 @@ import asyncio
 import os
 import signal
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any
 
+from flashblocks.actors.cluster import ray_access
 from flashblocks.actors.cluster.reaper import marked_processes
 from flashblocks.actors.cluster.run_directory import MARKER_VARIABLE, RunDirectory
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
-from flashblocks.chaos.faults import HANG, TRANSFER_S_MAX, Fault, SignalFault, Victim, select_victims
+from flashblocks.chaos.faults import (
+    HANG,
+    TRANSFER_S_MAX,
+    Fault,
+    SignalFault,
+    Victim,
+    select_victims,
+    wait_until_restored,
+)
 from flashblocks.chaos.history import ActorRestored, HistoryEvent
-from flashblocks.chaos.operator_faults import transfer_leadership
 from flashblocks.chaos.senders import Sender
 from flashblocks.chaos.target import DrillError, DrillTarget
 
@@ -44,7 +53,7 @@ class TransferToUnready(SignalFault):
 
     async def inject(self) -> None:
         """Transfer leadership to the successor. Raises DrillError if the transfer is rejected."""
-        await transfer_leadership(self._target, self._from, self._to)
+        await self._target.transfer_leadership(self._from, self._to["name"])
 
 
 class FailingTransactions(Fault):
@@ -146,6 +155,41 @@ FAILING_CODES: Sequence[bytes] = (
     _code("60 01", "56"),  # invalid jump destination
     _code(_STORE, "01"),  # stack underflow
 )
+
+
+class RayKill(Fault):
+    """Call a plain `ray.kill` on an actor. Ray does not restart it, so the cluster must recreate it under its name."""
+
+    kind = "ray.kill"
+
+    def __init__(self, target: DrillTarget, group: dict[str, Any], actor: str) -> None:
+        self.victims = select_victims([group], [actor])
+        self._target = target
+        self._name = f"{group['name']}/{actor}"
+        self._kill: Callable[[], None]
+
+    async def prepare(self) -> None:
+        """Connect to Ray and look up the actor. Raises DrillError on failure."""
+        await asyncio.to_thread(self._look_up)
+
+    async def inject(self) -> None:
+        """Kill the actor."""
+        await asyncio.to_thread(self._kill)
+
+    async def recovered(self, run: int) -> list[HistoryEvent]:
+        """Wait until the actor runs in a new process, its group is in sync, and Ray knows it by its name again."""
+        restored = await wait_until_restored(self._target, {victim: victim.pid for victim in self.victims}, run)
+        await asyncio.to_thread(self._look_up)
+        return restored
+
+    def _look_up(self) -> None:
+        from flashblocks.actors.hosts.ray_cluster import kill_actor
+
+        try:
+            actor = ray_access.get_actor(RunDirectory(self._target.endpoints()["name"]), self._name)
+        except ray_access.RayAccessError as error:
+            raise DrillError(str(error)) from None
+        self._kill = partial(kill_actor, actor)
 
 
 class RayProcessKilled(Fault):

@@ -8,19 +8,18 @@ uses the running cluster or starts a temporary one.
 from __future__ import annotations
 
 import argparse
-import asyncio
-import contextlib
 import os
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
+from flashblocks.chaos.chain import Chain
 from flashblocks.chaos.drill import Drill, FaultContext
-from flashblocks.chaos.drill_cluster import START_S_MAX, drill_cluster
-from flashblocks.chaos.evaluation import DrillResult, evaluate
+from flashblocks.chaos.drill_cluster import drill_cluster
+from flashblocks.chaos.evaluation import DrillResult
 from flashblocks.chaos.faults import (
     ACTORS,
     HANG,
@@ -32,11 +31,10 @@ from flashblocks.chaos.faults import (
     SignalFault,
     select_victims,
 )
-from flashblocks.chaos.load import drill_load
+from flashblocks.chaos.report import Report
 from flashblocks.chaos.result_store import ResultStore, pretty_json
 from flashblocks.chaos.runner import DrillOptions, DrillRunner
 from flashblocks.chaos.soak_resources import ResourceGrowth, ResourceMonitor, growth_table
-from flashblocks.chaos.target import DrillTarget
 
 COUNT_DEFAULT: Final = 100
 TPS_DEFAULT: Final = 10.0
@@ -82,33 +80,20 @@ SOAK: Final = Drill(
 )
 
 
-async def soak(
-    target: DrillTarget, options: DrillOptions, print_progress: Callable[[str], None]
-) -> tuple[SoakResult, DrillRunner]:
+def soak(chain: Chain, options: DrillOptions, print_progress: Callable[[str], None]) -> tuple[SoakResult, Report]:
     """Run a soak test on a running cluster. Raises DrillError if a fault could not be completed."""
-    runner = DrillRunner(target, SOAK, options, print_progress)
-    resources = ResourceMonitor(target)
+    runner = DrillRunner(chain, SOAK, options, print_progress)
+    resources = ResourceMonitor(chain.target)
     started_at = time.monotonic()
-
-    def load(record: Callable[[Any], None]) -> Any:
-        return drill_load(target.endpoints(), options.tps, record)
-
-    monitor_task = asyncio.create_task(resources.watch())
-    try:
-        await target.wait_for_leader(START_S_MAX)
-        await runner.run(load)
-    finally:
-        monitor_task.cancel()
-        with contextlib.suppress(asyncio.CancelledError):
-            await monitor_task
-        await target.close()
-    result = evaluate(runner.history)
+    with chain.loop.running(resources.watch()):
+        runner.run()
+    result = runner.report.result
     counted: dict[str, int] = {}
     for run in result.runs:
         name = f"{run.fault} {run.actor if '+' not in run.actor else WHOLE_GROUP}"
         counted[name] = counted.get(name, 0) + 1
     minutes = round((time.monotonic() - started_at) / 60, 1)
-    return SoakResult(result, dict(sorted(counted.items())), minutes, resources.growth()), runner
+    return SoakResult(result, dict(sorted(counted.items())), minutes, resources.growth()), runner.report
 
 
 def format_soak_result(soak_result: SoakResult) -> str:
@@ -149,10 +134,10 @@ def configure(parser: argparse.ArgumentParser) -> None:
 def run(options: argparse.Namespace, print_progress: Callable[[str], None]) -> int:
     """Run the soak command. Return 0 on a pass and 1 on a violation; raise DrillError if it cannot complete."""
     drill_options = DrillOptions(count=options.count, seed=options.seed, tps=options.tps)
-    with drill_cluster(options.name, print_progress) as directory:
-        soak_result, runner = asyncio.run(soak(DrillTarget(directory.endpoints), drill_options, print_progress))
+    with drill_cluster(options.name, print_progress) as chain:
+        soak_result, report = soak(chain, drill_options, print_progress)
     if soak_result.result.verdict != "pass":
         store = ResultStore(Path(f"soak-{os.getpid()}").absolute())
-        print_progress(f"history: {store.save(SOAK.name, runner.history, soak_result.result)}")
+        print_progress(f"history: {store.save(SOAK.name, report.history, soak_result.result)}")
     print(pretty_json(soak_result).decode() if options.json else format_soak_result(soak_result))
     return 0 if soak_result.result.verdict == "pass" else EXIT_FAILED

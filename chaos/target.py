@@ -4,14 +4,20 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections.abc import Callable
 
 from flashblocks.actors.cluster.client import POLL_S, STATUS_S_MAX, ClusterClient, ClusterError, Group
+from flashblocks.actors.hosts.signals import is_remote_pid
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.chaos.history import SealedBlock, parse_sealed_block
 from flashblocks.conductor.health import UnhealthyReason
 from flashblocks.conductor.lag import is_in_sync
 
 CONCURRENT_BLOCK_READS = 8
+HEALTHY_S_MIN = 1.0
+"""How long a cluster must stay healthy to count as such, because `ray.kill` returns before the actor has died."""
+HEALTH_POLL_S = 0.25
+EDGE_COMPONENTS = {"proxies": "websocket-proxy", "rpc_nodes": "rpc-node", "ingress": "ingress"}
 EXECUTION_CLIENTS = ("fallback-el", "builder")
 
 DrillError = ClusterError
@@ -32,13 +38,37 @@ class DrillTarget(ClusterClient):
             await asyncio.sleep(2 * POLL_S)
         raise DrillError(f"{group}/{actor} (pid {old_pid}) is not running and in sync after {timeout_s:.0f} s")
 
-    async def wait_for_groups(self, timeout_s: float) -> None:
-        """Wait until every group is running and in sync. Raises DrillError after `timeout_s`."""
-        deadline = time.monotonic() + timeout_s
-        while behind := [group["name"] for group in self.groups() if not await self._is_in_sync(group)]:
-            if time.monotonic() > deadline:
-                raise DrillError(f"{', '.join(behind)}: not in sync after {timeout_s:.0f} s; see `flashblocks status`")
-            await asyncio.sleep(POLL_S)
+    async def wait_until_healthy(self, timeout_s: float, other_problems: Callable[[], list[str]] = list) -> None:
+        """Wait until there has been no problem for `HEALTHY_S_MIN`. Raises DrillError if one outlasts `timeout_s`."""
+        healthy_since = time.monotonic()
+        deadline = healthy_since + timeout_s
+        while True:
+            asked_at = time.monotonic()
+            if problems := other_problems() or await self._problems():
+                healthy_since = time.monotonic()
+                if healthy_since >= deadline:
+                    raise DrillError(
+                        f"not healthy after {timeout_s:.0f} s: {', '.join(problems)}; see `flashblocks status`"
+                    )
+            elif asked_at - healthy_since >= HEALTHY_S_MIN:
+                return
+            await asyncio.sleep(HEALTH_POLL_S)
+
+    async def _problems(self) -> list[str]:
+        """Describe what keeps the cluster from being healthy."""
+        problems = [] if await self.active_leader() is not None else ["no leader is sequencing"]
+        endpoints = self.endpoints()
+        for group in endpoints["groups"]:
+            conductor = await self.status(group["actors"]["conductor"]["rpc"], "conductor") or {}
+            if not await self._is_in_sync(group):
+                problems.append(f"{group['name']} is not in sync")
+            elif conductor.get("health", "healthy") != "healthy":  # an external conductor gives no reason
+                problems.append(f"{group['name']} is unhealthy ({conductor['health']})")
+        for key, component in EDGE_COMPONENTS.items():
+            for entry in endpoints[key]:
+                if await self.status(entry["http"], component) is None:
+                    problems.append(f"{entry['name']} is not responding")
+        return problems
 
     async def _is_in_sync(self, group: Group) -> bool:
         """Return whether a group's conductor reports no lag, and its execution clients are in sync with the newest."""
@@ -77,3 +107,11 @@ class DrillTarget(ClusterClient):
                     raise DrillError(f"{source} at {url} does not have block {number}")
                 blocks.append(parse_sealed_block(source, response))
         return blocks
+
+
+def remote_hosts_skip_reason(target: DrillTarget) -> str | None:
+    """Return a skip reason if the cluster has processes on other hosts, whose files and sockets are out of reach."""
+    pids = [int(actor["pid"] or 0) for group in target.groups() for actor in group["actors"].values()]
+    if any(is_remote_pid(pid) for pid in pids):
+        return "the drill needs local access to files or sockets, but the cluster's processes run on other hosts"
+    return None

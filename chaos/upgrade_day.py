@@ -12,6 +12,7 @@ from typing import Any
 import orjson
 
 from flashblocks.actors.cluster.data_directory import schedule_upgrades
+from flashblocks.actors.hosts.signalling import send_signal
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.chaos.fault_point_faults import uses_external_binary
 from flashblocks.chaos.faults import (
@@ -22,7 +23,6 @@ from flashblocks.chaos.faults import (
     SignalFault,
     Victim,
     select_victims,
-    send_signal,
     wait_until_restored,
 )
 from flashblocks.chaos.history import ActorRestored, FaultInjected, HistoryEvent, UpgradeActivated

@@ -6,16 +6,18 @@ import argparse
 import asyncio
 import signal
 import time
-from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import Any
+from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
+from typing import TYPE_CHECKING, Any
 
 from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.cli.discovery import add_name_option, find_cluster, load_endpoints
 from flashblocks.cli.output import CommandError, print_json, print_line
 
+if TYPE_CHECKING:
+    from flashblocks.actors.cluster.client import ClusterClient
+
 TRANSFER_S_MAX = 15.0
-RESPONSE_S_MAX = 10.0
-POLL_S = 0.05
 
 
 def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
@@ -42,18 +44,21 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Run the chosen subcommand and print the resulting leader."""
+    from flashblocks.actors.cluster.client import ClusterError
+
     directory = find_cluster(options.name)
-    groups = load_endpoints(directory)["groups"]
-    if options.verb == "show":
-        return _print_leader(
-            asyncio.run(_with_target(directory, lambda target: _current_leader(target, groups))), options.json, "leads"
-        )
-    if options.verb == "kill":
-        return _print_leader(
-            asyncio.run(_with_target(directory, lambda target: _kill(target, groups))), options.json, "leads now"
-        )
-    leader = asyncio.run(_with_target(directory, lambda target: _transfer(target, groups, options.to)))
-    return _print_leader(leader, options.json, "leads now")
+    load_endpoints(directory)  # refreshes a multi-host cluster's file, and fails if the cluster is still starting
+    try:
+        if options.verb == "show":
+            return _print_leader(_run_on(directory, _show), options.json, "leads")
+        if options.verb == "transfer":
+            return _print_leader(_run_on(directory, partial(_transfer, wanted=options.to)), options.json, "leads now")
+        from flashblocks.actors.hosts.signalling import connect_to_hosts
+
+        with connect_to_hosts(directory) as reached:
+            return _print_leader(_run_on(reached, _kill), options.json, "leads now")
+    except ClusterError as error:
+        raise CommandError(str(error)) from None
 
 
 def _print_leader(leader: Mapping[str, Any], as_json: bool, verb: str) -> int:
@@ -66,76 +71,48 @@ def _print_leader(leader: Mapping[str, Any], as_json: bool, verb: str) -> int:
     return 0
 
 
-async def _with_target(
-    directory: RunDirectory, operation: Callable[[Any], Awaitable[dict[str, Any]]]
-) -> dict[str, Any]:
+def _run_on(directory: RunDirectory, operation: Callable[[ClusterClient], Awaitable[dict[str, Any]]]) -> dict[str, Any]:
     from flashblocks.actors.cluster.client import ClusterClient
 
-    target = ClusterClient(directory.endpoints)
-    try:
-        return await operation(target)
-    finally:
-        await target.close()
+    async def run_and_close() -> dict[str, Any]:
+        client = ClusterClient(directory.endpoints)
+        try:
+            return await operation(client)
+        finally:
+            await client.close()
+
+    return asyncio.run(run_and_close())
 
 
-async def _current_leader(target: Any, groups: Sequence[Any]) -> dict[str, Any]:
-    from flashblocks.cli.snapshot import leader_entry
-
-    leader = leader_entry(await target.find_leader(groups))
-    if leader is None:
+async def _find_leader(client: ClusterClient) -> tuple[dict[str, Any], dict[str, Any]]:
+    found = await client.find_leader(client.groups())
+    if found is None:
         raise CommandError("there is no leader at the moment")
-    return leader
+    return found
 
 
-async def _transfer(target: Any, groups: Sequence[Any], wanted: str | None) -> dict[str, Any]:
-    from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
-
-    conductor_urls = {group["name"]: group["actors"]["conductor"]["rpc"] for group in groups}
-    if wanted is not None and wanted not in conductor_urls:
-        raise CommandError(f"--to {wanted}: no such group; groups: {', '.join(conductor_urls)}")
-    old = await _current_leader(target, groups)
-    if old["group"] == wanted:
-        return {**old, "took_ms": 0.0}
-    started = time.monotonic()
-    try:
-        await _request_transfer(target.client(conductor_urls[old["group"]]), wanted)
-    except (RpcRejected, RpcNoResponse) as error:
-        raise CommandError(f"{old['group']} did not transfer leadership: {error}") from None
-    return await _wait_for_new_leader(target, groups, old, started)
-
-
-async def _kill(target: Any, groups: Sequence[Any]) -> dict[str, Any]:
-    from flashblocks.actors.cluster.client import ClusterError
-    from flashblocks.chaos.faults import send_signal
-
-    try:
-        group, _ = await target.wait_for_leader(TRANSFER_S_MAX)
-        old, started = await _current_leader(target, groups), time.monotonic()
-        send_signal(group["actors"]["conductor"]["pid"], signal.SIGKILL)
-    except ClusterError as error:
-        raise CommandError(str(error)) from None
-    return await _wait_for_new_leader(target, groups, old, started)
-
-
-async def _wait_for_new_leader(
-    target: Any, groups: Sequence[Any], old: Mapping[str, Any], started: float
-) -> dict[str, Any]:
+async def _show(client: ClusterClient) -> dict[str, Any]:
     from flashblocks.cli.snapshot import leader_entry
 
-    while time.monotonic() - started < TRANSFER_S_MAX:
-        new = leader_entry(await target.find_leader(groups))
-        if new is not None and new["active"] and (new["epoch"], new["group"]) != (old["epoch"], old["group"]):
-            return {**new, "took_ms": (time.monotonic() - started) * 1000}
-        await asyncio.sleep(POLL_S)
-    raise CommandError(f"no new active leader within {TRANSFER_S_MAX:.0f} s; check: flashblocks status")
+    return leader_entry(await _find_leader(client)) or {}
 
 
-async def _request_transfer(conductor: Any, wanted: str | None) -> None:
-    if wanted is None:
-        await conductor.call("conductor_transferLeader", timeout_s=RESPONSE_S_MAX)
-        return
-    membership = await conductor.call("conductor_clusterMembership", timeout_s=RESPONSE_S_MAX)
-    address = next((each["addr"] for each in membership["servers"] if each["id"] == wanted), None)
-    if address is None:
-        raise CommandError(f"{wanted} is not a member of the Raft cluster")
-    await conductor.call("conductor_transferLeaderToServer", wanted, address, timeout_s=RESPONSE_S_MAX)
+async def _transfer(client: ClusterClient, wanted: str | None) -> dict[str, Any]:
+    names = [group["name"] for group in client.groups()]
+    if wanted is not None and wanted not in names:
+        raise CommandError(f"--to {wanted}: no such group; groups: {', '.join(names)}")
+    leader, status = await _find_leader(client)
+    if leader["name"] == wanted:
+        return {**await _show(client), "took_ms": 0.0}
+    started = time.monotonic()
+    await client.transfer_leadership(leader, wanted)
+    return await client.wait_for_successor(leader, status, started, TRANSFER_S_MAX)
+
+
+async def _kill(client: ClusterClient) -> dict[str, Any]:
+    from flashblocks.actors.hosts.signalling import send_signal
+
+    leader, status = await client.wait_for_leader(TRANSFER_S_MAX)
+    started = time.monotonic()
+    send_signal(leader["actors"]["conductor"]["pid"], signal.SIGKILL)
+    return await client.wait_for_successor(leader, status, started, TRANSFER_S_MAX)

@@ -1,4 +1,4 @@
-"""A pytest plugin that gives users' test suites a shared chain whose leader can be killed.
+"""A pytest plugin that gives users' test suites a shared chain with the chaos API (`flashblocks.chaos.api`).
 
 The fixture `flashblocks` is the running chain, started once per session. `flashblocks_clean` is the same chain, rewound
 after each test. The ini option `flashblocks_up` holds the options for ``flashblocks up``.
@@ -6,69 +6,35 @@ after each test. The ini option `flashblocks_up` holds the options for ``flashbl
 
 from __future__ import annotations
 
-import json
+import contextlib
 import os
 import shlex
 import subprocess
 import sys
 import tempfile
-import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any, NamedTuple, TextIO
+from typing import TYPE_CHECKING, Any, TextIO
 
 import pytest
 
+if TYPE_CHECKING:
+    from flashblocks.chaos.chain import Chain
+
 UP_DEFAULT = "--groups 3 --rewindable --no-page"
 STOP_S_MAX = 40.0
-CALL_S_MAX = 60.0
-LEADER_S_MAX = 60.0
-
-
-class Account(NamedTuple):
-    """A funded development account. Its private key is publicly known."""
-
-    address: str
-    private_key: str
-
-
-class Chain:
-    """A running chain: its URLs, chain id and funded accounts, with helpers for tests."""
-
-    def __init__(self, name: str, endpoints: dict[str, Any]) -> None:
-        self.name = name
-        self.endpoints = endpoints
-        self.url: str = endpoints["rpc"]["http"]
-        self.ws_url: str = endpoints["rpc"]["ws"]
-        self.stream_urls: list[str] = endpoints["stream"]
-        self.chain_id: int = endpoints["chain_id"]
-        self.accounts = [Account(each["address"], each["private_key"]) for each in endpoints["accounts"]]
-
-    def call(self, method: str, *params: Any) -> Any:
-        """Make a JSON-RPC call and return its result. Raise RuntimeError with the node's message on error."""
-        body = json.dumps({"jsonrpc": "2.0", "id": 1, "method": method, "params": params}).encode()
-        request = urllib.request.Request(self.url, body, {"content-type": "application/json"})
-        with urllib.request.urlopen(request, timeout=CALL_S_MAX) as response:
-            reply = json.load(response)
-        if "error" in reply:
-            raise RuntimeError(f"{method}: {reply['error']['message']}")
-        return reply["result"]
-
-    def kill_leader(self) -> dict[str, Any]:
-        """SIGKILL the leader and return the new one as `{group, epoch, took_ms, …}`.
-
-        Raises:
-            RuntimeError: If there is no leader, or no new one is elected in time.
-        """
-        command = [*_COMMAND, "leader", "kill", "--name", self.name, "--json"]
-        done = subprocess.run(command, capture_output=True, text=True, timeout=LEADER_S_MAX, check=False)
-        if done.returncode:
-            raise RuntimeError(done.stderr.strip())
-        leader: dict[str, Any] = json.loads(done.stdout)
-        return leader
-
 
 _COMMAND = (str(Path(sys.executable).with_name("flashblocks")),)
+_CHAIN = pytest.StashKey["Chain | None"]()
+
+
+def __getattr__(name: str) -> Any:
+    """Import `Account` and `Chain` on first use, because every pytest run in the environment loads this module."""
+    if name not in ("Account", "Chain"):
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    from flashblocks.chaos import chain
+
+    return getattr(chain, name)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -76,9 +42,20 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addini("flashblocks_up", "options passed to `flashblocks up` to start the test chain", default=UP_DEFAULT)
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_call(item: pytest.Item) -> Iterator[None]:
+    """Undo the faults that a test leaves behind, before its fixtures are torn down."""
+    chain = item.session.stash.get(_CHAIN, None)
+    with contextlib.nullcontext() if chain is None else chain.fault_scope():
+        return (yield)
+
+
 @pytest.fixture(scope="session")
 def flashblocks(request: pytest.FixtureRequest) -> Iterator[Chain]:
     """A chain for this test session, on free ports. It stops with the session, even if pytest is killed."""
+    from flashblocks.actors.cluster.run_directory import RunDirectory
+    from flashblocks.chaos.drill_cluster import open_chain
+
     name = f"test-{os.getpid()}"
     command = [*_COMMAND, "up", "--name", name, "--json", *shlex.split(request.config.getini("flashblocks_up"))]
     with (
@@ -86,8 +63,12 @@ def flashblocks(request: pytest.FixtureRequest) -> Iterator[Chain]:
         subprocess.Popen(command, stdout=subprocess.PIPE, stderr=stderr, text=True) as up,
     ):
         try:
-            yield Chain(name, _read_endpoints(up, stderr))
+            _wait_until_up(up, stderr)
+            with open_chain(RunDirectory(name)) as chain:
+                request.session.stash[_CHAIN] = chain
+                yield chain
         finally:
+            request.session.stash[_CHAIN] = None
             up.terminate()
             up.wait(STOP_S_MAX)
 
@@ -100,15 +81,11 @@ def flashblocks_clean(flashblocks: Chain) -> Iterator[Chain]:
     flashblocks.call("evm_revert", snapshot)
 
 
-def _read_endpoints(up: subprocess.Popen[str], stderr: TextIO) -> dict[str, Any]:
-    """Read the `endpoints.json` that ``flashblocks up --json`` prints once the chain is running."""
+def _wait_until_up(up: subprocess.Popen[str], stderr: TextIO) -> None:
+    """Wait for the end of the `endpoints.json` that ``flashblocks up --json`` prints once the chain is running."""
     assert up.stdout is not None
-    text = ""
-    for line in up.stdout:
-        text += line
-        if line.startswith("}"):
-            endpoints: dict[str, Any] = json.loads(text)
-            return endpoints
+    if any(line.startswith("}") for line in up.stdout):
+        return
     up.wait(STOP_S_MAX)
     stderr.seek(0)
     raise RuntimeError(f"the chain did not start: {stderr.read()}")

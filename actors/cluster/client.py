@@ -19,6 +19,7 @@ from flashblocks.wire.jwt import TokenError
 
 POLL_S = 0.05
 STATUS_S_MAX = 1.0
+TRANSFER_S_MAX = 10.0
 HTTP_OK = 200
 
 Group = dict[str, Any]
@@ -103,6 +104,37 @@ class ClusterClient:
                 raise ClusterError(f"no leader is sequencing after {timeout_s:.0f} s; see `flashblocks status`")
             await asyncio.sleep(POLL_S)
         return found
+
+    async def wait_for_successor(
+        self, old: Group, old_status: dict[str, Any], since: float, timeout_s: float
+    ) -> dict[str, Any]:
+        """Wait until another group or epoch is sequencing, and return `{group, epoch, active, took_ms}`.
+
+        `took_ms` and `timeout_s` count from the monotonic time `since`. Raises ClusterError on timeout.
+        """
+        while time.monotonic() - since < timeout_s:
+            if (found := await self.active_leader()) is not None:
+                name = found[0]["name"]
+                epoch = found[1].get("epoch") or 0
+                if (name, epoch) != (old["name"], old_status.get("epoch") or 0):
+                    return {"group": name, "epoch": epoch, "active": True, "took_ms": (time.monotonic() - since) * 1000}
+            await asyncio.sleep(POLL_S)
+        raise ClusterError(f"no new active leader within {timeout_s:.0f} s; check: flashblocks status")
+
+    async def transfer_leadership(self, leader: Group, successor: str | None = None) -> None:
+        """Ask the leader to hand over to the named group, or to one of its choice. Raises ClusterError on failure."""
+        conductor = self.client(leader["actors"]["conductor"]["rpc"])
+        try:
+            if successor is None:
+                await conductor.call("conductor_transferLeader", timeout_s=TRANSFER_S_MAX)
+                return
+            membership = await conductor.call("conductor_clusterMembership", timeout_s=TRANSFER_S_MAX)
+            address = next((each["addr"] for each in membership["servers"] if each["id"] == successor), None)
+            if address is None:
+                raise ClusterError(f"{successor} is not a member of the Raft cluster")
+            await conductor.call("conductor_transferLeaderToServer", successor, address, timeout_s=TRANSFER_S_MAX)
+        except (RpcRejected, RpcNoResponse) as error:
+            raise ClusterError(f"{leader['name']} did not transfer leadership: {error}") from None
 
     async def head(self, url: str) -> int | None:
         """Return a node's block number, or None if it does not respond."""

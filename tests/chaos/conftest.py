@@ -31,6 +31,7 @@ def target(tmp_path):
         "chain_id": 901,
         "block_time_s": 2,
         "rpc": {"http": "http://127.0.0.1:9999", "ws": "ws://127.0.0.1:9999"},
+        "proxies": [],
         "rpc_nodes": [],
         "ingress": [],
         "stream": [],

@@ -25,6 +25,8 @@ from flashblocks.chaos.history import (
     SealedBlock,
     TransactionAcknowledged,
     TransactionSent,
+    WindowClosed,
+    WindowOpened,
 )
 from tests.chaos.histories import chain, drill_started, failover, seen, stream
 
@@ -209,3 +211,49 @@ def test_percentiles_are_nearest_rank():
     assert [percentile(values, p) for p in (50, 90, 99, 100)] == [50.0, 90.0, 99.0, 100.0]
     assert percentile([3.0], 99) == 3.0
     assert percentile([], 50) == 0.0
+
+
+def window(end, *, silent=(0.0, 0.0), expect=StreamExpectation.CONTINUES):
+    """Return the history of a `checked` block that opens at 101 s and records no fault."""
+    flashblocks = stream(100.0, range(1, 6), 1, "sequencer-0/conductor", silent=silent)
+    marks = [drill_started(count=0, expect=expect), TransactionAcknowledged(100.0, "t1.1"), WindowOpened(101.0), end]
+    return [*marks, *flashblocks, *chain(range(1, 6))]
+
+
+def test_pause_without_a_recorded_fault_is_measured():
+    result = evaluate(window(WindowClosed(108.0), silent=(103.1, 106.0)))
+    assert (result.verdict, result.kills, result.gap_ms_max) == ("pass", 0, pytest.approx(3000, abs=1))
+
+
+def test_pause_that_never_ends_counts_until_the_abort():
+    result = evaluate(window(DrillAborted(200.0, "not healthy")))
+    assert (result.verdict, result.gap_ms_max) == ("fail", pytest.approx(90_200, abs=5))
+
+
+def test_blocks_rebuilt_after_a_rewind_are_not_a_pause():
+    rebuilt = stream(110.0, range(2, 4), 2, "sequencer-0/conductor")
+    assert evaluate([*window(WindowClosed(113.0)), *rebuilt]).gap_ms_max == pytest.approx(200, abs=1)
+
+
+@pytest.mark.parametrize(
+    ("expect", "silent", "verdict"),
+    [
+        (StreamExpectation.UNAFFECTED, (0.0, 0.0), "pass"),
+        (StreamExpectation.UNAFFECTED, (103.1, 106.0), "fail"),
+        (StreamExpectation.HALTS, (0.0, 0.0), "fail"),
+        (StreamExpectation.HALTS, (103.1, 106.0), "pass"),
+    ],
+)
+def test_expectation_applies_without_a_recorded_fault(expect, silent, verdict):
+    assert evaluate(window(WindowClosed(108.0), silent=silent, expect=expect)).verdict == verdict
+
+
+def test_load_that_never_reaches_the_stream_fails():
+    history = [event for event in failover() if not isinstance(event, TransactionAcknowledged)]
+    result = evaluate([*history, TransactionAcknowledged(109.0, "stuck")])
+    assert result.violations == ["no accepted transaction was in a flashblock, so nothing was tested"]
+
+
+def test_transaction_accepted_after_the_last_block_that_was_read_is_not_forgotten():
+    later = [TransactionAcknowledged(110.5, "t6.3"), *stream(110.0, range(6, 16), 2, "sequencer-1/conductor")]
+    assert evaluate([*failover(), *later]).violations == []

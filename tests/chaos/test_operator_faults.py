@@ -67,9 +67,7 @@ async def test_rejected_operator_call_raises(idle_clock: IdleClock, tmp_path: Pa
         leader = await until(lambda: running.leader, "a leader")
         follower = next(group for group in running.groups if group is not leader)
         fault = TransferToPaused(target, endpoints_entry(running, follower), endpoints_entry(running, leader))
-        with pytest.raises(
-            DrillError, match=f"{follower.name}/conductor failed conductor_transferLeaderToServer: node"
-        ):
+        with pytest.raises(DrillError, match=f"{follower.name} did not transfer leadership: node"):
             await fault.inject()
 
 

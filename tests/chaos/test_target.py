@@ -2,7 +2,7 @@
 
 import pytest
 
-from flashblocks.chaos.target import DrillTarget
+from flashblocks.chaos.target import DrillError, DrillTarget
 
 HEAD = 1000
 
@@ -47,3 +47,16 @@ class ScriptedTarget(DrillTarget):
 async def test_in_sync_is_measured_in_time(target, block_time_s, behind_s, health, in_sync):
     scripted = ScriptedTarget(target.endpoints_path, block_time_s, behind_s, health)
     assert await scripted._is_in_sync(scripted.groups()[1]) is in_sync
+
+
+@pytest.mark.parametrize(
+    ("behind_s", "health", "problem"),
+    [
+        (4, "healthy", "sequencer-1 is not in sync"),
+        (0, "connection_down", r"sequencer-1 is unhealthy .connection"),
+    ],
+)
+async def test_group_that_is_behind_or_lacks_a_component_is_not_healthy(target, behind_s, health, problem):
+    scripted = ScriptedTarget(target.endpoints_path, 2, behind_s, health)
+    with pytest.raises(DrillError, match=problem):
+        await scripted.wait_until_healthy(0)

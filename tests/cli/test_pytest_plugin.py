@@ -1,17 +1,40 @@
-"""The pytest example passes when run as a user would run it, including a rewind and a leader kill."""
+"""The pytest examples pass when run as a user would run them."""
 
+import os
+import shutil
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
-EXAMPLE = Path(__file__).parents[2] / "examples" / "pytest"
+EXAMPLES = Path(__file__).parents[2] / "examples"
+
+
+def run_example(name: str, directory: Path, **environment: str) -> str:
+    command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-c", "/dev/null", str(EXAMPLES / name)]
+    done = subprocess.run(
+        command, cwd=directory, env=os.environ | environment, capture_output=True, text=True, timeout=380, check=False
+    )
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
 
 
 @pytest.mark.cluster
 @pytest.mark.timeout(400)
 def test_the_pytest_example_passes(tmp_path: Path) -> None:
-    command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-c", "/dev/null", str(EXAMPLE)]
-    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=380, check=False)
-    assert done.returncode == 0 and "3 passed" in done.stdout, done.stdout + done.stderr
+    assert "3 passed" in run_example("pytest", tmp_path)
+
+
+@pytest.mark.cluster
+@pytest.mark.long
+@pytest.mark.timeout(400)
+def test_the_chaos_examples_pass(tmp_path: Path) -> None:
+    """The limit on the gap is raised, because no test may depend on the machine's speed."""
+    expected = "3 passed" if os.geteuid() == 0 and shutil.which("nft") else "2 passed, 1 skipped"
+    assert expected in run_example("chaos", tmp_path, GAP_MS_MAX="60000")
+
+
+def test_loading_the_plugin_does_not_import_the_chaos_api() -> None:
+    code = "import sys, flashblocks.cli.pytest_plugin; sys.exit('flashblocks.chaos' in sys.modules)"
+    assert subprocess.run([sys.executable, "-c", code], check=False).returncode == 0

@@ -2,22 +2,23 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import os
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
+from flashblocks.chaos.chain import Chain
 from flashblocks.chaos.drill import Drill, FaultContext
 from flashblocks.chaos.evaluation import DrillResult, evaluate
 from flashblocks.chaos.expectation import StreamExpectation
 from flashblocks.chaos.faults import Fault
 from flashblocks.chaos.history import HistoryEvent
-from flashblocks.chaos.load import drill_load
 from flashblocks.chaos.result_store import ResultStore
 from flashblocks.chaos.runner import DrillOptions, DrillRunner
 from tests.hosts.deployment import MEASUREMENTS, Deployment
 from tests.hosts.machines import KEEP_LOGS_VARIABLE
-
-LEADER_S_MAX = 120.0
 
 
 async def run_drill(
@@ -36,15 +37,13 @@ async def run_drill(
     """
     drill = Drill(name=name, title=name, row="many machines", fault=fault, expect=expect)
     target = deployment.target()
-    options = DrillOptions(count=count, seed=seed, tps=tps)
-    runner = DrillRunner(target, drill, options, lambda line: print(line, flush=True))
-    try:
-        await target.wait_for_leader(LEADER_S_MAX)
-        await runner.run(lambda record: drill_load(target.endpoints(), tps, record))
-    finally:
-        await target.close()
-        _save_history(name, runner.history)
-    result = evaluate(runner.history)
+    with contextlib.closing(Chain(deployment.endpoints["name"], deployment.endpoints, target)) as chain:
+        runner = DrillRunner(chain, drill, DrillOptions(count=count, seed=seed, tps=tps), partial(print, flush=True))
+        try:
+            await asyncio.to_thread(runner.run)
+        finally:
+            _save_history(name, runner.report.history)
+    result = runner.report.result
     for run in result.runs:
         MEASUREMENTS.append(
             f"{name}: {result.verdict}, next flashblock {run.gap_ms:.0f} ms, longest silence {run.silence_ms:.0f} ms, "

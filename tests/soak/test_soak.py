@@ -1,6 +1,5 @@
 """Soak test with random faults on a real cluster. It takes 20 minutes; FLASHBLOCKS_SOAK_FAULTS sets the count."""
 
-import asyncio
 import os
 from pathlib import Path
 
@@ -9,7 +8,6 @@ import pytest
 from flashblocks.chaos.drill_cluster import drill_cluster
 from flashblocks.chaos.runner import DrillOptions
 from flashblocks.chaos.soak import COUNT_DEFAULT, format_soak_result, soak
-from flashblocks.chaos.target import DrillTarget
 
 FAULTS = int(os.environ.get("FLASHBLOCKS_SOAK_FAULTS", COUNT_DEFAULT))
 SEED = int(os.environ.get("FLASHBLOCKS_SOAK_SEED", "1"))
@@ -26,10 +24,8 @@ def test_random_faults_violate_no_guarantee_and_leak_no_resources(monkeypatch):
     root = Path(f"/tmp/fb-soak-{os.getpid()}")  # a short path, because Ray's socket paths are limited to 107 bytes
     monkeypatch.setenv("FLASHBLOCKS_RUN_ROOT", str(root))
     root.mkdir(mode=0o700)
-    with drill_cluster(None, print) as directory:
-        soak_result, _ = asyncio.run(
-            soak(DrillTarget(directory.endpoints), DrillOptions(count=FAULTS, seed=SEED, tps=10.0), print)
-        )
+    with drill_cluster(None, print) as chain:
+        soak_result, _ = soak(chain, DrillOptions(count=FAULTS, seed=SEED, tps=10.0), print)
     print(format_soak_result(soak_result))
     assert soak_result.result.violations == []
     assert soak_result.result.kills == FAULTS

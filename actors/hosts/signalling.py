@@ -7,16 +7,18 @@ import os
 import signal
 from collections.abc import Iterator
 
+from flashblocks.actors.cluster.client import ClusterError
 from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.actors.hosts.signals import RemoteHosts, is_remote_pid
 from flashblocks.actors.hosts.start import MissingRayToken
-from flashblocks.chaos.target import DrillError, DrillTarget
 
 _remote_hosts: list[RemoteHosts] = []  # connection to the target cluster's remote hosts, if it has any
 
 
 def signal_process(pid: int, number: signal.Signals) -> None:
     """Signal a process listed in ``endpoints.json``. Raises `ProcessLookupError` if it does not exist."""
+    if pid <= 0:  # a restarting process has pid 0, with which os.kill would signal the caller's process group
+        raise ProcessLookupError("the process is not running")
     if not is_remote_pid(pid):
         os.kill(pid, number)
     elif _remote_hosts:
@@ -27,9 +29,17 @@ def signal_process(pid: int, number: signal.Signals) -> None:
         )
 
 
+def send_signal(pid: int, number: signal.Signals) -> None:
+    """Signal a process. Raises `ClusterError` if the process does not exist."""
+    try:
+        signal_process(pid, number)
+    except ProcessLookupError:
+        raise ClusterError(f"process {pid} does not exist, so endpoints.json is stale; try again in a second") from None
+
+
 @contextlib.contextmanager
 def connect_to_hosts(directory: RunDirectory) -> Iterator[RunDirectory]:
-    """Connect to a cluster's remote hosts so that their processes can be signalled. Raises `DrillError` on failure."""
+    """Connect to a cluster's remote hosts to be able to signal their processes. Raises `ClusterError` on failure."""
     if not directory.is_multi_host():
         yield directory
         return
@@ -37,7 +47,7 @@ def connect_to_hosts(directory: RunDirectory) -> Iterator[RunDirectory]:
         remote = RemoteHosts(directory)
         remote.__enter__()
     except (ConnectionError, MissingRayToken, ValueError) as error:
-        raise DrillError(str(error)) from None
+        raise ClusterError(str(error)) from None
     try:
         reached = RunDirectory(directory.name)
         reached.endpoints = remote.endpoints
@@ -46,11 +56,3 @@ def connect_to_hosts(directory: RunDirectory) -> Iterator[RunDirectory]:
     finally:
         _remote_hosts.remove(remote)
         remote.__exit__(None, None, None)
-
-
-def remote_hosts_skip_reason(target: DrillTarget) -> str | None:
-    """Return a skip reason if the cluster has processes on other hosts, whose files and sockets are out of reach."""
-    pids = [int(actor["pid"] or 0) for group in target.groups() for actor in group["actors"].values()]
-    if any(is_remote_pid(pid) for pid in pids):
-        return "the drill needs local access to files or sockets, but the cluster's processes run on other hosts"
-    return None

@@ -1,0 +1,25 @@
+"""The public chaos API: `with connect() as chain`, or the pytest fixture `flashblocks`. See docs/drills.md."""
+
+from __future__ import annotations
+
+import sys
+from contextlib import AbstractContextManager
+
+from flashblocks.actors.cluster.client import ClusterError
+from flashblocks.chaos.chain import Account, ActiveFault, Chain, Group
+from flashblocks.chaos.custom_drills import drill
+from flashblocks.chaos.drill_cluster import drill_cluster
+from flashblocks.chaos.report import Report
+
+__all__ = ["Account", "ActiveFault", "Chain", "ClusterError", "Group", "Report", "connect", "drill"]
+
+
+def connect(name: str | None = None) -> AbstractContextManager[Chain]:
+    """Return a context manager for the named cluster, or else the only running one, or else a temporary one.
+
+    Faults that are still in effect are undone at the end of the block, also after Ctrl-C or SIGTERM.
+
+    Raises:
+        ClusterError: If the named cluster is not running, or several are running and none is named.
+    """
+    return drill_cluster(name, lambda text: print(text, file=sys.stderr, flush=True))

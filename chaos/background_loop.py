@@ -1,0 +1,49 @@
+"""An event loop in its own thread, on which load, observers and faults run while the caller's code blocks."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import threading
+from collections.abc import Coroutine, Iterator
+from typing import Any, TypeVar
+
+STOP_S_MAX = 60.0
+
+T = TypeVar("T")
+
+
+class BackgroundLoop:
+    """Runs coroutines for synchronous callers. The thread starts on construction and ends with `close`."""
+
+    def __init__(self) -> None:
+        self._loop = asyncio.new_event_loop()
+        self._closing = asyncio.Event()
+        self._thread = threading.Thread(target=self._serve, name="flashblocks-chaos", daemon=True)
+        self._thread.start()
+
+    def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        """Run a coroutine and return its result. Ctrl-C in the calling thread cancels the coroutine."""
+        future = asyncio.run_coroutine_threadsafe(coroutine, self._loop)
+        try:
+            return future.result()
+        finally:
+            future.cancel()
+
+    @contextlib.contextmanager
+    def running(self, coroutine: Coroutine[Any, Any, None]) -> Iterator[None]:
+        """Run a coroutine in the background, and cancel it at the end of the block."""
+        future = asyncio.run_coroutine_threadsafe(coroutine, self._loop)
+        try:
+            yield
+        finally:
+            future.cancel()
+
+    def close(self) -> None:
+        """Cancel the remaining tasks and wait for the thread to end."""
+        self._loop.call_soon_threadsafe(self._closing.set)
+        self._thread.join(STOP_S_MAX)
+
+    def _serve(self) -> None:
+        with asyncio.Runner(loop_factory=lambda: self._loop) as runner:
+            runner.run(self._closing.wait())

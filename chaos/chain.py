@@ -1,0 +1,388 @@
+"""`Chain`, the synchronous interface to a running cluster that tests, scripts and the built-in drills share."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import json
+import math
+import time
+import urllib.request
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field
+from functools import cached_property
+from types import TracebackType
+from typing import Any, Literal, NamedTuple, Self
+
+from flashblocks.actors.cluster import ray_access
+from flashblocks.actors.cluster.run_directory import RunDirectory
+from flashblocks.chaos import network
+from flashblocks.chaos.background_loop import BackgroundLoop
+from flashblocks.chaos.evaluation import check_load_observed
+from flashblocks.chaos.expectation import RecoveryBound, StreamExpectation
+from flashblocks.chaos.fault_lifecycle import FaultLifecycle
+from flashblocks.chaos.faults import ACTORS, HANG, KILL, Fault, LeadershipTransfer, SignalFault, select_victims
+from flashblocks.chaos.history import DrillAborted, DrillStarted, WindowClosed, WindowOpened
+from flashblocks.chaos.recording import Recording
+from flashblocks.chaos.report import Report
+from flashblocks.chaos.target import DrillError, DrillTarget, remote_hosts_skip_reason
+
+CALL_S_MAX = 60.0
+LEADER_S_MAX = 60.0
+HEALTHY_S_MAX = 90.0
+START_S_MAX = 150.0
+TPS_DEFAULT = 10.0
+
+Component = Literal["conductor", "op-node", "rollup-boost", "builder", "fallback-el"]
+Expectation = StreamExpectation | Literal["goes on", "serves", "unnoticed", "halts"]
+
+
+class Account(NamedTuple):
+    """A funded development account. Its private key is publicly known."""
+
+    address: str
+    private_key: str
+
+
+@dataclass(frozen=True)
+class DrillDescription:
+    """What a history records about its drill."""
+
+    name: str
+    title: str = ""
+    count: int = 0
+    """The number of faults, if all go through `Chain.inject`. With 0, a pause of the stream at any time is measured."""
+    seed: int = 0
+    bound: RecoveryBound | None = None
+
+
+CHECKED_BLOCK = DrillDescription("checked")
+
+
+@dataclass(frozen=True)
+class Group:
+    """A sequencer group, such as ``sequencer-0``. Groups with the same name are equal."""
+
+    name: str
+    _chain: Chain = field(compare=False, repr=False)
+
+    def actor(self, component: Component) -> Any:
+        """Return the Ray actor handle of one of the group's components. See `Chain.actor`."""
+        return self._chain.actor(f"{self.name}/{_validate_component(component)}")
+
+
+class ActiveFault:
+    """An injected fault. As a context manager, it is lifted at the end of the block."""
+
+    def __init__(self, loop: BackgroundLoop, lifecycle: FaultLifecycle) -> None:
+        self._loop = loop
+        self._lifecycle = lifecycle
+
+    def lift(self) -> None:
+        """Undo the fault now. Do nothing if it has already ended."""
+        self._loop.run(self._lifecycle.lift())
+
+    def wait(self) -> None:
+        """Wait until the fault has ended and its victims have recovered. Raises ClusterError if they do not."""
+        _reject_open_ended([self._lifecycle])
+        self._loop.run(self._lifecycle.wait())
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.lift()
+
+
+class Check:
+    """The context manager that `Chain.checked` returns. Its `report` is also complete if entering it failed."""
+
+    def __init__(self, report: Report, steps: contextlib.AbstractContextManager[None]) -> None:
+        self.report = report
+        self._steps = steps
+
+    def __enter__(self) -> Report:
+        self._steps.__enter__()
+        return self.report
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self._steps.__exit__(kind, error, trace)
+
+
+class Chain:
+    """A running chain: its URLs, chain id and funded accounts, faults to inject, and the checker.
+
+    Methods raise `ClusterError` if the cluster does not do what was asked in time, and ValueError for a bad argument.
+    """
+
+    def __init__(self, name: str, endpoints: dict[str, Any], target: DrillTarget | None = None) -> None:
+        self.name = name
+        self.endpoints = endpoints
+        rpc = endpoints["rpc"] or {"http": "", "ws": ""}  # a cluster may have no rpc-node
+        self.url: str = rpc["http"]
+        self.ws_url: str = rpc["ws"]
+        self.stream_urls: list[str] = endpoints["stream"]
+        self.chain_id: int = endpoints["chain_id"]
+        self.accounts = [Account(each["address"], each["private_key"]) for each in endpoints["accounts"]]
+        self.target = target or DrillTarget(RunDirectory(name).endpoints)
+        """The asynchronous client that faults use. It belongs to `loop`."""
+        self._faults: list[FaultLifecycle] = []
+        self._fault_numbers = itertools.count(1)
+        self._recording: Recording | None = None
+        self._on_close = contextlib.ExitStack()
+
+    @cached_property
+    def loop(self) -> BackgroundLoop:
+        """The event loop on which faults, load and observers run. It starts on first use."""
+        loop = self._on_close.enter_context(contextlib.closing(BackgroundLoop()))
+        self._on_close.callback(delattr, self, "loop")
+        self._on_close.callback(lambda: loop.run(self.target.close()))
+        return loop
+
+    def close(self) -> None:
+        """Undo all faults and close the connections. The cluster keeps running."""
+        with self._on_close:
+            self._on_close.callback(ray_access.disconnect)
+            self._abandon_faults(keep=0)
+
+    def call(self, method: str, *params: Any) -> Any:
+        """Make a JSON-RPC call and return its result. Raise RuntimeError with the node's message on error."""
+        body = json.dumps({"jsonrpc": "2.0", "id": 1, "method": method, "params": params}).encode()
+        request = urllib.request.Request(self.url, body, {"content-type": "application/json"})
+        with urllib.request.urlopen(request, timeout=CALL_S_MAX) as response:
+            reply = json.load(response)
+        if "error" in reply:
+            raise RuntimeError(f"{method}: {reply['error']['message']}")
+        return reply["result"]
+
+    def groups(self) -> list[Group]:
+        """Return all sequencer groups."""
+        return [Group(entry["name"], self) for entry in self.target.groups()]
+
+    def leader(self, timeout_s: float = LEADER_S_MAX) -> Group:
+        """Return the group that is sequencing, waiting for one if a failover is under way."""
+        entry, _ = self.loop.run(self.target.wait_for_leader(timeout_s))
+        return Group(entry["name"], self)
+
+    def followers(self) -> list[Group]:
+        """Return all groups except the leader."""
+        leader = self.leader()
+        return [group for group in self.groups() if group != leader]
+
+    def actor(self, name: str) -> Any:
+        """Connect this process to the cluster's Ray, and return the handle of an actor such as ``sequencer-0/builder``.
+
+        A handle is dead after `ray.kill`; call this again for the recreated actor.
+        """
+        try:
+            return ray_access.get_actor(RunDirectory(self.name), name)
+        except ray_access.RayAccessError as error:
+            raise DrillError(str(error)) from None
+
+    def kill(self, group: Group | str, *components: Component) -> ActiveFault:
+        """SIGKILL components of a group, by default all five. Ray restarts them."""
+        return self._signal(KILL, group, components, None)
+
+    def hang(self, group: Group | str, *components: Component, seconds: float | None = None) -> ActiveFault:
+        """SIGSTOP components of a group, by default all five, for `seconds` or until the fault is lifted."""
+        return self._signal(HANG, group, components, seconds)
+
+    def partition(self, *groups: Group | str, seconds: float | None = None) -> ActiveFault:
+        """Drop all traffic between these groups and the others, for `seconds` or until the fault is lifted.
+
+        This needs root and nftables, and a cluster on this machine.
+        """
+        inside = [self._entry(group) for group in groups]
+        names = {entry["name"] for entry in inside}
+        outside = [entry for entry in self.target.groups() if entry["name"] not in names]
+        if not inside or not outside:
+            raise ValueError("a partition needs at least one group on each side")
+        if reason := remote_hosts_skip_reason(self.target) or network.partition_skip_reason(self.target):
+            raise DrillError(reason)
+        if any(isinstance(each.fault, network.NetworkPartition) and each.is_in_effect() for each in self._faults):
+            raise DrillError("another partition is in effect; lift it first")
+        return self.inject(network.NetworkPartition(self.target, inside, outside, hold_s=math.inf), seconds)
+
+    def transfer(self, to: Group | str | None = None) -> Group:
+        """Transfer leadership to a group, by default one that the leader chooses, and return the new leader."""
+        successor = None if to is None else self._entry(to)["name"]
+        if self.leader().name == successor:
+            return Group(successor, self)
+        new = self._replace_leader(lambda leader: self.inject(LeadershipTransfer(self.target, leader, successor)))
+        return Group(new["group"], self)
+
+    def kill_leader(self) -> dict[str, Any]:
+        """SIGKILL the leader's conductor and return the new leader as `{group, epoch, active, took_ms}`."""
+        return self._replace_leader(lambda leader: self.kill(leader["name"], "conductor"))
+
+    def inject(self, fault: Fault, seconds: float | None = None) -> ActiveFault:
+        """Inject a fault and return once it is in effect. It is lifted after its `hold_s`, or `seconds` if earlier."""
+        if seconds is not None and not seconds > 0:
+            raise ValueError(f"seconds must be greater than 0, not {seconds}")
+
+        async def start() -> FaultLifecycle:
+            lifecycle = FaultLifecycle(self.target, fault, next(self._fault_numbers), self._recording)
+            await lifecycle.start(alone=not self._faults_in_effect())
+            self._faults.append(lifecycle)
+            if seconds is not None:
+                lifecycle.lift_at(time.time() + seconds)
+            return lifecycle
+
+        return ActiveFault(self.loop, self.loop.run(start()))
+
+    def wait_until_healthy(self, timeout_s: float = HEALTHY_S_MAX) -> None:
+        """Wait until timed faults have ended, a leader is sequencing, and every component is running and in sync."""
+        _reject_open_ended(self._faults)
+        self.loop.run(self.target.wait_until_healthy(timeout_s, self._faults_in_effect))
+
+    def recover(self) -> None:
+        """Lift the faults that have no end, let the others run their course, and wait until the cluster is healthy."""
+        for each in self._faults:
+            if each.is_open_ended():
+                self.loop.run(each.lift())
+        for each in self._faults:
+            self.loop.run(each.wait())
+        self.wait_until_healthy()
+
+    def wait_until_steady(self) -> None:
+        """Wait until every subscriber of the enclosing `checked` block has received several new flashblocks."""
+        if self._recording is None:
+            raise RuntimeError("wait_until_steady works only inside a `checked` block")
+        self.loop.run(self._recording.wait_until_steady())
+
+    @contextlib.contextmanager
+    def fault_scope(self) -> Iterator[None]:
+        """Undo the faults injected inside the block when it ends, however it ends."""
+        keep = len(self._faults)
+        try:
+            yield
+        finally:
+            self._abandon_faults(keep)
+
+    def checked(
+        self,
+        tps: float = TPS_DEFAULT,
+        *,
+        expect: Expectation = StreamExpectation.CONTINUES,
+        accounts: Sequence[Account] | None = None,
+        drill: DrillDescription = CHECKED_BLOCK,
+    ) -> Check:
+        """Return a context manager that sends load and records what clients see, then checks the guarantees.
+
+        The block starts on a healthy cluster. After it, remaining faults are lifted and recording continues until the
+        cluster is healthy again, so a pause that outlasts the block counts in full. An exception or Ctrl-C undoes the
+        faults and stops the load at once.
+
+        Violations are in the report. If the cluster does not recover or the load does not reach the stream, nothing
+        can be checked, and the `with` statement raises ClusterError.
+
+        Args:
+            tps: Transfers per second to send; 0 sends none.
+            expect: How the stream must behave for the report to pass.
+            accounts: The senders of the load, which the block must not use; by default the second half of `accounts`.
+            drill: What the report says about the drill that the block runs.
+        """
+        if not 0 <= tps < math.inf:
+            raise ValueError(f"tps must be 0 or more, not {tps}")
+        senders = self.accounts[len(self.accounts) // 2 :] if accounts is None else accounts
+        header = DrillStarted(
+            at=time.time(),
+            drill=drill.name,
+            title=drill.title,
+            count=drill.count,
+            seed=drill.seed,
+            tps=tps,
+            expect=StreamExpectation(expect),
+            bound=drill.bound,
+        )
+        recording = Recording(self.target, header)
+        report = Report(recording.history)
+        return Check(report, self._check(recording, report, senders))
+
+    @contextlib.contextmanager
+    def _check(self, recording: Recording, report: Report, senders: Sequence[Account]) -> Iterator[None]:
+        if self._recording is not None:
+            raise RuntimeError("`checked` blocks cannot be nested")
+        try:
+            with self.fault_scope():
+                self._start_recording(recording, senders)
+                yield
+                self._finish_recording(recording)
+        except BaseException as error:
+            reason = str(error) if isinstance(error, DrillError) else repr(error)
+            recording.history.append(DrillAborted(time.time(), reason))
+            raise
+        finally:
+            self._recording = None
+            self.loop.run(recording.stop())
+            report.conclude()
+        if untested := check_load_observed(recording.history):
+            raise DrillError(f"{untested[0]}; check that the load's accounts are funded and not otherwise in use")
+
+    def _start_recording(self, recording: Recording, senders: Sequence[Account]) -> None:
+        self.wait_until_healthy(START_S_MAX)
+        self._recording = recording
+        self._fault_numbers = itertools.count(1)
+        self.loop.run(recording.start([sender._asdict() for sender in senders]))
+        self.wait_until_steady()
+        if not recording.header.count:
+            recording.history.append(WindowOpened(time.time()))
+
+    def _finish_recording(self, recording: Recording) -> None:
+        if recording.header.count:
+            self.wait_until_steady()
+        else:
+            self.recover()
+            self.wait_until_steady()
+            recording.history.append(WindowClosed(time.time()))
+        self.loop.run(recording.finish())
+
+    def _signal(
+        self, kind: str, group: Group | str, components: Sequence[Component], seconds: float | None
+    ) -> ActiveFault:
+        names = [_validate_component(component) for component in components] or ACTORS
+        victims = select_victims([self._entry(group)], names)
+        return self.inject(SignalFault(self.target, kind, victims, math.inf), seconds)
+
+    def _replace_leader(self, depose: Callable[[dict[str, Any]], object]) -> dict[str, Any]:
+        leader, status = self.loop.run(self.target.wait_for_leader(LEADER_S_MAX))
+        started = time.monotonic()
+        depose(leader)
+        return self.loop.run(self.target.wait_for_successor(leader, status, started, LEADER_S_MAX))
+
+    def _entry(self, group: Group | str) -> dict[str, Any]:
+        """Return the group's current entry in endpoints.json."""
+        name = group.name if isinstance(group, Group) else group
+        entries = {entry["name"]: entry for entry in self.target.groups()}
+        if name not in entries:
+            raise ValueError(f"no group named {name!r}; choose from {', '.join(entries)}")
+        return entries[name]
+
+    def _faults_in_effect(self) -> list[str]:
+        return [f"a {each.fault.kind} is in effect" for each in self._faults if each.is_in_effect()]
+
+    def _abandon_faults(self, keep: int) -> None:
+        """Undo all but the first `keep` faults. One that cannot be undone does not stop the others."""
+
+        async def abandon() -> None:
+            async with contextlib.AsyncExitStack() as stack:
+                for each in self._faults[keep:]:
+                    stack.push_async_callback(each.abandon)
+                del self._faults[keep:]
+
+        if "loop" in vars(self):
+            self.loop.run(abandon())
+
+
+def _validate_component(component: str) -> str:
+    if component not in ACTORS:
+        raise ValueError(f"no component named {component!r}; choose from {', '.join(ACTORS)}")
+    return component
+
+
+def _reject_open_ended(faults: Sequence[FaultLifecycle]) -> None:
+    for each in faults:
+        if each.is_open_ended():
+            raise DrillError(f"a {each.fault.kind} without `seconds` is in effect and would never end; lift it first")

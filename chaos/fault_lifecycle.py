@@ -1,0 +1,130 @@
+"""The life of one fault: prepare, inject, observe the stream, lift, and wait for recovery."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import time
+
+from flashblocks.chaos.expectation import MAY_PAUSE, StreamExpectation
+from flashblocks.chaos.faults import Fault, fault_events
+from flashblocks.chaos.history import FaultLifted, HistoryEvent, LeaderObserved, ObservationEnded
+from flashblocks.chaos.recording import STEADY_S_MAX, Recording
+from flashblocks.chaos.target import DrillTarget
+
+OBSERVE_S = 2.0
+
+
+class FaultLifecycle:
+    """Runs fault number `number` in the background. With a recording, it also measures the effect on the stream.
+
+    The fault is lifted once it has been observed and its `hold_s` has passed, or earlier with `lift_at`.
+    """
+
+    def __init__(self, target: DrillTarget, fault: Fault, number: int, recording: Recording | None) -> None:
+        self.fault = fault
+        self._target = target
+        self._number = number
+        self._recording = recording
+        self._history: list[HistoryEvent] = [] if recording is None else recording.history
+        self._lift_due = asyncio.Event()
+        self._lift_timer: asyncio.TimerHandle | None = None
+        self._lift_time = math.inf
+        self._lifting: asyncio.Task[float]
+        self._following: asyncio.Task[None]
+
+    async def start(self, *, alone: bool) -> None:
+        """Inject the fault, and return once it is in effect. If that fails, undo the fault and raise the error.
+
+        The leader is recorded only if the fault is `alone`, because asking a hung conductor would delay the injection.
+        """
+        try:
+            if self._recording is not None and alone:
+                await self._record_leader(after=False)
+            epoch_before = 0 if self._recording is None else self._recording.epoch()
+            await self.fault.prepare()
+            injected_at = time.time()
+            self._history.extend(fault_events(self.fault, self._number, injected_at))
+            await self.fault.inject()
+        except BaseException:
+            self.fault.abandon()
+            raise
+        self._lifting = asyncio.create_task(self._lift_when_due())
+        self._following = asyncio.create_task(self._follow(injected_at, epoch_before))
+
+    def is_in_effect(self) -> bool:
+        """Return whether the fault has yet to be lifted."""
+        return not self._lifting.done()
+
+    def is_open_ended(self) -> bool:
+        """Return whether the fault lasts until it is lifted explicitly."""
+        return self.is_in_effect() and self.fault.hold_s == self._lift_time == math.inf
+
+    def lift_at(self, at: float) -> None:
+        """Lift the fault at this Unix time, unless it is due earlier."""
+        if at < self._lift_time:
+            if self._lift_timer is not None:
+                self._lift_timer.cancel()
+            self._lift_time = at
+            self._lift_timer = asyncio.get_running_loop().call_later(at - time.time(), self._lift_due.set)
+
+    async def lift(self) -> None:
+        """Lift the fault now, unless it has already ended."""
+        self.lift_at(time.time())
+        await asyncio.wait([self._lifting])
+        if not self._lifting.cancelled():
+            self._lifting.result()
+
+    async def wait(self) -> None:
+        """Wait until the fault is lifted and its victims have recovered. Raises DrillError if they do not."""
+        await asyncio.wait([self._following])
+        if not self._following.cancelled():
+            self._following.result()
+
+    async def abandon(self) -> None:
+        """Undo the fault at whatever stage it is, without waiting for recovery."""
+        self._lifting.cancel()
+        self._following.cancel()
+        try:
+            await asyncio.gather(self._lifting, self._following, return_exceptions=True)
+        finally:
+            self.fault.abandon()
+
+    async def _follow(self, injected_at: float, epoch_before: int) -> None:
+        try:
+            if self._recording is not None:
+                await self._observe(self._recording, injected_at, epoch_before)
+            self.lift_at(injected_at + self.fault.hold_s)
+            await self._lifting
+            self._history.extend(await self.fault.recovered(self._number))
+        finally:
+            self._lifting.cancel()
+            self.fault.abandon()
+
+    async def _observe(self, recording: Recording, injected_at: float, epoch_before: int) -> None:
+        expect = recording.header.expect
+        if expect in MAY_PAUSE:
+            await recording.wait_for_next_flashblock(injected_at, epoch_before)
+        else:
+            self.lift_at(injected_at + max(self.fault.hold_s, OBSERVE_S))
+            lifted_at = await self._lifting
+            if expect is StreamExpectation.HALTS:
+                await recording.wait_for_next_flashblock(lifted_at, epoch_before)
+            else:
+                await asyncio.sleep(lifted_at + OBSERVE_S - time.time())
+        await self._record_leader(after=True)
+        self._history.append(ObservationEnded(time.time(), self._number))
+
+    async def _record_leader(self, *, after: bool) -> None:
+        found = await (self._target.wait_for_leader(STEADY_S_MAX) if after else self._target.active_leader())
+        if found is not None:
+            group, status = found
+            self._history.append(LeaderObserved(time.time(), self._number, group["name"], int(status["epoch"]), after))
+
+    async def _lift_when_due(self) -> float:
+        """Undo the fault and return the Unix time at which that started."""
+        await self._lift_due.wait()
+        at = time.time()
+        await self.fault.lift()
+        self._history.append(FaultLifted(at, self._number))
+        return at
