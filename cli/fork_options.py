@@ -31,15 +31,20 @@ class ForkSetup(NamedTuple):
     accounts: tuple[FundedAccount, ...] = ()
     urls: tuple[str, ...] = ()
     calls_per_s: float = 0.0
+    """The cap for each host."""
+
+    @property
+    def block_time_s(self) -> float | None:
+        """The block time that a new fork's genesis requires, if any."""
+        return SINGLE_FLASHBLOCK_BLOCK_TIME_S if self.forked is not None and self.forked.single_flashblock else None
 
     def install(self, data_dir: Path) -> None:
         """Write the fork or its new endpoints into *data_dir*. Raise OSError or `ChainMismatch` on failure."""
         from flashblocks.actors.cluster.forked_chain import install_fork, set_fork_endpoints
 
-        if self.forked is None:
-            set_fork_endpoints(data_dir, self.urls, self.calls_per_s)
-        else:
+        if self.forked is not None:
             install_fork(data_dir, self.forked, self.accounts)
+        set_fork_endpoints(data_dir, self.urls, self.calls_per_s)
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -71,7 +76,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
         metavar="CALLS",
         type=_parse_rate,
         default=0.0,
-        help="maximum calls per second to the fork endpoint (default: no limit)",
+        help="maximum calls per second to the fork endpoints, from the whole cluster (default: as many as they accept)",
     )
     group.add_argument(
         "--fork-cache",
@@ -97,37 +102,47 @@ def prepare_fork(options: argparse.Namespace) -> ForkSetup | None:
     from flashblocks.actors.fork.bootstrap import ForkOptions, prepare_fork
     from flashblocks.actors.fork.endpoints import ForkFetchError, display_names
     from flashblocks.actors.fork.store import default_directory
+    from flashblocks.cli.fork_progress import ForkProgress
     from flashblocks.fork.pinned_block import CannotFork
 
     urls = () if options.fork_offline else tuple(options.fork)
+    # Only the processes of one host share a rate, so each host that may have a reader gets an equal part.
+    host_rate = options.fork_rate / (1 if options.address is None else max(1, options.groups + options.rpc_nodes))
     existing = read_existing_genesis(options.data_dir)
     if existing is not None:
         if options.address is not None:
             raise CommandError(f"--fork: {options.data_dir} already holds a chain; start it without --fork")
-        return ForkSetup(int(existing["config"]["chainId"]), urls=urls, calls_per_s=options.fork_rate)
+        return ForkSetup(int(existing["config"]["chainId"]), urls=urls, calls_per_s=host_rate)
+    try:
+        directory = (options.fork_cache or default_directory()).absolute()
+    except RuntimeError:
+        raise CommandError("--fork: this user has no home directory for the cache; pass --fork-cache DIR") from None
     wanted = ForkOptions(
         urls=urls,
         block=options.fork_block or "",
         chain_id=options.chain_id,
         calls_per_s=options.fork_rate,
         offline=options.fork_offline,
-        single_flashblock=options.block_time == SINGLE_FLASHBLOCK_BLOCK_TIME_S,
-        directory=(options.fork_cache or default_directory()).absolute(),
+        single_flashblock=None if options.block_time is None else options.block_time == SINGLE_FLASHBLOCK_BLOCK_TIME_S,
+        directory=directory,
     )
     if options.address is not None and any(is_loopback(urlsplit(url).hostname or "") for url in urls):
         print_notice("--fork: each host contacts the endpoint itself, so a loopback address differs between hosts")
     block = f"block {options.fork_block}" if options.fork_block else "the latest block"
     print_notice(f"reading {block} from {', '.join(display_names(urls)) or str(wanted.directory)} …")
     generated = generate_accounts()
+    fresh = [account.address for account in generated]
     try:
-        forked = asyncio.run(prepare_fork(wanted, int(time.time()), [account.address for account in generated]))
+        forked = asyncio.run(prepare_fork(wanted, int(time.time()), fresh, observer=ForkProgress()))
     except (ForkFetchError, CannotFork) as error:
         raise CommandError(f"--fork: {error}") from None
     except OSError as error:
         raise CommandError(f"--fork: {wanted.directory}: {error.strerror}") from None
+    if forked.single_flashblock and options.block_time is None:
+        print_notice("the live chain has a block every 200 ms, and so has the fork (see --block-time)")
     # Some of anvil's accounts have code on the live chain.
     accounts = generated if len(forked.usable_accounts) < len(generated) else ()
-    return ForkSetup(int(forked.genesis["config"]["chainId"]), forked, accounts)
+    return ForkSetup(int(forked.genesis["config"]["chainId"]), forked, accounts, urls, host_rate)
 
 
 def format_fork_summary(endpoints: Mapping[str, Any]) -> list[str]:

@@ -123,7 +123,7 @@ def _add_chain_options(group: argparse._ArgumentGroup, defaults: ClusterOptions)
         type=parse_block_time,
         metavar="S",
         help="time between blocks, in whole seconds; or 0.2 for a single-flashblock block every 200 ms "
-        f"(default: that of the chain in --data-dir, else {defaults.block_time_s})",
+        f"(default: that of the chain in --data-dir, 0.2 for a fork of such a chain, else {defaults.block_time_s})",
     )
     group.add_argument(
         "--flashblock-time",
@@ -278,10 +278,11 @@ def run(options: argparse.Namespace) -> int:
     command_at = _process_started_at()
     if options.raft_fsync:
         print_notice(f"--raft-fsync has no effect: {RAFT_ALWAYS_SYNCS}")
-    if options.block_time is None:
-        stored_s = None if options.data_dir is None else read_block_time_s(options.data_dir)
-        options.block_time = stored_s or ClusterOptions().block_time_s
+    if options.block_time is None and options.data_dir is not None:
+        options.block_time = read_block_time_s(options.data_dir) or None
     fork = fork_options.prepare_fork(options)
+    if options.block_time is None:
+        options.block_time = (fork and fork.block_time_s) or ClusterOptions().block_time_s
     try:
         custom = read_custom_genesis(options.genesis, options.alloc)
     except OptionsError as error:

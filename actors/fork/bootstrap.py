@@ -3,28 +3,30 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
 import msgspec
 
-from flashblocks.actors.fork.endpoints import EndpointPool, ForkFetchError
+from flashblocks.actors.fork.endpoints import EndpointPool, ForkFetchError, Observer
 from flashblocks.actors.fork.reader import ForkFile, ForkReader
-from flashblocks.actors.fork.store import block_directory, cached_blocks, save_block
+from flashblocks.actors.fork.store import PACE_FILE, block_directory, cached_blocks, save_block
+from flashblocks.actors.fork.transport import HttpTransport
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis import load_genesis
 from flashblocks.execution.state.block_state import HISTORY_ADDRESS
 from flashblocks.execution.state.fork_import import FetchedState
 from flashblocks.fork.dry_run import dry_run
+from flashblocks.fork.failures import redact_secrets
 from flashblocks.fork.genesis import fork_genesis, initial_keys, system_transactions, usable_accounts
 from flashblocks.fork.pinned_block import CannotFork, PinnedBlock, parse_pinned_block
-from flashblocks.fork.requests import RpcRequest
+from flashblocks.fork.queries import FirstQuery
+from flashblocks.fork.requests import RpcRequest, StateKey
 from flashblocks.fork.state_cache import AccessRecorder
 from flashblocks.wire.hexadecimal import WireError, data, quantity, to_int
 
 DISCOVERY_ROUNDS_MAX: Final = 32
-INITIAL_ATTEMPTS_MAX: Final = 4
-"""Attempts per endpoint when pinning the block, so that a wrong URL is reported quickly."""
 
 
 class ForkOptions(msgspec.Struct, frozen=True, kw_only=True):
@@ -32,7 +34,7 @@ class ForkOptions(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         block: A number, a hash, a tag, or empty for the latest block.
-        single_flashblock: Whether the fork has a block every 200 ms.
+        single_flashblock: Whether the fork has a block every 200 ms, or None to do as the live chain does.
         directory: The root of the cache for fetched state.
     """
 
@@ -41,7 +43,7 @@ class ForkOptions(msgspec.Struct, frozen=True, kw_only=True):
     chain_id: int | None = None
     calls_per_s: float = 0.0
     offline: bool = False
-    single_flashblock: bool = False
+    single_flashblock: bool | None = None
     directory: Path
 
 
@@ -52,17 +54,28 @@ class PreparedFork(msgspec.Struct, frozen=True, kw_only=True):
     file: ForkFile
     block: PinnedBlock
     usable_accounts: tuple[bytes, ...]
+    single_flashblock: bool
     requests: int
     """The number of HTTP round trips that the preparation took."""
 
 
-async def prepare_fork(options: ForkOptions, now: int, fresh: Sequence[bytes] = ()) -> PreparedFork:
+async def prepare_fork(
+    options: ForkOptions,
+    now: int,
+    fresh: Sequence[bytes] = (),
+    *,
+    transport: HttpTransport | None = None,
+    observer: Observer | None = None,
+) -> PreparedFork:
     """Pin a block and build a genesis on top of it with the timestamp `now`. Raises ForkFetchError or CannotFork.
 
     Each of anvil's ten accounts that has no code gets 10,000 ether. If any has code, the `fresh` accounts are funded
     too.
     """
-    block, requests = (_find_cached_block(options), 0) if options.offline else await _fetch_pinned_block(options)
+    if options.offline:
+        block, requests = _find_cached_block(options), 0
+    else:
+        block, requests = await _fetch_pinned_block(options, transport, observer)
     directory = block_directory(options.directory, block) if options.offline else save_block(options.directory, block)
     file = ForkFile(
         chain_id=block.chain_id,
@@ -71,27 +84,39 @@ async def prepare_fork(options: ForkOptions, now: int, fresh: Sequence[bytes] = 
         directory=str(directory),
         urls=() if options.offline else options.urls,
         calls_per_s=options.calls_per_s,
+        pace_path=str(options.directory / PACE_FILE),
     )
-    reader = ForkReader(file)
+    reader = ForkReader(file, transport, observer)
     try:
-        parts = await _fetch_initial_state(reader, block, now, options.single_flashblock)
+        # A cache that only ever served 2 s blocks may lack the contract that holds the milliseconds.
+        has_millis = block.single_flashblock and not (
+            options.offline and reader.load_from_disk(initial_keys(single_flashblock=True))
+        )
+        single_flashblock = has_millis if options.single_flashblock is None else options.single_flashblock
+        keys = initial_keys(single_flashblock=single_flashblock or has_millis)
+        parts = await _fetch_initial_state(reader, keys, block, now, single_flashblock)
         usable = usable_accounts(parts)
         funded = usable if len(usable) == len(TEST_ACCOUNTS) else (*usable, *fresh)
         genesis = fork_genesis(
-            block, parts, now, chain_id=options.chain_id, funded=funded, single_flashblock=options.single_flashblock
+            block, parts, now, chain_id=options.chain_id, funded=funded, single_flashblock=single_flashblock
         )
         return PreparedFork(
-            genesis=genesis, file=file, block=block, usable_accounts=usable, requests=requests + reader.requests
+            genesis=genesis,
+            file=file,
+            block=block,
+            usable_accounts=usable,
+            single_flashblock=single_flashblock,
+            requests=requests + reader.requests,
         )
     finally:
         await reader.close()
 
 
 async def _fetch_initial_state(
-    reader: ForkReader, block: PinnedBlock, now: int, single_flashblock: bool
+    reader: ForkReader, keys: Sequence[StateKey], block: PinnedBlock, now: int, single_flashblock: bool
 ) -> FetchedState:
     """Fetch all state that a block without user transactions touches."""
-    used = dict.fromkeys(initial_keys(single_flashblock=single_flashblock))
+    used = dict.fromkeys(keys)
     await reader.read(used)
     history_contract = reader.cache.account(HISTORY_ADDRESS)
     history = [] if history_contract is not None and history_contract.code.raw else await reader.read_ancestors()
@@ -110,29 +135,35 @@ async def _fetch_initial_state(
     )
 
 
-async def _fetch_pinned_block(options: ForkOptions) -> tuple[PinnedBlock, int]:
+async def _fetch_pinned_block(
+    options: ForkOptions, transport: HttpTransport | None, observer: Observer | None
+) -> tuple[PinnedBlock, int]:
     wanted = options.block
     name = quantity(int(wanted)) if wanted.isdecimal() else wanted or "latest"
     method = "eth_getBlockByHash" if len(name) == 66 else "eth_getBlockByNumber"
-    endpoints = EndpointPool(
-        options.urls,
-        f"block {wanted}" if wanted else "the latest block",
-        attempts_max=INITIAL_ATTEMPTS_MAX * len(options.urls),
-    )
+    calls = [RpcRequest("eth_chainId", []), RpcRequest(method, [name, True]), RpcRequest("eth_blockNumber", [])]
+    query = FirstQuery(calls, _parse_first_result)
+    endpoints = EndpointPool(options.urls, options.directory / PACE_FILE, options.calls_per_s, transport, observer)
     try:
-        calls = [RpcRequest("eth_chainId", []), RpcRequest(method, [name, True]), RpcRequest("eth_blockNumber", [])]
-        _, results = await endpoints.query(lambda _: calls)
+        await endpoints.run(query, f"block {wanted}" if wanted else "the latest block")
     finally:
         await endpoints.close()
-    chain_id, block, newest = results
-    if not isinstance(block, dict):
-        raise CannotFork(
-            f"chain {to_int(chain_id, 'chain id')} has no block {wanted}: its latest block is {to_int(newest)}"
-        )
+    chain_id, block, newest = query.results
+    if block is None:
+        raise CannotFork(f"chain {chain_id} has no block {wanted or name}: its latest block is {newest}")
     try:
-        return parse_pinned_block(to_int(chain_id, "chain id"), block), endpoints.requests
+        return parse_pinned_block(chain_id, block), endpoints.requests
     except WireError as error:
-        raise CannotFork(f"block {wanted or 'latest'}: {error}") from None
+        raise CannotFork(redact_secrets(f"block {wanted or name}: {error}", options.urls)) from None
+
+
+def _parse_first_result(request: RpcRequest, result: Any) -> Any:
+    if request.params and isinstance(result, dict):
+        return result
+    if not request.params:
+        with suppress(WireError):
+            return to_int(result)
+    raise WireError(f"the result of {request.method} is {'null' if result is None else 'malformed'}")
 
 
 def _find_cached_block(options: ForkOptions) -> PinnedBlock:

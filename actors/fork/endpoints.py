@@ -1,188 +1,166 @@
-"""The client for a live chain's RPC endpoints, with batching, retries, rate limiting and failover."""
+"""Run queries against a live chain's RPC endpoints. `flashblocks.fork.queries` and `.pacing` make the decisions."""
 
 from __future__ import annotations
 
 import asyncio
-import time
-from collections.abc import Callable, Sequence
-from typing import Any, Final
+from collections.abc import Sequence
+from pathlib import Path
+from secrets import randbits
+from typing import Final
 
-import aiohttp
 import orjson
+import structlog
 
-from flashblocks.fork.endpoint import (
-    ATTEMPTS_MAX,
-    LAGGING_ATTEMPTS_MAX,
-    Endpoint,
-    FailureKind,
-    choose_endpoint,
-    classify_failure,
-    no_endpoint_message,
-    parse_rpc_error,
-    redact_secrets,
-    url_origin,
-)
+from flashblocks.actors.fork.store import SharedPacer
+from flashblocks.actors.fork.transport import HttpTransport
+from flashblocks.fork.endpoint import Endpoint
+from flashblocks.fork.failures import Failure, split_response, url_origin, was_served
+from flashblocks.fork.pacing import Lease
+from flashblocks.fork.queries import Query, describe_failure
 from flashblocks.fork.requests import RpcRequest
 
-RESPONSE_S_MAX: Final = 20.0
 CONCURRENT_REQUESTS_MAX: Final = 8
-RESPONSE_BYTES_MAX: Final = 64 * 1024 * 1024
-LATE_S: Final = 0.5
-OPTIONAL_METHODS: Final = ("eth_createAccessList", "debug_traceCall", "eth_getProof")
-"""Methods that only save round trips, so their failure is not an error."""
+CONCURRENT_USER_REQUESTS_MAX: Final = 32
+"""Users' calls have their own connections, so that slow ones never hold up the fetching of state."""
+REPORTED_WAIT_S_MIN: Final = 1.0
 
 
 class ForkFetchError(Exception):
     """No endpoint returned the requested data. The message gives cause and remedy, with URL secrets removed."""
 
 
-class _RequestFailed(Exception):
-    def __init__(self, kind: FailureKind, text: str, wait_s: float = 0.0) -> None:
-        super().__init__(text)
-        self.kind = kind
-        self.wait_s = wait_s
+class Observer:
+    """Is told how the fork's own queries are doing. This one logs long waits."""
+
+    def on_progress(self, what: str, done: int, total: int, calls_per_s: float | None) -> None:
+        """Report that `done` of `total` values are fetched, at the given rate limit if there is one."""
+
+    def on_wait(self, reason: str, wait_s: float) -> None:
+        """Report a wait before the next attempt."""
+        structlog.get_logger().warning("waiting for the fork endpoint", reason=reason, wait_s=round(wait_s, 1))
 
 
 class EndpointPool:
-    """The RPC endpoints of one live chain.
-
-    `reserve_calls(calls)` returns the seconds to wait before making that many calls, to enforce a rate limit.
-    """
+    """The RPC endpoints of one live chain. All pools with the same `pace_path` share `calls_per_s` (0 is no cap)."""
 
     def __init__(
         self,
         urls: Sequence[str],
-        block: str,
-        reserve_calls: Callable[[int], float] = lambda calls: 0.0,
-        attempts_max: int = ATTEMPTS_MAX,
+        pace_path: Path,
+        calls_per_s: float = 0.0,
+        transport: HttpTransport | None = None,
+        observer: Observer | None = None,
     ) -> None:
-        self._attempts_max = attempts_max
-        self.urls = list(urls)
         self.requests = 0
         """The number of HTTP round trips so far."""
-        self._endpoints = [Endpoint(url) for url in urls]
-        self._block = block
-        self._reserve_calls = reserve_calls
-        self._session: aiohttp.ClientSession | None = None
-        self._concurrency = asyncio.Semaphore(CONCURRENT_REQUESTS_MAX)
+        self._urls = list(urls)
+        self._endpoints = [Endpoint(index, url) for index, url in enumerate(urls)]
+        self._calls_per_s = calls_per_s
+        self._transport = transport or HttpTransport()
+        self._observer = observer or Observer()
+        self._pacer = SharedPacer(pace_path, display_names(urls))
+        self._reader_id = randbits(63)
+        self._turns = [asyncio.Lock() for _ in urls]  # queries take turns, one batch each
+        self._own_connections = [asyncio.Semaphore(CONCURRENT_REQUESTS_MAX) for _ in urls]
+        self._user_connections = [asyncio.Semaphore(CONCURRENT_USER_REQUESTS_MAX) for _ in urls]
+
+    @property
+    def is_rate_limited(self) -> bool:
+        """Whether there is a cap, or an endpoint is known to have a rate limit."""
+        return bool(self._calls_per_s) or any(pace.limit is not None for pace in self._pacer.latest.paces)
 
     async def close(self) -> None:
         """Close the connections."""
-        if self._session is not None:
-            await self._session.close()
-            self._session = None
+        await self._transport.close()
+        self._pacer.close()
 
-    async def query(self, build_requests: Callable[[Endpoint], Sequence[RpcRequest]]) -> tuple[Endpoint, list[Any]]:
-        """Send the requests that `build_requests` creates for an endpoint, retrying and failing over.
-
-        Returns:
-            The endpoint that responded, and its results. All results come from that endpoint, so they are consistent.
-                The result of an unsupported optional method is None.
-
-        Raises:
-            ForkFetchError: If no endpoint responds.
-        """
-        lagging_attempts = 0
-        text = ""
-        attempts = 0
-        while attempts < self._attempts_max and lagging_attempts < LAGGING_ATTEMPTS_MAX:
-            chosen = choose_endpoint(self._endpoints, time.monotonic())
+    async def run(self, query: Query, what: str) -> None:
+        """Run the query until it has all its answers. Raises ForkFetchError, which names `what`, if it gives up."""
+        total = query.remaining
+        while query.remaining:
+            chosen = query.choose(self._endpoints, self._pacer.latest, _now())
             if chosen is None:
-                raise ForkFetchError(no_endpoint_message(self._endpoints, self._block))
+                raise ForkFetchError(f"failed to fetch {what}: {query.explain(self._endpoints)}")
             endpoint, wait_s = chosen
+            failure = query.last_failure(endpoint)
+            if wait_s >= REPORTED_WAIT_S_MIN and failure is not None:
+                self._observer.on_wait(describe_failure(endpoint, failure), wait_s)
             await asyncio.sleep(wait_s)
-            try:
-                results = await self._query_endpoint(endpoint, build_requests(endpoint))
-            except _RequestFailed as failed:
-                text = f"{endpoint.display_name}: {failed.kind.value} ({redact_secrets(str(failed), self.urls)})"
-                endpoint.record_failure(failed.kind, time.monotonic(), failed.wait_s)
-                if failed.kind is FailureKind.LAGGING:
-                    lagging_attempts += 1
-                elif (
-                    failed.kind not in (FailureKind.BATCH_TOO_LARGE, FailureKind.BLOCK_HASH_UNSUPPORTED)
-                    or endpoint.calls_per_batch == 1
-                ):
-                    attempts += 1
-                if failed.kind is FailureKind.REJECTED and len(self.urls) == 1:
+            await self._attempt(query, endpoint, what, total)
+            query.end_attempt(endpoint, _now())
+
+    async def _attempt(self, query: Query, endpoint: Endpoint, what: str, total: int) -> None:
+        """Send the query's calls in batches, until one batch achieves nothing or the endpoint is paused."""
+        unsent = query.begin_attempt(endpoint, _now())
+        connections = (self._own_connections if query.is_own else self._user_connections)[endpoint.index]
+        batches: list[asyncio.Task[None]] = []
+
+        async def send(lease: Lease, requests: list[RpcRequest]) -> None:
+            if not query.record(endpoint, requests, await self._send(query, endpoint, lease, requests)):
+                unsent.clear()
+            limits = filter(None, (self._calls_per_s, self._pacer.latest.paces[endpoint.index].limit))
+            self._observer.on_progress(what, total - query.remaining, total, min(limits, default=None))
+
+        try:
+            while unsent:
+                await connections.acquire()
+                lease = None
+                try:
+                    lease = await self._reserve(query, endpoint, unsent)
+                finally:
+                    if lease is None:
+                        connections.release()
+                if lease is None:
                     break
-                continue
-            endpoint.record_success()
-            return endpoint, results
-        raise ForkFetchError(f"failed to fetch data for {self._block}: {text}")
-
-    async def _query_endpoint(self, endpoint: Endpoint, requests: Sequence[RpcRequest]) -> list[Any]:
-        size = endpoint.calls_per_batch
-        parts = [requests[at : at + size] for at in range(0, len(requests), size)]
-        tasks = [asyncio.ensure_future(self._send_batch(endpoint, part)) for part in parts]
-        try:
-            results = await asyncio.gather(*tasks)
+                batches.append(asyncio.ensure_future(send(lease, unsent[: lease.calls])))
+                batches[-1].add_done_callback(lambda _: connections.release())
+                del unsent[: lease.calls]
+            await asyncio.gather(*batches)
         except BaseException:
-            for task in tasks:
-                task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
+            for batch in batches:
+                batch.cancel()
+            await asyncio.gather(*batches, return_exceptions=True)
             raise
-        return [reply for part in results for reply in part]
 
-    async def _send_batch(self, endpoint: Endpoint, requests: Sequence[RpcRequest]) -> list[Any]:
-        async with self._concurrency:
-            await asyncio.sleep(self._reserve_calls(len(requests)))
-            calls = [
-                {"jsonrpc": "2.0", "id": number, "method": request.method, "params": request.params}
-                for number, request in enumerate(requests)
-            ]
-            reply = await self._post(endpoint.url, calls if endpoint.calls_per_batch > 1 else calls[0])
-        if endpoint.calls_per_batch == 1:
-            reply = [reply]
-        if not isinstance(reply, list) or len(reply) != len(calls):
-            _, text = parse_rpc_error(reply if isinstance(reply, dict) else None) or (0, "")
-            kind = classify_failure(text) if isinstance(reply, dict) and text else FailureKind.BATCH_TOO_LARGE
-            raise _RequestFailed(
-                kind if kind is FailureKind.RATE_LIMITED else FailureKind.BATCH_TOO_LARGE,
-                text or "the response to a batch is not a list of the same length",
-            )
-        by_number = {each.get("id"): each for each in reply if isinstance(each, dict)}
-        return [_unwrap_result(request, by_number.get(number)) for number, request in enumerate(requests)]
+    async def _reserve(self, query: Query, endpoint: Endpoint, unsent: Sequence[RpcRequest]) -> Lease | None:
+        """Wait until the limits allow a batch. Return None if the endpoint is paused or `unsent` was emptied."""
+        async with self._turns[endpoint.index]:
+            while unsent:
+                now = _now()
+                with self._pacer.update(now) as pacer:
+                    if pacer.paces[endpoint.index].paused_until_s > now:
+                        break
+                    calls = min(len(unsent), query.batch_size(endpoint))
+                    granted = pacer.reserve(self._reader_id, endpoint.index, calls, self._calls_per_s, now)
+                if isinstance(granted, Lease):
+                    return granted
+                await asyncio.sleep(granted)
+        return None
 
-    async def _post(self, url: str, body: Any) -> Any:
+    async def _send(self, query: Query, endpoint: Endpoint, lease: Lease, requests: list[RpcRequest]) -> list[object]:
+        """Send one batch, tell the pacer how it went, and return each call's result or `Failure`."""
         self.requests += 1
-        if self._session is None:
-            self._session = aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=RESPONSE_S_MAX))
-        try:
-            sent = {"Content-Type": "application/json"}
-            async with self._session.post(
-                url, data=orjson.dumps(body), headers=sent, allow_redirects=False
-            ) as response:
-                raw = await response.content.read(RESPONSE_BYTES_MAX)
-                while not response.content.at_eof() and len(raw) < RESPONSE_BYTES_MAX:
-                    raw += await response.content.read(RESPONSE_BYTES_MAX - len(raw))
-        except (TimeoutError, aiohttp.ClientError, OSError, ValueError) as error:
-            raise _RequestFailed(FailureKind.DOWN, type(error).__name__) from None
-        try:
-            reply = orjson.loads(raw)
-        except orjson.JSONDecodeError:
-            reply = None
-        if response.status != 200 and not isinstance(reply, list):
-            _, text = parse_rpc_error(reply) or (0, "")
-            wait = response.headers.get("Retry-After", "")
-            wait_s = float(wait) if wait.isascii() and wait.isdigit() else 0.0
-            raise _RequestFailed(
-                classify_failure(text, status=response.status), f"HTTP {response.status} {text}".strip(), wait_s
-            )
-        if reply is None:
-            raise _RequestFailed(FailureKind.DOWN, "the response is not JSON")
-        return reply
+        calls = [
+            {"jsonrpc": "2.0", "id": number, "method": request.method, "params": request.params}
+            for number, request in enumerate(requests)
+        ]
+        response = await self._transport.post(endpoint.url, orjson.dumps(calls if len(calls) > 1 else calls[0]))
+        outcomes = (
+            [response] * len(calls)
+            if isinstance(response, Failure)
+            else split_response(response, len(calls), self._urls)
+        )
+        limited = query.rate_limit(outcomes)
+        with self._pacer.update(now := _now()) as pacer:
+            pacer.settle(lease, sum(map(was_served, outcomes)), self._calls_per_s, now)
+            if limited is not None:
+                pacer.slow_down(lease, limited.retry_after_s, now)
+        return outcomes
 
 
-def _unwrap_result(request: RpcRequest, reply: Any) -> Any:
-    error = parse_rpc_error(reply)
-    if error is None:
-        return reply.get("result")
-    code, text = error
-    kind = classify_failure(text, code=code)
-    if request.method in OPTIONAL_METHODS and kind is not FailureKind.RATE_LIMITED:
-        # None marks the method as unsupported. {} means that this transaction failed, for example for lack of funds.
-        return None if kind in (FailureKind.METHOD_UNSUPPORTED, FailureKind.UNAUTHORIZED) else {}
-    raise _RequestFailed(kind, f"{request.method}: {text}")
+def _now() -> float:
+    """Return the event loop's time, which is the same in all processes of a machine."""
+    return asyncio.get_running_loop().time()
 
 
 def display_names(urls: Sequence[str]) -> list[str]:

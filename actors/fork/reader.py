@@ -7,36 +7,33 @@ its URLs may contain API keys.
 from __future__ import annotations
 
 import asyncio
-import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
 import msgspec
 
 from flashblocks.actors.component.chain_files import FORK_FILE
-from flashblocks.actors.fork.endpoints import EndpointPool, ForkFetchError
-from flashblocks.actors.fork.store import ForkStateStore
-from flashblocks.fork.endpoint import Endpoint
+from flashblocks.actors.fork.endpoints import EndpointPool, ForkFetchError, Observer
+from flashblocks.actors.fork.store import PACE_FILE, ForkStateStore
+from flashblocks.actors.fork.transport import HttpTransport
+from flashblocks.execution.state.block_state import HISTORY_ADDRESS
+from flashblocks.execution.state.fork_import import FetchedState
+from flashblocks.fork.failures import Failure
+from flashblocks.fork.queries import CallsQuery, HintQuery, StateQuery, UserQuery
 from flashblocks.fork.requests import (
-    BlockHashMismatch,
     BlockRef,
-    ProofUnavailable,
     RpcRequest,
     StateKey,
-    access_hint_request,
     ancestor_hash_keys,
     ancestor_requests,
-    parse_access_hint,
-    parse_ancestor_responses,
-    parse_state_responses,
-    state_requests,
+    parse_ancestor,
 )
 from flashblocks.fork.state_cache import ForkStateCache
-from flashblocks.wire.hexadecimal import WireError
 
 KEYS_PER_READ_MAX: Final = 5_000
-HASH_MISMATCH_ATTEMPTS: Final = 5
+SHARED_FAILURES_MAX: Final = 2
 
 
 class ForkFile(msgspec.Struct, frozen=True, kw_only=True):
@@ -48,6 +45,8 @@ class ForkFile(msgspec.Struct, frozen=True, kw_only=True):
     directory: str
     urls: tuple[str, ...] = ()
     calls_per_s: float = 0.0
+    pace_path: str = ""
+    """The file through which readers share the rate limit; by default it is in `directory`."""
 
     @property
     def pin(self) -> BlockRef:
@@ -72,17 +71,25 @@ def open_reader(genesis_path: str) -> ForkReader | None:
 class ForkReader:
     """Loads fork state into `cache`, from the disk store or the endpoints."""
 
-    def __init__(self, file: ForkFile) -> None:
+    def __init__(
+        self, file: ForkFile, transport: HttpTransport | None = None, observer: Observer | None = None
+    ) -> None:
         self.file = file
         self.cache = ForkStateCache()
         self._store = ForkStateStore(Path(file.directory))
-        self._endpoints = EndpointPool(file.urls, f"block {file.number}", self._reserve_calls)
-        self._in_flight: dict[StateKey, asyncio.Future[None]] = {}
+        pace_path = Path(file.pace_path or Path(file.directory, PACE_FILE))
+        self._endpoints = EndpointPool(file.urls, pace_path, file.calls_per_s, transport, observer)
+        self._in_flight: dict[StateKey, asyncio.Future[str | None]] = {}
 
     @property
     def requests(self) -> int:
         """The number of HTTP round trips to the endpoints so far."""
         return self._endpoints.requests
+
+    @property
+    def is_rate_limited(self) -> bool:
+        """Whether calls are scarce, so that fetching keys on a guess costs more time than it saves."""
+        return self._endpoints.is_rate_limited
 
     async def close(self) -> None:
         """Close the connections and the store."""
@@ -97,97 +104,94 @@ class ForkReader:
         return [key for key in wanted if key not in self.cache]
 
     async def read(self, keys: Iterable[StateKey]) -> None:
-        """Ensure that these keys are in `cache`. Concurrent reads of a key share one fetch. Raises ForkFetchError."""
+        """Ensure that these keys are in `cache`. Concurrent reads of a key share one fetch.
+
+        Raises:
+            ForkFetchError: If the endpoints stop making progress. What they answered until then is kept.
+        """
         wanted = self.load_from_disk(keys)
-        others = [self._in_flight[key] for key in wanted if key in self._in_flight]
-        fresh = [key for key in wanted if key not in self._in_flight]
-        if fresh:
-            done = asyncio.get_running_loop().create_future()
-            self._in_flight.update(dict.fromkeys(fresh, done))
-            try:
-                for at in range(0, len(fresh), KEYS_PER_READ_MAX):
-                    await self._fetch(fresh[at : at + KEYS_PER_READ_MAX])
-            finally:
-                for key in fresh:
-                    del self._in_flight[key]
-                done.set_result(None)
-        if others:
+        shared_failures = 0
+        while wanted:
+            others = [self._in_flight[key] for key in wanted if key in self._in_flight]
+            await self._fetch([key for key in wanted if key not in self._in_flight])
+            if not others:
+                return
             await asyncio.wait(others)
-            if any(key not in self.cache for key in wanted):
-                await self.read(wanted)  # the concurrent fetch failed, so fetch the keys here
+            wanted = self.load_from_disk(wanted)
+            # The other read may have failed over another key, so try again, but do not queue behind every failure.
+            error = next(filter(None, (other.result() for other in others)), None)
+            shared_failures += error is not None
+            if wanted and shared_failures >= SHARED_FAILURES_MAX:
+                raise ForkFetchError(error)
 
     async def read_ancestors(self) -> list[StateKey]:
         """Fetch the hashes of the blocks before the fork, for a chain without EIP-2935. Raises ForkFetchError."""
         keys = ancestor_hash_keys(self.file.pin)
         if self.load_from_disk(keys) and self.file.urls:
-            endpoint, results = await self._endpoints.query(lambda _: ancestor_requests(self.file.pin))
-            try:
-                parts = parse_ancestor_responses(results)
-            except WireError as error:
-                raise ForkFetchError(f"{endpoint.display_name}: {error}") from None
-            self._store.save(parts)
-            self.cache.add(parts)
+            query = CallsQuery(ancestor_requests(self.file.pin), parse_ancestor)
+            await self._endpoints.run(query, f"the blocks before block {self.file.number}")
+            self._keep(FetchedState({}, {HISTORY_ADDRESS: dict(slot for one in query.results for slot in one.items())}))
         return keys
 
     async def forward_request(self, method: str, parameters: list[Any]) -> Any:
-        """Forward a request about pre-fork data to an endpoint and return its result. Raises ForkFetchError."""
+        """Forward a user's request about pre-fork data to an endpoint and return its result.
+
+        Raises:
+            RpcError: The endpoint's own error, such as a revert, with its code and data.
+            ForkFetchError: If no endpoint answers, so that the result is unknown.
+        """
         if not self.file.urls:
             raise ForkFetchError(
                 f"cannot serve data from before the fork at block {self.file.number} while the fork is offline"
             )
-        _, results = await self._endpoints.query(lambda _: [RpcRequest(method, parameters)])
-        return results[0]
+        query = UserQuery(RpcRequest(method, parameters))
+        try:
+            await self._endpoints.run(query, f"the result of {method}")
+        except ForkFetchError:
+            if query.outcome is None:
+                raise
+        if isinstance(query.outcome, Failure):
+            assert query.outcome.error is not None
+            raise query.outcome.error
+        return query.outcome
 
     async def access_hint(self, transaction: dict[str, Any]) -> list[StateKey]:
         """Return the keys that an endpoint predicts the transaction will touch, or none if no endpoint can tell."""
-        if not self.file.urls:
-            return []
-
-        def build_requests(endpoint: Endpoint) -> Sequence[RpcRequest]:
-            return [
-                access_hint_request(method, transaction, self.file.pin, by_hash=endpoint.by_hash)
-                for method in endpoint.hint_methods[:1]
-            ]
-
-        while True:
-            try:
-                endpoint, results = await self._endpoints.query(build_requests)
-            except ForkFetchError:
-                return []
-            if not results or results[0] is not None:
-                return parse_access_hint(results[0]) if results else []
-            endpoint.hint_methods = endpoint.hint_methods[1:]
+        query = HintQuery(transaction, self.file.pin)
+        with suppress(ForkFetchError):
+            await self._endpoints.run(query, "an access list")
+        return query.keys or []
 
     async def _fetch(self, keys: list[StateKey]) -> None:
-        if not self.file.urls:
+        if keys and not self.file.urls:
             raise ForkFetchError(
                 f"the requested state of forked block {self.file.number} is not cached: start once without "
                 "--fork-offline"
             )
-        request_options: dict[str, bool] = {}
+        fetching = {key: asyncio.get_running_loop().create_future() for key in keys}
+        self._in_flight |= fetching
+        error = None
+        try:
+            for at in range(0, len(keys), KEYS_PER_READ_MAX):
+                query = StateQuery(keys[at : at + KEYS_PER_READ_MAX], self.file.pin, self._on_state)
+                await self._endpoints.run(query, f"the state of block {self.file.number}")
+        except ForkFetchError as failed:
+            error = str(failed)
+            raise
+        finally:
+            self._release([key for key, fetched in fetching.items() if not fetched.done()], error)
 
-        def build_requests(endpoint: Endpoint) -> Sequence[RpcRequest]:
-            request_options.update(by_hash=endpoint.by_hash, proofs=endpoint.prefers_proofs)
-            return state_requests(keys, self.file.pin, **request_options)
+    def _on_state(self, parts: FetchedState) -> None:
+        self._keep(parts)
+        self._release(map(StateKey, parts.accounts))
+        for address, slots in parts.slots.items():
+            self._release(StateKey(address, int.from_bytes(slot, "big")) for slot in slots)
 
-        for _ in range(HASH_MISMATCH_ATTEMPTS):
-            endpoint, results = await self._endpoints.query(build_requests)
-            try:
-                parts = parse_state_responses(keys, self.file.pin, results, **request_options)
-            except ProofUnavailable as error:
-                text = str(error)
-                endpoint.has_proofs = False
-                continue
-            except BlockHashMismatch as error:
-                text = str(error)
-                await asyncio.sleep(0.2)
-                continue
-            except WireError as error:
-                raise ForkFetchError(f"{endpoint.display_name}: {error}") from None
-            self._store.save(parts)
-            self.cache.add(parts)
-            return
-        raise ForkFetchError(f"{endpoint.display_name}: {text}")
+    def _keep(self, parts: FetchedState) -> None:
+        self._store.save(parts)
+        self.cache.add(parts)
 
-    def _reserve_calls(self, calls: int) -> float:
-        return self._store.reserve_calls(calls, self.file.calls_per_s, time.time()) if self.file.calls_per_s else 0.0
+    def _release(self, keys: Iterable[StateKey], error: str | None = None) -> None:
+        """Wake the other reads that wait for these keys."""
+        for key in keys:
+            self._in_flight.pop(key).set_result(error)

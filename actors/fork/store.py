@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import os
 import sqlite3
-from collections.abc import Iterable
-from contextlib import closing
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any, Final
 
@@ -16,13 +16,16 @@ import msgspec
 import orjson
 
 from flashblocks.execution.state.fork_import import FetchedAccount, FetchedState
+from flashblocks.fork.pacing import Pacer
 from flashblocks.fork.pinned_block import PinnedBlock, parse_pinned_block
 from flashblocks.fork.requests import StateKey
 from flashblocks.wire.hexadecimal import WireError, data
 
 BLOCK_FILE: Final = "block.json"
 PARTS_FILE: Final = "parts.sqlite"
+PACE_FILE: Final = "pace.sqlite"
 LOCK_S_MAX: Final = 10.0
+PACE_LOCK_S_MAX: Final = 2.0
 KEYS_PER_QUERY: Final = 500
 
 
@@ -39,7 +42,7 @@ def block_directory(root: Path, block: PinnedBlock) -> Path:
 def save_block(root: Path, block: PinnedBlock) -> Path:
     """Write the pinned block to its cache directory and return that directory."""
     directory = block_directory(root, block)
-    directory.mkdir(parents=True, exist_ok=True)
+    _make_directory(directory)
     fresh = directory / f".{BLOCK_FILE}.{os.getpid()}"
     fresh.write_bytes(orjson.dumps(block.to_json(), option=orjson.OPT_INDENT_2))
     fresh.replace(directory / BLOCK_FILE)
@@ -62,13 +65,9 @@ class ForkStateStore:
     """The fetched state of one forked block, in SQLite. Raises sqlite3.Error if the disk fails."""
 
     def __init__(self, directory: Path) -> None:
-        directory.mkdir(parents=True, exist_ok=True)
         self.path = directory / PARTS_FILE
-        self._database = sqlite3.connect(self.path, timeout=LOCK_S_MAX, isolation_level=None, check_same_thread=False)
-        self._database.execute("PRAGMA journal_mode=WAL")
-        self._database.execute("PRAGMA synchronous=NORMAL")
+        self._database = _connect(self.path, LOCK_S_MAX)
         self._database.execute("CREATE TABLE IF NOT EXISTS parts (key BLOB PRIMARY KEY, value BLOB) WITHOUT ROWID")
-        self._database.execute("CREATE TABLE IF NOT EXISTS pace (one INTEGER PRIMARY KEY, next_s REAL)")
 
     def close(self) -> None:
         """Close the file."""
@@ -101,14 +100,75 @@ class ForkStateStore:
         self._database.executemany("INSERT OR IGNORE INTO parts VALUES (?, ?)", rows)
         self._database.execute("COMMIT")
 
-    def reserve_calls(self, calls: int, per_s: float, now: float) -> float:
-        """Reserve `calls` under a limit of `per_s` shared by all processes. Return the seconds to wait first."""
+
+class SharedPacer:
+    """The `Pacer` of some endpoints, in a file that all of this machine's readers update in turn.
+
+    If the file cannot be used, as when a stopped process holds its lock, the process continues with its own copy.
+    """
+
+    def __init__(self, path: Path, names: Sequence[str]) -> None:
+        self._path = path
+        self._names = names
+        self._database: sqlite3.Connection | None = None
+        self.latest = Pacer.create(len(names))
+        """The state as of this process's last update."""
+
+    def close(self) -> None:
+        """Close the file."""
+        if self._database is not None:
+            self._database.close()
+            self._database = None
+
+    @contextmanager
+    def update(self, now: float) -> Iterator[Pacer]:
+        """Yield the current state, and store what the caller makes of it."""
+        key = " ".join(self._names)
+        try:
+            row = self._lock().execute("SELECT state FROM pacers WHERE endpoints = ?", (key,)).fetchone()
+            if row is not None:
+                self.latest = msgspec.msgpack.decode(row[0], type=Pacer)
+        except (sqlite3.Error, OSError):
+            self.close()
+        except msgspec.DecodeError:
+            pass  # written by another release, and replaced below
+        if self.latest.is_stale(now):
+            self.latest = Pacer.create(len(self._names))
+        try:
+            yield self.latest
+        finally:
+            if self._database is not None:
+                try:
+                    state = msgspec.msgpack.encode(self.latest)
+                    self._database.execute("INSERT OR REPLACE INTO pacers VALUES (?, ?)", (key, state))
+                    self._database.execute("COMMIT")
+                except sqlite3.Error:
+                    self.close()
+
+    def _lock(self) -> sqlite3.Connection:
+        if self._database is None:
+            self._database = _connect(self._path, PACE_LOCK_S_MAX)
+            self._database.execute("CREATE TABLE IF NOT EXISTS pacers (endpoints TEXT PRIMARY KEY, state BLOB)")
         self._database.execute("BEGIN IMMEDIATE")
-        row = self._database.execute("SELECT next_s FROM pace").fetchone()
-        begins_s = now if row is None else min(max(now, row[0]), now + calls / per_s + LOCK_S_MAX)
-        self._database.execute("INSERT OR REPLACE INTO pace VALUES (1, ?)", (begins_s + calls / per_s,))
-        self._database.execute("COMMIT")
-        return float(begins_s - now)
+        return self._database
+
+
+def _connect(path: Path, lock_s_max: float) -> sqlite3.Connection:
+    _make_directory(path.parent)
+    database = sqlite3.connect(path, timeout=lock_s_max, isolation_level=None, check_same_thread=False)
+    database.execute("PRAGMA journal_mode=WAL")
+    database.execute("PRAGMA synchronous=NORMAL")
+    return database
+
+
+def _make_directory(directory: Path) -> None:
+    """Create a directory and its parents, writable only by this user whatever the umask.
+
+    One of the parents also holds the compiled EVM, which is not loaded from a directory that others can write to.
+    """
+    for path in (*reversed(directory.parents), directory):
+        if not path.is_dir():
+            path.mkdir(mode=0o755, exist_ok=True)
 
 
 def _encode_key(key: StateKey) -> bytes:

@@ -104,10 +104,10 @@ def fork_genesis(
     alloc[data(HISTORY_ADDRESS)] = {**kept, "storage": kept.get("storage", {}) | _storage_json(history)}
     if single_flashblock and not block.single_flashblock:
         alloc |= {name: base["alloc"][name] for name in map(data, (BASE_TIME, BASE_TIME_CODE))}
-    elif single_flashblock:  # the contract exists and holds the forked block's milliseconds: reset them
+    elif block.single_flashblock and data(BASE_TIME) in alloc:  # it holds the forked block's milliseconds
         contract = alloc[data(BASE_TIME)]
         whole_second = _storage_json({MILLIS_PART_SLOT.to_bytes(32, "big"): b""})
-        alloc[data(BASE_TIME)] = {**contract, "storage": contract["storage"] | whole_second}
+        alloc[data(BASE_TIME)] = {**contract, "storage": contract.get("storage", {}) | whole_second}
     for address in funded:
         alloc[data(address)] = {**alloc.get(data(address), {}), "balance": quantity(FUNDED_BALANCE_WEI)}
     genesis = {

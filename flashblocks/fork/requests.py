@@ -6,7 +6,7 @@ accepts.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -16,6 +16,8 @@ from flashblocks.execution.state.fork_import import FetchedAccount, FetchedState
 from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes, to_int
 
 ACCOUNT_METHODS: Final = ("eth_getBalance", "eth_getTransactionCount", "eth_getCode")
+SLOT_METHOD: Final = "eth_getStorageAt"
+VALUES_PER_PROOF_MAX: Final = 100
 IMPLEMENTATION_SLOT: Final = 0x360894A13BA1A3210667C828492DB98DCA3E2076CC3735A920A3CA505D382BBC
 """The EIP-1967 slot that holds a proxy's implementation address."""
 CODE_BYTES_MAX: Final = 64 * 1024
@@ -36,10 +38,11 @@ def with_likely_keys(missing: Iterable[StateKey], guessed: Iterable[StateKey] = 
 
 
 class RpcRequest(NamedTuple):
-    """One JSON-RPC call."""
+    """One JSON-RPC call. `subject` tells its creator what the result belongs to, and is not sent."""
 
     method: str
     params: list[Any]
+    subject: Any = None
 
 
 class BlockRef(msgspec.Struct, frozen=True):
@@ -53,90 +56,82 @@ class BlockRef(msgspec.Struct, frozen=True):
         return {"blockHash": data(self.hash)} if by_hash else quantity(self.number)
 
 
-def state_requests(keys: Iterable[StateKey], pin: BlockRef, *, by_hash: bool, proofs: bool = False) -> list[RpcRequest]:
-    """Return the requests that fetch these keys: three per account and one per slot.
+class StateAnswers:
+    """Collects the values of some keys from answers that arrive in any order and from any endpoint."""
 
-    If the block is named by number, the first request checks that the endpoint has the same block there. With `proofs`,
-    an account with all its slots takes one request, plus one for its code. That suits endpoints without batching.
-    """
-    name = pin.block_parameter(by_hash=by_hash)
-    requests = [] if by_hash else [RpcRequest("eth_getBlockByNumber", [name, False])]
-    if proofs:
-        for address, (slots, with_account) in _by_account(keys).items():
-            words = [data(slot.to_bytes(32, "big")) for slot in slots]
-            requests.append(RpcRequest("eth_getProof", [data(address), words, name]))
-            if with_account:
-                requests.append(RpcRequest("eth_getCode", [data(address), name]))
+    def __init__(self, keys: Iterable[StateKey]) -> None:
+        self._missing = dict.fromkeys(
+            (key, method) for key in keys for method in (ACCOUNT_METHODS if key.slot is None else (SLOT_METHOD,))
+        )
+        self._accounts: dict[bytes, dict[str, Any]] = {}
+        self._complete = FetchedState({}, {})
+
+    @property
+    def remaining(self) -> int:
+        """The number of missing balances, nonces, codes and slots."""
+        return len(self._missing)
+
+    def requests(self, block: Any, *, proofs: bool = False) -> list[RpcRequest]:
+        """Return the requests for what is missing: three per account and one per slot.
+
+        With `proofs`, an account and its slots take one request, plus one for its code. That suits endpoints without
+        batching.
+        """
+        requests = []
+        proven: dict[bytes, list[tuple[StateKey, str]]] = {}
+        for key, method in self._missing:
+            if proofs and method != "eth_getCode":
+                proven.setdefault(key.address, []).append((key, method))
+            else:
+                requests.append(RpcRequest(method, [data(key.address), *_slot_words([key]), block], [(key, method)]))
+        for address, values in proven.items():
+            for at in range(0, len(values), VALUES_PER_PROOF_MAX):
+                part = values[at : at + VALUES_PER_PROOF_MAX]
+                words = _slot_words(key for key, _ in part)
+                requests.insert(0, RpcRequest("eth_getProof", [data(address), words, block], part))
         return requests
-    for address, slot in keys:
-        if slot is None:
-            requests += [RpcRequest(method, [data(address), name]) for method in ACCOUNT_METHODS]
-        else:
-            requests.append(RpcRequest("eth_getStorageAt", [data(address), data(slot.to_bytes(32, "big")), name]))
-    return requests
+
+    def accept(self, request: RpcRequest, result: Any) -> None:
+        """Keep the result of one of `requests`. Raises WireError if it is null or malformed."""
+        results = _proof_values(request.subject, result) if request.method == "eth_getProof" else [result]
+        try:
+            values = [_PARSERS[method](one) for (_, method), one in zip(request.subject, results, strict=True)]
+        except WireError:  # its message may quote the result, and that may quote the API key
+            raise WireError(f"the result of {request.method} is {'null' if result is None else 'malformed'}") from None
+        for (key, method), value in zip(request.subject, values, strict=True):
+            del self._missing[key, method]
+            if key.slot is not None:
+                self._complete.slots.setdefault(key.address, {})[key.slot.to_bytes(32, "big")] = value
+                continue
+            fields = self._accounts.setdefault(key.address, {})
+            fields[method] = value
+            if len(fields) == len(ACCOUNT_METHODS):
+                balance, nonce, code = (fields[name] for name in ACCOUNT_METHODS)
+                self._complete.accounts[key.address] = FetchedAccount(nonce, balance, code)
+
+    def take_complete(self) -> FetchedState:
+        """Return the accounts and slots that were completed since the last call."""
+        complete = self._complete
+        self._complete = FetchedState({}, {})
+        return complete
 
 
-def _by_account(keys: Iterable[StateKey]) -> dict[bytes, tuple[list[int], bool]]:
-    """Group keys by address: the requested slots, and whether the account itself is requested."""
-    found: dict[bytes, tuple[list[int], bool]] = {}
-    for address, slot in keys:
-        slots, with_account = found.get(address, ([], False))
-        found[address] = (slots, True) if slot is None else ([*slots, slot], with_account)
-    return found
+def _slot_words(keys: Iterable[StateKey]) -> list[str]:
+    return [data(key.slot.to_bytes(32, "big")) for key in keys if key.slot is not None]
 
 
-def parse_state_responses(
-    keys: Iterable[StateKey], pin: BlockRef, responses: Sequence[Any], *, by_hash: bool, proofs: bool = False
-) -> FetchedState:
-    """Parse the results of `state_requests`, in the same order. Raises WireError if they are malformed."""
-    rest = iter(responses)
-    if not by_hash:
-        block = next(rest)
-        found = block.get("hash") if isinstance(block, dict) else None
-        if found != data(pin.hash):
-            raise BlockHashMismatch(f"the endpoint has a different block at number {pin.number}")
-    accounts: dict[bytes, FetchedAccount] = {}
-    slots: dict[bytes, dict[bytes, bytes]] = {}
-    if proofs:
-        for address, (wanted, with_account) in _by_account(keys).items():
-            proof = next(rest)
-            try:
-                values = [each["value"] for each in proof["storageProof"]]
-                if with_account:
-                    accounts[address] = _parse_account(address, proof["balance"], proof["nonce"], next(rest))
-            except (KeyError, TypeError):
-                raise ProofUnavailable(f"the endpoint returned no proof for {data(address)}") from None
-            if len(values) != len(wanted):
-                raise ProofUnavailable(
-                    f"the proof for {data(address)} has {len(values)} slots instead of {len(wanted)}"
-                )
-            for position, value in zip(wanted, values, strict=True):
-                slots.setdefault(address, {})[position.to_bytes(32, "big")] = _minimal_bytes(_parse_word(value))
-        return FetchedState(accounts, slots)
-    for address, slot in keys:
-        if slot is None:
-            balance, nonce, code = (next(rest) for _ in ACCOUNT_METHODS)
-            accounts[address] = _parse_account(address, balance, nonce, code)
-        else:
-            slots.setdefault(address, {})[slot.to_bytes(32, "big")] = _minimal_bytes(_parse_word(next(rest)))
-    return FetchedState(accounts, slots)
-
-
-def _parse_account(address: bytes, balance: Any, nonce: Any, code: Any) -> FetchedAccount:
-    found = FetchedAccount(
-        to_int(nonce, "nonce", 64), _minimal_bytes(to_int(balance, "balance")), to_bytes(code, None, "code")
-    )
-    if len(found.code) > CODE_BYTES_MAX:
-        raise WireError(f"code of {data(address)}: more than {CODE_BYTES_MAX} bytes")
-    return found
-
-
-class BlockHashMismatch(WireError):
-    """An endpoint queried by block number has a different block there (another branch), or none yet."""
-
-
-class ProofUnavailable(WireError):
-    """The endpoint has no usable `eth_getProof` for this block. The basic methods return the same values."""
+def _proof_values(wanted: Sequence[tuple[StateKey, str]], proof: Any) -> list[Any]:
+    """Return what the basic methods would have returned for each wanted value."""
+    try:
+        slots = iter(proof["storageProof"])
+        return [
+            next(slots)["value"]
+            if method == SLOT_METHOD
+            else proof["balance" if method == "eth_getBalance" else "nonce"]
+            for _, method in wanted
+        ]
+    except (KeyError, TypeError, StopIteration):
+        raise WireError("the result of eth_getProof is incomplete") from None
 
 
 def history_slot(number: int) -> bytes:
@@ -156,16 +151,13 @@ def ancestor_requests(pin: BlockRef) -> list[RpcRequest]:
     return [RpcRequest("eth_getBlockByNumber", [quantity(number), False]) for number in numbers]
 
 
-def parse_ancestor_responses(responses: Iterable[Any]) -> FetchedState:
-    """Parse the ancestor blocks into the slots of `ancestor_hash_keys`. Raises WireError."""
-    slots: dict[bytes, bytes] = {}
-    for block in responses:
-        if not isinstance(block, dict):
-            raise WireError("the endpoint is missing an ancestor of the forked block")
-        number = to_int(block.get("number"), "number")
-        for position, name in ((number, "hash"), (number - 1, "parentHash")):
-            slots[history_slot(position)] = to_bytes(block.get(name), 32, name).lstrip(b"\0")
-    return FetchedState({}, {HISTORY_ADDRESS: slots})
+def parse_ancestor(request: RpcRequest, block: Any) -> dict[bytes, bytes]:
+    """Parse the result of one of `ancestor_requests` into two slots of `ancestor_hash_keys`. Raises WireError."""
+    if not isinstance(block, dict):
+        raise WireError("an ancestor of the forked block is missing")
+    number = to_int(request.params[0])
+    names = ((number, "hash"), (number - 1, "parentHash"))
+    return {history_slot(position): to_bytes(block.get(name), 32, name).lstrip(b"\0") for position, name in names}
 
 
 def access_hint_request(method: str, transaction: dict[str, Any], pin: BlockRef, *, by_hash: bool) -> RpcRequest:
@@ -201,3 +193,18 @@ def _parse_word(value: Any) -> int:
 
 def _minimal_bytes(number: int) -> bytes:
     return number.to_bytes(32, "big").lstrip(b"\0")
+
+
+def _parse_code(value: Any) -> bytes:
+    code = to_bytes(value, None, "code")
+    if len(code) > CODE_BYTES_MAX:
+        raise WireError(f"code has more than {CODE_BYTES_MAX} bytes")
+    return code
+
+
+_PARSERS: Final[dict[str, Callable[[Any], Any]]] = {
+    "eth_getBalance": lambda value: _minimal_bytes(to_int(value, "balance")),
+    "eth_getTransactionCount": lambda value: to_int(value, "nonce", 64),
+    "eth_getCode": _parse_code,
+    SLOT_METHOD: lambda value: _minimal_bytes(_parse_word(value)),
+}

@@ -7,9 +7,7 @@ from pathlib import Path
 import pytest
 
 from flashblocks.actors.fork.bootstrap import ForkOptions, prepare_fork
-from flashblocks.actors.fork.endpoints import ForkFetchError
 from flashblocks.actors.fork.reader import ForkReader
-from flashblocks.actors.fork.store import ForkStateStore
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.fees import next_base_fee
 from flashblocks.execution.block.genesis import load_genesis
@@ -84,16 +82,6 @@ async def test_endpoint_without_batches_or_block_hashes_gives_the_same_genesis(r
         assert plain.genesis == usual.genesis
 
 
-async def test_pruned_state_error_suggests_an_archive_endpoint(recorded, tmp_path: Path):
-    async with FakeEndpoint.from_fixture(recorded) as live:
-        live.error_for = lambda method: (
-            (-32000, "missing trie node 12ab (path )") if method == "eth_getBalance" else None
-        )
-        with pytest.raises(ForkFetchError, match="archive") as raised:
-            await prepare_fork(options(live, tmp_path), NOW)
-        assert "secret-key-1234" not in str(raised.value)
-
-
 async def test_fails_over_to_another_endpoint(recorded, tmp_path: Path):
     async with FakeEndpoint.from_fixture(recorded) as broken, FakeEndpoint.from_fixture(recorded) as live:
         broken.error_for = lambda method: (-32000, "state is pruned") if method == "eth_getBalance" else None
@@ -161,15 +149,3 @@ async def test_recorded_transactions_give_the_same_results_on_fetched_state(reco
     ]
     for address in real.state.touched_addresses():
         assert block.state.record(address) == real.state.record(address)
-
-
-async def test_retries_rate_limited_endpoint_and_paces_calls(recorded, tmp_path: Path):
-    async with FakeEndpoint.from_fixture(recorded) as live:
-        rejections = iter([True] * 3)
-        live.error_for = lambda method: (-32005, "rate limited") if next(rejections, False) else None
-        forked = await prepare_fork(options(live, tmp_path, calls_per_s=10_000.0), NOW)
-        assert forked.block.hash == live.header.hash
-    store = ForkStateStore(tmp_path / "pace")
-    waits = [store.reserve_calls(50, 100.0, 1_000.0) for _ in range(4)]
-    store.close()
-    assert waits == [0.0, 0.5, 1.0, 1.5]

@@ -1,15 +1,13 @@
-"""Classification of provider errors, and the resulting backoff and failover."""
+"""Classification of provider errors, and the removal of API keys from them."""
 
 import pytest
 
-from flashblocks.fork.endpoint import (
-    BACKOFF_S_MAX,
-    Endpoint,
+from flashblocks.fork.failures import (
     FailureKind,
-    choose_endpoint,
+    HttpResponse,
     classify_failure,
-    no_endpoint_message,
     redact_secrets,
+    split_response,
     url_origin,
 )
 
@@ -32,7 +30,10 @@ from flashblocks.fork.endpoint import (
             FailureKind.BLOCK_HASH_UNSUPPORTED,
         ),
         ("Must be authenticated!", FailureKind.UNAUTHORIZED),
-        ("execution reverted", FailureKind.REJECTED),
+        ("execution reverted", FailureKind.CALL_FAILED),
+        ("batch limit exceeded", FailureKind.BATCH_TOO_LARGE),
+        ("15/second request limit reached - reduce calls per second", FailureKind.RATE_LIMITED),
+        ("something new", FailureKind.REJECTED),
     ],
 )
 def test_classifies_provider_error_messages(text: str, kind: FailureKind):
@@ -46,40 +47,15 @@ def test_classifies_error_codes_and_http_statuses():
     assert classify_failure("<html>", status=502) is FailureKind.DOWN
 
 
-def test_shrinks_batches_and_falls_back_to_block_numbers():
-    endpoint = Endpoint("http://one")
-    sizes = []
-    for _ in range(5):
-        sizes.append(endpoint.calls_per_batch)
-        endpoint.record_failure(FailureKind.BATCH_TOO_LARGE, 0.0)
-    assert sizes == [100, 25, 6, 1, 1]
-    endpoint = Endpoint("http://one")
-    endpoint.record_failure(FailureKind.BLOCK_HASH_UNSUPPORTED, 0.0)
-    assert not endpoint.by_hash and endpoint.backoff_until_s == 0
+def test_matches_answers_by_id_and_gives_the_others_the_error_of_the_batch():
+    body = b'[{"id": 2, "result": null}, {"id": 0, "error": {"code": -32600, "message": "batch too large"}}]'
+    first, second, third = split_response(HttpResponse(200, body), 3, [])
+    assert (first.kind, second.kind, third) == (FailureKind.BATCH_TOO_LARGE, FailureKind.BATCH_TOO_LARGE, None)
 
 
-def test_rate_limit_backs_off_exponentially_and_honours_retry_after():
-    endpoint = Endpoint("http://one")
-    pauses = []
-    for _ in range(10):
-        endpoint.record_failure(FailureKind.RATE_LIMITED, 100.0)
-        pauses.append(endpoint.backoff_until_s - 100.0)
-    assert pauses == sorted(pauses) and pauses[0] < 0.2 and pauses[-1] == BACKOFF_S_MAX
-    endpoint.record_failure(FailureKind.RATE_LIMITED, 100.0, 30.0)
-    assert endpoint.backoff_until_s == 130.0
-
-
-def test_prefers_the_first_endpoint_and_fails_over():
-    one = Endpoint("http://one")
-    two = Endpoint("http://two")
-    assert choose_endpoint([one, two], 0.0) == (one, 0.0)
-    one.record_failure(FailureKind.DOWN, 0.0)
-    assert choose_endpoint([one, two], 0.0) == (two, 0.0)
-    one.record_failure(FailureKind.STATE_PRUNED, 0.0)
-    two.record_failure(FailureKind.UNAUTHORIZED, 0.0)
-    assert choose_endpoint([one, two], 99.0) is None
-    text = no_endpoint_message([one, two], "7")
-    assert "archive" in text and "http://one" in text and "http://two" in text
+@pytest.mark.parametrize("body", [b"", b"7", b"{}", b"[]", b"[7]", b'{"id": 0}', b'[{"id": [], "result": 1}]'])
+def test_malformed_response_is_a_passing_failure(body: bytes):
+    assert split_response(HttpResponse(200, body), 1, [])[0].kind is FailureKind.DOWN
 
 
 def test_redacts_url_secrets():
