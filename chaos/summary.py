@@ -68,9 +68,14 @@ def format_result(result: DrillResult) -> str:
         f"{result.verdict.upper()}: {result.kills} faults, {result.flashblocks} flashblocks and "
         f"{result.transactions} transactions seen (seed {result.seed})",
         f"lost {result.lost}   duplicates {result.duplicates}   gaps {result.gaps}",
-        f"next flashblock after the fault: p50 {result.gap_ms_p50:.0f} ms, p99 {result.gap_ms_p99:.0f} ms"
-        + _bound_suffix(result),
     ]
+    if result.runs:
+        lines.append(
+            f"next flashblock after the fault: p50 {result.gap_ms_p50:.0f} ms, p99 {result.gap_ms_p99:.0f} ms"
+            + _bound_suffix(result)
+        )
+    if result.gap_ms_max > max((run.gap_ms for run in result.runs), default=0.0):
+        lines.append(f"longest time without a flashblock: {result.gap_ms_max:.0f} ms")
     lines += [f"  violation: {text}" for text in result.violations[:VIOLATIONS_SHOWN]]
     if len(result.violations) > VIOLATIONS_SHOWN:
         lines.append(f"  … and {len(result.violations) - VIOLATIONS_SHOWN} more; see the history")

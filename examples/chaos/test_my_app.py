@@ -17,7 +17,7 @@ GAP_MS_MAX = float(os.environ.get("GAP_MS_MAX", "1000"))  # raise it on a busy m
 def run_my_app(chain: Chain) -> None:
     """Send a few payments, one after the other, and check that each arrived exactly once."""
     w3 = Web3(Web3.HTTPProvider(chain.url))
-    account = chain.accounts[0]  # the checker's load uses the second half of the accounts
+    account = chain.accounts[2]  # the checker's load uses the second half of the accounts
     balance = w3.eth.get_balance(RECIPIENT, "pending")
     first_nonce = w3.eth.get_transaction_count(account.address, "pending")
     for nonce in range(first_nonce, first_nonce + PAYMENTS):
