@@ -18,7 +18,6 @@ from flashblocks.actors.cluster import ray_access
 from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.chaos import network
 from flashblocks.chaos.background_loop import BackgroundLoop
-from flashblocks.chaos.evaluation import check_load_observed
 from flashblocks.chaos.expectation import RecoveryBound, StreamExpectation
 from flashblocks.chaos.fault_lifecycle import FaultLifecycle
 from flashblocks.chaos.faults import ACTORS, HANG, KILL, Fault, LeadershipTransfer, SignalFault, select_victims
@@ -219,8 +218,7 @@ class Chain:
 
     def inject(self, fault: Fault, seconds: float | None = None) -> ActiveFault:
         """Inject a fault and return once it is in effect. It is lifted after its `hold_s`, or `seconds` if earlier."""
-        if seconds is not None and not seconds > 0:
-            raise ValueError(f"seconds must be greater than 0, not {seconds}")
+        _validate_seconds(seconds)
 
         async def start() -> FaultLifecycle:
             lifecycle = FaultLifecycle(self.target, fault, next(self._fault_numbers), self._recording)
@@ -318,15 +316,18 @@ class Chain:
             self._recording = None
             self.loop.run(recording.stop())
             report.conclude()
-        if untested := check_load_observed(recording.history):
-            raise DrillError(f"{untested[0]}; check that the load's accounts are funded and not otherwise in use")
 
     def _start_recording(self, recording: Recording, senders: Sequence[Account]) -> None:
-        self.wait_until_healthy(START_S_MAX)
+        if recording.header.count:  # a built-in drill also runs where an operator has degraded a group
+            self.leader(START_S_MAX)
+            self.loop.run(self.target.wait_for_groups(HEALTHY_S_MAX))
+        else:
+            self.wait_until_healthy(START_S_MAX)
         self._recording = recording
         self._fault_numbers = itertools.count(1)
         self.loop.run(recording.start([sender._asdict() for sender in senders]))
         self.wait_until_steady()
+        self.loop.run(recording.wait_for_load())
         if not recording.header.count:
             recording.history.append(WindowOpened(time.time()))
 
@@ -342,9 +343,10 @@ class Chain:
     def _signal(
         self, kind: str, group: Group | str, components: Sequence[Component], seconds: float | None
     ) -> ActiveFault:
+        _validate_seconds(seconds)
         names = [_validate_component(component) for component in components] or ACTORS
-        victims = select_victims([self._entry(group)], names)
-        return self.inject(SignalFault(self.target, kind, victims, math.inf), seconds)
+        entry = self.loop.run(self.target.wait_for_processes(self._entry(group)["name"], names, HEALTHY_S_MAX))
+        return self.inject(SignalFault(self.target, kind, select_victims([entry], names), math.inf), seconds)
 
     def _replace_leader(self, depose: Callable[[dict[str, Any]], object]) -> dict[str, Any]:
         leader, status = self.loop.run(self.target.wait_for_leader(LEADER_S_MAX))
@@ -380,6 +382,11 @@ def _validate_component(component: str) -> str:
     if component not in ACTORS:
         raise ValueError(f"no component named {component!r}; choose from {', '.join(ACTORS)}")
     return component
+
+
+def _validate_seconds(seconds: float | None) -> None:
+    if seconds is not None and not seconds > 0:
+        raise ValueError(f"seconds must be greater than 0, not {seconds}")
 
 
 def _reject_open_ended(faults: Sequence[FaultLifecycle]) -> None:

@@ -10,6 +10,7 @@ import time
 from collections.abc import Coroutine, Mapping, Sequence
 from typing import Any
 
+from flashblocks.chaos.evaluation import check_load_observed
 from flashblocks.chaos.history import DrillStarted, FlashblockSeen, HistoryEvent, RewindAnnounced
 from flashblocks.chaos.load import LoadError, drill_load
 from flashblocks.chaos.rpc_observer import RpcObserver
@@ -25,6 +26,7 @@ LEADER_RETAINED_S = 3.0
 This exceeds the block time, because a component that flashblocks do not need may only be missed when the block is
 sealed.
 """
+LOAD_S_MAX = 60.0
 SETTLE_S_MAX = 60.0
 POLL_S = 0.01
 
@@ -145,6 +147,15 @@ class Recording:
                     f"the stream is not steady; flashblocks per subscriber in {STEADY_S_MAX:.0f} s: {stream.counts}"
                 )
             await asyncio.sleep(5 * POLL_S)
+
+    async def wait_for_load(self) -> None:
+        """Wait until a transaction of the load has been streamed, so that the history cannot pass without any."""
+        deadline = time.monotonic() + LOAD_S_MAX
+        while untested := check_load_observed(self.history):
+            self._raise_background_error()
+            if time.monotonic() > deadline:
+                raise DrillError(f"{untested[0]}; check that the load's accounts are funded and not otherwise in use")
+            await asyncio.sleep(10 * POLL_S)
 
     def _raise_background_error(self) -> None:
         """Raise the exception of a crashed observer or load generator, which ends the drill."""

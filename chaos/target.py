@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from pathlib import Path
 
 from flashblocks.actors.cluster.client import POLL_S, STATUS_S_MAX, ClusterClient, ClusterError, Group
 from flashblocks.actors.hosts.signals import is_remote_pid
@@ -37,6 +38,26 @@ class DrillTarget(ClusterClient):
                 return pid
             await asyncio.sleep(2 * POLL_S)
         raise DrillError(f"{group}/{actor} (pid {old_pid}) is not running and in sync after {timeout_s:.0f} s")
+
+    async def wait_for_processes(self, group: str, actors: Sequence[str], timeout_s: float) -> Group:
+        """Wait until these actors of a group have a process, as one that is restarting has not. Return the group."""
+        deadline = time.monotonic() + timeout_s
+        while True:
+            found = next(one for one in self.groups() if one["name"] == group)
+            missing = [actor for actor in actors if not _exists(int(found["actors"][actor]["pid"] or 0))]
+            if not missing:
+                return found
+            if time.monotonic() > deadline:
+                raise DrillError(f"{group}/{missing[0]} is not running after {timeout_s:.0f} s")
+            await asyncio.sleep(POLL_S)
+
+    async def wait_for_groups(self, timeout_s: float) -> None:
+        """Wait until every group is running and in sync. Raises DrillError after `timeout_s`."""
+        deadline = time.monotonic() + timeout_s
+        while behind := [group["name"] for group in self.groups() if not await self._is_in_sync(group)]:
+            if time.monotonic() > deadline:
+                raise DrillError(f"{', '.join(behind)}: not in sync after {timeout_s:.0f} s; see `flashblocks status`")
+            await asyncio.sleep(POLL_S)
 
     async def wait_until_healthy(self, timeout_s: float, other_problems: Callable[[], list[str]] = list) -> None:
         """Wait until there has been no problem for `HEALTHY_S_MIN`. Raises DrillError if one outlasts `timeout_s`."""
@@ -107,6 +128,10 @@ class DrillTarget(ClusterClient):
                     raise DrillError(f"{source} at {url} does not have block {number}")
                 blocks.append(parse_sealed_block(source, response))
         return blocks
+
+
+def _exists(pid: int) -> bool:
+    return is_remote_pid(pid) or Path(f"/proc/{pid}").exists()
 
 
 def remote_hosts_skip_reason(target: DrillTarget) -> str | None:

@@ -43,6 +43,9 @@ class ScriptedCluster(DrillTarget):
     async def active_leader(self):
         return self.groups()[0], {"epoch": 1}
 
+    async def _is_in_sync(self, group):
+        return True
+
     async def _problems(self):
         return ["silent"] if time.time() < self.silent_until else []
 
@@ -154,10 +157,11 @@ def test_ctrl_c_during_an_injection_undoes_it(chain):
     assert not fault.in_effect
 
 
-def test_checked_raises_if_no_transaction_was_observed(chain):
+def test_checked_raises_if_no_transaction_was_observed(chain, monkeypatch):
+    monkeypatch.setattr(recording, "LOAD_S_MAX", 0)
     chain.target.accepts_load = False
     with pytest.raises(ClusterError, match="nothing was tested"), chain.checked():
-        pass
+        pytest.fail("the block ran")
 
 
 def test_checked_raises_if_no_flashblock_was_observed(chain, monkeypatch):

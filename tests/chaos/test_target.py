@@ -1,5 +1,8 @@
 """Tests of when a drill considers a group to be in sync."""
 
+import json
+import os
+
 import pytest
 
 from flashblocks.chaos.target import DrillError, DrillTarget
@@ -60,3 +63,37 @@ async def test_group_that_is_behind_or_lacks_a_component_is_not_healthy(target, 
     scripted = ScriptedTarget(target.endpoints_path, 2, behind_s, health)
     with pytest.raises(DrillError, match=problem):
         await scripted.wait_until_healthy(0)
+
+
+class StartingCluster(DrillTarget):
+    """A fake cluster whose last group is in sync only after a number of polls."""
+
+    def __init__(self, polls):
+        self.polls = polls
+
+    def groups(self):
+        return [{"name": "sequencer-0"}, {"name": "sequencer-1"}]
+
+    async def _is_in_sync(self, group):
+        self.polls -= group["name"] == "sequencer-1"
+        return group["name"] == "sequencer-0" or self.polls <= 0
+
+
+async def test_the_first_fault_waits_until_every_group_is_up():
+    starting = StartingCluster(polls=3)
+    await starting.wait_for_groups(30)
+    assert starting.polls == 0
+    with pytest.raises(DrillError, match="sequencer-1: not in sync after 0 s"):
+        await StartingCluster(polls=3).wait_for_groups(0)
+
+
+async def test_restarting_actor_has_no_process_to_signal(target):
+    known = target.endpoints()
+    actors = known["groups"][0]["actors"]
+    actors["conductor"]["pid"] = os.getpid()
+    actors["op-node"]["pid"] = 0
+    target.endpoints_path.write_text(json.dumps(known))
+    assert await target.wait_for_processes("sequencer-0", ["conductor"], 0) == known["groups"][0]
+    for actor in ("op-node", "builder"):  # no pid yet, and the pid of a process that has exited
+        with pytest.raises(DrillError, match=f"sequencer-0/{actor} is not running"):
+            await target.wait_for_processes("sequencer-0", ["conductor", actor], 0)
