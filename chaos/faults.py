@@ -14,8 +14,7 @@ from typing import Any
 
 import msgspec
 
-from flashblocks.actors.hosts.signalling import send_signal as send_signal  # noqa: PLC0414 (used by the live page)
-from flashblocks.actors.hosts.signalling import signal_process
+from flashblocks.actors.hosts.signalling import send_signal, signal_process
 from flashblocks.chaos.history import ActorRestored, FaultInjected, HistoryEvent
 from flashblocks.chaos.target import DrillError, DrillTarget
 

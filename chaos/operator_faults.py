@@ -35,11 +35,6 @@ async def operator_call(
         raise DrillError(f"{group['name']}/{actor} failed {method}: {error}") from None
 
 
-async def transfer_leadership(target: DrillTarget, leader: dict[str, Any], successor: dict[str, Any]) -> None:
-    """Transfer leadership to `successor`. Raises DrillError on failure."""
-    await target.transfer_leadership(leader, successor["name"])
-
-
 class ReversibleCalls(Fault):
     """Base class of faults made of RPC calls that other calls undo, even if the drill is aborted."""
 

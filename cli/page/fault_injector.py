@@ -10,6 +10,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from flashblocks.actors.component.tasks import Tasks
+from flashblocks.actors.hosts.signalling import send_signal
 from flashblocks.chaos import network
 from flashblocks.chaos.faults import (
     HANG,
@@ -20,9 +21,7 @@ from flashblocks.chaos.faults import (
     LeadershipTransfer,
     SignalFault,
     Victim,
-    send_signal,
 )
-from flashblocks.chaos.operator_faults import transfer_leadership
 from flashblocks.chaos.target import DrillError, DrillTarget
 from flashblocks.cli.snapshot import iter_components
 from flashblocks.page.events import FaultEvent
@@ -56,22 +55,6 @@ class Restart(Fault):
         """Send SIGTERM to every victim; raise DrillError if a process does not exist."""
         for victim in self.victims:
             send_signal(victim.pid, signal.SIGTERM)
-
-
-class TransferToGroup(Fault):
-    """Transfers leadership to a chosen group."""
-
-    kind = TRANSFER
-
-    def __init__(self, target: DrillTarget, leader: dict[str, Any], chosen: dict[str, Any]) -> None:
-        self.victims = []
-        self._target = target
-        self._leader = leader
-        self._chosen = chosen
-
-    async def inject(self) -> None:
-        """Call conductor_transferLeaderToServer; raise DrillError on failure."""
-        await transfer_leadership(self._target, self._leader, self._chosen)
 
 
 class FaultInjector:
@@ -163,8 +146,4 @@ class FaultInjector:
                 self._target, [chosen], [one for one in self._target.groups() if one["name"] != name]
             )
         leader, _ = await self._target.wait_for_leader(LEADER_WAIT_S_MAX)
-        return (
-            LeadershipTransfer(self._target, leader)
-            if leader["name"] == name
-            else TransferToGroup(self._target, leader, chosen)
-        )
+        return LeadershipTransfer(self._target, leader, None if leader["name"] == name else name)
