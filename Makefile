@@ -11,7 +11,7 @@ PIP := $(BIN)/pip install --quiet --disable-pip-version-check
 # What `make test` runs; the markers are explained in pyproject.toml.
 QUICK := not long and not hosts and not slow and not soak
 # Three workers per core, because component tests mostly wait.
-PARALLEL := -n $(shell expr 3 \* $$(nproc)) --dist worksteal
+PARALLEL = -n $(shell expr 3 \* $$(nproc)) --dist worksteal
 
 # Two clusters saturate two cores. The tests of one directory share a cluster.
 CLUSTERS := -n 2 --dist loadgroup
@@ -55,6 +55,7 @@ setup: $(STAMP)  ## install the runtime dependencies into .venv
 tools: $(TESTS_STAMP)  ## also install the test and benchmark dependencies
 
 $(STAMP): requirements.lock pyproject.toml
+	@test "$$(uname)" = Linux || { echo "Linux is needed; on macOS and Windows, use the container (see the Dockerfile)"; exit 1; }
 	@$(PYTHON) -c 'import sys; sys.exit(not (3, 11) <= sys.version_info < (3, 15))' 2>/dev/null || { echo "Python 3.11 to 3.14 is needed: apt install python3 python3-venv, or make PYTHON=/path/to/python3.13"; exit 1; }
 	@$(PYTHON) -c 'import ensurepip, venv' 2>/dev/null || { echo "Python's venv module is missing: apt install python3-venv"; exit 1; }
 	@echo "installing into $(VENV): 450 MB, one to three minutes; later starts install nothing"

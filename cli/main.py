@@ -15,10 +15,14 @@ import sys
 from collections.abc import Sequence
 
 from flashblocks.actors.component.help import HelpFormatter
+from flashblocks.cli.init_process import exit_on_sigterm
 from flashblocks.cli.output import CommandError, discard_stdout
 
 INTERRUPTED_STATUS = 130
 OPTION_FILE_DEPTH_MAX = 8
+LINUX_COMMANDS = ("up", "ray")
+SERVER_COMMANDS = ("up", "run")
+NEEDS_LINUX = "needs Linux; on macOS and Windows, use the container (see the Dockerfile, or docs/developers.md)"
 OPTION_FILE_CHARACTERS_MAX = 100_000
 # Matches quoted or escaped text (group 1, which is kept) or a comment.
 _QUOTED_OR_COMMENT = re.compile(r"""('[^']*'|"(?:\\.|[^"\\])*"|\\.)|(?<!\S)#[^\n]*""", re.DOTALL)
@@ -66,10 +70,17 @@ def main(arguments: Sequence[str] | None = None) -> int:
         print(f"flashblocks: unknown command {command!r}\n\n{overview()}", file=sys.stderr)
         return 2
     try:
+        _check_installation(command)
+        exit_on_sigterm()
         return _run(command, _expand_option_files(rest))
     except CommandError as error:
         print(f"flashblocks {command}: {error}", file=sys.stderr)
         return error.status
+    except ImportError:
+        if sys.platform == "linux":
+            raise
+        print(f"flashblocks {command}: {NEEDS_LINUX}", file=sys.stderr)
+        return 1
     except KeyboardInterrupt:
         return INTERRUPTED_STATUS
     except BrokenPipeError:  # the reader of stdout, such as `head`, has exited
@@ -92,6 +103,16 @@ def overview() -> str:
             "Run flashblocks COMMAND --help for a command's options. Most commands accept --json.",
         ]
     )
+
+
+def _check_installation(command: str) -> None:
+    """Raise `CommandError` if *command* cannot work here. Runs before the command's imports, which could fail first."""
+    if command in LINUX_COMMANDS and sys.platform != "linux":
+        raise CommandError(NEEDS_LINUX)
+    if command in SERVER_COMMANDS:
+        from flashblocks.cli.libraries import check_libraries
+
+        check_libraries()
 
 
 def _expand_option_files(words: Sequence[str], depth: int = OPTION_FILE_DEPTH_MAX) -> list[str]:

@@ -5,6 +5,7 @@ import shutil
 import site
 import subprocess
 import sys
+import tomllib
 import zipfile
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -65,15 +66,21 @@ def run(command: Sequence[str], directory: Path, environment: Mapping[str, str] 
     return done.stdout
 
 
-@pytest.fixture(scope="module")
-def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    built = tmp_path_factory.mktemp("wheel")
-    sources = built / "sources"
+def build_wheel(directory: Path, *, symlinks: bool = True) -> Path:
+    sources = directory / "sources"
     leave_out = shutil.ignore_patterns(".*", "__pycache__", "*.egg-info", "build", "tests", "docs", "node_modules")
     shutil.copytree(ROOT, sources, symlinks=True, ignore=leave_out)
+    for name in () if symlinks else SUBPACKAGES:
+        (sources / "flashblocks" / name).unlink()
+        (sources / "flashblocks" / name).write_text(f"../{name}")  # as git does with core.symlinks=false
     wheel = [sys.executable, "-m", "pip", "wheel", "--quiet", "--no-deps", "--no-build-isolation", "--no-index"]
-    run([*wheel, "--wheel-dir", str(built), str(sources)], built)
-    return next(built.glob("*.whl"))
+    run([*wheel, "--wheel-dir", str(directory), str(sources)], directory)
+    return next(directory.glob("*.whl"))
+
+
+@pytest.fixture(scope="module")
+def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return build_wheel(tmp_path_factory.mktemp("wheel"))
 
 
 def create_user_project(path: Path) -> Path:
@@ -97,16 +104,18 @@ def project(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Project:
     return Project(path, environment / "bin")
 
 
-@pytest.fixture(scope="module")
-def oldest_project(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Project:
-    """A user's project with the lowest dependency versions that pyproject.toml allows, from the package index."""
-    environment = tmp_path_factory.mktemp("oldest")
+@pytest.fixture(scope="module", params=["lowest-direct", pytest.param("highest", marks=pytest.mark.long)])
+def resolved_project(request: pytest.FixtureRequest, wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Project:
+    """A user's project with the lowest or newest versions that pyproject.toml allows, from the package index."""
+    environment = tmp_path_factory.mktemp("resolved")
     uv = str(Path(sys.executable).with_name("uv"))
     run([uv, "venv", "--quiet", "--python", sys.executable, str(environment)], environment)
     install = [uv, "pip", "install", "--quiet", "--system-certs", "--python", str(environment / "bin/python")]
     # pysyncobj has no wheel. For other packages, users would not choose a version that must be compiled.
-    lowest = ["--resolution", "lowest-direct", "--only-binary", ":all:", "--no-binary", "pysyncobj"]
-    run([*install, *lowest, str(wheel), "pytest>=8.4"], environment)
+    resolution = ["--resolution", request.param, "--only-binary", ":all:", "--no-binary", "pysyncobj"]
+    # The dependencies are named again, because uv lowers only those that it is given directly.
+    dependencies = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]
+    run([*install, *resolution, str(wheel), *dependencies, "pytest>=8.4"], environment)
     return Project(create_user_project(tmp_path_factory.mktemp("project")), environment / "bin")
 
 
@@ -117,6 +126,12 @@ def test_wheel_has_single_top_level_package(wheel: Path) -> None:
     for folder in SUBPACKAGES:
         sources = {f"flashblocks/{path.relative_to(ROOT)}" for path in (ROOT / folder).rglob("*.py")}
         assert sources and sources <= files
+
+
+@pytest.mark.long
+def test_checkout_without_symlinks_builds_the_same_wheel(wheel: Path, tmp_path: Path) -> None:
+    with zipfile.ZipFile(wheel) as whole, zipfile.ZipFile(build_wheel(tmp_path, symlinks=False)) as built:
+        assert sorted(built.namelist()) == sorted(whole.namelist())
 
 
 def test_command_runs_despite_same_named_user_packages(project: Project) -> None:
@@ -130,6 +145,8 @@ def test_user_suite_imports_its_own_packages(project: Project) -> None:
 
 @pytest.mark.cluster
 @pytest.mark.timeout(400)
-def test_plugin_client_and_cluster_run_with_oldest_dependencies(oldest_project: Project) -> None:
+def test_plugin_client_and_cluster_run_at_both_ends_of_the_ranges(resolved_project: Project) -> None:
     ini = "--override-ini=flashblocks_up=--groups 1 --no-page"
-    assert "6 passed" in oldest_project.run("python", "-m", "pytest", "-q", ini, PYTHONPATH=str(oldest_project.path))
+    assert "6 passed" in resolved_project.run(
+        "python", "-m", "pytest", "-q", ini, PYTHONPATH=str(resolved_project.path)
+    )

@@ -1,14 +1,10 @@
 """The link connection class, which uses private names of `websockets`, against the installed version."""
 
-import pytest
 import websockets
 
 from flashblocks.actors.links.websocket.connections import LinkClientConnection
 
-INSTALLED = tuple(int(part) for part in websockets.__version__.split(".")[:2])
 
-
-@pytest.mark.xfail(INSTALLED < (17, 4), raises=AttributeError, reason="pyproject.toml allows versions that lack them")
 async def test_link_closes_cleanly():
     async with websockets.serve(lambda peer: peer.wait_closed(), "127.0.0.1", 0) as server:
         url = f"ws://127.0.0.1:{server.sockets[0].getsockname()[1]}"
