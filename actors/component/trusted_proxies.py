@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import TYPE_CHECKING
 
-from flashblocks.tracing.logs import Logger
 from flashblocks.wire.forwarded_for import AddressAllowlist
+
+if TYPE_CHECKING:
+    from flashblocks.tracing.logs import Logger
 
 LOCAL = "local"
 """An entry that trusts the header from localhost, without declaring that every request from there is a proxy's."""

@@ -16,7 +16,7 @@ from flashblocks.actors.component.options import Group, Host, LogLevel, Name
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.limits import ServerLimits
-from flashblocks.actors.links.jsonrpc.operator_methods import require_token
+from flashblocks.actors.links.jsonrpc.operator_methods import Operators, require_token, restrict_to_operators
 from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.actors.links.jsonrpc.session import RpcSession
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
@@ -63,6 +63,10 @@ class Settings(ServerLimits, frozen=True, kw_only=True, forbid_unknown_fields=Tr
             "not loopback; if empty, they are disabled there"
         ),
     ] = ""
+    operator_addresses: Annotated[
+        tuple[str, ...],
+        Meta(description="IP addresses or networks that may inject faults without a JWT; !ADDRESS always needs one"),
+    ] = ()
     connections_max: Annotated[int, Meta(description="Maximum number of open connections")] = 256
 
 
@@ -90,6 +94,12 @@ class Page:
             "page_drill": self._start_drill,
             "page_load": self._start_load,
         }
+        self._operators: Operators | None = None
+        if settings.host in LOOPBACK or settings.operator_addresses:
+            self._operators = Operators(secret, settings.operator_addresses)
+            buttons = restrict_to_operators(buttons, secret, settings.operator_addresses)
+        else:
+            buttons = require_token(secret, buttons)
         self.server = platform.rpc_server(
             settings.host,
             settings.port,
@@ -98,7 +108,7 @@ class Page:
                 "page_replay": self._replay,
                 "page_kept": self._saved_histories,
                 "page_trace": self._trace,
-                **(buttons if settings.host in LOOPBACK else require_token(secret, buttons)),
+                **buttons,
             },
             session_methods={"page_follow": self._subscribe},
             name="page",
@@ -152,7 +162,7 @@ class Page:
             "cluster": cluster_summary(endpoints),
             "buttons": self._faults.available_faults(),
             "drills": await asyncio.to_thread(self._drills.available_drills),
-            "token": self.settings.host not in LOOPBACK,
+            "token": self._operators is None or not self._operators.include_caller(),
             "events": msgspec.to_builtins(self._event_log.all()),
         }
 

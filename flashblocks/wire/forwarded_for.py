@@ -10,6 +10,8 @@ from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
 
 ANY_ADDRESS = "*"
+EXCLUDED_PREFIX = "!"
+"""Marks an entry of an operator list as an address that always needs a token."""
 IPV6_PREFIX_BITS = 64
 """The smallest prefix assigned to one customer. Its addresses share one rate limit instead of having one each."""
 PARSE_CACHE_SIZE = 4096

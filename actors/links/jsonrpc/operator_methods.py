@@ -14,11 +14,10 @@ from typing import Any
 
 from flashblocks.actors.links.jsonrpc.caller import CALLER, Caller
 from flashblocks.actors.links.jsonrpc.server import Method
-from flashblocks.wire.forwarded_for import AddressAllowlist
+from flashblocks.wire.forwarded_for import EXCLUDED_PREFIX, AddressAllowlist
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 from flashblocks.wire.jwt import TokenError, check_token
 
-EXCLUDED_PREFIX = "!"
 OPERATOR_NAMESPACES = ("admin_", "conductor_", "debug_", "flashblocks_", "miner_")
 READ_ONLY_METHODS = frozenset(
     {
