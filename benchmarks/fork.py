@@ -1,8 +1,8 @@
-"""Compare forking with anvil: time and round trips to start and to swap, with a cold and a warm cache.
+"""Compare forking with anvil: time and calls to start and to swap, with a cold and a warm cache.
 
 Another account sends transfers during the swap, and the slowest is printed too. The forked endpoint is a loopback
-server in this process that serves a chain with an exchange and delays each response. anvil is taken from PATH or
---anvil (npm: @foundry-rs/anvil).
+server in this process that serves a chain with an exchange and delays each response and limits the rate. anvil is
+taken from PATH or --anvil (npm: @foundry-rs/anvil).
 """
 
 import argparse
@@ -23,6 +23,7 @@ from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.wire.hexadecimal import data
+from tests.actors.fork.mock_provider import SlidingWindow
 from tests.fork.exchange import BOB, Exchange, address_of, live_exchange
 from tests.fork.in_process_cluster import eventually
 from tests.ports import free_ports
@@ -31,6 +32,7 @@ FLASHBLOCKS = Path(sys.executable).with_name("flashblocks")
 NAME = "fork-bench"
 RECEIPT_S_MAX = 60.0
 START_S_MAX = 120.0
+IDLE_S = 1.5  # before each step, so that it starts with the whole rate limit
 CAROL = 2  # index of the test account that sends transfers to itself
 
 T = TypeVar("T")
@@ -76,21 +78,22 @@ async def swap(exchange: Exchange, rpc: RpcClient) -> str:
 
 
 class Meter:
-    """Prints the duration and the number of endpoint round trips of each step."""
+    """Prints the duration and the number of endpoint round trips and calls of each step."""
 
     def __init__(self, exchange: Exchange) -> None:
         self._exchange = exchange
 
     async def __call__(self, who: str, what: str, work: Callable[[], Awaitable[T]]) -> T:
+        await asyncio.sleep(IDLE_S)
         done = len(self._exchange.live.rounds)
         started_at = time.monotonic()
         result = await work()
         seconds = time.monotonic() - started_at
         # anvil forwards receipt polls to the endpoint; they are not state reads, so they are not counted.
         rounds = self._exchange.live.rounds[done:]
-        read = sum(calls[0]["method"] != "eth_getTransactionReceipt" for calls in rounds)
+        reads = [len(calls) for calls in rounds if calls[0]["method"] != "eth_getTransactionReceipt"]
         more = f"; {result}" if result and isinstance(result, str) else ""
-        print(f"{who:12} {what:12} {seconds:7.2f} s {read:5} round trips{more}", flush=True)
+        print(f"{who:12} {what:12} {seconds:7.2f} s {len(reads):5} round trips {sum(reads):5} calls{more}", flush=True)
         return result
 
 
@@ -124,14 +127,14 @@ async def measure_flashblocks(exchange: Exchange, meter: Meter, directory: Path,
 async def measure_anvil(exchange: Exchange, meter: Meter, directory: Path, anvil: str) -> None:
     """Measure anvil twice; its cache is in its home directory."""
     environment = {**os.environ, "HOME": str(directory)}
+    processes: list[asyncio.subprocess.Process] = []
     for how in ("cold", "warm"):
         (port,) = free_ports(1)
         rpc = RpcClient(f"http://127.0.0.1:{port}")
-        process = await asyncio.create_subprocess_exec(
-            *(anvil, "--fork-url", exchange.live.url, "--port", str(port), "--silent"), env=environment
-        )
+        command = (anvil, "--fork-url", exchange.live.url, "--port", str(port), "--silent")
 
-        async def started(rpc: RpcClient = rpc) -> None:
+        async def started(rpc: RpcClient = rpc, command: tuple[str, ...] = command) -> None:
+            processes.append(await asyncio.create_subprocess_exec(*command, env=environment))
             async with asyncio.timeout(START_S_MAX):
                 while True:
                     try:
@@ -147,13 +150,17 @@ async def measure_anvil(exchange: Exchange, meter: Meter, directory: Path, anvil
             await meter("anvil", "second swap", lambda rpc=rpc: swap(exchange, rpc))
         finally:
             await rpc.close()
-            process.terminate()
-            await process.wait()
+            while processes:
+                processes[-1].terminate()
+                await processes.pop().wait()
 
 
-async def measure(delay_s: float, groups: int, anvil: str | None) -> None:
+async def measure(delay_s: float, calls_per_s: int, groups: int, anvil: str | None) -> None:
     """Measure anvil and flashblocks against the same endpoint."""
     exchange = live_exchange(delay_s=delay_s)
+    if calls_per_s:
+        limit = SlidingWindow(calls_per_s)
+        exchange.live.error_for = lambda _: None if limit.allows(1) else (-32016, "over rate limit")
     meter = Meter(exchange)
     # short, because Ray's socket paths have a length limit
     with tempfile.TemporaryDirectory(prefix="fb-", dir="/tmp") as directory:
@@ -174,12 +181,18 @@ def main() -> None:
         default=50.0,
         help="delay of each response from the forked endpoint, in milliseconds (default: %(default)s)",
     )
+    parser.add_argument(
+        "--rate",
+        type=int,
+        default=25,
+        help="calls per second that the endpoint accepts, or 0 for all (default: %(default)s)",
+    )
     parser.add_argument("--groups", type=int, default=5, help="number of sequencer groups (default: %(default)s)")
     parser.add_argument(
         "--anvil", default=shutil.which("anvil"), help="path to the anvil binary (default: found on PATH)"
     )
     options = parser.parse_args()
-    asyncio.run(measure(options.delay_ms / 1000, options.groups, options.anvil))
+    asyncio.run(measure(options.delay_ms / 1000, options.rate, options.groups, options.anvil))
 
 
 if __name__ == "__main__":

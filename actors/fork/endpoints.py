@@ -30,7 +30,7 @@ class ForkFetchError(Exception):
 
 
 class Observer:
-    """Is told how the fork's own queries are doing. This one logs long waits."""
+    """Is told how queries are doing. This one logs long waits."""
 
     def on_progress(self, what: str, done: int, total: int, calls_per_s: float | None) -> None:
         """Report that `done` of `total` values are fetched, at the given rate limit if there is one."""
@@ -150,7 +150,7 @@ class EndpointPool:
             if isinstance(response, Failure)
             else split_response(response, len(calls), self._urls)
         )
-        limited = query.rate_limit(outcomes)
+        limited = query.rate_limit(endpoint, outcomes)
         with self._pacer.update(now := _now()) as pacer:
             pacer.settle(lease, sum(map(was_served, outcomes)), self._calls_per_s, now)
             if limited is not None:

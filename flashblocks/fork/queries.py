@@ -54,6 +54,7 @@ class _Retries(msgspec.Struct):
     failure: Failure
     since_s: float
     attempts: int = 0
+    rate_limits: int = 0
     retry_at_s: float = 0.0
     exhausted: bool = False
 
@@ -121,8 +122,14 @@ class Query(abc.ABC):
         step = min(self._attempts(endpoint) // SIMPLIFY_AFTER_ATTEMPTS, len(BATCH_SIZES) - 1)
         return min(endpoint.capabilities.calls_per_batch, BATCH_SIZES[step])
 
-    def rate_limit(self, outcomes: Sequence[Any]) -> Failure | None:
-        """Return the failure, if any, by which the endpoint asks for fewer calls."""
+    def rate_limit(self, endpoint: Endpoint, outcomes: Sequence[Any]) -> Failure | None:
+        """Return the failure, if any, for which all queries must slow down.
+
+        A user's call counts only once, because the endpoint may be limiting just that method.
+        """
+        retries = self._retries.get(endpoint.index)
+        if not self.is_own and retries is not None and retries.rate_limits:
+            return None
         return next((one for one in outcomes if isinstance(one, Failure) and self._is_rate_limit(one)), None)
 
     def record(self, endpoint: Endpoint, requests: Sequence[RpcRequest], outcomes: Sequence[Any]) -> bool:
@@ -159,11 +166,14 @@ class Query(abc.ABC):
         retries = self._retries.setdefault(endpoint.index, _Retries(failure, self._started_s))
         if self._failure is not None:
             retries.failure = failure
-        if self._is_rate_limit(failure):  # the pacer decides when to continue
+        asked_s = min(failure.retry_after_s, RETRY_AFTER_S_MAX)
+        if self._is_rate_limit(failure):
+            if not self.is_own and self._failure is not None:  # otherwise the pacer decides when to continue
+                retries.retry_at_s = now + max(asked_s, _backoff_s(retries.rate_limits))
+                retries.rate_limits += 1
             retries.exhausted = now - retries.since_s >= RATE_LIMITED_S_MAX
             return
-        backoff_s = min(INITIAL_BACKOFF_S * 2**retries.attempts, BACKOFF_S_MAX)
-        retries.retry_at_s = now + max(backoff_s, min(failure.retry_after_s, RETRY_AFTER_S_MAX))
+        retries.retry_at_s = now + max(asked_s, _backoff_s(retries.attempts))
         retries.attempts += 1
         stalled = retries.attempts > SIMPLIFY_AFTER_ATTEMPTS and now - retries.since_s >= STALL_S_MAX
         retries.exhausted = stalled or retries.attempts >= self._attempts_max(failure.kind)
@@ -187,6 +197,10 @@ class Query(abc.ABC):
     def _attempts(self, endpoint: Endpoint) -> int:
         retries = self._retries.get(endpoint.index)
         return 0 if retries is None else retries.attempts
+
+
+def _backoff_s(earlier_failures: int) -> float:
+    return min(INITIAL_BACKOFF_S * 2.0**earlier_failures, BACKOFF_S_MAX)
 
 
 def describe_failure(endpoint: Endpoint, failure: Failure) -> str:

@@ -410,6 +410,25 @@ async def test_slow_and_failing_calls_of_users_delay_no_read(open_reader):
     assert all(isinstance(one, ForkFetchError) and "free tier" in str(one) for one in await calls)
 
 
+@on_virtual_clock
+async def test_method_that_is_always_rate_limited_delays_no_read(open_reader):
+    reader = open_reader(provider_with(on_request=lambda body: "trace_block" in str(body) and (429, b"")))
+    call = asyncio.ensure_future(reader.forward_request("trace_block", [OLD_BLOCK]))
+    for slot in range(10):
+        await asyncio.sleep(2)
+        assert await read_slots(reader, [slot]) == pytest.approx(2 * ONE_WAY_S)
+    with pytest.raises(ForkFetchError, match="HTTP 429"):
+        await call
+
+
+@on_virtual_clock
+async def test_burst_of_users_calls_is_served_at_the_limit(open_reader):
+    reader = open_reader(provider_with(on_call=rejecting_calls(FixedWindow(25))))
+    started_at = now()
+    assert await asyncio.gather(*(reader.forward_request("eth_chainId", []) for _ in range(100))) == ["0xa"] * 100
+    assert now() - started_at < 1.5 * 100 / 25
+
+
 @pytest.mark.parametrize(
     ("method", "response"),
     [
