@@ -109,7 +109,6 @@ def limited(window, whole, *limit):
         (FixedWindow, False, 25, 10),
         (SlidingWindow, True, 25, 100),
         (TokenBucket, False, 15, 3),
-        (FixedWindow, False, 50, 1),
         *(
             pytest.param(
                 window,
@@ -144,7 +143,14 @@ async def test_start_without_limits_takes_few_round_trips(tmp_path):
     assert provider.calls == START_CALLS
 
 
-@pytest.mark.parametrize(("window", "whole"), [(FixedWindow, False), (SlidingWindow, True), (TokenBucket, False)])
+@pytest.mark.parametrize(
+    ("window", "whole"),
+    [
+        (FixedWindow, False),
+        pytest.param(SlidingWindow, True, marks=pytest.mark.long),
+        pytest.param(TokenBucket, False, marks=pytest.mark.long),
+    ],
+)
 @on_virtual_clock
 async def test_read_outlasts_a_limit_per_minute(window, whole, open_reader):
     provider = provider_with(**limited(window, whole, 300, 60))
