@@ -7,10 +7,10 @@ leader's connection breaks, the remaining members start elections immediately, i
 from __future__ import annotations
 
 import random
-import time
 from typing import Any, Final, Protocol
 
 from flashblocks.raft.journal import Journal
+from flashblocks.raft.leader_loss import LeaderWatch
 from flashblocks.raft.membership import Membership
 from flashblocks.raft.replication import Message, PreVotes, election_rank, is_log_up_to_date
 from flashblocks.raft.settings import RaftSettings
@@ -66,7 +66,7 @@ class ElectionMixin:
     low_priority = False
     """Whether to let other members campaign first. This one still campaigns, as it may have the only complete log."""
     _deferred_for_contact_at: float | None = None  # the last leader contact for which this member has already deferred
-    leader_lost_at: float | None
+    leader_watch: LeaderWatch
     _SyncObj__raftElectionDeadline: float
     _SyncObj__raftState: int
     _SyncObj__raftLeader: Any
@@ -92,14 +92,15 @@ class ElectionMixin:
     def _on_state_changed(self, old: int, new: int) -> None:
         if new == LEADER:
             self._pre_votes.abandon()
+            self.leader_watch.on_leader_contact(self._settings.node_id, self._SyncObj__raftCurrentTerm)
         if LEADER in (old, new):
             self._listener.on_role_changed(new == LEADER, self._SyncObj__raftCurrentTerm)
 
     def _on_peer_death(self, node: Peer) -> None:
         """Schedule an early election, staggered by rank, if the leader's connection broke."""
+        self.leader_watch.on_connection_closed(node.id, self._SyncObj__raftCurrentTerm)
         if self._SyncObj__raftState != FOLLOWER or node != self._SyncObj__raftLeader:
             return
-        self.leader_lost_at = time.time()
         names = {peer.id for peer in self._SyncObj__connectedNodes}
         rank = election_rank(self._settings.node_id, node.id, names)
         soon = self.clock() + rank * self._settings.election_stagger_s
@@ -112,6 +113,8 @@ class ElectionMixin:
         """
         if self._SyncObj__raftState == LEADER or self._SyncObj__raftElectionDeadline >= now:
             return False
+        if not self._SyncObj__transferInProgress:
+            self.leader_watch.on_election_timeout(self._SyncObj__raftCurrentTerm)
         if self.rejoining:
             self._request_log_statuses(now)
             return False

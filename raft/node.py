@@ -20,6 +20,7 @@ import msgspec
 
 from flashblocks.raft.elections import LEADER
 from flashblocks.raft.journal import Journal, StorageError, is_disk_full
+from flashblocks.raft.leader_loss import DISK_FULL, LeaderLoss, LeaderLossCallback
 from flashblocks.raft.membership import MemberChange, MemberChangeRejected
 from flashblocks.raft.settings import RaftSettings
 from flashblocks.raft.syncobj import (
@@ -95,6 +96,7 @@ class RaftNode:
         self._change_callbacks: list[StateChangeCallback] = []
         self._leadership_callbacks: list[LeadershipCallback] = []
         self._fault_callbacks: list[FaultCallback] = []
+        self._on_leader_loss: LeaderLossCallback = lambda term, loss: None
         self._genesis = StateMachine(settings.genesis_number, settings.genesis_hash).state
         self._loop: asyncio.AbstractEventLoop | None = None
         self._consensus: Consensus | None = None
@@ -126,6 +128,7 @@ class RaftNode:
         try:
             self._consensus = Consensus(self._settings, self._journal, self)
             self._consensus.low_priority = self._low_priority
+            self._consensus.leader_watch.on_change = partial(self._call_on_loop, self._on_leader_loss)
             try:
                 self._consensus.transport.listen()
             except BaseException:
@@ -225,11 +228,6 @@ class RaftNode:
         return int(self._consensus.stats()["term"]) if self._consensus is not None else 0
 
     @property
-    def leader_lost_at(self) -> float | None:
-        """Unix time at which the connection to a leader last broke, or None; used only for tracing."""
-        return self._consensus.leader_lost_at if self._consensus is not None else None
-
-    @property
     def caught_up(self) -> bool:
         """Whether this node is connected to the leader and has applied everything that the leader has committed."""
         return self._running and self._consensus is not None and self._consensus.is_caught_up()
@@ -264,6 +262,16 @@ class RaftNode:
     def on_fault(self, callback: FaultCallback) -> None:
         """Register a callback that is called once, on the event loop, if the node stops because of a fault."""
         self._fault_callbacks.append(callback)
+
+    def on_leader_loss(self, callback: LeaderLossCallback) -> None:
+        """Set the callback for how each leader ends, called in order with state changes. Call this before `start`."""
+        self._on_leader_loss = callback
+
+    def announce(self, loss: LeaderLoss | None) -> None:
+        """Tell every member why this leader is about to transfer leadership or, with None, that the transfer failed."""
+        if self._consensus is not None and self.is_leader:
+            self._requests.append(lambda consensus: consensus.announce(loss))
+            self._consensus.wake()
 
     async def transfer_leadership(
         self, target: str | None, timeout_s: float
@@ -416,6 +424,8 @@ class RaftNode:
         except (StorageError, OSError) as error:
             fault = f"{type(error).__name__}: {error}"
             self._disk_full = is_disk_full(error)
+            if self._disk_full:
+                consensus.announce(DISK_FULL)
             _log.error("raft node %s stopped: %s", self.node_id, fault)
         except Exception as error:
             fault = f"{type(error).__name__}: {error}"

@@ -45,6 +45,7 @@ _FIELDS: Final[dict[str, dict[str, type]]] = {
     "request_vote": {"term": int, "last_log_index": int, "last_log_term": int},
     "response_vote": {"term": int},
     "timeout_now": {"term": int},
+    "leader_notice": {"term": int},
     "pre_vote": {"term": int, "last_log_index": int, "last_log_term": int, "round": int},
     "pre_vote_granted": {"round": int},
     "higher_term": {"term": int},

@@ -27,6 +27,7 @@ import random
 from collections.abc import Callable
 from typing import Any, Final
 
+import msgspec
 import pysyncobj.syncobj as library
 from pysyncobj import SyncObj, SyncObjConf
 from pysyncobj.config import FAIL_REASON
@@ -44,6 +45,7 @@ from flashblocks.raft.elections import (
     ElectionMixin,
 )
 from flashblocks.raft.journal import SNAPSHOT_FILE, Journal
+from flashblocks.raft.leader_loss import LeaderLoss, LeaderWatch
 from flashblocks.raft.link import Poller
 from flashblocks.raft.membership import (
     MEMBERSHIP_ENTRY_PREFIX,
@@ -167,7 +169,7 @@ class Consensus(RejoinMixin, ElectionMixin, RestoreMixin, SyncObj):  # type: ign
         self._init_rejoin_state()
         self.state_machine = StateMachine(settings.genesis_number, settings.genesis_hash)
         self._ticked_at = self._deadline = monotonic()
-        self.leader_lost_at: float | None = None
+        self.leader_watch = LeaderWatch(settings.node_id)
         self._leader_contact_at = -1e9
         self._replayed_to = journal[-1][1] if len(journal) else 0
         self._last_report: tuple[tuple[int, int] | None, float] = None, 0.0
@@ -286,6 +288,15 @@ class Consensus(RejoinMixin, ElectionMixin, RestoreMixin, SyncObj):  # type: ign
             self.transferLeadership(node, callback)
         else:
             callback(None, FAIL_REASON.REQUEST_DENIED)
+
+    def announce(self, loss: LeaderLoss | None) -> None:
+        """If this node leads, tell every member why it is about to stop or, with None, that it stays after all."""
+        if self._SyncObj__raftState != LEADER:
+            return
+        term = self._SyncObj__raftCurrentTerm
+        self.leader_watch.on_notice(term, loss)
+        for node in self._SyncObj__otherNodes:
+            self.transport.send(node, {"type": "leader_notice", "term": term, "loss": loss})
 
     def clock(self) -> float:
         """Return PySyncObj's monotonic time in seconds."""
@@ -455,6 +466,8 @@ class Consensus(RejoinMixin, ElectionMixin, RestoreMixin, SyncObj):  # type: ign
         elif kind == "next_node_idx":
             if message["term"] == term:
                 deliver(node, message)
+        elif kind == "leader_notice":
+            self._on_leader_notice(message)
         elif kind == "pre_vote":
             self._on_pre_vote(node, message)
         elif kind == "pre_vote_granted":
@@ -469,11 +482,18 @@ class Consensus(RejoinMixin, ElectionMixin, RestoreMixin, SyncObj):  # type: ign
         elif not self.rejoining:
             deliver(node, message)
 
+    def _on_leader_notice(self, message: Message) -> None:
+        try:
+            self.leader_watch.on_notice(message["term"], msgspec.convert(message.get("loss"), LeaderLoss | None))
+        except msgspec.ValidationError:
+            self.malformed_messages += 1
+
     def _on_append(self, deliver: Callable[[Peer, Message], None], node: Peer, message: Message) -> None:
         if message["term"] < self._SyncObj__raftCurrentTerm:
             self.transport.send(node, {"type": "higher_term", "term": self._SyncObj__raftCurrentTerm})
             return
         self._leader_contact_at = monotonic()
+        self.leader_watch.on_leader_contact(node.id, message["term"])
         self._pre_votes.abandon()
         self._leader_commit_index = message["commit_index"]
         repair = repair_append(message, self._journal)

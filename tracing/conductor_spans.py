@@ -1,26 +1,20 @@
-"""The conductor's spans: the root and seal spans of blocks, and the failover that made it the leader."""
+"""The conductor's spans: the root and seal spans of blocks."""
 
 from __future__ import annotations
 
 import math
 from collections import OrderedDict
-from collections.abc import Callable
-from typing import Any
 
 import msgspec
 
 from flashblocks.tracing import names
 from flashblocks.tracing.builder_spans import PROPAGATION_S
-from flashblocks.tracing.context import TraceContext, block_root, failover_root
+from flashblocks.tracing.context import TraceContext, block_root
 from flashblocks.tracing.span_record import Attribute
 from flashblocks.tracing.stages import StageRecorder
 from flashblocks.wire.base_time import BLOCKS_IN_TWO_SECONDS
 
 BLOCKS_TRACKED_MAX = 16
-COMMIT_NOTIFICATION_LAG_S = 0.25
-"""How late the event loop may learn of a commit. A disconnect earlier than that belongs to a previous leader."""
-TRANSFER_S_MAX = 5.0
-"""A claim that follows later than this after a transfer belongs to a different failover."""
 SETTLE_S = 1.0
 """Time after which every group has imported a sealed block and reported it."""
 
@@ -126,136 +120,3 @@ class BlockTrace:
             self._stages.tracer.record_root(block.root, names.BLOCK, block.started, block.ended, block.attributes)
             if block.root.sampled:
                 self._stages.tracer.flush_in_background()  # if this process died now, no other would record the root
-
-
-class FailoverTrace:
-    """Records each failover as consecutive spans, from the viewpoint of the new leader's conductor."""
-
-    def __init__(self, stages: StageRecorder, chain_id: int) -> None:
-        self._stages = stages
-        self._chain_id = chain_id
-        self._last_commit: float | None = None
-        self._detected: float | None = None
-        self._elected: float | None = None
-        self._claimed: tuple[int, float] | None = None
-        self._starting: float | None = None
-        self._resumed: float | None = None
-        # Times of: last commit, transfer start, loss of leadership.
-        self._transfer: tuple[float, float, float | None] | None = None
-        self._leader = ""
-        self._previous_leader = ""
-        self.on_finished: Callable[[dict[str, Any]], None] = lambda summary: None
-        """Called after each failover with its epoch, cause, trace id, total duration and step durations."""
-
-    def on_transfer_started(self, now: float) -> None:
-        """Record that this leader starts a leadership transfer, on request or because its group is unhealthy."""
-        self._transfer = (self._last_commit if self._last_commit is not None else now, now, None)
-
-    def on_remote_claim(self, epoch: int, now: float, node: str = "") -> None:
-        """Record another node's claim, and add the spans of a preceding local transfer to that failover's trace."""
-        lost = self._leader
-        self._leader = node or self._leader
-        transfer = self._transfer
-        self._transfer = None
-        if transfer is None:
-            return
-        last_commit, started, ended = transfer
-        if ended is None or now - ended > TRANSFER_S_MAX:
-            return  # the transfer failed, or was too long ago
-        root = failover_root(self._chain_id, epoch)
-        attributes: dict[str, Attribute] = {names.EPOCH: epoch, names.CAUSE: "transfer", names.OUTCOME: "ok"}
-        attributes |= _leader_attributes(lost, node)
-        for name, start, end in ((names.DETECT, last_commit, started), (names.LEADERSHIP_TRANSFER, started, ended)):
-            self._stages.observe(name, end - start, root)
-            self._stages.tracer.record_stage(root, name, start, end, attributes, instance=lost)
-
-    def on_committed(self, is_local: bool, number: int, index: int, now: float, node: str = "") -> None:
-        """Record a commit by `node`. The first local commit after a claim ends the failover."""
-        self._leader = node or self._leader
-        if is_local and self._claimed is not None:
-            self._finish(number, index, now)
-        self._last_commit = now
-
-    def on_leadership_changed(self, leading: bool, noticed_at: float | None, now: float) -> None:
-        """Record that this node gained or lost Raft leadership. `noticed_at` is when the old leader disconnected."""
-        self._claimed = self._starting = self._resumed = None
-        self._elected = now if leading else None
-        if self._transfer is not None:
-            self._transfer = None if leading else (*self._transfer[:2], now)
-        last = self._last_commit
-        is_relevant = noticed_at is not None and (last is None or noticed_at > last - COMMIT_NOTIFICATION_LAG_S)
-        self._detected = noticed_at if is_relevant else None
-
-    def on_local_claim(self, epoch: int, now: float, node: str = "") -> None:
-        """Record that this node's claim was committed. `node` is this node's name."""
-        self._previous_leader = self._leader
-        self._leader = node
-        if self._elected is not None:
-            self._claimed = (epoch, now)
-
-    def trace_id(self, epoch: int) -> str:
-        """Return the hex trace id of the failover that ends in `epoch`, for logging."""
-        return f"{failover_root(self._chain_id, epoch).trace_id:032x}"
-
-    def on_sequencer_starting(self, now: float) -> None:
-        """Record that the local sequencer is being started. Retries keep the first time."""
-        if self._starting is None and self._claimed is not None:
-            self._starting = now
-
-    def on_sequencer_started(self, now: float) -> None:
-        """Record that the local sequencer is running and in sync with the replicated state."""
-        if self._resumed is None:
-            self._resumed = now
-
-    def _finish(self, number: int, index: int, now: float) -> None:
-        assert self._claimed is not None and self._elected is not None
-        epoch, claimed = self._claimed
-        root = failover_root(self._chain_id, epoch)
-        noticed = self._detected
-        first = self._last_commit
-        start = min(each for each in (first, noticed, self._elected) if each is not None)
-        cause = "start" if first is None else "transfer" if noticed is None else "leader lost"
-        attributes: dict[str, Attribute] = {
-            names.EPOCH: epoch,
-            names.CAUSE: cause,
-            names.BLOCK_NUMBER: number,
-            names.FLASHBLOCK_INDEX: index,
-            names.OUTCOME: "ok",
-        }
-        attributes |= _leader_attributes(self._previous_leader, self._leader)
-        starting = self._starting if self._starting is not None else claimed
-        resumed = self._resumed if self._resumed is not None else starting
-        steps: list[tuple[str, float, float]] = []
-        if noticed is not None:  # in a transfer, the old leader records these steps
-            steps = [(names.DETECT, start, noticed), (names.ELECT, noticed, self._elected)]
-        steps += [
-            (names.CLAIM, self._elected, claimed),
-            (names.CATCH_UP, claimed, starting),
-            (names.RESUME, starting, resumed),
-            (names.FIRST_FLASHBLOCK, resumed, now),
-        ]
-        for name, started, ended in steps:
-            self._stages.observe(name, ended - started, root)
-            instance = self._previous_leader if name == names.DETECT else self._leader
-            self._stages.tracer.record_stage(root, name, started, ended, attributes, instance=instance)
-        self._stages.observe(names.FAILOVER, now - start, root)
-        self._stages.tracer.record_root(root, names.FAILOVER, start, now, attributes)
-        self._claimed = self._elected = self._starting = self._resumed = None
-        took_ms = {name.removeprefix("failover "): round(1000 * (ended - started), 1) for name, started, ended in steps}
-        self.on_finished(
-            {
-                "epoch": epoch,
-                "cause": cause,
-                "from": self._previous_leader,
-                "to": self._leader,
-                "block": number,
-                "index": index,
-                "took_ms": round(1000 * (now - start), 1),
-                "steps_ms": took_ms,
-                "trace_id": f"{root.trace_id:032x}",
-            }
-        )
-
-
-def _leader_attributes(lost: str, new: str) -> dict[str, Attribute]:
-    return {name: node for name, node in ((names.PREVIOUS_LEADER, lost), (names.NEW_LEADER, new)) if node}

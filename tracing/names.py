@@ -17,6 +17,7 @@ COMMITTED = "committed"
 STAGE = "stage"
 """The stage of a span, for spans whose name also includes an instance or an index."""
 RUN = "flashblocks.run"
+CLUSTER = "flashblocks.cluster"
 HOST = "host.name"
 JAEGER_HOST = "ip"
 """Jaeger identifies a span's clock by this attribute, whatever its value.
@@ -25,6 +26,10 @@ Without it, Jaeger assumes skew everywhere.
 """
 
 CAUSE = "failover.cause"
+CAUSE_START = "start"
+CAUSE_LEADER_LOST = "leader lost"
+FAILED_COMPONENT = "failover.component"
+REASON = "failover.reason"
 PREVIOUS_LEADER = "failover.from"
 NEW_LEADER = "failover.to"
 SUBSCRIBERS = "subscribers"

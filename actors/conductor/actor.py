@@ -62,7 +62,9 @@ class Conductor:
         self.state_selector = StateSelector(self.raft)
         registry = CollectorRegistry()
         stages = platform.stages("conductor", settings.name, settings.data_dir, registry)
-        self.trace = ConductorTrace(self.raft, stages, settings.name, settings.genesis_path, settings.block_time_s)
+        self.trace = ConductorTrace(
+            self.raft, stages, settings.name, settings.genesis_path, settings.block_time_s, platform.monotonic
+        )
         secret = read_jwt_secret(settings.jwt_secret_path)
         self.rollup_boost = platform.frame_client(
             settings.rollup_boost_ws_url,
@@ -104,19 +106,21 @@ class Conductor:
             self.op_node_repair,
             self.stream,
             platform.rpc_client(settings.rollup_boost_url, timeout_s=settings.rollup_boost_healthcheck_timeout_s),
+            self.execution,
             BlockAdopter(self.raft, settings.name, own_blocks, log),
             platform.random_float,
             self.trace,
             self.metrics,
             log,
         )
-        self.override = LeaderOverride(self.state_selector, self.control, log)
+        self.override = LeaderOverride(self.state_selector, self.control, self.trace, log)
         others = {node: url for node, url in settings.peer_urls.items() if node != settings.name}
         self.peers = PeerPoller(
             {node: platform.rpc_client(url, timeout_s=PEER_S_MAX) for node, url in others.items()},
             self.control.dispatch,
             log,
             self.trace.blocks.on_imported,
+            self.trace.on_peer_gap,
         )
         self.miner_relay = MinerRelay(
             settings.name,
@@ -130,6 +134,7 @@ class Conductor:
         for callback in (self.trace.on_state_change, self.control.on_state_change):
             self.state_selector.on_state_change(callback)
         self.raft.on_leadership(self._on_leadership)
+        self.raft.on_leader_loss(self.trace.on_leader_loss)
         self.rpc = ConductorRpc(
             settings,
             self.state_selector,
@@ -194,7 +199,7 @@ class Conductor:
         if self.raft.is_leader:
             with contextlib.suppress(Exception):
                 async with asyncio.timeout(SHUTDOWN_TRANSFER_S_MAX):
-                    await self.control.transfer(None)
+                    await self.control.transfer(None, "conductor shutting down")
         await self.control.close()
         await self._lifeline.close()
         await self.rollup_boost.close()
@@ -257,6 +262,7 @@ class Conductor:
             "rollup_boost": core.health.rollup_boost_status,
             "published": self.stream.published_count,
             "subscribers": len(self.stream_server.peers),
+            "last_failover": self.trace.failover.last_summary,
             "raft": self.raft.status(),
         }
 

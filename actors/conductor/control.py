@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-import time
 from collections.abc import Callable
 
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.conductor.adoption import BlockAdopter
+from flashblocks.actors.conductor.diagnosis import FALLBACK_EL, OP_NODE, ROLLUP_BOOST, Diagnosis
 from flashblocks.actors.conductor.metrics import ConductorMetrics
 from flashblocks.actors.conductor.op_node_client import OpNodeClient, RewindOutcome
 from flashblocks.actors.conductor.op_node_repair import OpNodeRepair
@@ -66,10 +66,15 @@ from flashblocks.conductor.events import (
     TransferResultEvent,
 )
 from flashblocks.conductor.health import HealthLimits
+from flashblocks.conductor.operations import CONTROL_LOOP_TOKEN
+from flashblocks.raft.leader_loss import Cause, LeaderLoss
 from flashblocks.raft.node import LeadershipTransferred
 from flashblocks.replicated_state.commands import Accepted, ChainRewound, EpochClaimed, StateChange
 from flashblocks.tracing.logs import Logger
 from flashblocks.wire.frames import FlashblockFrame, Frame, HealthFrame
+
+REQUESTED = "requested by an operator"
+STANDALONE_PEER = LeaderLoss(Cause.TRANSFER, "", "another group led without a quorum")
 
 
 class ControlLoop:
@@ -83,6 +88,7 @@ class ControlLoop:
         op_node_repair: OpNodeRepair,
         stream: StreamOutput,
         rollup_boost: RpcClient,
+        execution: RpcClient,
         adopter: BlockAdopter,
         random: Callable[[], float],
         trace: ConductorTrace,
@@ -112,8 +118,12 @@ class ControlLoop:
         self._metrics = metrics
         self._log = log
         self._rollup_boost = rollup_boost
+        probed = {ROLLUP_BOOST: rollup_boost, FALLBACK_EL: execution, OP_NODE: op_node.client}
+        if not settings.execution_url:
+            del probed[FALLBACK_EL]
+        self._diagnosis = Diagnosis(self.core, probed, settings.flashblock_time_ms / 1000, self.tasks)
         self._tokens = itertools.count(1)
-        self._transfers: dict[int, asyncio.Future[bool]] = {}
+        self._transfers: dict[int, tuple[str, asyncio.Future[bool]]] = {}  # reason and result, by token
         self._stop_task: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._operation_started_at = 0.0
@@ -123,6 +133,7 @@ class ControlLoop:
         """Send periodic ticks to the core until cancelled."""
         while True:
             await asyncio.sleep(self.core.tick_s)
+            self._diagnosis.probe_if_stalling(self._now())
             self.dispatch(TickEvent())
 
     async def close(self) -> None:
@@ -168,7 +179,9 @@ class ControlLoop:
                 if self._stop_task is not None:
                     self._stop_task.cancel()
             case TransferLeadershipAction():
-                self.tasks.spawn(self._transfer_leadership(action), "transfer leadership")
+                self.tasks.spawn(
+                    self._transfer_leadership(action, self._explain_transfer(action)), "transfer leadership"
+                )
             case PushBlockAction():
                 self.tasks.spawn(self._push_block(action), "push block")
             case BackfillOpNodeAction():
@@ -188,7 +201,7 @@ class ControlLoop:
             case ScheduleTickAction(at_s):
                 self._schedule_tick(at_s)
             case CompleteTransferRequestAction(token, ok):
-                waiting = self._transfers.pop(token)
+                _, waiting = self._transfers.pop(token)
                 if not waiting.done():
                     waiting.set_result(ok)
             case RecordOperationStartAction() | RecordOperationEndAction() | RecordHealthCheckAction():
@@ -199,7 +212,7 @@ class ControlLoop:
             case RecordOperationStartAction(planned):
                 self._operation_started_at = self._now()
                 if planned.operation is Operation.START:
-                    self._trace.failover.on_sequencer_starting(time.time())
+                    self._trace.failover.on_sequencer_starting(self._trace.monotonic())
                 epoch = self._raft.replicated_state.epoch
                 self._log.info(
                     "control operation started", action=planned.operation.value, target=planned.target, epoch=epoch
@@ -207,7 +220,7 @@ class ControlLoop:
             case RecordOperationEndAction(planned, ok):
                 self._metrics.record_operation_duration(self._now() - self._operation_started_at)
                 if planned.operation is Operation.START:
-                    self._trace.failover.on_sequencer_started(time.time())
+                    self._trace.failover.on_sequencer_started(self._trace.monotonic())
                     self._metrics.record_sequencer_start(ok)
                 if not ok:
                     self._log.warning("control operation failed", action=planned.operation.value, target=planned.target)
@@ -251,25 +264,35 @@ class ControlLoop:
         elif not isinstance(outcome, Accepted):
             self._log.info("epoch claim not accepted", epoch=request.command.epoch, outcome=str(outcome))
 
-    async def _transfer_leadership(self, request: TransferLeadershipAction) -> None:
-        if not request.before_claim:
-            self._trace.failover.on_transfer_started(time.time())
+    def _explain_transfer(self, request: TransferLeadershipAction) -> LeaderLoss:
+        if request.before_claim:
+            return STANDALONE_PEER
+        token = self.core.transfers.current_token
+        if token == CONTROL_LOOP_TOKEN:
+            return self._diagnosis.explain()
+        return LeaderLoss(Cause.TRANSFER, "", self._transfers[token][0])
+
+    async def _transfer_leadership(self, request: TransferLeadershipAction, why: LeaderLoss) -> None:
+        self._raft.announce(why)
         outcome = await self._raft.transfer_leadership(request.target, request.timeout_s)
         ok = isinstance(outcome, LeadershipTransferred) or not self._raft.is_leader
+        if not ok:
+            self._raft.announce(None)
         if request.before_claim:
             self._log.warning(
                 "leadership transfer to standalone peer finished", node=request.target, outcome=str(outcome)
             )
         else:
             self._metrics.record_transfer(ok)
-            self._log.info("leadership transfer finished", target=request.target, outcome=str(outcome))
+            fields = {"outcome": str(outcome), "failed_component": why.component, "reason": why.reason}
+            self._log.info("leadership transfer finished", target=request.target, **fields)
         self.dispatch(TransferResultEvent(request, ok))
 
-    async def transfer(self, target: str | None) -> bool:
+    async def transfer(self, target: str | None, reason: str = REQUESTED) -> bool:
         """Transfer leadership to `target` (None: the best candidate) and return whether it has moved."""
         token = next(self._tokens)
-        self._transfers[token] = asyncio.get_running_loop().create_future()
-        finished = self._transfers[token]
+        finished: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+        self._transfers[token] = (reason, finished)
         self.dispatch(TransferRequestedEvent(token, target))
         return await finished
 
@@ -354,6 +377,7 @@ class ControlLoop:
         if isinstance(frame, FlashblockFrame):
             self.dispatch(FlashblockSubmittedEvent(frame))
         elif isinstance(frame, HealthFrame):
+            self._diagnosis.rollup_boost_detail = frame.detail
             self.dispatch(RollupBoostHealthEvent(frame.status, no_flashblocks=frame.stream_idle))
 
     async def _query_rollup_boost(self, request: QueryRollupBoostAction) -> None:

@@ -17,6 +17,7 @@ from typing import Final
 from flashblocks.actors.conductor.adoption import readmission_commands
 from flashblocks.actors.conductor.control import ControlLoop
 from flashblocks.actors.conductor.state_selector import StateSelector
+from flashblocks.actors.conductor.trace import ConductorTrace
 from flashblocks.conductor.events import OverrideEndedEvent, OverrideStartedEvent
 from flashblocks.conductor.proposals import COMMIT_S_MAX, is_permanent_rejection
 from flashblocks.replicated_state.commands import Accepted, EpochClaimed, StateChange
@@ -37,10 +38,11 @@ class LeaderOverride:
     `requested` is the operator's last setting; `StateSelector.override_active` is whether it is in effect.
     """
 
-    def __init__(self, state_selector: StateSelector, control: ControlLoop, log: Logger) -> None:
+    def __init__(self, state_selector: StateSelector, control: ControlLoop, trace: ConductorTrace, log: Logger) -> None:
         self._state_selector = state_selector
         self._raft = state_selector.raft
         self._control = control
+        self._trace = trace
         self._log = log
         self._node = state_selector.raft.node_id
         self.requested = False
@@ -70,6 +72,7 @@ class LeaderOverride:
             async with asyncio.timeout(ACTIVATION_WAIT_S_MAX):
                 state, log = await self._raft.state_and_unapplied_commands()
             self._state_selector.standalone = StandaloneStateMachine(state, log, self._node)
+        self._trace.on_override_started()
         self._lead_standalone()
 
     async def _has_quorum(self) -> bool:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Callable, Mapping
+from typing import Any
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.conductor.candidates import PeerReport
@@ -27,11 +28,13 @@ class PeerPoller:
         dispatch: Callable[[PeerReportEvent], object],
         log: Logger,
         on_imported: Callable[[int, float], None] = lambda number, at: None,
+        on_gap: Callable[[Any], None] = lambda gap: None,
     ) -> None:
         self._clients = clients
         self._dispatch = dispatch
         self._log = log
         self._on_imported = on_imported
+        self._on_gap = on_gap
         self._is_leader = asyncio.Event()
 
     def on_leadership(self, leading: bool) -> None:
@@ -63,6 +66,7 @@ class PeerPoller:
             response = await client.call("flashblocks_readiness")
             number, at = response.get("taken", (0, 0.0))
             self._on_imported(int(number), float(at))
+            self._on_gap(response.get("gap"))
             return PeerReport(
                 node=node,
                 readiness=Readiness(response["readiness"]),

@@ -177,7 +177,7 @@ class ConductorRpc:
             if self._state_selector.override_active:
                 await self._override.set(False)
             if self._raft.is_leader:
-                await self._control.transfer(None)
+                await self._control.transfer(None, "conductor stopped")
                 await self._control.stop_sequencer()
 
     async def paused(self) -> bool:
@@ -361,6 +361,7 @@ class ConductorRpc:
             "alone": self._state_selector.standalone is not None,
             "forks": core.fork_schedule,
             "taken": self._trace.last_imported,
+            "gap": self._trace.encode_gap(),
         }
 
     async def story(self) -> list[str]:

@@ -3,9 +3,14 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Callable
+from typing import Any
+
+import msgspec
 
 from flashblocks.actors.component.chain_files import read_chain_id
 from flashblocks.actors.links.jsonrpc.caller import CALLER
+from flashblocks.raft.leader_loss import LeaderLoss
 from flashblocks.raft.node import RaftNode
 from flashblocks.replicated_state.commands import (
     BlockSealed,
@@ -15,8 +20,9 @@ from flashblocks.replicated_state.commands import (
     StateChange,
 )
 from flashblocks.tracing import names
-from flashblocks.tracing.conductor_spans import BlockTrace, FailoverTrace
+from flashblocks.tracing.conductor_spans import BlockTrace
 from flashblocks.tracing.context import parse_frame_context, parse_traceparent, root_context
+from flashblocks.tracing.failover_spans import Detection, FailoverTrace, Gap
 from flashblocks.tracing.stages import StageRecorder
 from flashblocks.wire.base_time import is_muted_empty_block
 from flashblocks.wire.engine import ExecutionPayload
@@ -32,14 +38,21 @@ class ConductorTrace:
     """
 
     def __init__(
-        self, raft: RaftNode, stages: StageRecorder, node: str, genesis_path: str, block_time_s: float
+        self,
+        raft: RaftNode,
+        stages: StageRecorder,
+        node: str,
+        genesis_path: str,
+        block_time_s: float,
+        monotonic: Callable[[], float],
     ) -> None:
         self.stages = stages
         chain_id = read_chain_id(genesis_path)
         self.blocks = BlockTrace(self.stages, chain_id, node, block_time_s)
         self.last_imported = (0, 0.0)
         """Number of the newest block that the local op-node accepted from this conductor, and when it did."""
-        self.failover = FailoverTrace(self.stages, chain_id)
+        self.failover = FailoverTrace(self.stages, chain_id, node, lambda: time.time() - monotonic())
+        self.monotonic = monotonic
         self._raft = raft
         self._node = node
         self._proposed_at: dict[tuple[int, int], float] = {}
@@ -49,26 +62,47 @@ class ConductorTrace:
         if replayed:
             return
         now = time.time()
-        is_own = change.node == self._node
         if isinstance(change, FlashblockAppended):
             self.blocks.on_block_started(change.number, now)
             context = parse_frame_context(change.traceparent)
             if context is not None:
                 self.blocks.on_builder_sampling(change.number, context.build.sampled)
-            self.failover.on_committed(is_own, change.number, change.index, now, change.node)
+            self._on_committed(change, change.index)
         elif isinstance(change, BlockSealed):
             block = self._raft.replicated_state.sealed_block(change.number)
             payload_id = None if block is None else block.payload_id
             self.blocks.on_sealed(change.number, change.node, payload_id, change.block_hash, change.epoch, now)
-            self.failover.on_committed(is_own, change.number, 0, now, change.node)
-        elif isinstance(change, EpochClaimed | ChainRewound) and not is_own:
-            self.failover.on_remote_claim(change.epoch, now, change.node)
-        elif isinstance(change, EpochClaimed | ChainRewound):
-            self.failover.on_local_claim(change.epoch, now, change.node)
+            self._on_committed(change, 0)
+        elif isinstance(change, EpochClaimed | ChainRewound) and change.node == self._node:
+            self.failover.on_local_claim(change.epoch, self.monotonic())
+
+    def _on_committed(self, change: FlashblockAppended | BlockSealed, index: int) -> None:
+        # An old leader's entry that its successor commits does not end the gap.
+        if change.node in (self._node, self._raft.leader() or change.node):
+            self.failover.on_committed(change.node, change.epoch, change.number, index, self.monotonic())
 
     def on_leadership(self, leading: bool, term: int) -> None:
         """Record that this node gained or lost Raft leadership."""
-        self.failover.on_leadership_changed(leading, self._raft.leader_lost_at, time.time())
+        self.failover.on_leadership_changed(leading, self.monotonic())
+
+    def on_override_started(self) -> None:
+        """Record that an operator made this node lead without a quorum."""
+        self.failover.on_leadership_changed(True, self.monotonic(), overrides=True)
+
+    def on_leader_loss(self, term: int, loss: LeaderLoss | None) -> None:
+        """Record why the leader of `term` ended or, with None, that it leads."""
+        detection = None if loss is None else Detection(loss.cause.value, loss.component, loss.reason, self.monotonic())
+        self.failover.on_leader_status(term, detection)
+
+    def encode_gap(self) -> Any:
+        """Return the failover in progress as JSON for a peer, or None. Its times are relative to now."""
+        gap = self.failover.gap
+        return None if gap is None else msgspec.to_builtins(gap.shifted(-self.monotonic()))
+
+    def on_peer_gap(self, encoded: Any) -> None:
+        """Record a peer's `encode_gap`. Raises ValueError if it is malformed."""
+        if encoded is not None:
+            self.failover.on_peer_gap(msgspec.convert(encoded, Gap).shifted(self.monotonic()))
 
     def on_proposed(self, frame: FlashblockFrame) -> None:
         """Record when a validated flashblock was proposed."""

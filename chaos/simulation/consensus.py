@@ -22,6 +22,7 @@ from flashblocks.chaos.simulation.kernel import Process, resolve_future
 from flashblocks.chaos.simulation.network import Network
 from flashblocks.chaos.simulation.raft_disk import AppendEntries, RaftDisk
 from flashblocks.raft.elections import PREVOTE_HOLD_S, PREVOTE_RETRY_S
+from flashblocks.raft.leader_loss import LeaderLoss, LeaderLossCallback, LeaderWatch
 from flashblocks.raft.node import LeadershipCallback, LeadershipTransferred, Member, StateChangeCallback
 from flashblocks.raft.replication import PreVotes, election_rank
 from flashblocks.replicated_state.commands import (
@@ -68,8 +69,7 @@ class SimulatedRaftNode(ElectionsMixin):
 
     disk_slow = False
     fault = None
-    leader_lost_at = None
-    """The model has no slow disks and records no traces."""
+    """The model has no slow disks."""
 
     def __init__(
         self,
@@ -98,6 +98,7 @@ class SimulatedRaftNode(ElectionsMixin):
         self._candidate_votes: set[str] | None = None
         self._pre_votes = PreVotes(len(members), PREVOTE_HOLD_S)
         self._leader_contact_at = -1e9
+        self.leader_watch = LeaderWatch(name)
         self._responded_at: dict[str, float] = {}
         self._next: dict[str, int] = {}
         self._match: dict[str, int] = {}
@@ -155,6 +156,24 @@ class SimulatedRaftNode(ElectionsMixin):
     def on_leadership(self, callback: LeadershipCallback) -> None:
         """Register a callback for leadership changes."""
         self._leadership_callbacks.append(callback)
+
+    def on_leader_loss(self, callback: LeaderLossCallback) -> None:
+        """Set the callback for how each leader ends."""
+        self.leader_watch.on_change = callback
+
+    def announce(self, loss: LeaderLoss | None) -> None:
+        """Tell the connected members why this leader is leaving. Only traces use it, so the model adds no delay."""
+        if not self.role_leader:
+            return
+        self.leader_watch.on_notice(self.term, loss)
+        for other in filter(self._connected, self._others):
+            process = self._slots[other].process
+            if process is not None and PORT in process.ports and not process.paused:
+                process.ports[PORT]("on_leader_notice", (self.term, loss))
+
+    def on_leader_notice(self, term: int, loss: LeaderLoss | None) -> None:
+        """Handle the leader's announcement."""
+        self.leader_watch.on_notice(term, loss)
 
     def set_low_priority(self, reluctant: bool) -> None:
         """Do nothing: the model does not delay the candidacy of a paused or unhealthy group."""
@@ -302,6 +321,7 @@ class SimulatedRaftNode(ElectionsMixin):
         disk = self.disk
         self.role_leader, self._leader, self._candidate_votes = True, self.name, None
         self._pre_votes.abandon()
+        self.leader_watch.on_leader_contact(self.name, disk.term)
         disk.log.append((disk.term, None))
         now = self._clock.now
         self._responded_at = dict.fromkeys(self._others, now)
@@ -430,6 +450,7 @@ class SimulatedRaftNode(ElectionsMixin):
         self._candidate_votes = None
         self._leader, self._leader_contact_at, self._leader_committed = leader, self._clock.now, committed
         self._pre_votes.abandon()
+        self.leader_watch.on_leader_contact(leader, term)
         self._deadline = self._clock.now + ELECTION_S_MIN + (ELECTION_S_MAX - ELECTION_S_MIN) * self._draw()
 
     def _report_position(self, leader: str, matched: int, following: int) -> None:
@@ -446,6 +467,7 @@ class SimulatedRaftNode(ElectionsMixin):
         self._down[other] = not up
         if up or other != self._leader or self.role_leader or self._network.has_been_cut_for(*self._hosts(other), 0.0):
             return
+        self.leader_watch.on_connection_closed(other, self.term)
         names = {name for name in self._others if self._connected(name)}
         soon = self._clock.now + election_rank(self.name, other, names) * STAGGER_S
         if soon < self._deadline:

@@ -10,6 +10,7 @@ import msgspec
 from flashblocks.chaos.simulation.kernel import Process
 from flashblocks.chaos.simulation.raft_disk import RaftDisk
 from flashblocks.raft.elections import prevote_retry_s
+from flashblocks.raft.leader_loss import LeaderWatch
 from flashblocks.raft.replication import PreVotes, is_log_up_to_date
 from flashblocks.raft.settings import RaftSettings
 
@@ -24,6 +25,7 @@ class ElectionsMixin:
     name: str
     disk: RaftDisk
     role_leader: bool
+    leader_watch: LeaderWatch
     on_voted: Callable[[], None]
     _process: Process
     _others: list[str]
@@ -62,6 +64,7 @@ class ElectionsMixin:
         if remaining_s > 1e-6:
             self._process.after(remaining_s, self._check_deadline, check)
             return
+        self.leader_watch.on_election_timeout(self.disk.term)
         if self.disk.rejoining:
             self._reset_election_timer(ELECTION_S_MAX, ELECTION_S_MAX)
             return

@@ -41,8 +41,10 @@ class EnginePort:
     def __init__(self, client: Client) -> None:
         self._methods = _methods_of(client)
 
-    def __call__(self, kind: str, method: str, params: Sequence[Any], caller: object = None) -> Any:
+    def __call__(self, kind: str, method: str, params: Sequence[Any] = (), caller: object = None) -> Any:
         """Dispatch a request synchronously. Raises RpcError for an unknown method."""
+        if kind == "probe":
+            return 200, "OK"
         handler = self._methods.get(method)
         if handler is None:
             raise RpcError(METHOD_NOT_FOUND, f"the method {method} does not exist/is not available")

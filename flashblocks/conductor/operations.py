@@ -183,6 +183,11 @@ class TransferQueue:
         ranked = _ranked_candidates(self._context)
         return bool(ranked) and ranked[0].readiness is Readiness.UNABLE
 
+    @property
+    def current_token(self) -> int:
+        """The token of the transfer in flight."""
+        return self._requests[0].token
+
     def enqueue(self, request: TransferRequestedEvent) -> None:
         """Add a transfer request to the queue."""
         self._requests.append(request)

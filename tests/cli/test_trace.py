@@ -16,13 +16,15 @@ from flashblocks.actors.cluster.run_directory import ROOT_VARIABLE
 from flashblocks.cli.main import main
 from flashblocks.cli.trace import as_json, render_trace
 from flashblocks.tracing import names
-from flashblocks.tracing.conductor_spans import BlockTrace, FailoverTrace
+from flashblocks.tracing.conductor_spans import BlockTrace
 from flashblocks.tracing.context import block_root, failover_root, transaction_root
+from flashblocks.tracing.failover_spans import FailoverTrace
 from flashblocks.tracing.reader import read_files, select_trace, spans_from_jaeger, spans_from_otlp, spans_to_otlp
 from flashblocks.tracing.stages import StageRecorder
 from flashblocks.tracing.tracer import create_tracer
 from flashblocks.tracing.transaction_spans import SendTrace
 from tests.ports import CLOSED_ADDRESS
+from tests.tracing.tracer_harness import record_failover
 
 PAYLOAD = b"\3" * 8
 TX = b"\x11" * 32
@@ -33,16 +35,15 @@ BLOCK_HASH = b"\x22" * 32
 def data_dir(tmp_path: Path) -> Path:
     conductor = StageRecorder(create_tracer("conductor", "sequencer-1", tmp_path / "sequencer-1", {}))
     blocks = BlockTrace(conductor, 901, "a")
-    failover = FailoverTrace(conductor, 901)
+    failover = FailoverTrace(conductor, 901, "sequencer-1")
     blocks.on_seal_requested(22, None, 1.0, 2.9)
     blocks.on_sealed(22, "a", PAYLOAD, BLOCK_HASH, 4, 3.0)
     blocks.on_sealed(23, "a", None, b"\x23" * 32, 4, 5.0)
-    for epoch, last_commit in ((1, None), (4, 10.0)):
-        if last_commit is not None:
-            failover.on_committed(False, 22, 3, last_commit)
-        failover.on_leadership_changed(True, None if last_commit is None else 10.2, 10.3)
-        failover.on_local_claim(epoch, 10.35)
-        failover.on_committed(True, 22, 4, 10.5)
+    failover.on_leadership_changed(True, 9.0)
+    failover.on_local_claim(1, 9.1)
+    failover.on_committed("sequencer-1", 1, 1, 0, 9.2)
+    failover.on_leadership_changed(False, 9.3)
+    record_failover(failover, 4, 10.0)
     node = StageRecorder(create_tracer("rpc-node", "rpc-0", tmp_path / "rpc-0", {}))
     sends = SendTrace(node, names.SEND)
     sends.on_accepted(TX, 1.0, 1.0, "")

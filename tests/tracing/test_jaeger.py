@@ -11,11 +11,13 @@ import pytest
 
 from flashblocks.cli import trace
 from flashblocks.tracing import names, reader
-from flashblocks.tracing.conductor_spans import BlockTrace, FailoverTrace
+from flashblocks.tracing.conductor_spans import BlockTrace
 from flashblocks.tracing.context import block_root, failover_root
+from flashblocks.tracing.failover_spans import FailoverTrace
 from flashblocks.tracing.stages import StageRecorder
 from flashblocks.tracing.tracer import create_tracer
 from tests.tracing import jaeger
+from tests.tracing.tracer_harness import record_failover
 
 pytestmark = [
     pytest.mark.long,
@@ -42,13 +44,7 @@ def record_block_and_failover(
     """Record one block and the preceding failover, as a conductor would."""
     tracer = create_tracer("conductor", group, None, variables)
     stages = StageRecorder(tracer)
-    failover = FailoverTrace(stages, 901)
-    failover.on_committed(False, NUMBER, 3, started)
-    failover.on_leadership_changed(True, started + 0.2, started + 0.3)
-    failover.on_local_claim(epoch, started + 0.35)
-    failover.on_sequencer_starting(started + 0.36)
-    failover.on_sequencer_started(started + 0.40)
-    failover.on_committed(True, NUMBER, 4, started + 0.5)
+    record_failover(FailoverTrace(stages, 901, group), epoch, started)
     text = block_root(901, payload).traceparent
     stages.record_flashblock(text, names.COMMIT, started, started + 0.1, number=NUMBER, index=1, payload_id=payload)
     stages.record_flashblock(

@@ -5,6 +5,7 @@ from collections import defaultdict
 from opentelemetry.sdk.trace.export import SpanExportResult
 from prometheus_client import CollectorRegistry
 
+from flashblocks.tracing.failover_spans import Detection
 from flashblocks.tracing.otlp_json import spans_to_json
 from flashblocks.tracing.reader import spans_from_otlp
 from flashblocks.tracing.stages import StageRecorder
@@ -39,6 +40,19 @@ class TracerHarness:
         for span in self.spans():
             found[span.trace_id].append(span)
         return found
+
+
+def record_failover(failover, epoch, started):
+    """Record a failover of half a second in which sequencer-1 replaces a killed sequencer-0 in block 22."""
+    failover.on_leader_status(epoch - 1, None)
+    failover.on_committed("sequencer-0", epoch - 1, 22, 3, started)
+    failover.on_leader_status(epoch - 1, Detection("leader lost", "conductor", "connection closed", started + 0.2))
+    failover.on_leader_status(epoch, None)
+    failover.on_leadership_changed(True, started + 0.3)
+    failover.on_local_claim(epoch, started + 0.35)
+    failover.on_sequencer_starting(started + 0.36)
+    failover.on_sequencer_started(started + 0.4)
+    failover.on_committed("sequencer-1", epoch, 22, 4, started + 0.5)
 
 
 def hex_id(context):
