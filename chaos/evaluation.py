@@ -20,6 +20,7 @@ from flashblocks.chaos.checker import (
     check,
 )
 from flashblocks.chaos.expectation import MAY_PAUSE, RecoveryBound, StreamExpectation
+from flashblocks.chaos.failover_causes import check_failovers
 from flashblocks.chaos.history import (
     ActorRestored,
     DrillAborted,
@@ -123,6 +124,7 @@ def evaluate(history: Sequence[HistoryEvent]) -> DrillResult:
     violations += [f"given up: {event.reason}" for event in history if isinstance(event, DrillAborted)]
     if started is not None:
         violations += _check_drill_completed(history, started, runs)
+        violations += check_failovers(history, started)
     silences = [] if silence_ms is None else [silence_ms]
     gaps = sorted(run.gap_ms for run in runs) or silences
     return DrillResult(

@@ -159,6 +159,18 @@ class LeaderObserved(msgspec.Struct, frozen=True, tag="leads"):
     after: bool
 
 
+class FailoverTraced(msgspec.Struct, frozen=True, tag="failover"):
+    """A new leader's trace of a failover during fault `run`. `cause` is empty if the leader changed without a trace."""
+
+    at: float
+    run: int
+    cause: str
+    component: str
+    reason: str
+    took_ms: float
+    covered_ms: float
+
+
 class FaultInjected(msgspec.Struct, frozen=True, tag="fault"):
     """The drill injected a fault into an actor. `pid` is 0 if the fault targets no single process."""
 
@@ -248,6 +260,7 @@ HistoryEvent = (
     | PendingRead
     | PreconfirmationInvalidated
     | LeaderObserved
+    | FailoverTraced
     | FaultInjected
     | FaultLifted
     | ObservationEnded

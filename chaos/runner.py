@@ -11,7 +11,9 @@ import msgspec
 from flashblocks.chaos.chain import Chain, DrillDescription
 from flashblocks.chaos.drill import Drill, FaultContext, Scenario
 from flashblocks.chaos.evaluation import FaultRun, fault_runs
+from flashblocks.chaos.failover_causes import describe_failover, read_failovers
 from flashblocks.chaos.faults import Fault
+from flashblocks.chaos.history import FailoverTraced
 from flashblocks.chaos.recording import STEADY_S_MAX
 
 PAUSE_S_MIN = 0.5
@@ -65,7 +67,11 @@ class DrillRunner:
                     self._run_scenario(fault, number)
                 else:
                     self._chain.inject(self._chain.loop.run(self._create_fault(fault))).wait()
-                    self._print_run(next(fault_runs(report.history[since:], self._drill.expect)))
+                    events = report.history[since:]
+                    run = next(fault_runs(events, self._drill.expect))
+                    failovers = self._chain.loop.run(read_failovers(self._chain.target, events, run.run))
+                    report.history.extend(failovers)
+                    self._print_run(run, failovers)
 
     def _run_scenario(self, scenario: Scenario, number: int) -> None:
         before = self._chain.leader()
@@ -79,9 +85,10 @@ class DrillRunner:
         followers = [one for one in target.groups() if one["name"] != leader["name"]]
         return create(FaultContext(target, leader, followers, self._random))
 
-    def _print_run(self, run: FaultRun) -> None:
+    def _print_run(self, run: FaultRun, failovers: list[FailoverTraced]) -> None:
         self._print_progress(
             f"{run.run:3}/{self._options.count}  {run.fault} {'/'.join(filter(None, (run.group, run.actor)))}  "
             f"leader {run.leader} → {run.new_leader} (epoch {run.epoch})  "
             f"next flashblock {run.gap_ms:.0f} ms  back in sync {run.restored_ms:.0f} ms"
+            + "".join(f"  [{describe_failover(each)}]" for each in failovers)
         )

@@ -1,0 +1,117 @@
+"""The cause that each drill's failover trace must name, and the check that it does and that it covers the gap."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Sequence
+from fnmatch import fnmatchcase
+from typing import Any, Final
+
+from flashblocks.actors.component.fault_points import FAULT_POINTS
+from flashblocks.chaos.history import DrillStarted, FailoverTraced, HistoryEvent, LeaderObserved
+from flashblocks.chaos.target import DrillTarget
+from flashblocks.raft.leader_loss import CONDUCTOR, Cause
+
+COVERAGE_MIN: Final = 0.9
+TRACE_S_MAX: Final = 20.0
+POLL_S: Final = 0.1
+
+Causes = frozenset[tuple[str, str]]
+"""The acceptable pairs of cause and failed component."""
+
+
+def _failure_of(*components: str) -> Causes:
+    return frozenset((Cause.LEADER_LOST if each == CONDUCTOR else Cause.UNHEALTHY, each) for each in components)
+
+
+MEMBERS: Final = ("op-node", "rollup-boost", "builder", "fallback-el")
+LOST: Final = _failure_of(CONDUCTOR)
+PLANNED: Final[Causes] = frozenset({(Cause.TRANSFER, "")})
+NO_FAILOVER: Final[Causes] = frozenset()
+"""The fault should not move leadership. If something else does, such as overload, any cause is accepted."""
+
+EXPECTED_CAUSES: Final[dict[str, Causes]] = {
+    **dict.fromkeys(("*follower*", "clock-*", "rewind", "kill-gcs"), NO_FAILOVER),
+    **dict.fromkeys(("transfer", "handed-to-*", "failing-transactions"), PLANNED),
+    **{f"*{kind}-{member}": _failure_of(member) for kind in ("kill", "hang") for member in MEMBERS},
+    **{f"dies-{point}": _failure_of(component) for point, component in FAULT_POINTS.items()},
+    **dict.fromkeys(("*-conductor", "*-group", "kill-at-*", "kill-among-paused", "flood*", "upgrade-day"), LOST),
+    **dict.fromkeys(("*-dead", "override-without-majority", "*-journal"), LOST),
+    **dict.fromkeys(("partition-leader", "leader-*", "everybody-alone"), LOST),
+    "two-sick-leaders": _failure_of("op-node"),
+    "builder-*": _failure_of("builder"),
+    "*-chain": _failure_of("builder", "fallback-el"),
+    # Every process of the group writes to the disk, and any of them may notice first.
+    "slow-disk-leader": _failure_of("builder", "fallback-el") | {(Cause.UNHEALTHY, CONDUCTOR)},
+    "full-disk-leader": _failure_of(CONDUCTOR, *MEMBERS),
+    # No conductor survives to remember the old leader, but the first one elected may not be ready to sequence.
+    "restart-everybody": _failure_of(*MEMBERS) | {(Cause.START, "")},
+}
+"""By drill name pattern; the first match counts."""
+
+
+def expected_causes(drill: str) -> Causes | None:
+    """Return the causes that a built-in drill's failover may have, or None for an unknown drill."""
+    return next((causes for pattern, causes in EXPECTED_CAUSES.items() if fnmatchcase(drill, pattern)), None)
+
+
+async def read_failovers(target: DrillTarget, history: Sequence[HistoryEvent], run: int) -> list[FailoverTraced]:
+    """Return the failovers that the conductors have traced since fault `run` began.
+
+    The conductors are asked rather than the trace files, which may be on other hosts or disabled. If the leader changed
+    and none reports a failover in time, the result is one event without a cause.
+    """
+    leaders = {each.after: each for each in history if isinstance(each, LeaderObserved) and each.run == run}
+    if len(leaders) < 2:
+        return []
+    before = leaders[False]
+    deadline = time.monotonic() + TRACE_S_MAX
+    while True:
+        urls = [group["actors"]["conductor"]["rpc"] for group in target.groups()]
+        statuses = [status for status in await asyncio.gather(*map(target.status, urls)) if status is not None]
+        summaries = [status["last_failover"] for status in statuses if "last_failover" in status]
+        found = [_to_event(run, each) for each in summaries if each is not None and _is_after(each, before)]
+        is_external = bool(statuses) and not summaries  # op-conductor records no traces
+        if found or is_external or leaders[True].group == before.group:
+            return found
+        if time.monotonic() > deadline:
+            return [FailoverTraced(time.time(), run, "", "", "", 0.0, 0.0)]
+        await asyncio.sleep(POLL_S)
+
+
+def _is_after(summary: dict[str, Any], leader: LeaderObserved) -> bool:
+    """Return whether a failover ended `leader`'s epoch or a later one. An override keeps the epoch."""
+    return bool(summary["epoch"] > leader.epoch or (summary["epoch"] == leader.epoch and summary["to"] != leader.group))
+
+
+def _to_event(run: int, summary: dict[str, Any]) -> FailoverTraced:
+    cause = (summary["cause"], summary["failed_component"], summary["reason"])
+    return FailoverTraced(time.time(), run, *cause, summary["took_ms"], round(sum(summary["steps_ms"].values()), 1))
+
+
+def describe_failover(traced: FailoverTraced) -> str:
+    """Return a failover's cause as text, such as ``unhealthy: builder: connection lost``."""
+    return ": ".join(filter(None, (traced.cause, traced.component, traced.reason))) or "no trace"
+
+
+def check_failovers(history: Sequence[HistoryEvent], started: DrillStarted) -> list[str]:
+    """Return a violation message for each fault whose failover is untraced, misattributed or not covered by stages.
+
+    A busy machine may add failovers of its own, so one with the expected cause is enough.
+    """
+    expected = expected_causes(started.drill)
+    failovers = [event for event in history if isinstance(event, FailoverTraced)]
+    texts = [
+        f"wrong trace: fault {each.run}: the stages cover {each.covered_ms:.0f} of {each.took_ms:.0f} ms"
+        for each in failovers
+        if each.covered_ms < COVERAGE_MIN * each.took_ms
+    ]
+    for run in sorted({each.run for each in failovers}):
+        own = [each for each in failovers if each.run == run]
+        if not own[0].cause:
+            texts.append(f"wrong trace: fault {run}: the leader changed, but no failover was traced")
+        elif expected and expected.isdisjoint((each.cause, each.component) for each in own):
+            wanted = " or ".join(sorted(": ".join(filter(None, pair)) for pair in expected))
+            texts.append(f"wrong trace: fault {run}: expected {wanted}; got {'; '.join(map(describe_failover, own))}")
+    return texts
