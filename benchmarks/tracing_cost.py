@@ -203,7 +203,7 @@ def compare_in_one_process() -> None:
             per_second_ms = cost_per_second_ms(tracer, all_traced=all_traced)
             print(f"{TPS} tx/s, {text}         {per_second_ms / 10:8.2f} % of a core, all components together")
         tracer.close()
-    off = Tracer("benchmark", "0", None)
+    off = Tracer("benchmark", "0")
     print(f"one span, tracing off         {cost_per_span_us(off):8.2f} µs")
 
 

@@ -4,17 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import time
 from typing import Any
 
 import orjson
-from websockets.asyncio.client import connect
 from websockets.exceptions import ConnectionClosed, InvalidHandshake
 
 from flashblocks.actors.cluster.stream_reader import RETRY_S
-from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
+from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import call_batch
-from flashblocks.actors.links.websocket.connections import LinkClientConnection
+from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.chaos.history import ConnectionChanged, PendingRead, PreconfirmationInvalidated
 from flashblocks.chaos.subscribers import EventRecorder
 
@@ -26,9 +24,13 @@ MESSAGE_SIZE_BYTES_MAX = 16 * 1024 * 1024
 class RpcObserver:
     """Polls `latest` and then `pending` in one batch request, and subscribes to `flashblockInvalidations`."""
 
-    def __init__(self, name: str, http: str, ws: str, record: EventRecorder) -> None:
+    def __init__(
+        self, name: str, http: str, ws: str, record: EventRecorder, platform: Platform = REAL_PLATFORM
+    ) -> None:
         self.name = name
-        self._client = RpcClient(http, timeout_s=READ_S_MAX)
+        self._client = platform.rpc_client(http, timeout_s=READ_S_MAX)
+        self._platform = platform
+        self._clock = platform.schedule_time
         self._ws = ws
         self._record = record
 
@@ -57,7 +59,7 @@ class RpcObserver:
         block = pending[0]
         number = None if block is None else int(block["number"], 16)
         transactions = () if block is None else tuple(block["transactions"])
-        self._record(PendingRead(time.time(), self.name, int(latest[0], 16), number, transactions))
+        self._record(PendingRead(self._clock(), self.name, int(latest[0], 16), number, transactions))
 
     async def close(self) -> None:
         """Close the HTTP connection that `read` uses."""
@@ -66,20 +68,15 @@ class RpcObserver:
     async def _listen(self) -> None:
         while True:
             try:
-                async with connect(
-                    self._ws,
-                    compression=None,
-                    create_connection=LinkClientConnection,
-                    max_size=MESSAGE_SIZE_BYTES_MAX,
-                ) as websocket:
+                async with self._platform.websocket_client(self._ws, max_size=MESSAGE_SIZE_BYTES_MAX) as websocket:
                     request = {"jsonrpc": "2.0", "id": 1, "method": "eth_subscribe"}
                     await websocket.send(orjson.dumps({**request, "params": ["flashblockInvalidations"]}).decode())
-                    self._record(ConnectionChanged(time.time(), self.name, True))
+                    self._record(ConnectionChanged(self._clock(), self.name, True))
                     async for message in websocket:
                         self._record_invalidation(orjson.loads(message))
             except (OSError, ConnectionClosed, InvalidHandshake, TimeoutError):
                 pass
-            self._record(ConnectionChanged(time.time(), self.name, False))
+            self._record(ConnectionChanged(self._clock(), self.name, False))
             await asyncio.sleep(RETRY_S)
 
     def _record_invalidation(self, message: dict[str, Any]) -> None:
@@ -88,4 +85,4 @@ class RpcObserver:
         invalidation = message["params"]["result"]
         number = int(invalidation["blockNumber"], 16)
         transactions = tuple(invalidation["transactions"])
-        self._record(PreconfirmationInvalidated(time.time(), self.name, number, transactions))
+        self._record(PreconfirmationInvalidated(self._clock(), self.name, number, transactions))

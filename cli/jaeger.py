@@ -26,10 +26,11 @@ class _NoSuchPath(Exception):
 
 
 class Jaeger:
-    """Looks up traces in Jaeger by id, or by the tags of one of their spans."""
+    """Looks up traces in Jaeger by id, or by the tags of one of their spans. `cluster` limits searches by name."""
 
-    def __init__(self, url: str) -> None:
-        self._url = url.rstrip("/")
+    def __init__(self, url: str, cluster: str | None = None) -> None:
+        self._cluster = cluster
+        self.url = url.rstrip("/")
         self.location = f"at {url}"
 
     def by_id(self, trace_id: str) -> Sequence[Span]:
@@ -53,12 +54,22 @@ class Jaeger:
         )
 
     def _search(self, service: str, operation: str, tags: Mapping[str, str]) -> Sequence[Span]:
-        """Return the spans of the newest traces that have a span with this service, operation and tags."""
+        """Return the spans of the newest traces that have a span with this service, operation and tags.
+
+        Raises:
+            CommandError: If they belong to several clusters.
+        """
+        if self._cluster is not None:
+            tags = {**tags, names.CLUSTER: self._cluster}
         # Try the legacy API first: early versions of the v3 API do not support filtering by tag.
-        return self._first_supported(
+        spans = self._first_supported(
             lambda: self._get_spans(_legacy_search_path(service, operation, tags), spans_from_jaeger),
             lambda: self._get_spans(_v3_search_path(service, operation, tags), _spans_of_v3),
         )
+        clusters = sorted({span.cluster for span in spans if span.cluster})
+        if len(clusters) > 1 and names.RUN not in tags:
+            raise CommandError(f"Jaeger has traces of several clusters; choose one with --name: {', '.join(clusters)}")
+        return spans
 
     def _first_supported(self, *queries: Callable[[], Sequence[Span]]) -> Sequence[Span]:
         for query in queries:
@@ -67,13 +78,13 @@ class Jaeger:
             except _NoSuchPath:
                 continue
         raise CommandError(
-            f"{self._url} is not Jaeger's query service; use the URL of its web UI, usually on port 16686"
+            f"{self.url} is not Jaeger's query service; use the URL of its web UI, usually on port 16686"
             " (4317 and 4318 only receive spans)"
         )
 
     def _get_spans(self, path: str, read: Callable[[Any], Iterator[Span]]) -> Sequence[Span]:
         try:
-            with urllib.request.urlopen(self._url + path, timeout=RESPONSE_S_MAX) as response:
+            with urllib.request.urlopen(self.url + path, timeout=RESPONSE_S_MAX) as response:
                 body = response.read()
             if not body.lstrip().startswith(b"{"):
                 raise _NoSuchPath
@@ -85,9 +96,9 @@ class Jaeger:
                 return []  # a JSON 404 comes from the query service and means that there is no such trace
             if error.code in (404, 405):
                 raise _NoSuchPath from None
-            raise CommandError(f"Jaeger at {self._url}: {error}: {body[:200].decode(errors='replace')}") from None
+            raise CommandError(f"Jaeger at {self.url}: {error}: {body[:200].decode(errors='replace')}") from None
         except (OSError, ValueError, KeyError, TypeError) as error:
-            raise CommandError(f"Jaeger at {self._url} did not respond: {error}") from None
+            raise CommandError(f"Jaeger at {self.url} did not respond: {error}") from None
 
 
 def _legacy_search_path(service: str, operation: str, tags: Mapping[str, str]) -> str:
@@ -111,4 +122,5 @@ def _v3_search_path(service: str, operation: str, tags: Mapping[str, str]) -> st
 
 
 def _spans_of_v3(response: Mapping[str, Any]) -> Iterator[Span]:
-    yield from spans_from_otlp(response["result"])
+    if response["result"]:  # an empty result has no `resourceSpans`
+        yield from spans_from_otlp(response["result"])

@@ -29,6 +29,7 @@ def addresses_section(endpoints: Mapping[str, Any]) -> str:
     lines = [
         *([f"  live page    {endpoints['page']}"] if endpoints.get("page") else []),
         *([f"  dashboard    {dashboard}  (token: {show_token})"] if dashboard else []),
+        *([f"  Jaeger       {endpoints['jaeger']}"] if endpoints.get("jaeger") else []),
         f"  chain id     {endpoints['chain_id']}",
         f"  genesis      {endpoints['genesis_hash']}",
         f"  RPC          {rpc['http']}  {rpc['ws']}" if rpc else "  RPC          none (--rpc-nodes 0)",

@@ -9,6 +9,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from flashblocks.actors.cluster.jaeger import UI_PORT
+from flashblocks.actors.cluster.run_directory import ENDPOINTS_FILE, RunDirectory, running_clusters
 from flashblocks.cli.discovery import add_name_option, find_cluster
 from flashblocks.cli.output import CommandError, print_json
 
@@ -16,15 +18,18 @@ if TYPE_CHECKING:
     from flashblocks.cli.jaeger import Jaeger
 
 LAST_FAILOVER = "last-failover"
+STANDARD_JAEGER = f"http://127.0.0.1:{UI_PORT}"
 BAR_CELLS_MIN = 8
 BAR_CELLS_MAX = 72
 NAME_CELLS = 30
+LINK_LABEL = "in Jaeger: "
 SERVICE_CELLS_MIN = 10
 TIME_HEADINGS = ("at ms", "took ms")
 INCOMPLETE_HINT = (
     "traces take one or two seconds to complete, and only one in ten 200 ms blocks without user transactions is traced"
 )
 NO_FAILOVER_HINT = "there has been no failover yet; to trigger one, run: flashblocks leader kill"
+MULTI_HOST_HINT = "each host keeps only its own spans; collect them with up --otlp, and use --jaeger URL"
 
 
 def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
@@ -43,8 +48,11 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
     )
     parser.add_argument(
         "--jaeger",
+        nargs="?",
+        const="",
         metavar="URL",
-        help="query Jaeger at this URL, such as http://127.0.0.1:16686 (default: read the trace files)",
+        help=f"query Jaeger at this URL; without one, the cluster's own Jaeger or else {STANDARD_JAEGER} "
+        "(default: read the trace files)",
     )
     parser.add_argument(
         "--save",
@@ -57,14 +65,20 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Find the trace and print it. Exit with 1 if it is not found."""
-    source = _jaeger_source(options) if options.jaeger else _TraceFiles(_data_directory(options))
+    source = (
+        _jaeger_source(options)
+        if options.jaeger is not None
+        else _TraceFiles(options.data_dir or _data_directory(find_cluster(options.name)))
+    )
     spans = find_trace(source, options.what)
     if not spans:
         hint = NO_FAILOVER_HINT if options.what == LAST_FAILOVER else INCOMPLETE_HINT
+        if options.jaeger is None and options.data_dir is None and find_cluster(options.name).is_multi_host():
+            hint = MULTI_HOST_HINT
         raise CommandError(f"no trace of {options.what} {source.location}; {hint}")
     if options.save is not None:
         _save(options.save, spans)
-    link = f"{options.jaeger.rstrip('/')}/trace/{spans[0].trace_id}" if options.jaeger else None
+    link = _link(source, spans)
     if options.json:
         print_json(as_json(spans, link))
     else:
@@ -72,18 +86,42 @@ def run(options: argparse.Namespace) -> int:
     return 0
 
 
-def _jaeger_source(options: argparse.Namespace) -> Jaeger:
-    """Return a Jaeger client limited to the selected cluster's run, or to no run if no cluster is running."""
-    from flashblocks.cli.jaeger import Jaeger
-    from flashblocks.tracing.context import set_run_name
+def _link(source: _TraceFiles | Jaeger, spans: Sequence[Any]) -> str | None:
+    return None if source.url is None else f"{source.url}/trace/{spans[0].trace_id}"
 
+
+def _jaeger_source(options: argparse.Namespace) -> Jaeger:
+    """Return a Jaeger client limited to the selected cluster: by its run if that is known, otherwise by its name.
+
+    Raises:
+        CommandError: If several clusters are running and none is selected.
+    """
+    from flashblocks.cli.jaeger import Jaeger
+    from flashblocks.tracing.context import run_name, set_run_name
+
+    name = options.name
+    directory = options.data_dir
+    running = running_clusters()
+    if directory is None and name is None:
+        if len(running) > 1:
+            raise CommandError(f"several clusters are running; choose one with --name: {', '.join(running)}")
+        name = next(iter(running), None)
+    if directory is None and name in running:
+        directory = _data_directory(running[name])
     set_run_name(b"")
+    if directory is not None:
+        _select_run(directory)
+    url = options.jaeger or (directory and _own_jaeger(directory)) or STANDARD_JAEGER
+    return Jaeger(url, None if run_name() else name)
+
+
+def _own_jaeger(directory: Path) -> str | None:
+    """Return the URL of the Jaeger that runs with the cluster of this data directory, or None."""
     try:
-        _select_run(_data_directory(options))
-    except CommandError:
-        if options.name is not None or options.data_dir is not None:
-            raise
-    return Jaeger(options.jaeger)
+        url: str | None = json.loads((directory / ENDPOINTS_FILE).read_bytes()).get("jaeger")
+    except (OSError, ValueError):
+        return None
+    return url
 
 
 def _select_run(directory: Path) -> None:
@@ -93,10 +131,8 @@ def _select_run(directory: Path) -> None:
     set_run_name(read_cluster_run_id(directory))
 
 
-def _data_directory(options: argparse.Namespace) -> Path:
-    if options.data_dir is not None:
-        return Path(options.data_dir)
-    state = find_cluster(options.name).read_state()
+def _data_directory(cluster: RunDirectory) -> Path:
+    state = cluster.read_state()
     if state is None:
         raise CommandError("the cluster is still starting; try again in a moment")
     return Path(state.data_dir)
@@ -119,7 +155,8 @@ class _TraceFiles:
 
         _select_run(directory)
         self._directory = directory
-        collector = "; a cluster that exports to a collector writes no trace files, so use --jaeger URL"
+        self.url = _own_jaeger(directory)
+        collector = ", where there are none (if the spans went to a collector only, use --jaeger URL)"
         self.location = f"in the files under {directory}" + ("" if any(directory.glob(TRACE_FILES)) else collector)
 
     def by_id(self, trace_id: str) -> Sequence[Any]:
@@ -158,7 +195,7 @@ def find_trace(source: _TraceFiles | Jaeger, subject: str) -> list[Any]:
         candidates = [
             span
             for span in source.find_root_candidates(names.FAILOVER, "", names.FAILOVER)
-            if span.attributes.get(names.CAUSE) != "start"
+            if span.attributes.get(names.CAUSE) != names.CAUSE_START
         ]
         found = reader.newest_root(candidates, names.FAILOVER)
     elif re.fullmatch(r"0x[0-9a-fA-F]{64}", subject):
@@ -189,8 +226,9 @@ def read_trace(directory: Path, subject: str) -> dict[str, Any] | None:
     Raises:
         CommandError: If *subject* is not a hash, a block number or ``last-failover``.
     """
-    spans = find_trace(_TraceFiles(directory), subject)
-    return as_json(spans, None) if spans else None
+    source = _TraceFiles(directory)
+    spans = find_trace(source, subject)
+    return as_json(spans, _link(source, spans)) if spans else None
 
 
 def as_json(spans: Sequence[Any], link: str | None) -> dict[str, Any]:
@@ -201,6 +239,7 @@ def as_json(spans: Sequence[Any], link: str | None) -> dict[str, Any]:
     return {
         "trace_id": spans[0].trace_id,
         "name": spans[0].name,
+        "cluster": spans[0].cluster or None,
         "started_at": zero,
         "duration_ms": _ms(spans[0].seconds),
         "complete": reader.root_span(spans) is not None and not reader.orphan_spans(spans),
@@ -247,7 +286,7 @@ def _print_trace(spans: Sequence[Any], link: str | None) -> None:
 
     console = Console(highlight=False)
     for each in render_trace(spans, link, console.width):
-        console.print(each)
+        console.print(each, soft_wrap=isinstance(each, str) and each.startswith(LINK_LABEL))  # a link stays whole
 
 
 def render_trace(spans: Sequence[Any], link: str | None, width: int) -> list[Any]:
@@ -264,11 +303,13 @@ def render_trace(spans: Sequence[Any], link: str | None, width: int) -> list[Any
     elif lost:
         parts.append(f"{len(lost)} spans have a missing parent")
     if link is not None:
-        parts.append(f"in Jaeger: {link}")
+        parts.append(f"{LINK_LABEL}{link}")
     return parts
 
 
 def _title(spans: Sequence[Any]) -> str:
+    from rich.markup import escape
+
     from flashblocks.tracing import names
 
     root = spans[0]
@@ -277,7 +318,15 @@ def _title(spans: Sequence[Any]) -> str:
     attributes = [
         f"{key} {root.attributes[key]}" for key in (*about, *failed_over, names.OUTCOME) if key in root.attributes
     ]
-    return f"[bold]{root.name}[/]  {_ms(root.seconds):.1f} ms  {'  '.join(attributes)}\ntrace {root.trace_id}"
+    lines = [f"[bold]{root.name}[/]  {_ms(root.seconds):.1f} ms  {'  '.join(attributes)}"]
+    reason = escape(root.attributes.get(names.REASON, ""))
+    if names.FAILED_COMPONENT in root.attributes:
+        failed = f"{root.attributes.get(names.PREVIOUS_LEADER)}/{root.attributes[names.FAILED_COMPONENT]}"
+        lines.append(f"[red]{failed} failed: {reason}[/]")
+    elif reason:
+        lines.append(f"reason: {reason}")
+    lines.append(f"trace {root.trace_id}" + (f" of cluster {root.cluster}" if root.cluster else ""))
+    return "\n".join(lines)
 
 
 def waterfall(spans: Sequence[Any], width: int) -> Any:

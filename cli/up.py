@@ -18,6 +18,7 @@ import msgspec
 import orjson
 
 from flashblocks.actors.cluster.data_directory import ChainMismatch, CustomGenesis, read_custom_genesis
+from flashblocks.actors.cluster.jaeger import JAEGER, JaegerError, find_jaeger
 from flashblocks.actors.cluster.plan import GENESIS_FILE, ClusterOptions, OptionsError, parse_block_time
 from flashblocks.actors.cluster.ports import NoFreePorts
 from flashblocks.actors.cluster.preflight import DirectoryInUse
@@ -55,7 +56,16 @@ EXTERNAL_BINARY_HELP = {
     "builder": "op-rbuilder binary or command to run as the builder",
     "batcher": "op-batcher binary or command that posts the chain to L1; requires --op-node for all groups",
 }
-START_ERRORS = (OptionsError, AlreadyRunning, DirectoryInUse, NoFreePorts, MissingRayToken, ChainMismatch, OSError)
+START_ERRORS = (
+    OptionsError,
+    JaegerError,
+    AlreadyRunning,
+    DirectoryInUse,
+    NoFreePorts,
+    MissingRayToken,
+    ChainMismatch,
+    OSError,
+)
 """Exceptions that prevent a start and are reported as a one-line error."""
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGHUP)
 OTLP_VARIABLE = "OTEL_EXPORTER_OTLP_ENDPOINT"
@@ -239,7 +249,15 @@ def _add_observability_options(group: argparse._ArgumentGroup, defaults: Cluster
     group.add_argument(
         "--otlp",
         metavar="URL",
-        help="export traces to this OTLP collector, such as http://127.0.0.1:4318 (default: write them to files)",
+        help="also export traces to this OTLP collector, such as http://127.0.0.1:4318 (default: only to files)",
+    )
+    group.add_argument(
+        "--jaeger",
+        nargs="?",
+        const=JAEGER,
+        metavar="PATH",
+        help="run this Jaeger v2 binary, or 'jaeger' from the PATH, on loopback with the cluster and send it the "
+        "traces (default: no Jaeger)",
     )
     group.add_argument(
         "--dashboard",
@@ -280,6 +298,7 @@ def run(options: argparse.Namespace) -> int:
         print_notice(f"--raft-fsync has no effect: {RAFT_ALWAYS_SYNCS}")
     if options.block_time is None and options.data_dir is not None:
         options.block_time = read_block_time_s(options.data_dir) or None
+    jaeger = _jaeger_path(options)
     fork = fork_options.prepare_fork(options)
     if options.block_time is None:
         options.block_time = (fork and fork.block_time_s) or ClusterOptions().block_time_s
@@ -311,6 +330,7 @@ def run(options: argparse.Namespace) -> int:
         rewindable=options.rewindable,
         page=not options.no_page,
         dashboard=options.dashboard,
+        jaeger=jaeger,
     )
     if options.otlp is not None:
         os.environ[OTLP_VARIABLE] = options.otlp  # every actor's process inherits it
@@ -356,6 +376,22 @@ def _start(
         otlp_url=options.otlp or "",
         install_chain=None if fork is None else fork.install,
     )
+
+
+def _jaeger_path(options: argparse.Namespace) -> str:
+    """Return the path of the Jaeger binary to run, or an empty string without --jaeger."""
+    if options.jaeger is None:
+        return ""
+    if options.otlp is not None:
+        raise CommandError("--jaeger and --otlp each choose the collector; use one of them", status=2)
+    if options.address is not None:
+        raise CommandError("--jaeger runs on one machine only; with --address, run Jaeger and pass --otlp", status=2)
+    if "://" in options.jaeger:
+        raise CommandError("--jaeger takes the path of a binary; for a running Jaeger, use --otlp URL", status=2)
+    try:
+        return find_jaeger(options.jaeger)
+    except JaegerError as error:
+        raise CommandError(str(error)) from None
 
 
 def _chain_id(options: argparse.Namespace, custom: CustomGenesis | None) -> int:

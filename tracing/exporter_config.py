@@ -85,16 +85,20 @@ def is_sampled(trace_id: int, ratio: float) -> bool:
     return trace_id % TRACE_ID_HALF < round(ratio * TRACE_ID_HALF)
 
 
-def create_exporter(path: Path | None, variables: Mapping[str, str]) -> Exporter | None:
-    """Create the OTLP exporter, or without a collector a file exporter for `path`. Return None for neither."""
+def create_exporters(path: Path | None, variables: Mapping[str, str]) -> list[Exporter]:
+    """Create a file exporter for `path`, if given, and the OTLP exporter, if a collector is configured.
+
+    The file is written even with a collector, because `flashblocks trace` and the live page cannot query every kind.
+    """
     if not is_tracing_enabled(variables):
-        return None
+        return []
+    files: list[Exporter] = [] if path is None else [FileExporter(path)]
     requested = variables.get("OTEL_TRACES_EXPORTER", "")
     if requested not in ("", "otlp"):
         _log.warning("OTEL_TRACES_EXPORTER=%r is not supported; use otlp or none", requested)
     traces_endpoint, base_endpoint = _endpoints(variables)
     if not traces_endpoint and not base_endpoint and requested != "otlp":
-        return None if path is None else FileExporter(path)
+        return files
     exporter: SpanExporter
     if read_protocol(variables) == GRPC:
         endpoint = traces_endpoint or base_endpoint
@@ -103,7 +107,7 @@ def create_exporter(path: Path | None, variables: Mapping[str, str]) -> Exporter
     else:
         url = traces_endpoint or (base_endpoint.rstrip("/") + "/v1/traces" if base_endpoint else None)
         exporter = import_otlp(HTTP)(endpoint=url)
-    return exporter
+    return [*files, exporter]
 
 
 def read_protocol(variables: Mapping[str, str]) -> str:

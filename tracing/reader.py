@@ -42,6 +42,7 @@ class Span(msgspec.Struct, frozen=True, kw_only=True):
     attributes: dict[str, Any]
     error: str | None = None
     links: tuple[tuple[str, str], ...] = ()
+    cluster: str = ""
 
     @property
     def stage(self) -> str:
@@ -109,12 +110,13 @@ def spans_from_otlp(batch: Mapping[str, Any]) -> Iterator[Span]:
                     attributes=attributes,
                     error=(status.get("message") or str(attributes.get(names.OUTCOME, "error"))) if failed else None,
                     links=tuple((link["traceId"], link["spanId"]) for link in span.get("links", [])),
+                    cluster=str(resource_attributes.get(names.CLUSTER, "")),
                 )
 
 
 def spans_to_otlp(spans: Iterable[Span]) -> dict[str, Any]:
     """Convert spans to one OTLP JSON object that Jaeger's UI can open. The inverse of `spans_from_otlp`."""
-    by_resource: dict[tuple[str, str], list[dict[str, Any]]] = {}
+    by_resource: dict[tuple[str, str, str], list[dict[str, Any]]] = {}
     for span in spans:
         obj: dict[str, Any] = {
             "traceId": span.trace_id,
@@ -129,14 +131,18 @@ def spans_to_otlp(spans: Iterable[Span]) -> dict[str, Any]:
         }
         if span.parent_id:
             obj["parentSpanId"] = span.parent_id
-        by_resource.setdefault((span.service, span.instance), []).append(obj)
+        by_resource.setdefault((span.service, span.instance, span.cluster), []).append(obj)
     return {
         "resourceSpans": [
             {
-                "resource": {"attributes": attributes_json({"service.name": service, names.GROUP: instance})},
+                "resource": {
+                    "attributes": attributes_json(
+                        {"service.name": service, names.GROUP: instance} | ({names.CLUSTER: cluster} if cluster else {})
+                    )
+                },
                 "scopeSpans": [{"scope": {"name": "flashblocks"}, "spans": own}],
             }
-            for (service, instance), own in by_resource.items()
+            for (service, instance, cluster), own in by_resource.items()
         ]
     }
 
@@ -164,6 +170,7 @@ def spans_from_jaeger(response: Mapping[str, Any]) -> Iterator[Span]:
                 attributes=tags,
                 error=str(tags.get("otel.status_description") or tags.get(names.OUTCOME, "error")) if failed else None,
                 links=tuple((each["traceID"], each["spanID"]) for each in references if each["refType"] != "CHILD_OF"),
+                cluster=str(resource_attributes.get(names.CLUSTER, "")),
             )
 
 

@@ -1,7 +1,7 @@
 """A component's tracer. Spans are recorded once finished and exported in batches, without blocking the data path.
 
-Without a collector, spans go to a rotating OTLP JSON file under the data directory. `tracing/exporter_config.py`
-describes the OTEL_* variables.
+Spans go to a rotating OTLP JSON file under the data directory, and to a collector if one is configured.
+`tracing/exporter_config.py` describes the OTEL_* variables.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import socket
 import threading
+import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from random import getrandbits
@@ -24,7 +25,7 @@ from flashblocks.tracing.context import TraceContext, run_name
 from flashblocks.tracing.exporter_config import (
     EXPORT_TIMEOUT_MS,
     BatchConfig,
-    create_exporter,
+    create_exporters,
     is_sampled,
     read_batch_config,
     read_sample_ratio,
@@ -47,28 +48,29 @@ class Tracer:
         self,
         component: str,
         group: str,
-        exporter: Exporter | None,
-        *,
+        *exporters: Exporter,
         sample_ratio: float = 1.0,
         batching: BatchConfig | None = None,
         namespace: str = "",
     ) -> None:
-        self.enabled = exporter is not None
+        self.enabled = bool(exporters)
         self.samples_all = sample_ratio >= 1.0
         self._sample_ratio = sample_ratio
         self._closed = False
         self._group = group
-        self._processor: BatchSpanProcessor | None = None
-        if exporter is not None:
-            self._adapter = ExporterAdapter(_resource(component, group, namespace), exporter)
-            batching = batching or BatchConfig()
-            self._processor = BatchSpanProcessor(
-                self._adapter,
+        batching = batching or BatchConfig()
+        self._adapters = [ExporterAdapter(_resource(component, group, namespace), each) for each in exporters]
+        # Each exporter has its own queue, so that an unreachable collector does not hold up the file.
+        self._processors = [
+            BatchSpanProcessor(
+                adapter,
                 max_queue_size=batching.queue_spans_max,
                 max_export_batch_size=batching.batch_spans_max,
                 schedule_delay_millis=batching.delay_ms,
                 export_timeout_millis=batching.timeout_ms,
             )
+            for adapter in self._adapters
+        ]
 
     def apply_sampler(self, root: TraceContext) -> TraceContext:
         """Return `root` with its sampled flag set by the sampler, which decides the same in every process."""
@@ -145,7 +147,7 @@ class Tracer:
         attributes: Mapping[str, Attribute],
     ) -> None:
         """Record a span with a given id, which other processes derive in order to attach child spans."""
-        if self._processor is not None and span_context.sampled:
+        if self.enabled and span_context.sampled:
             self._emit(parent, span_context, name, start, end, attributes, SpanKind.INTERNAL, None, ())
 
     def record_standalone(
@@ -174,7 +176,7 @@ class Tracer:
         error: str | None,
         links: Sequence[TraceContext],
     ) -> TraceContext:
-        if self._processor is None:
+        if not self.enabled:
             return span_context or parent or TraceContext(1, 1)
         links = links and [link for link in links if link.sampled]
         trace_context = span_context or parent
@@ -200,34 +202,36 @@ class Tracer:
         error: str | None,
         links: Sequence[TraceContext],
     ) -> None:
-        assert self._processor is not None
         if error is not None:
             attributes = {names.ERROR_TYPE: names.OTHER_ERROR, **attributes}
         span = SpanRecord(
             parent, recorded, name, int(start * 1e9), int(max(start, end) * 1e9), attributes, kind, error, links
         )
-        self._processor.on_end(span)  # type: ignore[arg-type]
+        for processor in self._processors:
+            processor.on_end(span)  # type: ignore[arg-type]
 
     def flush(self) -> None:
         """Export all spans recorded so far and wait for the export."""
-        if self._processor is not None:
-            self._processor.force_flush(EXPORT_TIMEOUT_MS)
+        for processor in self._processors:
+            processor.force_flush(EXPORT_TIMEOUT_MS)
 
     def flush_in_background(self) -> None:
         """Export all spans recorded so far without waiting. Use it for spans that must not be lost in a crash."""
-        if self._processor is not None and not self._closed:
+        if self.enabled and not self._closed:
             threading.Thread(target=self.flush, name="tracing flush", daemon=True).start()
 
     def close(self) -> None:
         """Flush and stop, waiting at most CLOSE_S_MAX even if the collector hangs. Idempotent."""
-        if self._closed or self._processor is None:
+        if self._closed:
             return
         self._closed = True
-        closing = threading.Thread(target=self._processor.shutdown, name="tracing shutdown", daemon=True)
-        closing.start()
-        closing.join(CLOSE_S_MAX)
-        if closing.is_alive():
-            self._adapter.shutdown()  # stops the exporter's retries, which lets the thread exit
+        deadline = time.monotonic() + CLOSE_S_MAX
+        for processor, adapter in zip(self._processors, self._adapters, strict=True):
+            closing = threading.Thread(target=processor.shutdown, name="tracing shutdown", daemon=True)
+            closing.start()
+            closing.join(deadline - time.monotonic())
+            if closing.is_alive():
+                adapter.shutdown()  # stops the exporter's retries, which lets the thread exit
 
 
 def _resource(component: str, group: str, namespace: str) -> Resource:
@@ -241,7 +245,7 @@ def _resource(component: str, group: str, namespace: str) -> Resource:
 def create_tracer(
     component: str, group: str, data_dir: Path | None, environment: Mapping[str, str] | None = None
 ) -> Tracer:
-    """Create a tracer from the OTEL_* variables. It exports to a collector, to a file under `data_dir`, or nowhere.
+    """Create a tracer from the OTEL_* variables. It exports to a file under `data_dir` and to a collector, if any.
 
     A cluster has many services, so OTEL_SERVICE_NAME sets their common `service.namespace`.
     """
@@ -250,7 +254,7 @@ def create_tracer(
     return Tracer(
         component,
         group,
-        create_exporter(path, variables),
+        *create_exporters(path, variables),
         sample_ratio=read_sample_ratio(variables),
         batching=read_batch_config(variables),
         namespace=variables.get("OTEL_SERVICE_NAME", ""),
@@ -264,7 +268,7 @@ def component_tracer(component: str, name: str, data_dir: str) -> Tracer:
 
 def noop_tracer() -> Tracer:
     """Return a tracer that records nothing."""
-    return Tracer("none", "none", None)
+    return Tracer("none", "none")
 
 
 def _new_trace() -> TraceContext:

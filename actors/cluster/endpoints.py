@@ -39,6 +39,7 @@ def describe_endpoints(
         "rpc": {"http": first_rpc[0]["http"], "ws": first_rpc[0]["ws"]} if first_rpc else None,
         "stream": [proxy["ws"] for proxy in by_component["websocket-proxy"]],
         "page": next((each.addresses["http"] for each in plan if each.component == "page"), None),
+        "jaeger": next((each.addresses["http"] for each in plan if each.component == "jaeger"), None),
         "accounts": [
             {"address": checksum_address(funded.address), "private_key": "0x" + funded.private_key.hex()}
             for funded in read_generated_accounts(data_dir) or TEST_ACCOUNTS

@@ -14,6 +14,7 @@ from typing import Any
 
 import msgspec
 
+from flashblocks.actors.cluster.jaeger import JAEGER, JaegerPorts, jaeger_program
 from flashblocks.actors.cluster.placement import ANY_ADDRESS, LOOPBACK, Placement, http_url, local_placement, ws_url
 from flashblocks.actors.cluster.ports import (
     GROUPS_MAX,
@@ -91,6 +92,8 @@ class ClusterOptions(msgspec.Struct, frozen=True, kw_only=True):
     """Whether to serve the live page. Applies only to single-machine clusters."""
     dashboard: bool = False
     """Whether to run unmodified Ray with its dashboard. Applies only to single-machine clusters."""
+    jaeger: str = ""
+    """Path of a Jaeger v2 binary to run with the cluster; empty for none. Applies only to single-machine clusters."""
 
     def check(self) -> None:
         """Raise `OptionsError` for the first invalid option."""
@@ -195,7 +198,9 @@ def build_plan(
     page = [planner.page()] if options.page and placement is None else []
     l1 = [planner.l1()] if options.seats.get("op-node") and not options.l1 else []
     batcher = [planner.batcher()] if options.seats.get("batcher") else []
+    jaeger = [] if ports.jaeger is None else [planner.jaeger(ports.jaeger)]
     plan = [
+        *jaeger,
         *l1,
         *conductors,
         *others[0],
@@ -500,6 +505,12 @@ class _PlanBuilder:
             "private_key": BATCHER.private_key.hex(),
         }
         return self._plan("batcher", "batcher", 0, host, {"rpc": http_url(host, port)}, settings)
+
+    def jaeger(self, ports: JaegerPorts) -> ComponentPlan:
+        log_path = self.data_dir / LOG_DIRECTORY / f"{JAEGER}-0.log"
+        program = jaeger_program(self.options.jaeger, ports, self.data_dir / JAEGER / JAEGER, log_path)
+        addresses = {"http": http_url(LOOPBACK, ports.ui), "otlp": http_url(LOOPBACK, ports.otlp)}
+        return self._plan(JAEGER, JAEGER, 0, LOOPBACK, addresses, {"program": program})
 
     def with_external_binary(self, plan: ComponentPlan) -> ComponentPlan:
         """Return *plan* with the settings of its external binary, or unchanged if none is configured."""

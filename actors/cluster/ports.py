@@ -1,7 +1,7 @@
 """Port numbers of every server in a cluster, and selection of a free block of ports.
 
 The first cluster on a machine uses the standard OP Stack ports. Group g adds ``GROUP_STEP * g``, and each further
-cluster adds its *offset* to all ports. No other module computes ports.
+cluster adds its *offset* to all ports. No other module computes a component's ports.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from collections.abc import Callable, Collection
 
 import msgspec
 
+from flashblocks.actors.cluster.jaeger import JaegerPorts
 from flashblocks.actors.cluster.placement import Placement, port_slots
 
 GROUP_STEP = 100
@@ -62,11 +63,13 @@ class ClusterPorts(msgspec.Struct, frozen=True, kw_only=True):
     page: int
     l1: int
     batcher: int
+    jaeger: JaegerPorts | None = None
 
     def all_ports(self) -> tuple[int, ...]:
         """Return all ports of the cluster, in no particular order."""
         of_groups = [port for group in self.groups for port in msgspec.structs.astuple(group)]
-        return (*of_groups, *self.rpc_nodes, *self.proxies, *self.ingresses, self.page, self.l1, self.batcher)
+        jaeger = () if self.jaeger is None else msgspec.structs.astuple(self.jaeger)
+        return (*of_groups, *self.rpc_nodes, *self.proxies, *self.ingresses, self.page, self.l1, self.batcher, *jaeger)
 
 
 def cluster_ports(*, groups: int, proxies: int, rpc_nodes: int, ingresses: int, offset: int = 0) -> ClusterPorts:

@@ -21,6 +21,7 @@ import msgspec
 
 from flashblocks.actors.cluster import reaper
 from flashblocks.actors.cluster.data_directory import CustomGenesis, check_chain, prepare_data_directory, write_secret
+from flashblocks.actors.cluster.jaeger import JAEGER, choose_jaeger_ports
 from flashblocks.actors.cluster.placement import LOOPBACK
 from flashblocks.actors.cluster.plan import ClusterOptions, ComponentPlan, OptionsError, build_plan
 from flashblocks.actors.cluster.ports import ClusterPorts, can_listen, choose_ports
@@ -43,6 +44,7 @@ from flashblocks.actors.cluster.run_directory import (
     ports_of_running_clusters,
     run_root,
 )
+from flashblocks.tracing.cluster_variables import cluster_variables
 
 DETACH_MESSAGE = b"detach"
 STOP_S_MAX = 20.0
@@ -167,6 +169,9 @@ def _reserve_ports(claim: NameClaim, options: ClusterOptions, data_dir: Path, te
             reserved=ports_of_running_clusters(),
             is_free=lambda port: all(can_listen(host, port) for host in {LOOPBACK, options.host}),
         )
+        if options.jaeger:
+            jaeger = choose_jaeger_ports(ports_of_running_clusters(), lambda port: can_listen(LOOPBACK, port))
+            ports = msgspec.structs.replace(ports, jaeger=jaeger)
         write_state(claim, data_dir, temporary, ports.all_ports())
     return ports
 
@@ -198,8 +203,10 @@ def launch(
     directory.options.write_bytes(msgspec.json.encode(spec))
     token = directory.path / TOKEN_FILE
     write_secret(token)
+    otlp_url = next((each.addresses["otlp"] for each in spec.plan if each.component == JAEGER), "")
     environment = {
         **os.environ,
+        **cluster_variables(os.environ, spec.options.name, otlp_url),
         **local_ray_environment(len(spec.plan), token, dashboard=spec.options.dashboard),
         MARKER_VARIABLE: claim.marker,
     }

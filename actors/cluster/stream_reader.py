@@ -7,11 +7,10 @@ import itertools
 from collections.abc import AsyncGenerator, Callable, Sequence
 
 import orjson
-from websockets.asyncio.client import connect
 from websockets.exceptions import ConnectionClosed, InvalidHandshake
 from websockets.typing import Subprotocol
 
-from flashblocks.actors.links.websocket.connections import LinkClientConnection
+from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.wire.external_stream import ExternalFlashblock, ExternalStreamDecoder
 from flashblocks.wire.frames import (
     FRAME_SIZE_BYTES_MAX,
@@ -30,7 +29,11 @@ StreamMessage = Frame | ExternalFlashblock | WireError
 
 
 async def stream_messages(
-    urls: Sequence[str], *, frames: bool = True, on_link: Callable[[bool], None] = lambda up: None
+    urls: Sequence[str],
+    *,
+    frames: bool = True,
+    on_link: Callable[[bool], None] = lambda up: None,
+    platform: Platform = REAL_PLATFORM,
 ) -> AsyncGenerator[StreamMessage, None]:
     """Yield every message of a stream indefinitely, reconnecting to the next URL when a connection is lost.
 
@@ -43,11 +46,9 @@ async def stream_messages(
     """
     for url in itertools.cycle(urls):
         try:
-            async with connect(
+            async with platform.websocket_client(
                 url,
                 subprotocols=[Subprotocol(SUBPROTOCOL)] if frames else None,
-                compression=None,
-                create_connection=LinkClientConnection,
                 max_size=4 * FRAME_SIZE_BYTES_MAX,
                 open_timeout=CONNECT_S_MAX,
             ) as connection:

@@ -54,6 +54,8 @@ class ProgramSpec(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     """Flags that are dropped from the command unless the binary's `--help` lists them."""
     files: dict[str, str] = {}
     """Contents of the files to write into the data directory, by file name."""
+    environment: dict[str, str] = {}
+    """Variables to add to the binary's environment."""
     after: str = ""
     """Readiness probe (see `wait_until_ready`) that must pass before the binary starts; empty for none."""
     awaited: str = ""
@@ -161,7 +163,13 @@ class ExternalBinary:
             os.replace(log_path, log_path.with_suffix(".1"))
         wrapped = [sys.executable, "-I", "-S", "-c", PARENT_DEATH_WRAPPER, program, *command[1:]]
         with open(log_path, "ab") as output:
-            self._process = subprocess.Popen(wrapped, stdin=subprocess.DEVNULL, stdout=output, stderr=subprocess.STDOUT)
+            self._process = subprocess.Popen(
+                wrapped,
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=subprocess.STDOUT,
+                env={**os.environ, **self._program.environment},
+            )
 
     async def _wait_until_ready(self, url: URL | None) -> None:
         """Wait until the process accepts connections at `url` or, if `url` is None, exits successfully."""

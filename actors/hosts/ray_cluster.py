@@ -8,6 +8,7 @@ share a placement group (STRICT_PACK).
 from __future__ import annotations
 
 import contextlib
+import os
 import time
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
@@ -27,6 +28,7 @@ from flashblocks.actors.cluster.ray_environment import NAMESPACE, namespace_of
 from flashblocks.actors.cluster.run_directory import PID_FILES_DIRECTORY
 from flashblocks.actors.hosts.agent import HostAgent, delivered_file_name
 from flashblocks.actors.hosts.spec import CONTROLLER_NAME, ClusterSpec
+from flashblocks.tracing.cluster_variables import cluster_variables
 
 PIN_AMOUNT = 0.001  # resource amount that pins an actor to a node, small enough never to run out
 ACTOR_CONCURRENCY = 2  # lets an actor respond to `info` while `stop` is waiting
@@ -167,7 +169,9 @@ class ClusterActors:
     ) -> Any:
         spec = self._spec
         if spec.otlp_url:
-            scheduling["runtime_env"] = {"env_vars": {OTLP_VARIABLE: spec.otlp_url}}
+            scheduling["runtime_env"] = {
+                "env_vars": {OTLP_VARIABLE: spec.otlp_url, **cluster_variables(os.environ, spec.options.name)}
+            }
         return (
             ray.remote(actor_class(component))
             .options(  # type: ignore[attr-defined]

@@ -11,20 +11,25 @@ import random
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 from prometheus_client import CollectorRegistry
+from websockets.asyncio.client import connect
 
 from flashblocks.actors.component import fault_points
 from flashblocks.actors.component.clock import schedule_time
 from flashblocks.actors.links.jsonrpc.client import RpcClient
 from flashblocks.actors.links.jsonrpc.execution_peers import PayloadBackfill
 from flashblocks.actors.links.jsonrpc.server import RpcServer
+from flashblocks.actors.links.websocket.connections import LinkClientConnection
 from flashblocks.actors.links.websocket.frame_client import FrameClient
 from flashblocks.actors.links.websocket.frame_server import FrameServer
 from flashblocks.actors.links.websocket.lifeline import Lifeline
 from flashblocks.actors.links.websocket.transaction_link import ForwardingClient, ForwardingEndpoint
 from flashblocks.tracing.stages import StageRecorder, create_stage_recorder
+
+connect_websocket: Final = partial(connect, compression=None, create_connection=LinkClientConnection)
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,6 +40,8 @@ class Platform:
     rpc_server: type[RpcServer] = RpcServer
     frame_client: type[FrameClient] = FrameClient
     frame_server: type[FrameServer] = FrameServer
+    websocket_client: Callable[..., connect] = connect_websocket
+    """Opens a plain WebSocket, for observers that must see messages exactly as they arrive."""
     lifeline: type[Lifeline] = Lifeline
     backfill: type[PayloadBackfill] = PayloadBackfill
     forwarding_client: type[ForwardingClient] = ForwardingClient

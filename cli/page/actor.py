@@ -76,6 +76,7 @@ class Page:
     def __init__(self, settings: Settings, log: Logger, platform: Platform = REAL_PLATFORM) -> None:
         self.settings = settings
         self._log = log
+        self._platform = platform
         self._clock = platform.schedule_time
         self._target = DrillTarget(Path(settings.endpoints_path), rpc_client=platform.rpc_client)
         self._event_log = EventLog()
@@ -175,7 +176,7 @@ class Page:
     async def _monitor(self) -> None:
         """Monitor the cluster until cancelled or until the cluster stops."""
         try:
-            await ClusterMonitor(self._target, self._event_log, self._publish, self._clock).run()
+            await ClusterMonitor(self._target, self._event_log, self._publish, self._platform).run()
         except* DrillError as errors:
             self._log.info("cluster stopped; monitoring ends", error=str(errors.exceptions[0]))
             self._monitor_task = None
@@ -224,7 +225,7 @@ class Page:
             raise RpcError(INVALID_PARAMS, f"not a drill history file: {error}") from None
 
     async def _trace(self, what: str) -> Any:
-        """Return the `flashblocks trace` result for a transaction or block, or null if there is no trace yet."""
+        """Return the `flashblocks trace` result for any subject, or null if there is no trace yet."""
         try:
             return await asyncio.to_thread(read_trace, Path(self._endpoints()["data_dir"]), str(what))
         except CommandError as error:
@@ -278,6 +279,7 @@ def cluster_summary(endpoints: dict[str, Any]) -> dict[str, Any]:
             else {}
         ),
         "rpc": endpoints["rpc"],
+        "jaeger": endpoints.get("jaeger"),
         "stream": endpoints["stream"],
         "block_time_s": endpoints["block_time_s"],
         "flashblock_time_ms": endpoints["flashblock_time_ms"],

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Callable
 
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
+from flashblocks.actors.links.platform import Platform
 from flashblocks.chaos.rpc_observer import RpcObserver
 from flashblocks.chaos.target import DrillError, DrillTarget
 from flashblocks.cli.page.guarantees import GuaranteeTracker
@@ -24,18 +25,19 @@ class GuaranteePoller:
         target: DrillTarget,
         guarantees: GuaranteeTracker,
         publish: Callable[[GuaranteeEvent], None],
-        clock: Callable[[], float],
+        platform: Platform,
     ) -> None:
         self._target = target
         self._guarantees = guarantees
         self._publish = publish
-        self._clock = clock
+        self._platform = platform
+        self._clock = platform.schedule_time
 
     async def run(self, majority: Callable[[], bool], errors: Callable[[], int]) -> None:
         """Poll the nodes and publish guarantee changes until cancelled."""
         endpoints = self._target.endpoints()
         observers = [
-            RpcObserver(node["name"], node["http"], node["ws"], self._guarantees.record)
+            RpcObserver(node["name"], node["http"], node["ws"], self._guarantees.record, self._platform)
             for node in endpoints["rpc_nodes"]
         ]
         nodes = {group["name"]: group["actors"]["fallback-el"]["rpc"] for group in endpoints["groups"]}

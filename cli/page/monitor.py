@@ -14,6 +14,7 @@ from typing import Any
 from flashblocks.actors.cluster.stream_reader import stream_messages
 from flashblocks.actors.hosts.signals import is_remote_pid
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse
+from flashblocks.actors.links.platform import Platform
 from flashblocks.chaos.subscribers import to_seen_event
 from flashblocks.chaos.target import DrillTarget
 from flashblocks.cli.page.guarantee_poller import GuaranteePoller
@@ -23,6 +24,7 @@ from flashblocks.page.event_log import EventLog
 from flashblocks.page.events import (
     ComponentStateEvent,
     Event,
+    FailoverCauseEvent,
     FlashblockEvent,
     GapEvent,
     LatencyEvent,
@@ -38,6 +40,7 @@ PROCESS_POLL_INTERVAL_S = 0.5
 STATUS_POLL_INTERVAL_S = 5.0
 LATENCY_POLL_INTERVAL_S = 2.0
 RETRY_S = 0.1
+CAUSE_POLLS_MAX = 100
 SENT_TO_PRECONFIRMED = re.compile(
     rb'^flashblocks_stage_seconds_(sum|count)\{stage="send to preconfirmed"\} ([0-9.e+-]+)', re.MULTILINE
 )
@@ -53,12 +56,13 @@ class ClusterMonitor:
     """Publishes cluster events while it runs, and reads previously published state from the event log."""
 
     def __init__(
-        self, target: DrillTarget, event_log: EventLog, publish: Callable[[Event], None], clock: Callable[[], float]
+        self, target: DrillTarget, event_log: EventLog, publish: Callable[[Event], None], platform: Platform
     ) -> None:
         self._target = target
         self._event_log = event_log
         self._publish = publish
-        self._clock = clock
+        self._platform = platform
+        self._clock = platform.schedule_time
         self._guarantees = GuaranteeTracker()
         self._internal_errors = self._connections = 0
         self._tasks = asyncio.TaskGroup()
@@ -72,7 +76,7 @@ class ClusterMonitor:
         """Monitor the cluster until cancelled."""
         self._pids.clear()
         self._publish(MonitoringEvent(self._clock(), True))
-        poller = GuaranteePoller(self._target, self._guarantees, self._publish, self._clock)
+        poller = GuaranteePoller(self._target, self._guarantees, self._publish, self._platform)
         try:
             async with asyncio.TaskGroup() as self._tasks:
                 for loop in (
@@ -103,7 +107,7 @@ class ClusterMonitor:
             # A reconnect starts at the stream's head, so the checker treats it as a new subscriber.
             self._connections += up
 
-        async for frame in stream_messages(streams, on_link=on_link):
+        async for frame in stream_messages(streams, on_link=on_link, platform=self._platform):
             at = self._clock()
             if isinstance(frame, AnnounceGapFrame):
                 self._publish(GapEvent(at, frame.number, frame.index_from, frame.index_to))
@@ -132,7 +136,21 @@ class ClusterMonitor:
                 status = await self._target.status(group["actors"]["conductor"]["rpc"])
                 if status is not None and status["epoch"] == epoch:
                     self._publish(LeaderEvent(at, status["owner"], epoch))
+                    await self._find_cause(status["owner"], epoch)
                     return
+            await asyncio.sleep(RETRY_S)
+
+    async def _find_cause(self, leader: str, epoch: int) -> None:
+        """Publish why `leader` took over, which it reports once it has committed a flashblock of its own."""
+        urls = {group["name"]: group["actors"]["conductor"]["rpc"] for group in self._target.groups()}
+        for _ in range(CAUSE_POLLS_MAX):
+            if self._epoch != epoch or leader not in urls:
+                return
+            failover = (await self._target.status(urls[leader]) or {}).get("last_failover")
+            if failover is not None and failover["epoch"] == epoch:
+                cause = (failover["failed_component"], failover["reason"], failover["trace_id"])
+                self._publish(FailoverCauseEvent(self._clock(), epoch, *cause))
+                return
             await asyncio.sleep(RETRY_S)
 
     async def _poll_processes(self) -> None:

@@ -47,6 +47,16 @@ class LeaderEvent(msgspec.Struct, frozen=True, tag_field="kind", tag="leads"):
     epoch: int
 
 
+class FailoverCauseEvent(msgspec.Struct, frozen=True, tag_field="kind", tag="cause"):
+    """The leader of `epoch` reported why it took over. `component` is the one that failed, or empty."""
+
+    at: float
+    epoch: int
+    component: str
+    reason: str
+    trace_id: str
+
+
 class ComponentStateEvent(msgspec.Struct, frozen=True, tag_field="kind", tag="component"):
     """A component changed state. `state` is well, unwell, hung, down or starting; `words` is its status text."""
 
@@ -108,6 +118,7 @@ Event = (
     | GapEvent
     | RewindEvent
     | LeaderEvent
+    | FailoverCauseEvent
     | ComponentStateEvent
     | FaultEvent
     | DrillEvent

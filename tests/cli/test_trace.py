@@ -2,6 +2,7 @@
 
 import io
 import json
+import os
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -12,7 +13,7 @@ import msgspec
 import pytest
 from rich.console import Console
 
-from flashblocks.actors.cluster.run_directory import ROOT_VARIABLE
+from flashblocks.actors.cluster.run_directory import ROOT_VARIABLE, claim_name
 from flashblocks.cli.main import main
 from flashblocks.cli.trace import as_json, render_trace
 from flashblocks.tracing import names
@@ -118,7 +119,8 @@ def test_missing_trace_is_a_one_line_error(data_dir, capsys, what, status, text)
     assert error.count("\n") == 1
 
 
-def test_reports_unreachable_jaeger(capsys):
+def test_reports_unreachable_jaeger(capsys, monkeypatch, tmp_path):
+    monkeypatch.setenv(ROOT_VARIABLE, str(tmp_path))
     assert main(["trace", "22", "--jaeger", f"http://{CLOSED_ADDRESS}"]) == 1
     assert "did not respond" in capsys.readouterr().err
 
@@ -194,6 +196,26 @@ def test_queries_jaeger_instead_of_files(capsys, monkeypatch, tmp_path, version)
         server.shutdown()
         server.server_close()
         thread.join()
+
+
+def test_jaeger_query_asks_for_a_name_if_several_clusters_run(monkeypatch, capsys):
+    monkeypatch.setenv(ROOT_VARIABLE, f"/tmp/flashblocks-two-{os.getpid()}")  # short enough for Ray's socket paths
+    claims = [claim_name(name) for name in ("default", "other")]
+    try:
+        assert main(["trace", "last-failover", "--jaeger", f"http://{CLOSED_ADDRESS}"]) == 1
+    finally:
+        for claim in claims:
+            claim.release()
+            claim.directory.remove()
+    assert "choose one with --name: default, other" in capsys.readouterr().err
+
+
+def test_links_to_the_clusters_own_jaeger_and_names_the_failure(data_dir, capsys):
+    (data_dir / "endpoints.json").write_text('{"jaeger": "http://127.0.0.1:17686"}')
+    assert main(["trace", "last-failover", "--data-dir", str(data_dir)]) == 0
+    shown = capsys.readouterr().out
+    assert f"http://127.0.0.1:17686/trace/{failover_root(901, 4).trace_id:032x}" in shown
+    assert "sequencer-0/conductor failed: connection closed" in shown
 
 
 def test_suggests_jaeger_when_there_are_no_files(tmp_path, capsys):

@@ -13,7 +13,6 @@ from collections.abc import Callable, Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
-from urllib.parse import urlencode
 
 import pytest
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
@@ -21,7 +20,7 @@ from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTrace
 from flashblocks.tracing import names
 from flashblocks.tracing.context import transaction_root
 from flashblocks.tracing.exposition import sample_names
-from flashblocks.tracing.reader import Span, orphan_spans, root_span, select_trace, spans_from_jaeger
+from flashblocks.tracing.reader import Span, orphan_spans, root_span
 from tests.tracing import jaeger
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.timeout(400)]
@@ -262,6 +261,8 @@ def test_leader_kill_keeps_traces_complete_and_adds_failover_trace(cluster: Clus
     assert top is not None
     assert own[0].start == top.start
     assert own[-1].end == top.end
+    from_files = json.loads(cluster.run("trace", "last-failover", "--json"))
+    assert (from_files["cluster"], from_files["complete"]) == (NAME, True)
     time.sleep(3.0)  # wait for spans that are still being exported
     for spans in roots_named(receiver.traces(), names.SEND):
         check_tree(spans)
@@ -271,17 +272,15 @@ def test_leader_kill_keeps_traces_complete_and_adds_failover_trace(cluster: Clus
 def test_jaeger_returns_the_same_spans(cluster: Cluster, receiver: Receiver, jaeger_server: jaeger.Jaeger) -> None:
     sent = roots_named(receiver.traces(), names.SEND)[0]
     tx_hash = next(span.attributes[names.TX_HASH] for span in sent if not span.parent_id)
-    query = urlencode({"service": "rpc-node", "tags": json.dumps({names.TX_HASH: tx_hash}), "lookback": "1h"})
-    (found,) = jaeger_server.query(f"/api/traces?{query}")
-    spans = select_trace(spans_from_jaeger({"data": [found]}), found["traceID"])
+    spans = jaeger_server.search("rpc-node", names.SEND, {names.TX_HASH: tx_hash, names.CLUSTER: NAME})
     assert {(span.span_id, span.stage, span.service) for span in spans} == {
         (span.span_id, span.stage, span.service) for span in sent
     }
     assert not orphan_spans(spans)
-    assert set(jaeger_server.query("/api/services")) >= TRANSACTION_SERVICES | {"op-node"}
-    graph = jaeger_server.query(
-        f"/api/dependencies?{urlencode({'endTs': int(time.time() * 1000), 'lookback': 3600_000})}"
-    )
+    assert jaeger_server.services() >= TRANSACTION_SERVICES | {"op-node"}
+    graph = jaeger.get_json(f"{jaeger_server.url}/api/dependencies?endTs={int(time.time() * 1000)}&lookback=3600000")[
+        "data"
+    ]
     edges = {(edge["parent"], edge["child"]) for edge in graph}
     assert edges >= {("rpc-node", service) for service in TRANSACTION_SERVICES - {"rpc-node"}}
     output = json.loads(cluster.run("trace", "last-failover", "--jaeger", jaeger_server.url, "--json"))

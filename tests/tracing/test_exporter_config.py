@@ -1,6 +1,7 @@
 """Tests for the OTEL_* variables, alone and combined, and for export to a real gRPC collector."""
 
 import json
+import os
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -10,6 +11,8 @@ import grpc
 import pytest
 from opentelemetry.proto.collector.trace.v1 import trace_service_pb2, trace_service_pb2_grpc
 
+from flashblocks.tracing import names
+from flashblocks.tracing.cluster_variables import cluster_variables
 from flashblocks.tracing.context import TraceContext, failover_root
 from flashblocks.tracing.exporter_config import (
     BATCH_DELAY_MS,
@@ -19,7 +22,7 @@ from flashblocks.tracing.exporter_config import (
     HTTP,
     QUEUE_SPANS_MAX,
     BatchConfig,
-    create_exporter,
+    create_exporters,
     is_sampled,
     is_tracing_enabled,
     read_batch_config,
@@ -27,6 +30,7 @@ from flashblocks.tracing.exporter_config import (
     read_sample_ratio,
 )
 from flashblocks.tracing.otlp_json import FileExporter
+from flashblocks.tracing.reader import read_files
 from flashblocks.tracing.tracer import create_tracer
 
 COLLECTOR = "http://127.0.0.1:4318"
@@ -65,6 +69,8 @@ def test_a_collector_gets_the_spans_over_grpc_with_the_headers(tmp_path, monkeyp
     monkeypatch.setenv("OTEL_EXPORTER_OTLP_INSECURE", "true")
     monkeypatch.setenv("OTEL_RESOURCE_ATTRIBUTES", "deployment.environment.name=test,service.name=overruled")
     monkeypatch.setenv("OTEL_SERVICE_NAME", "my-chain")
+    for name, value in cluster_variables(os.environ, "blue").items():
+        monkeypatch.setenv(name, value)
     tracer = create_tracer("conductor", "sequencer-3", tmp_path)
     root = failover_root(901, 4)
     tracer.record_root(root, "failover", 1.0, 1.2, {"epoch": 4})
@@ -79,7 +85,8 @@ def test_a_collector_gets_the_spans_over_grpc_with_the_headers(tmp_path, monkeyp
     assert attributes["service.namespace"] == "my-chain"
     assert attributes["deployment.environment.name"] == "test"
     assert grpc_collector.headers["x-tenant"] == "blocks"
-    assert list(tmp_path.iterdir()) == []
+    assert attributes[names.CLUSTER] == "blue"
+    assert [(each.name, each.cluster) for each in read_files(tmp_path)] == [("failover", "blue")]
 
 
 @pytest.mark.parametrize(
@@ -101,20 +108,21 @@ def test_protocol_selection(variables, expected):
         ({"OTEL_EXPORTER_OTLP_ENDPOINT": COLLECTOR}, COLLECTOR + "/v1/traces"),
         ({"OTEL_EXPORTER_OTLP_ENDPOINT": COLLECTOR + "/"}, COLLECTOR + "/v1/traces"),
         ({"OTEL_EXPORTER_OTLP_ENDPOINT": "http://no", "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT": COLLECTOR}, COLLECTOR),
+        ({"OTEL_EXPORTER_OTLP_PROTOCOL": "grpc", **cluster_variables({}, "a", COLLECTOR)}, COLLECTOR + "/v1/traces"),
         ({"OTEL_TRACES_EXPORTER": "otlp"}, "http://localhost:4318/v1/traces"),
         ({"OTEL_TRACES_EXPORTER": "zipkin", "OTEL_EXPORTER_OTLP_ENDPOINT": COLLECTOR}, COLLECTOR + "/v1/traces"),
     ],
 )
 def test_http_endpoint_selection(tmp_path, variables, url):
-    exporter = create_exporter(tmp_path / "spans.jsonl", variables)
+    _, exporter = create_exporters(tmp_path / "spans.jsonl", variables)
     assert exporter._endpoint == url
     exporter.shutdown()
 
 
 def test_without_collector_spans_go_to_file_or_are_dropped(tmp_path):
-    exporter = create_exporter(tmp_path / "spans.jsonl", {})
+    (exporter,) = create_exporters(tmp_path / "spans.jsonl", {})
     assert isinstance(exporter, FileExporter)
-    assert create_exporter(None, {}) is None
+    assert create_exporters(None, {}) == []
 
 
 @pytest.mark.parametrize(
@@ -128,7 +136,7 @@ def test_without_collector_spans_go_to_file_or_are_dropped(tmp_path):
 )
 def test_tracing_can_be_disabled(tmp_path, variables, on):
     assert is_tracing_enabled(variables) == on
-    assert (create_exporter(tmp_path / "spans.jsonl", variables) is not None) == on
+    assert bool(create_exporters(tmp_path / "spans.jsonl", variables)) == on
 
 
 def test_batch_config_is_read_and_invalid_values_are_ignored():

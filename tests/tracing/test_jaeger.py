@@ -4,25 +4,27 @@ import json
 import time
 import urllib.request
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Any
-from urllib.parse import urlencode
 
 import pytest
 
+from flashblocks.actors.cluster.run_directory import ROOT_VARIABLE
 from flashblocks.cli import trace
+from flashblocks.cli.output import CommandError
 from flashblocks.tracing import names, reader
 from flashblocks.tracing.conductor_spans import BlockTrace
-from flashblocks.tracing.context import block_root, failover_root
+from flashblocks.tracing.context import block_root, failover_root, set_run_name
 from flashblocks.tracing.failover_spans import FailoverTrace
 from flashblocks.tracing.stages import StageRecorder
 from flashblocks.tracing.tracer import create_tracer
 from tests.tracing import jaeger
-from tests.tracing.tracer_harness import record_failover
+from tests.tracing.tracer_harness import hex_id, record_failover
 
 pytestmark = [
     pytest.mark.long,
     pytest.mark.skipif(jaeger.find_binary() is None, reason=jaeger.SKIP_REASON),
-    pytest.mark.timeout(120),
+    pytest.mark.timeout(240),
 ]
 
 ARRIVAL_S_MAX = 30.0
@@ -38,8 +40,15 @@ def server() -> Iterator[jaeger.Jaeger]:
     instance.close()
 
 
+@pytest.fixture(autouse=True)
+def no_running_cluster(monkeypatch, tmp_path) -> None:
+    """Hide any cluster that runs on this machine, whose run `flashblocks trace` would select."""
+    monkeypatch.setenv(ROOT_VARIABLE, str(tmp_path))
+    set_run_name(b"")
+
+
 def record_block_and_failover(
-    server: jaeger.Jaeger, group: str, payload: bytes, epoch: int, started: float, variables: dict[str, str]
+    group: str, payload: bytes, epoch: int, started: float, variables: dict[str, str]
 ) -> None:
     """Record one block and the preceding failover, as a conductor would."""
     tracer = create_tracer("conductor", group, None, variables)
@@ -72,38 +81,33 @@ def test_jaeger_finds_traces_by_attributes(server, monkeypatch, capsys, protocol
     payload = protocol.encode()[:4] * 2
     epoch = len(protocol)
     started = time.time() - 10.0
-    monkeypatch.setenv("OTEL_EXPORTER_OTLP_ENDPOINT", url)
+    cluster = protocol[:4]
+    monkeypatch.setenv("OTEL_RESOURCE_ATTRIBUTES", f"{names.CLUSTER}={cluster}")
     variables = {"OTEL_EXPORTER_OTLP_ENDPOINT": url, "OTEL_EXPORTER_OTLP_PROTOCOL": protocol}
-    record_block_and_failover(server, "sequencer-1", payload, epoch, started, variables)
+    record_block_and_failover("sequencer-1", payload, epoch, started, variables)
 
-    def search(operation: str, tags: dict[str, str]) -> Any:
-        query = urlencode({"service": "conductor", "operation": operation, "tags": json.dumps(tags), "lookback": "1h"})
-        return server.query(f"/api/traces?{query}")
+    def search(operation: str, attributes: dict[str, str]) -> list[reader.Span]:
+        return wait_for_result(lambda: server.search("conductor", operation, attributes), f"{operation} {attributes}")
 
-    wait_for_result(lambda: "conductor" in (server.query("/api/services") or ()), "the service")
     by_payload = {names.PAYLOAD_ID: "0x" + payload.hex(), names.BLOCK_NUMBER: str(NUMBER)}
-    (block,) = wait_for_result(lambda: search(names.BLOCK, by_payload), "the block by its payload's id")
-    assert block["traceID"] == f"{block_root(901, payload).trace_id:032x}"
-    spans = reader.select_trace(reader.spans_from_jaeger({"data": [block]}), block["traceID"])
-    assert spans[0].name == names.BLOCK
+    block_id = hex_id(block_root(901, payload))
+    spans = search(names.BLOCK, by_payload)
+    assert "conductor" in server.services()
+    assert {(span.trace_id, span.instance, span.cluster) for span in spans} == {(block_id, "sequencer-1", cluster)}
+    assert reader.root_span(spans).name == names.BLOCK
     assert not reader.orphan_spans(spans)
-    assert {span.instance for span in spans} == {"sequencer-1"}
-    assert {each.get("warnings") is None for each in block["spans"]} == {True}
-    failed = wait_for_result(
-        lambda: search(f"{names.COMMIT} sequencer-1", {names.ERROR_TYPE: "_OTHER", **by_payload}), "the rejected commit"
-    )
-    assert failed[0]["traceID"] == block["traceID"]
-    found = wait_for_result(
-        lambda: search(names.FAILOVER, {names.CAUSE: "leader lost", names.EPOCH: str(epoch)}), "failover"
-    )
-    assert found[0]["traceID"] == f"{failover_root(901, epoch).trace_id:032x}"
+    assert not [key for span in spans for key in span.attributes if "warning" in key]
+    assert search(f"{names.COMMIT} sequencer-1", {names.ERROR_TYPE: "_OTHER", **by_payload})[0].trace_id == block_id
+    cause = {names.CAUSE: "leader lost", names.FAILED_COMPONENT: "conductor", names.CLUSTER: cluster}
+    failover_id = hex_id(failover_root(901, epoch))
+    assert {span.trace_id for span in search(names.FAILOVER, cause)} == {failover_id}
 
     options = trace.argparse.Namespace(
-        what="last-failover", jaeger=server.url, json=True, save=None, name=None, data_dir=None
+        what="last-failover", jaeger=server.url, json=True, save=None, name=cluster, data_dir=None
     )
     assert trace.run(options) == 0
     output = json.loads(capsys.readouterr().out)
-    assert output["complete"]
+    assert (output["complete"], output["cluster"], output["trace_id"]) == (True, cluster, failover_id)
     assert output["jaeger"] == f"{server.url}/trace/{output['trace_id']}"
     assert [stage["stage"] for stage in output["stages"]] == [
         names.DETECT,
@@ -116,6 +120,22 @@ def test_jaeger_finds_traces_by_attributes(server, monkeypatch, capsys, protocol
     options.what = str(NUMBER)
     assert trace.run(options) == 0
     assert json.loads(capsys.readouterr().out)["name"] == names.BLOCK
+
+
+def test_traces_of_two_stopped_clusters_need_a_name(server, monkeypatch):
+    for epoch, cluster in ((21, "blue"), (23, "green")):
+        monkeypatch.setenv("OTEL_RESOURCE_ATTRIBUTES", f"{names.CLUSTER}={cluster}")
+        variables = {"OTEL_EXPORTER_OTLP_ENDPOINT": server.otlp_url}
+        record_block_and_failover("sequencer-1", bytes([epoch]) * 8, epoch, time.time() - 10.0, variables)
+        wait_for_result(partial(server.search, "conductor", names.FAILOVER, {names.CLUSTER: cluster}), cluster)
+    options = trace.argparse.Namespace(
+        what="last-failover", jaeger=server.url, json=True, save=None, name=None, data_dir=None
+    )
+    with pytest.raises(CommandError, match=r"--name: blue, green"):
+        trace.run(options)
+    options.name = "red"
+    with pytest.raises(CommandError, match="no trace of last-failover"):
+        trace.run(options)
 
 
 def test_jaeger_upload_accepts_trace_files(server, tmp_path):

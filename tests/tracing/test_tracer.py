@@ -11,6 +11,7 @@ from opentelemetry.trace import SpanKind
 
 from flashblocks.tracing.context import TraceContext, block_root, failover_root, parse_traceparent, transaction_root
 from flashblocks.tracing.otlp_json import FileExporter
+from flashblocks.tracing.reader import read_files
 from flashblocks.tracing.tracer import Tracer, create_tracer
 from tests.ports import CLOSED_ADDRESS
 
@@ -113,7 +114,7 @@ async def test_a_collector_gets_the_spans_over_http(tmp_path):
     await runner.cleanup()
     (span,) = request.resource_spans[0].scope_spans[0].spans
     assert (span.name, span.trace_id.hex()) == ("failover", f"{root.trace_id:032x}")
-    assert list(tmp_path.iterdir()) == []
+    assert [each.name for each in read_files(tmp_path)] == ["failover"]
 
 
 def test_unreachable_collector_only_loses_spans(tmp_path):
@@ -125,7 +126,7 @@ def test_unreachable_collector_only_loses_spans(tmp_path):
     others = set(threading.enumerate())
     tracer.close()
     tracer.close()
-    assert list(tmp_path.iterdir()) == []
     for ending in set(threading.enumerate()) - others:  # no thread is left retrying the export
         ending.join(THREAD_EXIT_S_MAX)
         assert not ending.is_alive()
+    assert read_files(tmp_path), "the file does not wait for the collector"

@@ -8,10 +8,14 @@ const DESCRIBE = {
   failover(model, entry) {
     const [before, after] = [entry.before, entry.epoch].map((epoch) => model.groupOf.get(epoch) ?? `epoch ${epoch}`);
     const block = model.blocks.get(entry.number);
+    const cause = model.causeOf.get(entry.epoch);
+    const { jaeger } = model.cluster;
     return {
       glyph: '⇄',
       text: html`<strong>${after} became leader</strong> in epoch ${entry.epoch}, replacing ${before}.
-        ${entry.within ? ` Block ${count(entry.number)} continued at flashblock ${entry.index}` : ` It started with block ${count(entry.number)}`}, <strong>${ms(entry.idleS)}</strong> after the previous flashblock.`,
+        ${entry.within ? ` Block ${count(entry.number)} continued at flashblock ${entry.index}` : ` It started with block ${count(entry.number)}`}, <strong>${ms(entry.idleS)}</strong> after the previous flashblock.
+        ${cause?.reason && ` Cause: ${cause.component && `${cause.component}, `}${cause.reason}. `}
+        ${cause && jaeger && html`<a href=${`${jaeger}/trace/${cause.trace_id}`} target="_blank" rel="noreferrer">Trace in Jaeger</a>`}`,
       more: entry.within && block && html`<${Strip} model=${model} block=${block} size=${sizeOf(model, block)} />`,
     };
   },

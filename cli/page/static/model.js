@@ -10,6 +10,7 @@ export class ClusterModel {
     this.cluster = cluster;
     this.blocks = new Map(); // number → { number, cells, gasLimit }
     this.groupOf = new Map(); // epoch → group
+    this.causeOf = new Map(); // epoch → { component, reason, trace_id }
     this.tenures = []; // { epoch, from, to }
     this.components = new Map(); // name → { state, words, since }
     this.outages = []; // { name, state, from, to }
@@ -75,6 +76,10 @@ export class ClusterModel {
 
   on_leads(event) {
     this.groupOf.set(event.epoch, event.group);
+  }
+
+  on_cause(event) {
+    this.causeOf.set(event.epoch, event);
   }
 
   on_component(event) {

@@ -55,7 +55,8 @@ function Call({ of }) {
 /** The transaction's spans as a waterfall chart, from submission to receipt. */
 function Waterfall({ trace }) {
   const totalMs = trace.duration_ms || 1;
-  return html`<h3>Trace: ${totalMs.toFixed(0)} ms from submission to receipt</h3><div class="waterfall">
+  return html`<h3>Trace: ${totalMs.toFixed(0)} ms from submission to receipt
+    ${trace.jaeger && html` · <a href=${trace.jaeger} target="_blank" rel="noreferrer">open in Jaeger</a>`}</h3><div class="waterfall">
     ${trace.spans.map((span) => {
       const left = Math.min(99, (100 * span.start_ms) / totalMs);
       return html`<div key=${span.span_id} class=${span.parent_id ? '' : 'root'}>

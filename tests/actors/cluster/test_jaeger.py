@@ -1,0 +1,73 @@
+"""Tests for `flashblocks up --jaeger`: the binary, its ports, and its place in the plan."""
+
+import json
+import re
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from flashblocks.actors.cluster.jaeger import DOWNLOAD_PAGE, JaegerError, JaegerPorts, choose_jaeger_ports, find_jaeger
+from flashblocks.actors.cluster.plan import ClusterOptions, build_plan
+from flashblocks.actors.cluster.ports import OFFSET_MAX, OFFSET_STEP, cluster_ports
+from flashblocks.actors.external.actor import Settings
+from flashblocks.cli.main import main
+
+
+def program_that_prints(directory: Path, text: str) -> str:
+    path = directory / "jaeger"
+    path.write_text(f"#!/bin/sh\necho '{text}'\n")
+    path.chmod(0o700)
+    return str(path)
+
+
+def test_finds_v2_on_the_path(tmp_path, monkeypatch):
+    path = program_that_prints(tmp_path, "Jaeger backend v2")
+    monkeypatch.setenv("PATH", str(tmp_path))
+    assert find_jaeger("jaeger") == path
+
+
+@pytest.mark.parametrize(
+    ("help_text", "message"),
+    [("Usage:\n  jaeger-all-in-one [flags]", "is Jaeger v1, but v2 is needed"), ("usage: ls", "is not Jaeger v2")],
+)
+def test_rejects_other_programs(tmp_path, help_text, message):
+    with pytest.raises(JaegerError, match=message):
+        find_jaeger(program_that_prints(tmp_path, help_text))
+
+
+def test_without_a_binary_prints_the_download_page_and_the_docker_command(tmp_path, monkeypatch, capsys):
+    monkeypatch.setenv("PATH", str(tmp_path))
+    assert main(["up", "--jaeger"]) == 1
+    error = capsys.readouterr().err
+    assert DOWNLOAD_PAGE in error
+    assert "docker run --rm -d -p 127.0.0.1:16686:16686" in error
+
+
+@pytest.mark.parametrize("words", [["--otlp", "http://127.0.0.1:1"], ["--address", "auto"], ["http://127.0.0.1:1"]])
+def test_conflicting_options_point_to_otlp(words, capsys):
+    assert main(["up", "--jaeger", *words]) == 2
+    assert "--otlp" in capsys.readouterr().err
+
+
+def test_ports_collide_with_no_other_jaeger_and_no_cluster():
+    sizes = {"groups": 9, "proxies": 9, "rpc_nodes": 9, "ingresses": 9}
+    offsets = range(0, OFFSET_MAX + 1, OFFSET_STEP)
+    clusters = {port for offset in offsets for port in cluster_ports(**sizes, offset=offset).all_ports()}
+    assert choose_jaeger_ports(clusters, lambda port: True) == JaegerPorts(16686, 4318)
+    assert choose_jaeger_ports(clusters | {16686}, lambda port: port != 5318) == JaegerPorts(18686, 6318)
+    with pytest.raises(JaegerError, match="in use"):
+        choose_jaeger_ports((), lambda port: False)
+
+
+def test_jaeger_stays_on_loopback_when_the_cluster_is_public():
+    ports = cluster_ports(groups=1, proxies=1, rpc_nodes=1, ingresses=1)
+    ports = msgspec.structs.replace(ports, jaeger=JaegerPorts(17686, 5318))
+    options = ClusterOptions(groups=1, proxies=1, host="0.0.0.0", jaeger="/opt/jaeger")
+    plan = build_plan(options, ports, Path("/data"))[0]
+    program = msgspec.convert(plan.settings, Settings).program
+    config = program.files["config.yaml"]
+    assert program.command == ["/opt/jaeger", f"--config=file:{plan.settings['data_dir']}/config.yaml"]
+    assert set(re.findall(r'"endpoint": "(.*)"', config)) == {"127.0.0.1:17686", "127.0.0.1:5318", "127.0.0.1:0"}
+    assert json.loads(config)["service"]["telemetry"]["metrics"]["level"] == "none"  # or it would bind port 8888
+    assert {17686, 5318} <= set(ports.all_ports())

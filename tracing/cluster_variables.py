@@ -1,0 +1,17 @@
+"""The OTEL_* variables that a cluster sets for its processes. Imports no SDK, so that `flashblocks up` starts fast."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from flashblocks.tracing import names
+
+
+def cluster_variables(variables: Mapping[str, str], cluster: str, otlp_url: str = "") -> dict[str, str]:
+    """Return the variables to add so that spans carry the cluster's name and go to `otlp_url` over HTTP, if given."""
+    attributes = (variables.get("OTEL_RESOURCE_ATTRIBUTES", "").strip(" ,"), f"{names.CLUSTER}={cluster}")
+    added = {"OTEL_RESOURCE_ATTRIBUTES": ",".join(filter(None, attributes))}
+    if otlp_url:
+        added["OTEL_EXPORTER_OTLP_TRACES_ENDPOINT"] = f"{otlp_url}/v1/traces"
+        added["OTEL_EXPORTER_OTLP_TRACES_PROTOCOL"] = "http/protobuf"
+    return added
