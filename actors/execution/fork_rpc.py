@@ -11,15 +11,20 @@ from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
 from typing import Any, Final, Protocol, TypeVar
 
+from flashblocks.actors.execution.fork_discovery import DISCOVERY_ROUNDS_MAX, TOO_MANY_ROUNDS, next_recorder
+from flashblocks.actors.execution.view import PINNED_STATES
 from flashblocks.actors.fork.endpoints import ForkFetchError
 from flashblocks.actors.fork.reader import ForkReader
 from flashblocks.actors.links.jsonrpc.server import Method
+from flashblocks.execution.errors import MissingState
 from flashblocks.execution.state.world import WorldState
 from flashblocks.fork.requests import with_likely_keys
 from flashblocks.fork.state_cache import AccessRecorder
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 
-DISCOVERY_ROUNDS_MAX: Final = 64
+HINT_ROUND: Final = 3
+"""A call that still misses state in this round may be walking a list, so the endpoint is asked what it touches."""
+HINT_FIELDS: Final = ("from", "to", "value", "data", "input")
 _RECORDER: ContextVar[AccessRecorder | None] = ContextVar("looking", default=None)
 
 
@@ -65,29 +70,44 @@ class ForkStateLoader:
         async def wrapper(*arguments: Any, **named: Any) -> Any:
             if _RECORDER.get() is not None:  # nested call: the outer handler fetches and retries
                 return await method(*arguments, **named)
-            for _ in range(DISCOVERY_ROUNDS_MAX):
-                recorder = AccessRecorder(reader.cache)
-                error = None
-                result = None
-                token = _RECORDER.set(recorder)
-                try:
-                    result = await method(*arguments, **named)
-                except Exception as raised:
-                    error = raised
-                finally:
-                    _RECORDER.reset(token)
-                if not recorder.missing:
-                    if error is not None:
-                        raise error
-                    if recorder.used and method.__name__ == "proof":
-                        raise RpcError(SERVER_ERROR, NO_PROOF_MESSAGE.format(reader.file.number))
-                    return result
-                try:
-                    await reader.read(with_likely_keys(recorder.missing))
-                except ForkFetchError as fetch_error:
-                    raise RpcError(SERVER_ERROR, str(fetch_error)) from None
-            raise RpcError(
-                SERVER_ERROR, f"the request still needs more fork state after {DISCOVERY_ROUNDS_MAX} rounds of fetching"
-            )
+            token = PINNED_STATES.set({})
+            try:
+                return await _run_until_complete(reader, method, arguments, named)
+            except ForkFetchError as error:
+                raise RpcError(SERVER_ERROR, str(error)) from None
+            finally:
+                PINNED_STATES.reset(token)
 
         return wrapper
+
+
+async def _run_until_complete(
+    reader: ForkReader, method: Callable[..., Awaitable[Any]], arguments: tuple[Any, ...], named: dict[str, Any]
+) -> Any:
+    """Run the handler and fetch what it missed, until it misses nothing. Raises ForkFetchError."""
+    recorder = AccessRecorder(reader.cache)
+    is_pinned_earlier = False
+    for round_number in range(DISCOVERY_ROUNDS_MAX):
+        token = _RECORDER.set(recorder)
+        try:
+            result = await method(*arguments, **named)
+        except Exception as error:
+            if isinstance(error, MissingState) and not recorder.missing and is_pinned_earlier:
+                PINNED_STATES.set({})  # the state was pruned during a long fetch, so go on in a newer block
+                is_pinned_earlier = False
+                continue
+            if not recorder.missing:
+                raise
+        finally:
+            _RECORDER.reset(token)
+        if not recorder.missing:
+            if recorder.used and method.__name__ == "proof":
+                raise RpcError(SERVER_ERROR, NO_PROOF_MESSAGE.format(reader.file.number))
+            return result
+        keys = list(recorder.missing) if reader.is_rate_limited else with_likely_keys(recorder.missing)
+        if round_number == HINT_ROUND and arguments and isinstance(message := arguments[0], dict) and "to" in message:
+            keys += await reader.access_hint({name: message[name] for name in HINT_FIELDS if name in message})
+        await reader.read(keys)
+        is_pinned_earlier = True
+        recorder = next_recorder(reader, round_number, recorder)
+    raise ForkFetchError(TOO_MANY_ROUNDS)

@@ -10,7 +10,6 @@ import asyncio
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
-from functools import partial
 from typing import NamedTuple
 
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram
@@ -36,8 +35,8 @@ from flashblocks.execution.pool.pool import LONG_RUNNING_GAS_MIN, PoolLimits, Tr
 from flashblocks.execution.pool.validation import PoolHead, decode_for_pool
 from flashblocks.execution.primitives.header import Block
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction, recover_sender
-from flashblocks.execution.state.world import ForkStateSource, WorldState
-from flashblocks.fork.dry_run import dry_run
+from flashblocks.execution.state.world import WorldState
+from flashblocks.fork.dry_run import BLOCK_TIME_S_DEFAULT, DryRunBlock
 from flashblocks.tracing.builder_spans import BuildTrace
 from flashblocks.tracing.logs import Logger
 from flashblocks.tracing.stages import StageRecorder
@@ -45,7 +44,6 @@ from flashblocks.wire.flashblock import Flashblock
 from flashblocks.wire.payload_id import payload_era
 
 BAD_BLOCKS_KEPT = 10
-DRY_RUN_S_MAX = 1.0  # for the dry run that discovers which fork state transactions touch
 MAINTENANCE_IDLE_S = 1.0
 MAINTENANCE_BUSY_S = 0.05
 EXECUTION_BUCKETS_S = (0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1, 2, 5)
@@ -89,11 +87,7 @@ class LiveChain:
     ) -> None:
         self.platform = platform
         self.reader = reader
-        self.prefetcher = (
-            None
-            if reader is None
-            else ForkStatePrefetcher(reader, self.prepare_dry_run, self._sender_queue, self.on_prefetch_done, log)
-        )
+        self.prefetcher = None if reader is None else ForkStatePrefetcher(reader, self.on_prefetch_done, log)
         self.chain = chain
         self.spec = chain.spec
         self.stages = stages
@@ -165,32 +159,14 @@ class LiveChain:
         if self.prefetcher is not None:
             await self.prefetcher.fetch_accounts(transactions)
 
-    def prepare_dry_run(self, transactions: Sequence[Transaction]) -> Callable[[ForkStateSource], None]:
-        """Return a function that dry-runs the transactions on the newest state, reading from a `ForkStateSource`."""
-        followed = next((each for each in reversed(self.follower.blocks()) if each.steps), None)
-        head = self.chain.head
-        header, state = (head.header, head.state) if followed is None else followed.header_and_state()
-        assert state is not None, "the head always has its state"
-        return partial(
-            dry_run,
-            self.spec,
-            header,
-            state,
-            transactions,
-            block_hashes=self.follower.ancestor_hashes(header.parent_hash),
-            deadline=self.platform.monotonic() + DRY_RUN_S_MAX,
-            clock=self.platform.monotonic,
-        )
-
-    def _sender_queue(self, sender: bytes) -> list[Transaction]:
-        return self.pool.queue(sender)
-
     async def state_deposits_for(self, transactions: Sequence[Transaction]) -> list[bytes]:
         """Return the deposits that import the fork state these transactions need. They go first in the same block."""
         state = self._pending_state() or self.chain.head.state
         if self.prefetcher is None or state is None:
             return []
-        return await self.prefetcher.state_deposits_for(transactions, state)
+        header = self.chain.head.header
+        block = DryRunBlock(self.spec, header, state, self.follower.ancestor_hashes(header.hash), BLOCK_TIME_S_DEFAULT)
+        return await self.prefetcher.state_deposits_for(transactions, block)
 
     def on_prefetch_done(self, tx_hash: bytes, failure: str = "") -> None:
         """Wake the builder after a transaction's prefetch ended. If `failure` is set, drop the transaction."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextvars import ContextVar
 from typing import Any
 
 from flashblocks.actors.execution.historical_states import HistoricalStateReader
@@ -16,6 +17,8 @@ from flashblocks.execution.state.world import WorldState
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 
 UNKNOWN_BLOCK = -39001  # geth's code for a tag that names no block yet
+PINNED_STATES: ContextVar[dict[BlockId, tuple[Header, WorldState]] | None] = ContextVar("pinned_states", default=None)
+"""Set by a request that runs several times, so that `latest` and `pending` name the same block in every run."""
 
 
 class ChainView:
@@ -78,10 +81,17 @@ class ChainView:
 
     async def state_of(self, name: BlockId) -> tuple[Header, WorldState]:
         """Return the header and state to read at. Raises RpcError if the block or its state is unavailable."""
+        pinned = PINNED_STATES.get()
+        if pinned is not None and name in pinned:
+            header, state = pinned[name]
+            return header, self._wrap_state(state)
         found = await self.find_state_block(name)
         if found is None:
             raise RpcError(SERVER_ERROR, "header not found")
-        return found.header, await self.state_after(found)
+        state = await self.state_after(found)
+        if pinned is not None:
+            pinned[name] = found.header, state
+        return found.header, state
 
     async def state_after(self, block: RpcBlock) -> WorldState:
         """Return the state after a block. Raises RpcError if it is unavailable."""

@@ -23,6 +23,7 @@ from flashblocks.actors.execution.call_executor import CallExecutor
 from flashblocks.actors.execution.calls import RpcCalls
 from flashblocks.actors.execution.debug_raw import RpcDebugRaw
 from flashblocks.actors.execution.debug_trace import RpcDebugTrace
+from flashblocks.actors.execution.engine_fallbacks import report_engine_fallbacks
 from flashblocks.actors.execution.fork_rpc import ForkStateLoader
 from flashblocks.actors.execution.garbage_collection import collect_between_blocks
 from flashblocks.actors.execution.historical_states import HistoricalStateReader
@@ -33,13 +34,14 @@ from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.limits import CallLimits
 from flashblocks.actors.links.jsonrpc.operator_methods import restrict_to_operators
-from flashblocks.actors.links.jsonrpc.server import Probes
+from flashblocks.actors.links.jsonrpc.server import Method, Probes
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.actors.rpc_node.admin import RpcAdmin
 from flashblocks.actors.rpc_node.cluster_queues import ClusterQueues
-from flashblocks.actors.rpc_node.deposit_injector import DepositInjector, no_prerequisites
+from flashblocks.actors.rpc_node.deposit_injector import DepositInjector
 from flashblocks.actors.rpc_node.development import RpcDevelopment
 from flashblocks.actors.rpc_node.follower import PreconfFollower
+from flashblocks.actors.rpc_node.fork_deposits import ForkDeposits
 from flashblocks.actors.rpc_node.keys import RpcKeys, unlocked_accounts
 from flashblocks.actors.rpc_node.local_chain import LocalChain
 from flashblocks.actors.rpc_node.rewind import RpcRewind
@@ -59,7 +61,7 @@ from flashblocks.tracing import names
 from flashblocks.tracing.logs import Logger
 from flashblocks.tracing.rpc_node_spans import PendingTrace
 from flashblocks.tracing.transaction_spans import SendTrace
-from flashblocks.wire.hexadecimal import data, to_bytes
+from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED, METHOD_NOT_FOUND, SERVER_ERROR, RpcError
 from flashblocks.wire.jwt import derive_stream_secret
 
@@ -184,6 +186,7 @@ class RpcNode:
         self._platform = platform
         self._log = log
         self._registry = CollectorRegistry()
+        report_engine_fallbacks(self._registry, log)
         self._stages = platform.stages("rpc-node", settings.name, settings.data_dir, self._registry)
         sends = SendTrace(self._stages, names.SEND)
         self._stale_after_ms = settings.stale_after_ms or 3 * settings.flashblock_time_ms
@@ -225,6 +228,7 @@ class RpcNode:
             receipt_s_max=RECEIPT_FLASHBLOCKS_MAX * settings.flashblock_time_ms / 1000,
             trusted_proxies=self._trusted_proxies,
             secret=secret,
+            fork_reader=self._reader,
             platform=platform,
         )
         run = self._background.run_steps
@@ -237,13 +241,27 @@ class RpcNode:
             settings.op_node_urls,
             self._sender,
             platform,
-            self._fork_state_deposits if self._reader else no_prerequisites,
+            None if self._reader is None else ForkDeposits(self._reader, view),
         )
         fork = None if self._reader is None else self._reader.file
         development = RpcDevelopment(follower, reads, self._deposit_injector, fork) if settings.op_node_urls else None
         keys = RpcKeys(unlocked_accounts(settings.host, genesis[2]), filler, self._sender, run, development)
+        read_methods = {
+            **reads.methods(),
+            **calls.methods(),
+            **forked.wrap_methods(RpcDebugTrace(view, self._background, settings, calls)).methods(),
+            **forked.wrap_methods(RpcSimulation(view, self._background, settings, settings.block_time_s)).methods(),
+            **RpcDebugRaw(view).methods(),
+            **self._sender.methods(),
+        }
+        read_methods = self._with_pre_fork_history(read_methods)
         self._subscriber = RpcSubscriptions(
-            reads, self._registry, follower.wait_until_published, platform.monotonic, self._trusted_proxies
+            reads,
+            read_methods["eth_getLogs"],
+            self._registry,
+            follower.wait_until_published,
+            platform.monotonic,
+            self._trusted_proxies,
         )
         self._admin = RpcAdmin(view, self._sent, settings.ingress_urls or settings.execution_urls, platform)
         self.follower.listeners.append(self._subscriber.on_update)
@@ -257,26 +275,17 @@ class RpcNode:
             jwt_secret=secret,
             platform=platform,
         )
-        self._rewinding = RpcRewind(follower, queues, first, settings.conductor_urls, secret, platform)
+        self._rewinding = RpcRewind(follower, queues, first, settings.conductor_urls, secret, platform, fork)
         commands = self._rewinding.methods() if settings.conductor_urls else {}
         if development is not None:
             commands |= development.operator_methods()
-        read_methods = {**reads.methods(), **calls.methods()}
-        if self._reader is not None:
-            read_methods = PreForkProxy(self._reader, genesis[1].header.number, self._was_sent).wrap_methods(
-                read_methods
-            )
         self.server = platform.rpc_server(
             settings.host,
             settings.port,
             {
                 **read_methods,
-                **forked.wrap_methods(RpcDebugTrace(view, self._background, settings, calls)).methods(),
-                **forked.wrap_methods(RpcSimulation(view, self._background, settings, settings.block_time_s)).methods(),
-                **self._sender.methods(),
                 **filler.methods(),
                 **keys.methods(),
-                **RpcDebugRaw(view).methods(),
                 **self._admin.methods(),
                 **self._rewinding.methods(),
                 **restrict_to_operators(commands, secret, settings.operator_addresses),
@@ -371,9 +380,6 @@ class RpcNode:
         if method not in FORWARDED_METHODS:
             hint = FORK_HINT if method.startswith(DEVELOPMENT_PREFIXES) else ""
             raise RpcError(METHOD_NOT_FOUND, f"the method {method} does not exist/is not available{hint}")
-        return await self._call_execution_client(method, params)
-
-    async def _call_execution_client(self, method: str, params: list[Any]) -> Any:
         try:
             return await self.follower.peers.call(method, *params)
         except RpcRejected as rejected:
@@ -381,12 +387,16 @@ class RpcNode:
         except RpcNoResponse as unknown:
             raise RpcError(SERVER_ERROR, f"no execution client responds: {unknown}") from None
 
-    def _was_sent(self, tx_hash: str) -> bool:
-        return self._sent.get(to_bytes(tx_hash, 32)) is not None
+    def _with_pre_fork_history(self, methods: dict[str, Method]) -> dict[str, Method]:
+        """Return the handlers, which on a forked chain also serve the live chain's past."""
+        if self._reader is None:
+            return methods
 
-    async def _fork_state_deposits(self, deposits: list[str]) -> list[str]:
-        parts: list[str] = await self._call_execution_client("flashblocks_partsFor", [deposits])
-        return parts
+        def has_block(block_hash: bytes) -> bool:
+            return self.follower.chain.block(block_hash) is not None
+
+        proxy = PreForkProxy(self._reader, has_block, self._sender.was_sent, self._platform.monotonic)
+        return proxy.wrap_methods(methods)
 
     def _count_and_rate_limit(self, method: str) -> None:
         self.follower.metrics.count_call(method)

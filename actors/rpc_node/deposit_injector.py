@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from secrets import token_bytes
 
 import msgspec
 
+from flashblocks.actors.execution.fork_discovery import UNPREDICTABLE_STATE
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.actors.links.platform import Platform
+from flashblocks.actors.rpc_node.fork_deposits import ForkDeposits
 from flashblocks.actors.rpc_node.sender import RpcSender
-from flashblocks.execution.primitives.transaction import encode_deposit
-from flashblocks.wire.hexadecimal import data, to_bytes
+from flashblocks.execution.pool.validation import FORK_STATE_UNAVAILABLE
+from flashblocks.execution.primitives.transaction import decode_transaction, encode_deposit
+from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 from flashblocks.wire.keccak import keccak256
 
@@ -20,6 +23,8 @@ RESPONSE_S_MAX = 1.0
 INCLUSION_S_MAX = 5.0
 TRIES_MAX = 6
 """Half a minute in total. Retries cover a leader failing over to an op-node that missed the deposits."""
+FORK_TRIES_MAX = 8
+"""How often a deposit is injected on a forked chain, if it keeps touching state that was not imported."""
 
 
 class Deposit(msgspec.Struct, frozen=True, kw_only=True):
@@ -33,22 +38,13 @@ class Deposit(msgspec.Struct, frozen=True, kw_only=True):
     data: bytes = b""
 
 
-async def no_prerequisites(transactions: list[str]) -> list[str]:
-    """Return no prerequisite deposits, as on any chain that is not a fork."""
-    return []
-
-
 class DepositInjector:
-    """Injects deposits and waits for their preconfirmation. `prerequisites` returns deposits that must precede them."""
+    """Injects deposits and waits for their preconfirmation. `fork` is None on a chain that is not forked."""
 
     def __init__(
-        self,
-        op_node_urls: Sequence[str],
-        sender: RpcSender,
-        platform: Platform,
-        prerequisites: Callable[[list[str]], Awaitable[list[str]]] = no_prerequisites,
+        self, op_node_urls: Sequence[str], sender: RpcSender, platform: Platform, fork: ForkDeposits | None = None
     ) -> None:
-        self._prerequisites = prerequisites
+        self._fork = fork
         self._op_nodes = [platform.rpc_client(url, timeout_s=RESPONSE_S_MAX) for url in op_node_urls]
         self._sender = sender
 
@@ -58,27 +54,29 @@ class DepositInjector:
 
     async def inject(self, *deposits: Deposit) -> list[str]:
         """Inject the deposits, and return their hashes once all are in a flashblock. Raise RpcError on failure."""
-        raws = [
-            encode_deposit(
-                source_hash=token_bytes(32),
-                sender=each.sender,
-                to=each.to,
-                mint=each.mint,
-                value=each.value,
-                gas_limit=each.gas,
-                data=each.data,
-            )
-            for each in deposits
-        ]
-        hashes = [keccak256(raw) for raw in raws]
-        raws = [*(to_bytes(raw) for raw in await self._prerequisites([data(raw) for raw in raws])), *raws]
+        for _ in range(FORK_TRIES_MAX):
+            raws = [_encode(each) for each in deposits]
+            if self._fork is None:
+                await self._force(raws)
+            else:
+                decoded = [decode_transaction(raw) for raw in raws]
+                imports = await self._fork.imports_for(decoded)
+                nonce = await self._fork.nonce(decoded[0].sender)
+                await self._force([*imports, *raws])
+                if all([await self._fork.missed_state(each, nonce) for each in decoded]):
+                    continue
+            return [data(keccak256(raw)) for raw in raws]
+        raise RpcError(SERVER_ERROR, FORK_STATE_UNAVAILABLE + UNPREDICTABLE_STATE)
+
+    async def _force(self, raws: list[bytes]) -> None:
+        """Send the deposits to every op-node, and wait for the last one's flashblock."""
         for _ in range(TRIES_MAX):
             responses = await asyncio.gather(*(self._send_to_op_node(op_node, raws) for op_node in self._op_nodes))
             rejection = next((response for response in responses if response), None)
             if rejection is not None:
                 raise RpcError(SERVER_ERROR, rejection)
-            if await self._sender.wait_for_inclusion(hashes[-1], INCLUSION_S_MAX):
-                return [data(tx_hash) for tx_hash in hashes]
+            if await self._sender.wait_for_inclusion(keccak256(raws[-1]), INCLUSION_S_MAX):
+                return
         raise RpcError(SERVER_ERROR, "no block included the deposit; check the cluster with: flashblocks status")
 
     async def _send_to_op_node(self, op_node: RpcClient, raws: list[bytes]) -> str:
@@ -89,3 +87,15 @@ class DepositInjector:
         except RpcNoResponse:
             pass  # a dead op-node is not the leader
         return ""
+
+
+def _encode(deposit: Deposit) -> bytes:
+    return encode_deposit(
+        source_hash=token_bytes(32),
+        sender=deposit.sender,
+        to=deposit.to,
+        mint=deposit.mint,
+        value=deposit.value,
+        gas_limit=deposit.gas,
+        data=deposit.data,
+    )

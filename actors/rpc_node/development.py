@@ -138,7 +138,7 @@ class RpcDevelopment:
 
     async def set_balance(self, account: Any, wei: Any) -> None:
         """Set a balance by minting the shortfall, or by burning the excess with a deposit from the account itself."""
-        wanted = _parse_quantity(wei, "balance")
+        wanted = parse_quantity(wei, "balance")
         current = to_int(await self._reads.balance(account, "pending"))
         if wanted > current:
             await self._mint(parse_address(account), wanted - current)
@@ -149,7 +149,7 @@ class RpcDevelopment:
 
     async def add_balance(self, account: Any, wei: Any) -> None:
         """Mint `wei` and add it to the account's balance."""
-        await self._mint(parse_address(account), _parse_quantity(wei, "balance"))
+        await self._mint(parse_address(account), parse_quantity(wei, "balance"))
 
     async def _mint(self, account: bytes, wei: int) -> None:
         if wei > MINTED_MAX_WEI:
@@ -160,7 +160,7 @@ class RpcDevelopment:
 
     async def set_nonce(self, account: Any, nonce: Any) -> None:
         """Raise the account's nonce by injecting no-op deposits from it."""
-        missing = _parse_quantity(nonce, "nonce") - to_int(await self._reads.nonce(account, "pending"))
+        missing = parse_quantity(nonce, "nonce") - to_int(await self._reads.nonce(account, "pending"))
         if missing < 0:
             raise RpcError(SERVER_ERROR, f"a nonce cannot be lowered; {UNSUPPORTED_METHODS['anvil_setCode']}")
         if missing > NONCES_MAX:
@@ -174,9 +174,9 @@ class RpcDevelopment:
 
     async def mine(self, blocks: Any = 1, interval: Any = None) -> None:
         """Wait until `blocks` more blocks are sealed."""
-        if interval is not None and _parse_quantity(interval, "interval"):
+        if interval is not None and parse_quantity(interval, "interval"):
             raise RpcError(SERVER_ERROR, UNSUPPORTED_METHODS["evm_increaseTime"])
-        count = 1 if blocks is None else _parse_quantity(blocks, "blocks")
+        count = 1 if blocks is None else parse_quantity(blocks, "blocks")
         head = self._follower.chain.head
         limit = MINED_BLOCKS_MAX * (BLOCKS_IN_TWO_SECONDS if block_time_ms(head) is not None else 1)
         if count > limit:
@@ -285,7 +285,7 @@ def _rejecting_method(name: str, reason: str) -> Callable[..., Any]:
     return reject
 
 
-def _parse_quantity(value: Any, name: str) -> int:
+def parse_quantity(value: Any, name: str) -> int:
     """Parse a quantity, also from a JSON number or a decimal string, which Hardhat and ethers sometimes send."""
     if isinstance(value, str) and DECIMAL.fullmatch(value):
         return int(value)

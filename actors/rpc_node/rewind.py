@@ -8,16 +8,19 @@ methods fail with a hint.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, NoReturn
 
 import msgspec
 
+from flashblocks.actors.fork.endpoints import display_names
+from flashblocks.actors.fork.reader import ForkFile
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.actors.links.platform import Platform
 from flashblocks.actors.rpc_node.cluster_queues import ClusterQueues
+from flashblocks.actors.rpc_node.development import parse_quantity
 from flashblocks.actors.rpc_node.follower import PreconfFollower
 from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.rpc_node.chain_updates import (
@@ -29,7 +32,7 @@ from flashblocks.rpc_node.chain_updates import (
 )
 from flashblocks.rpc_node.events import BlockRef
 from flashblocks.rpc_node.evm_snapshots import EvmSnapshot, EvmSnapshots
-from flashblocks.wire.hexadecimal import data, quantity, to_int
+from flashblocks.wire.hexadecimal import data, quantity, to_int, to_object
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, SERVER_ERROR, RpcError
 from flashblocks.wire.keccak import keccak256
 
@@ -52,7 +55,9 @@ class RpcRewind:
         conductor_urls: Sequence[str],
         jwt_secret: bytes | None,
         platform: Platform,
+        fork: ForkFile | None = None,
     ) -> None:
+        self._fork = fork
         self._now = platform.monotonic
         self._follower = follower
         self._queues = queues
@@ -117,12 +122,10 @@ class RpcRewind:
             return True
 
     async def reset(self, options: Any = None) -> None:
-        """anvil_reset: rewind to the genesis block."""
-        forking = options.get("forking") if isinstance(options, dict) else None
-        if isinstance(forking, dict) and forking.get("jsonRpcUrl"):
-            raise RpcError(
-                INVALID_PARAMS, "a reset cannot fork another chain; omit `forking` to reset to the genesis block"
-            )
+        """anvil_reset: rewind to the genesis block. Fork options must name the fork that is running."""
+        if options is not None:
+            fields = to_object(options, "reset options")
+            _check_same_fork(to_object(fields.get("forking") or fields, "forking"), self._fork)
         async with self._lock:
             await self._restore(EvmSnapshot(self._genesis), "anvil_reset")
             self._snapshots.clear()
@@ -192,6 +195,32 @@ class RpcRewind:
     def _on_update(self, update: ChainUpdate) -> None:
         if isinstance(update, FlashblockAppended | HeadChanged | BlockInvalidated | ChainRewound):
             self._chain_changed.set()
+
+
+def _check_same_fork(forking: Mapping[str, Any], fork: ForkFile | None) -> None:
+    """Raise RpcError if the `forking` options of a reset name another endpoint or block than `fork`."""
+    url = forking.get("jsonRpcUrl")
+    block = forking.get("blockNumber")
+    if not url and block is None:
+        return
+    if fork is None:
+        raise RpcError(
+            INVALID_PARAMS, "a reset cannot fork another chain; omit `forking` to reset to the genesis block"
+        )
+    number = fork.number if block is None else parse_quantity(block, "blockNumber")
+    if number != fork.number:
+        raise RpcError(
+            INVALID_PARAMS,
+            f"a reset cannot move the fork from block {fork.number}; restart with: flashblocks up --fork URL "
+            f"--fork-block {number}",
+        )
+    # anvil_nodeInfo reports the URL without its key. An offline fork has no URL to compare with.
+    known = {each.rstrip("/") for each in (*fork.urls, *display_names(fork.urls))}
+    if url and known and str(url).rstrip("/") not in known:
+        raise RpcError(
+            INVALID_PARAMS,
+            f"a reset cannot change the fork's endpoint; omit `jsonRpcUrl` to reset to block {fork.number}",
+        )
 
 
 def _next_block_started(follower: PreconfFollower, block: BlockRef) -> bool:

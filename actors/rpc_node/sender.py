@@ -9,6 +9,8 @@ from collections.abc import Callable, Container, Sequence
 from typing import Any
 
 from flashblocks.actors.execution.view import ChainView
+from flashblocks.actors.fork.endpoints import ForkFetchError
+from flashblocks.actors.fork.reader import ForkReader
 from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.links.jsonrpc.execution_peers import ExecutionPeers
 from flashblocks.actors.links.jsonrpc.server import Method
@@ -18,9 +20,10 @@ from flashblocks.actors.rpc_node.forwarder import TransactionForwarder
 from flashblocks.actors.rpc_node.inclusion_waiters import InclusionWaiters
 from flashblocks.actors.rpc_node.pool_lookup import PoolLookup
 from flashblocks.execution.errors import InvalidTransaction
-from flashblocks.execution.pool.validation import decode_for_pool
+from flashblocks.execution.pool.validation import FORK_STATE_UNAVAILABLE, decode_for_pool
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.execution.rpc.serialization import receipt_json
+from flashblocks.fork.requests import StateKey
 from flashblocks.rpc_node.chain_updates import ChainUpdate, FlashblockAppended, HeadChanged, TransactionAccepted
 from flashblocks.rpc_node.sent_transactions import SentTransactions
 from flashblocks.tracing.logs import Logger
@@ -66,8 +69,10 @@ class RpcSender:
         receipt_s_max: float,
         trusted_proxies: Container[str] = (),
         secret: bytes | None = None,
+        fork_reader: ForkReader | None = None,
         platform: Platform = REAL_PLATFORM,
     ) -> None:
+        self._fork_reader = fork_reader
         self._now = platform.monotonic
         self._receipt_s_max = receipt_s_max
         self._trusted_proxies = trusted_proxies
@@ -105,6 +110,8 @@ class RpcSender:
     async def send(self, raw: str) -> str:
         """eth_sendRawTransaction."""
         transaction = _decode_transaction(raw)
+        if self._fork_reader is not None:
+            await self._fetch_sender(self._fork_reader, transaction)
         await self._forward_and_record(transaction)
         return data(transaction.hash)
 
@@ -112,6 +119,8 @@ class RpcSender:
         """eth_sendRawTransactionSync (EIP-7966): return the receipt as soon as a flashblock or block includes it."""
         timeout_s = _parse_timeout_s(timeout_ms)
         transaction = _decode_transaction(raw)
+        if self._fork_reader is not None:
+            await self._fetch_sender(self._fork_reader, transaction)
         client = CALLER.get().client_ip(self._trusted_proxies)
         if not self._waiters.has_capacity(client):
             text = "The transaction was not added to the mempool: the node is busy, too many calls await a receipt."
@@ -135,13 +144,15 @@ class RpcSender:
         """eth_getTransactionReceipt. For a transaction just sent through this node, wait for its flashblock.
 
         Most clients ask once and then not until the next block number, so a null that is 200 ms early costs them
-        seconds.
+        seconds. A transaction that a fork could not serve is an error, which ends the client's polling.
         """
         wanted = to_bytes(tx_hash, 32)
         sent_at = self._sent.sent_at(wanted)
         if sent_at is not None:
             await self._wait_for_receipt(wanted, sent_at)
         location = self._view.find_transaction_for_caller(wanted)
+        if location is None and FORK_STATE_UNAVAILABLE in (reason := self._sent.drop_reason(wanted) or ""):
+            raise RpcError(SERVER_ERROR, reason, data(wanted))
         return None if location is None else receipt_json(*location)
 
     async def transaction_status(self, tx_hash: str) -> dict[str, str]:
@@ -157,6 +168,14 @@ class RpcSender:
     async def find_queued_transaction(self, tx_hash: bytes) -> Transaction | None:
         """Return an unsealed transaction that was sent through this node or is queued at an ingress, or None."""
         return await self._lookup.find(tx_hash)
+
+    async def was_sent(self, tx_hash: bytes) -> bool:
+        """Return whether a transaction is included or queued, or was accepted and then dropped."""
+        view = self._view
+        if self._sent.get(tx_hash) or self._sent.drop_reason(tx_hash) or view.find_transaction(tx_hash):
+            return True
+        # It may be included while the ingresses are queried.
+        return await self._lookup.find(tx_hash) is not None or view.find_transaction(tx_hash) is not None
 
     async def pool_nonce(self, sender: bytes, nonce: int) -> int:
         """Return the sender's first nonce at or after `nonce` that no accepted transaction has, or raise RpcError."""
@@ -177,6 +196,16 @@ class RpcSender:
         return self._view.find_transaction_for_caller(tx_hash) is not None
 
     # Helpers
+
+    async def _fetch_sender(self, reader: ForkReader, transaction: Transaction) -> None:
+        """Fetch the account that the pools validate against, so that the caller learns if that fails."""
+        state = self._view.chain.head.state
+        if state is not None and state.stored_account(transaction.sender) is not None:
+            return
+        try:
+            await reader.read([StateKey(transaction.sender)])
+        except ForkFetchError as error:
+            raise RpcError(SERVER_ERROR, FORK_STATE_UNAVAILABLE + str(error)) from None
 
     async def _forward_and_record(self, transaction: Transaction) -> None:
         self._sent.clear_drop_reason(transaction.hash)

@@ -50,6 +50,7 @@ class RpcSubscriptions:
     def __init__(
         self,
         reads: RpcReads,
+        get_logs: Method,
         registry: CollectorRegistry,
         wait_until_published: Callable[[], Awaitable[None]],
         now: Callable[[], float],
@@ -57,6 +58,7 @@ class RpcSubscriptions:
     ) -> None:
         self._now = now
         self._reads = reads
+        self._get_logs = get_logs
         self._wait_until_published = wait_until_published
         self._trusted_proxies = trusted_proxies
         self._filters = FilterRegistry(_new_id)
@@ -181,7 +183,8 @@ class RpcSubscriptions:
 
     async def filter_logs(self, filter_id: Any) -> list[Any]:
         """eth_getFilterLogs."""
-        return await self._reads.logs(self._filters.get_criteria(filter_id))
+        logs: list[Any] = await self._get_logs(self._filters.get_criteria(filter_id))
+        return logs
 
     async def uninstall_filter(self, filter_id: Any) -> bool:
         """eth_uninstallFilter."""

@@ -27,6 +27,8 @@ from flashblocks.wire.flashblock import Flashblock
 RECEIPT_BYTES = 64
 LOG_BYTES = 32
 TOPIC_BYTES = 34
+REIMPORT_BYTES_MAX = 32 * 1024
+"""A flashblock that has imported this much fork state leaves further imports to the next one."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,6 +85,7 @@ class OpenBlockExecutor:
         except InvalidTransaction as error:
             return Unexecutable(str(error), stale=transaction.nonce < self.block.state.get_nonce(transaction.sender))
         self._marks.append(mark)
+        self._prefetcher.on_executed(transaction)
         reverted = receipt.status == 0
         self.stats.append(ExecutionStats(receipt.gas_used, reverted, self._clock() - began_s, candidate.size_bytes))
         return Executed(receipt.gas_used, reverted, candidate.size_bytes + size_of_receipt(receipt))
@@ -149,13 +152,12 @@ class FlashblockBuilder:
         self._clock = clock
         self._prefetcher = prefetcher
         self.executor = OpenBlockExecutor(block, clock, prefetcher)
-        state_deposits = tuple(map(decode_transaction, prefetcher.state_deposits(block.state.world_state())))
-        for transaction in state_deposits:
-            block.append(transaction)
-            budget = budget.minus_bytes(len(transaction.raw))
-        self._leading_transactions = (*forced, *state_deposits)  # forced transactions and fork state deposits
-        usage = BlockUsage(block.gas_used, block.da_size, sum(len(raw) for raw in block.transactions))
-        self.packer = TransactionPacker(index, budget, usage, CandidateQueue(()), self.executor, pool.is_long_running)
+        self._leading_transactions = forced  # followed by the fork state deposits
+        self._imported_bytes = 0
+        self.packer = TransactionPacker(
+            index, budget, self._block_usage(), CandidateQueue(()), self.executor, pool.is_long_running
+        )
+        self._import_fork_state()
         self.candidate: BuiltFlashblock | None = None
         self._sealed_count = 0
         self._sealed_mark: BlockCheckpoint | None = block.checkpoint()
@@ -174,6 +176,12 @@ class FlashblockBuilder:
         If a new transaction pays more than some included ones, those are rolled back and re-executed in tip order.
         """
         packer = self.packer
+        may_import = not self._order_pinned and self._imported_bytes < REIMPORT_BYTES_MAX
+        if may_import and self._prefetcher.has_fetched_state():
+            # Import at once: a slot that depends on this block's hash or randomness is of no use in the next block.
+            packer.rollback_to(0)
+            self._import_fork_state()
+            self._sealed_mark = None
         if packer.included:
             newcomer = self._best_new_candidate()
             insert_at = len(packer.included) if newcomer is None else _insertion_position(newcomer, packer.included)
@@ -238,7 +246,7 @@ class FlashblockBuilder:
             self._pool.record_overrun(transaction)
         self._timed_out_reported = len(self.executor.timed_out)
         for transaction in self.executor.missing_state:
-            self._prefetcher.prefetch(transaction)
+            self._prefetcher.prefetch(transaction, self._block)
         self.executor.missing_state.clear()
         dropped = self.packer.dropped
         for candidate, reason in dropped[self._dropped_reported :]:
@@ -271,6 +279,21 @@ class FlashblockBuilder:
         if len(self.packer.included) > self._sealed_count:
             self._block.rollback(self._sealed_mark)
         return self.candidate
+
+    def _import_fork_state(self) -> None:
+        """Append the deposits that import fetched fork state. The packer must not have included anything."""
+        packer = self.packer
+        for raw in self._prefetcher.state_deposits(self._block.state.world_state()):
+            transaction = decode_transaction(raw)
+            self._block.append(transaction)
+            self._leading_transactions += (transaction,)
+            self._imported_bytes += len(raw)
+            packer.budget = packer.budget.minus_bytes(len(raw))
+            packer.usage = self._block_usage()
+
+    def _block_usage(self) -> BlockUsage:
+        block = self._block
+        return BlockUsage(block.gas_used, block.da_size, sum(len(raw) for raw in block.transactions))
 
     def _best_transactions(self) -> MergedBestTransactions:
         block = self._block

@@ -14,6 +14,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import takewhile
 from typing import TypeVar
 
+from flashblocks.execution.pool.validation import FORK_STATE_UNAVAILABLE
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.ingress.actions import (
     Action,
@@ -132,12 +133,13 @@ class Outbox:
         """Drop a transaction that a pool executed and can never include.
 
         One pool's report is enough, because the others would get the same result. Resending the transaction gets the
-        same rejection.
+        same rejection, unless the cause was a forked chain's endpoint.
         """
         entry = self.table.get_unincluded(tx_hash)
         if entry is None:
             return []
-        _remember(self._unincludable, tx_hash, rejection)
+        if FORK_STATE_UNAVAILABLE not in rejection.message:
+            _remember(self._unincludable, tx_hash, rejection)
         return self._reject(entry, rejection)
 
     def on_target_up(self, now: float, target: str) -> list[Action]:

@@ -1,6 +1,7 @@
 """In-process clusters on forks: what their users see, and which requests reach the live chain."""
 
 import asyncio
+import re
 import sys
 import time
 from collections.abc import AsyncIterator
@@ -12,6 +13,7 @@ import pytest
 
 from flashblocks.actors.cluster.forked_chain import install_fork
 from flashblocks.actors.cluster.plan import SINGLE_FLASHBLOCK_BLOCK_TIME_S
+from flashblocks.actors.execution.pre_fork_proxy import ROUTES
 from flashblocks.actors.fork.bootstrap import ForkOptions, prepare_fork
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
 from flashblocks.execution.accounts import TEST_ACCOUNTS
@@ -26,6 +28,15 @@ from tests.fork.in_process_cluster import InProcessCluster, eventually, in_proce
 from tests.waiting import until
 
 RECIPIENT = data(b"\x77" * 20)
+NAMES_NO_BLOCK = re.compile(
+    r"""(admin|anvil|evm|flashblocks|hardhat|net|op|personal|web3)_.*
+    | base_(meter.*|transactionStatus)
+    | eth_(accounts|baseFee|blobBaseFee|blockNumber|capabilities|chainId|coinbase|config|gasPrice|maxPriorityFeePerGas)
+    | eth_(fillTransaction|requestAccounts|sendRawTransaction|sendRawTransactionSync|sendTransaction|sign.*|syncing)
+    | eth_(getFilterChanges|getFilterLogs|newBlockFilter|newFilter|newPendingTransactionFilter|uninstallFilter)""",
+    re.VERBOSE,
+)
+"""The rpc-node's methods that need no route to the live chain."""
 
 
 class User:
@@ -71,13 +82,17 @@ class Endpoint(NamedTuple):
 
 @asynccontextmanager
 async def forked_cluster(
-    live: FakeEndpoint | Endpoint, directory: Path, *, offline: bool = False, **options: Any
+    live: FakeEndpoint | Endpoint, directory: Path, *, offline: bool = False, block: str = "", **options: Any
 ) -> AsyncIterator[User]:
     """Run a cluster on a fork of `live`, and wait for its first block."""
     now = int(time.time())
     single_flashblock = options.get("block_time_s") == SINGLE_FLASHBLOCK_BLOCK_TIME_S
     wanted = ForkOptions(
-        urls=(live.url,), directory=directory / "cache", offline=offline, single_flashblock=single_flashblock
+        urls=(live.url,),
+        directory=directory / "cache",
+        offline=offline,
+        block=block,
+        single_flashblock=single_flashblock,
     )
     prepared = await prepare_fork(wanted, now)
     data_dir = directory / f"data-{now}"
@@ -235,7 +250,12 @@ async def test_pre_fork_queries_are_forwarded_and_unimported_state_has_no_proof(
     ):
         pinned = hex(live.header.number)
         assert (await user.call("eth_getBlockByNumber", pinned, False))["hash"] == data(live.header.hash)
-        assert (await user.call("eth_getBlockByNumber", "earliest", False))["parentHash"] == data(live.header.hash)
+        served = user.system.components["rpc-0/rpc-node"].server.methods
+        assert {name for name in served if not NAMES_NO_BLOCK.fullmatch(name)} == set(ROUTES), (
+            "add each method that names a block or a transaction to ROUTES, and any other to NAMES_NO_BLOCK"
+        )
+        first = await user.call("eth_getBlockByNumber", hex(live.header.number + 1), False)
+        assert first["parentHash"] == data(live.header.hash)
         assert await user.call_int("eth_getBalance", data(exchange.pool), pinned) == 0
         assert (await user.call("eth_getBlockByHash", data(live.header.hash), False))["number"] == pinned
         assert await user.call("eth_getTransactionByHash", data(b"\x01" * 32)) is None
@@ -326,6 +346,12 @@ async def test_snapshots_and_deposits_work_and_the_api_key_stays_private(tmp_pat
         assert await user.call_int("eth_call", {"to": token, "data": balance_call}, "latest") > 0
         assert await user.call("evm_revert", snapshot)
         assert await user.call_int("eth_call", {"to": token, "data": balance_call}, "latest") == 0
+        for other in ({"blockNumber": live.header.number - 1}, {"jsonRpcUrl": "http://127.0.0.1:1"}):
+            with pytest.raises(RpcRejected, match="a reset cannot"):
+                await user.call("anvil_reset", {"forking": other})
+        await user.call("anvil_setBalance", RECIPIENT, "0x7")
+        await user.call("anvil_reset", {"forking": {"jsonRpcUrl": live.url, "blockNumber": live.header.number}})
+        assert await user.call_int("eth_getBalance", RECIPIENT, "latest") == 0
         op_node = user.system.components["sequencer-0/op-node"].server.url
         rpc = RpcClient(op_node)
         try:

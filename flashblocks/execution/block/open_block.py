@@ -98,6 +98,7 @@ class OpenBlock:
         self.base_fee = header.base_fee_per_gas
         self.number = header.number
         self.attributes: PayloadAttributes | None = None
+        self.seconds_since_parent = 0
         self.is_dry_run = False
         """Whether the block is never published.
 
@@ -171,7 +172,14 @@ class OpenBlock:
         if expected_time is not None and (not parent.number or not spec.is_denim(parent.timestamp)):
             install_implementation(working)
         only_deposits = spec.is_deposits_only(parent.timestamp, header.timestamp)
-        return OpenBlock(spec, header, working, only_deposits=only_deposits, expected_time=expected_time)
+        block = OpenBlock(spec, header, working, only_deposits=only_deposits, expected_time=expected_time)
+        block.seconds_since_parent = header.timestamp - parent.timestamp
+        return block
+
+    @property
+    def header(self) -> Header:
+        """The header that the block was opened with. Its roots and totals are not those of this block."""
+        return self._header
 
     @property
     def gas_used(self) -> int:

@@ -16,6 +16,7 @@ from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.pool.best_transactions import BestTransactions, PooledTransaction, SenderQueue, effective_tip
 from flashblocks.execution.pool.validation import (
     DROPPED_PREFIX,
+    FORK_STATE_UNAVAILABLE,
     TRANSACTION_SIZE_BYTES_MAX,
     PoolHead,
     validate_sender,
@@ -264,7 +265,9 @@ class TransactionPool:
         if tx_hash in self._by_hash:
             raise InvalidTransaction("already known")
         if (reason := self._drop_reasons.get(tx_hash)) is not None:
-            raise InvalidTransaction(reason)
+            if FORK_STATE_UNAVAILABLE not in reason:
+                raise InvalidTransaction(reason)
+            del self._drop_reasons[tx_hash]  # the endpoint may have recovered
 
     def check_invariants(self) -> None:
         """Assert the pool's internal invariants (for tests and simulators)."""

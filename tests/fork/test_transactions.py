@@ -1,0 +1,134 @@
+"""Transactions and calls whose fork state is hard to discover: long lists, and slots that change with every block."""
+
+import asyncio
+from itertools import pairwise
+from typing import Any
+
+import pytest
+
+from flashblocks.actors.cluster.plan import SINGLE_FLASHBLOCK_BLOCK_TIME_S
+from flashblocks.actors.execution import fork_prefetch
+from flashblocks.actors.links.jsonrpc.client import RpcRejected
+from flashblocks.execution.accounts import TEST_ACCOUNTS
+from flashblocks.execution.primitives.keccak import hashed_address, hashed_slot, keccak256
+from flashblocks.execution.primitives.signing import sign_transaction
+from flashblocks.execution.state.code import Code
+from flashblocks.execution.state.world import Account
+from flashblocks.wire.hexadecimal import data
+from tests.fork.exchange import live_exchange
+from tests.fork.fake_endpoint import FakeEndpoint
+from tests.fork.test_system import User, forked_cluster
+
+pytestmark = pytest.mark.long
+
+SIGNER = data(TEST_ACCOUNTS[0].address)
+IMPERSONATED = data(b"\x66" * 20)
+LIST_ENTRIES = 1_000
+COUNT_LIST = "5f5f5b54801560115790600101906002565b505f5260205fa060205ff3"  # logs and returns the length
+SLOTS = {"timestamp": "42", "number": "43", "block_hash": "6001430340", "counter": "5f54600101805f55"}
+"""Code that computes a slot. The contract then logs that slot's value, and writes to it."""
+BLOCK_TIMES = pytest.mark.parametrize("block_time_s", [SINGLE_FLASHBLOCK_BLOCK_TIME_S, 2])
+
+
+def deploy(live: FakeEndpoint, code: str, storage: dict[int, int]) -> str:
+    """Add a contract to the live chain's state, and return its address."""
+    address = keccak256(f"{code}{live.state.root.hex()}".encode())[:20]
+    slots = live.state.write_slots(None, {hashed_slot(slot): value for slot, value in storage.items()})
+    account = Account(1, 0, Code.from_bytes(bytes.fromhex(code)), slots)
+    live.state = live.state.with_accounts({hashed_address(address): account})
+    return data(address)
+
+
+def deploy_list(live: FakeEndpoint) -> str:
+    keys = [0, *(int.from_bytes(keccak256(hex(entry).encode()), "big") for entry in range(LIST_ENTRIES))]
+    return deploy(live, COUNT_LIST, dict(pairwise(keys)))
+
+
+def deploy_writer(live: FakeEndpoint, slot: str, storage: dict[int, int] | None = None) -> str:
+    return deploy(live, SLOTS[slot] + "80545f5260205fa060019055", storage or {})
+
+
+async def send(user: User, sender: str, to: str, gas: int = 200_000) -> dict[str, Any]:
+    """Send a transaction, signed if the node has the sender's key, and return its receipt."""
+    await user.call("anvil_impersonateAccount", sender)
+    return await user.receipt(await user.call("eth_sendTransaction", {"from": sender, "to": to, "gas": hex(gas)}))
+
+
+def logged(receipt: dict[str, Any]) -> int:
+    assert receipt["status"] == "0x1"
+    return int(receipt["logs"][0]["data"], 16)
+
+
+@BLOCK_TIMES
+async def test_long_list_is_walked(block_time_s, tmp_path):
+    live = live_exchange().live
+    lists = [deploy_list(live) for _ in range(4)]
+    async with live, forked_cluster(live, tmp_path, block_time_s=block_time_s) as user:
+        assert await user.call_int("eth_call", {"to": lists[0]}, "latest") == LIST_ENTRIES
+        gas = await user.call_int("eth_estimateGas", {"to": lists[1]})
+        assert gas > 2_100 * LIST_ENTRIES
+        assert logged(await send(user, SIGNER, lists[2], gas)) == LIST_ENTRIES
+        assert logged(await send(user, IMPERSONATED, lists[3], gas)) == LIST_ENTRIES
+
+
+@BLOCK_TIMES
+async def test_slots_of_the_time_and_number_are_fetched_from_an_endpoint_slower_than_a_block(block_time_s, tmp_path):
+    live = live_exchange().live
+    by_number = deploy_writer(live, "number", {number: number + 7 for number in range(5_000)})
+    by_time = deploy_writer(live, "timestamp")
+    async with live, forked_cluster(live, tmp_path, block_time_s=block_time_s) as user:
+        live.delay_s = 0.5
+        for contract in (by_number, by_time):
+            assert await user.call("eth_call", {"to": contract}, "pending") == "0x"
+            assert await user.call_int("eth_estimateGas", {"to": contract}) > 21_000
+        for sender in (SIGNER, IMPERSONATED):
+            receipt = await send(user, sender, by_number)
+            assert logged(receipt) == int(receipt["blockNumber"], 16) + 7
+            assert (await send(user, sender, by_time))["status"] == "0x1"
+
+
+async def test_transactions_that_move_each_others_slots_all_succeed(tmp_path, monkeypatch):
+    monkeypatch.setattr(fork_prefetch, "FUTILE_PREFETCHES_MAX", 4)
+    live = live_exchange().live
+    counter = deploy_writer(live, "counter", {slot: 100 + slot for slot in range(1, 20)})
+    senders = [*(data(account.address) for account in TEST_ACCOUNTS), IMPERSONATED, data(b"\x67" * 20)]
+    async with live, forked_cluster(live, tmp_path, block_time_s=SINGLE_FLASHBLOCK_BLOCK_TIME_S) as user:
+        receipts = await asyncio.gather(*(send(user, sender, counter) for sender in senders))
+    assert sorted(map(logged, receipts)) == list(range(101, 101 + len(senders)))
+
+
+async def test_slot_of_the_parent_hash_is_fetched_within_its_block(tmp_path):
+    live = live_exchange().live
+    contract = deploy_writer(live, "block_hash")
+    async with live, forked_cluster(live, tmp_path) as user:
+        assert logged(await send(user, SIGNER, contract)) == 0
+
+
+async def test_sender_is_told_if_a_transaction_cannot_be_served(tmp_path):
+    live = live_exchange().live
+    counter = deploy_writer(live, "counter")
+    async with live, forked_cluster(live, tmp_path, block_time_s=SINGLE_FLASHBLOCK_BLOCK_TIME_S) as user:
+        live.error_for = lambda method: (-32000, "missing trie node ab (path )")
+        fees = {"max_fee_per_gas": 10**11, "max_priority_fee_per_gas": 10**5, "gas_limit": 200_000, "nonce": 0}
+        fields = {"chain_id": live.chain_id, "to": bytes.fromhex(counter[2:]), **fees}
+        raw = data(sign_transaction(TEST_ACCOUNTS[5].private_key, **fields))
+        with pytest.raises(RpcRejected, match=r"could not be fetched.*archive"):
+            await user.receipt(await user.call("eth_sendRawTransaction", raw))
+        with pytest.raises(RpcRejected, match=r"could not be fetched.*archive"):
+            await send(user, IMPERSONATED, counter)
+        with pytest.raises(RpcRejected, match=r"could not be fetched.*archive"):
+            await user.call("eth_sendRawTransactionSync", data(sign_transaction(b"\x01" * 32, **fields)))
+
+        live.error_for = lambda method: None
+        assert (await user.receipt(await user.call("eth_sendRawTransaction", raw)))["status"] == "0x1"
+
+
+async def test_sender_is_told_if_its_slots_change_faster_than_they_are_fetched(tmp_path):
+    live = live_exchange().live
+    contract = deploy_writer(live, "block_hash")
+    async with live, forked_cluster(live, tmp_path, block_time_s=SINGLE_FLASHBLOCK_BLOCK_TIME_S) as user:
+        live.delay_s = 0.5
+        for sender in (SIGNER, IMPERSONATED):
+            with pytest.raises(RpcRejected, match="other slots in every block"):
+                await send(user, sender, contract)
+        assert (await send(user, SIGNER, IMPERSONATED))["status"] == "0x1", "the nonce is free again"
