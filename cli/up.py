@@ -31,12 +31,13 @@ from flashblocks.actors.component.log_levels import LOG_LEVELS, parse_log_level
 from flashblocks.actors.hosts import start as multi_host
 from flashblocks.actors.hosts.spec import SPEC_FILE, ClusterSpec
 from flashblocks.actors.hosts.start import MissingRayToken, MultiHostClusterHandle
-from flashblocks.cli import fork_options
+from flashblocks.cli import access_options, fork_options
 from flashblocks.cli.discovery import read_endpoints
+from flashblocks.cli.init_process import limit_shutdown_time
 from flashblocks.cli.output import CommandError, print_json, print_line, print_notice, print_or_discard
 from flashblocks.cli.start_progress import FirstFlashblockDetector, StartProgress, progress_events
 from flashblocks.execution.block.genesis_files import UPGRADES
-from flashblocks.wire.forwarded_for import AddressAllowlist, is_loopback
+from flashblocks.wire.forwarded_for import is_loopback
 
 READY_S_MAX = 200.0
 FIRST_FLASHBLOCK_S_MAX = 60.0
@@ -85,7 +86,7 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
             "0,2=PROGRAM, to apply it to those groups only. Options that take a PROGRAM can be repeated.",
         )
     )
-    _add_network_options(parser.add_argument_group("network access"), defaults)
+    access_options.configure(parser.add_argument_group("network access"), defaults)
     _add_multi_host_options(parser.add_argument_group("multiple hosts"), defaults)
     _add_observability_options(parser.add_argument_group("logs, traces and live page"), defaults)
     # Accepted for compatibility with earlier releases.
@@ -186,28 +187,6 @@ def _add_external_options(group: argparse._ArgumentGroup) -> None:
     )
 
 
-def _add_network_options(group: argparse._ArgumentGroup, defaults: ClusterOptions) -> None:
-    group.add_argument(
-        "--host",
-        default=defaults.host,
-        help="address on which the RPC nodes, proxies and ingresses listen; all other components stay on loopback",
-    )
-    group.add_argument(
-        "--trusted-proxy-addresses",
-        type=_parse_addresses,
-        default=defaults.trusted_proxy_addresses,
-        metavar="A,B",
-        help="IP addresses or networks of load balancers trusted to set X-Forwarded-For (default: loopback only)",
-    )
-    group.add_argument(
-        "--operator-addresses",
-        type=_parse_addresses,
-        default=defaults.operator_addresses,
-        metavar="A,B",
-        help="remote IP addresses or networks that may call admin methods without a JWT (default: none)",
-    )
-
-
 def _add_multi_host_options(group: argparse._ArgumentGroup, defaults: ClusterOptions) -> None:
     group.add_argument(
         "--address",
@@ -285,12 +264,6 @@ def _parse_log_level(text: str) -> str:
         raise argparse.ArgumentTypeError(str(error)) from None
 
 
-def _parse_addresses(text: str) -> tuple[str, ...]:
-    named = tuple(part.strip() for part in text.split(",") if part.strip())
-    AddressAllowlist(named)  # validates the addresses; raises ValueError
-    return named
-
-
 def run(options: argparse.Namespace) -> int:
     """Start the cluster and show it. Stop it on exit unless it was detached."""
     command_at = _process_started_at()
@@ -318,6 +291,8 @@ def run(options: argparse.Namespace) -> int:
         host=options.host,
         trusted_proxy_addresses=options.trusted_proxy_addresses,
         operator_addresses=options.operator_addresses,
+        idle_timeout_s=options.idle_timeout,
+        dev_access="open" if options.insecure_dev_access else "off" if options.no_dev_methods else "local",
         chain_id=_chain_id(options, custom) if fork is None else fork.chain_id,
         upgrades=dict(options.upgrade),
         seats={
@@ -348,6 +323,7 @@ def run(options: argparse.Namespace) -> int:
         return 0
     finally:
         if not cluster.detached:
+            limit_shutdown_time()
             cluster.stop()
 
 
@@ -362,6 +338,8 @@ def _start(
         return start(wanted, options.data_dir, command_at, custom, None if fork is None else fork.install)
     if wanted.dashboard:
         raise OptionsError("with --address, the Ray head runs the dashboard: flashblocks ray start --head --dashboard")
+    if wanted.dev_access == "open":
+        raise OptionsError("--insecure-dev-access is for a single machine; it cannot be used with --address")
     if custom is not None:
         raise OptionsError(
             "--genesis and --alloc cannot be used with --address; put genesis.json into --data-dir on one host"
@@ -453,9 +431,11 @@ async def _run_cluster(
         for line in (
             *fork_options.format_fork_summary(endpoints),
             *format_hosts(endpoints),
-            *format_exposed_ports(options.host, endpoints),
+            *format_exposed_ports(options.host, endpoints, options.insecure_dev_access),
         ):
             write_line(line)
+    for line in access_options.format_development_access(options):
+        show(line)
     if first_at is not None:
         show(f"first flashblock {first_at - command_at:.1f} s after the command")
     for line in switches:
@@ -608,11 +588,13 @@ def format_hosts(endpoints: Mapping[str, Any]) -> list[str]:
     return lines
 
 
-def format_exposed_ports(host: str, endpoints: Mapping[str, Any]) -> list[str]:
+def format_exposed_ports(host: str, endpoints: Mapping[str, Any], has_open_page: bool = False) -> list[str]:
     """Return a warning that lists the exposed ports of a single-machine cluster with a non-loopback ``--host``."""
     if is_loopback(host) or endpoints.get("hosts"):
         return []
     services = {"RPC": endpoints["rpc_nodes"], "stream": endpoints["proxies"], "ingress": endpoints["ingress"]}
+    if endpoints.get("page") and has_open_page:
+        services["live page"] = [{"http": endpoints["page"]}]
     opened = (
         f"{what} {' '.join(each['http'].rpartition(':')[2] for each in found)}"
         for what, found in services.items()

@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal
 
 import msgspec
 
@@ -26,6 +26,7 @@ from flashblocks.actors.cluster.ports import (
 )
 from flashblocks.actors.cluster.run_directory import ENDPOINTS_FILE
 from flashblocks.actors.component.log_levels import LOG_LEVELS
+from flashblocks.actors.component.trusted_proxies import LOCAL
 from flashblocks.actors.external.programs import (
     L1_CHAIN_FILE,
     ROLLUP_FILE,
@@ -34,14 +35,18 @@ from flashblocks.actors.external.programs import (
     groups_in_spec,
     spec_for_group,
 )
+from flashblocks.actors.links.jsonrpc.limits import ServerLimits
 from flashblocks.l1.headers import BATCHER
-from flashblocks.wire.forwarded_for import is_loopback
+from flashblocks.wire.forwarded_for import EXCLUDED_PREFIX, AddressAllowlist, is_loopback
 
 NAME_LENGTH_MAX = 16  # the name is part of Ray's socket paths, which are limited to 107 bytes
 NAME_PATTERN = re.compile(rf"[a-z0-9][a-z0-9-]{{0,{NAME_LENGTH_MAX - 1}}}")
 PROXY_CONNECTIONS_MAX = 2_000
 SINGLE_FLASHBLOCK_BLOCK_TIME_S = 0.2
 SLOW_BLOCK_TIME_S = 2
+IDLE_TIMEOUT_S_RANGE = (30, 86_400)  # the cluster's own clients reuse a connection for 20 s
+TOKENLESS_BINARIES = ("op-node", "conductor", "batcher")
+"""The upstream binaries that call operator methods. They cannot send a JWT there."""
 PROXY_CONNECTIONS_PER_IP_MAX = 500
 """Higher than the proxy's default: on a development machine or in a drill, all subscribers share one address."""
 
@@ -78,6 +83,9 @@ class ClusterOptions(msgspec.Struct, frozen=True, kw_only=True):
     host: str = "127.0.0.1"
     trusted_proxy_addresses: tuple[str, ...] = ()
     operator_addresses: tuple[str, ...] = ()
+    idle_timeout_s: int = int(ServerLimits().idle_s_max)
+    dev_access: Literal["off", "local", "open"] = "local"
+    """Who gets the unlocked accounts and development methods: nobody, local programs if `host` is loopback, or all."""
     chain_id: int = 901
     log_level: str = "info"
     rewindable: bool = False
@@ -107,6 +115,7 @@ class ClusterOptions(msgspec.Struct, frozen=True, kw_only=True):
             ("--rpc-nodes", self.rpc_nodes, 0, RPC_NODES_MAX),
             ("--ingresses", self.ingresses, 0, INGRESSES_MAX),
             ("--round-trip", self.round_trip_ms, 0, 1000),
+            ("--idle-timeout", self.idle_timeout_s, *IDLE_TIMEOUT_S_RANGE),
             ("--flashblock-time", self.flashblock_time_ms, 50, self.slow_block_time_s * 1000),
         )
         if not self.single_flashblock_blocks and self.block_time_s not in range(1, 61):
@@ -116,6 +125,8 @@ class ClusterOptions(msgspec.Struct, frozen=True, kw_only=True):
         for flag, value, low, high in ranges:
             if not low <= value <= high:
                 raise OptionsError(f"{flag} {value}: must be between {low} and {high}")
+        if self.rewindable and self.dev_access == "off":
+            raise OptionsError("--rewindable enables development methods; it cannot be used with --no-dev-methods")
         if self.rpc_nodes and not self.ingresses:
             raise OptionsError(
                 "--ingresses 0: an rpc-node needs an ingress to send transactions to; use --rpc-nodes 0 too"
@@ -185,6 +196,7 @@ def build_plan(
     address, and all others to loopback.
     """
     planner = _PlanBuilder(options, ports, data_dir, placement)
+    planner.check_external_operators()
     groups = range(options.groups)
     conductors = [planner.conductor(group) for group in groups]
     proxies = [planner.proxy(index) for index in range(options.proxies)]
@@ -243,6 +255,25 @@ class _PlanBuilder:
         """Whether upstream's op-conductor is used. It commits blocks, not flashblocks, and op-nodes gossip them."""
         return bool(self.options.seats.get("conductor"))
 
+    def check_external_operators(self) -> None:
+        """Raise `OptionsError` if an external binary would be taken for a proxy, and so be denied operator methods."""
+        proxies = AddressAllowlist(self.options.trusted_proxy_addresses)
+        shared = [host for host in self.placement.groups if host in proxies]
+        binaries = [name for name in TOKENLESS_BINARIES if self.options.seats.get(name)]
+        if shared and binaries:
+            raise OptionsError(
+                f"--{binaries[0]} calls admin methods from {shared[0]} without a JWT, which --trusted-proxy-addresses "
+                "forbids; let the proxy connect from an address of its own, such as 127.0.0.2, and name only that"
+            )
+
+    @property
+    def _excluded_proxies(self) -> list[str]:
+        return [EXCLUDED_PREFIX + address for address in self.options.trusted_proxy_addresses]
+
+    @property
+    def _l1_host(self) -> str:
+        return self.placement.proxies[0] if self.is_placed else LOOPBACK
+
     def _execution_urls(self, *, without_group: int | None = None) -> list[str]:
         return [
             http_url(self.placement.groups[index], port)
@@ -289,7 +320,8 @@ class _PlanBuilder:
         return {"jwt_secret_path": str(self.data_dir / JWT_FILE)}
 
     def _admin_settings(self) -> dict[str, Any]:
-        return {**self._jwt_settings(), "operator_addresses": list(self.options.operator_addresses)}
+        addresses = [*self.options.operator_addresses, *self._excluded_proxies]
+        return {**self._jwt_settings(), "operator_addresses": addresses}
 
     def _trusted_proxy_settings(self, *others: str) -> dict[str, Any]:
         """Trust client IP headers from this machine, the operator's load balancers and *others*."""
@@ -449,6 +481,7 @@ class _PlanBuilder:
     def rpc_node(self, index: int) -> ComponentPlan:
         host = self.placement.rpc_nodes[index]
         port = self.ports.rpc_nodes[index]
+        access = self.options.dev_access
         settings = {
             **self._genesis_settings(),
             **self._jwt_settings(),
@@ -458,14 +491,16 @@ class _PlanBuilder:
             "ingress_urls": self._ingress_urls(),
             "block_time_s": self.options.slow_block_time_s,
             "flashblock_time_ms": self.options.flashblock_time_ms,
-            **self._trusted_proxy_settings(),
+            "idle_s_max": self.options.idle_timeout_s,
+            "trusted_proxy_addresses": [*self.options.trusted_proxy_addresses, LOCAL],
+            "operator_addresses": ["*"] if access == "open" else list(self.options.operator_addresses),
+            "unlock_accounts": {"off": "never", "local": "loopback", "open": "always"}[access],
         }
-        if not self.is_placed and is_loopback(host):
-            settings |= {"op_node_urls": [http_url(host, own.op_node_rpc) for own in self.ports.groups]}
+        if not self.is_placed and (access == "open" or (access == "local" and is_loopback(host))):
+            settings |= {"op_node_urls": [http_url(LOOPBACK, own.op_node_rpc) for own in self.ports.groups]}
         if self.options.rewindable:
             groups = list(zip(self.placement.groups, self.ports.groups, strict=True))
             settings |= {
-                **self._admin_settings(),
                 "conductor_urls": [http_url(at, own.conductor_rpc) for at, own in groups],
                 "rewind_op_node_urls": [http_url(at, own.op_node_rpc) for at, own in groups],
             }
@@ -479,6 +514,7 @@ class _PlanBuilder:
             **self._jwt_settings(),
             **self._rewind_settings(),
             "port": port,
+            "idle_s_max": self.options.idle_timeout_s,
             "target_urls": self._execution_urls(),
             "stream_urls": self._stream_urls(),
             "execution_urls": self._execution_urls(),
@@ -488,14 +524,14 @@ class _PlanBuilder:
         return self._plan("ingress", f"ingress-{index}", index, host, {"http": http_url(host, port)}, settings)
 
     def l1(self) -> ComponentPlan:
-        host = self.placement.proxies[0]
+        host = self._l1_host
         port = self.ports.l1
         settings = {**self._genesis_settings(), "port": port}
         return self._plan("l1", "l1", 0, host, {"http": http_url(host, port)}, settings)
 
     def batcher(self) -> ComponentPlan:
         """Plan the batcher, which is always external: built-in components assume that the chain is on L1."""
-        host = self.placement.proxies[0]
+        host = self._l1_host
         port = self.ports.batcher
         groups = list(zip(self.placement.groups, self.ports.groups, strict=True))
         settings = {
@@ -522,7 +558,7 @@ class _PlanBuilder:
             "chain_id": self.options.chain_id,
             "rollup_config": str(self.data_dir / ROLLUP_FILE),
             "l1_chain_config": str(self.data_dir / L1_CHAIN_FILE),
-            "l1_url": self.options.l1 or http_url(self.placement.proxies[0], self.ports.l1),
+            "l1_url": self.options.l1 or http_url(self._l1_host, self.ports.l1),
         }
         if plan.component == "op-node":
             from flashblocks.actors.external.gossip import gossip_flags
@@ -539,7 +575,9 @@ class _PlanBuilder:
         return msgspec.structs.replace(plan, settings=settings)
 
     def page(self) -> ComponentPlan:
-        host = LOOPBACK
+        is_open = self.options.dev_access == "open"
+        host = self.options.host if is_open else LOOPBACK
         port = self.ports.page
         settings = {**self._jwt_settings(), "port": port, "endpoints_path": str(self.data_dir / ENDPOINTS_FILE)}
+        settings["operator_addresses"] = [*(["*"] if is_open else []), *self._excluded_proxies]
         return self._plan("page", "page-0", 0, host, {"http": http_url(host, port)}, settings)

@@ -18,7 +18,7 @@ from prometheus_client import CollectorRegistry
 
 from flashblocks.actors.component.chain_files import read_jwt_secret
 from flashblocks.actors.component.options import FlashblockTimeMs, GenesisPath, Group, Host, LogLevel, Name
-from flashblocks.actors.component.trusted_proxies import trusted_proxies
+from flashblocks.actors.component.trusted_proxies import LOCAL, named_proxies, trusted_proxies
 from flashblocks.actors.execution.call_executor import CallExecutor
 from flashblocks.actors.execution.calls import RpcCalls
 from flashblocks.actors.execution.debug_raw import RpcDebugRaw
@@ -33,7 +33,7 @@ from flashblocks.actors.fork.reader import open_reader
 from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.limits import CallLimits
-from flashblocks.actors.links.jsonrpc.operator_methods import restrict_to_operators
+from flashblocks.actors.links.jsonrpc.operator_methods import Operators, excluded, restrict_to_operators
 from flashblocks.actors.links.jsonrpc.server import Method, Probes
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.actors.rpc_node.admin import RpcAdmin
@@ -42,7 +42,7 @@ from flashblocks.actors.rpc_node.deposit_injector import DepositInjector
 from flashblocks.actors.rpc_node.development import RpcDevelopment
 from flashblocks.actors.rpc_node.follower import PreconfFollower
 from flashblocks.actors.rpc_node.fork_deposits import ForkDeposits
-from flashblocks.actors.rpc_node.keys import RpcKeys, unlocked_accounts
+from flashblocks.actors.rpc_node.keys import RpcKeys, UnlockAccounts, unlocked_accounts
 from flashblocks.actors.rpc_node.local_chain import LocalChain
 from flashblocks.actors.rpc_node.rewind import RpcRewind
 from flashblocks.actors.rpc_node.sender import RpcSender
@@ -135,6 +135,13 @@ class Settings(CallLimits, frozen=True, kw_only=True, forbid_unknown_fields=True
             "secret"
         ),
     ] = ""
+    unlock_accounts: Annotated[
+        UnlockAccounts,
+        Meta(
+            description="When to sign with the funded development accounts: always, never, or only if --host is "
+            "loopback"
+        ),
+    ] = "loopback"
     operator_addresses: Annotated[
         tuple[str, ...],
         Meta(
@@ -174,8 +181,11 @@ class Settings(CallLimits, frozen=True, kw_only=True, forbid_unknown_fields=True
     per_ip_burst: Annotated[int, Meta(description="Calls allowed in one burst per client IP address")] = 10_000
     trusted_proxy_addresses: Annotated[
         tuple[str, ...],
-        Meta(description="IP addresses or networks of proxies trusted to set X-Forwarded-For; `*` trusts every peer"),
-    ] = ("127.0.0.1", "::1")
+        Meta(
+            description="IP addresses or networks of proxies trusted to set X-Forwarded-For; their requests need a JWT "
+            "for operator methods. `*` is every peer; `local` trusts localhost's header without requiring a JWT"
+        ),
+    ] = (LOCAL,)
 
 
 class RpcNode:
@@ -239,13 +249,19 @@ class RpcNode:
         filler = TransactionFiller(view.spec.chain_id, reads, calls)
         self._deposit_injector = DepositInjector(
             settings.op_node_urls,
+            secret,
             self._sender,
             platform,
             None if self._reader is None else ForkDeposits(self._reader, view),
         )
         fork = None if self._reader is None else self._reader.file
-        development = RpcDevelopment(follower, reads, self._deposit_injector, fork) if settings.op_node_urls else None
-        keys = RpcKeys(unlocked_accounts(settings.host, genesis[2]), filler, self._sender, run, development)
+        operator_addresses = [*settings.operator_addresses, *excluded(named_proxies(settings.trusted_proxy_addresses))]
+        development = None
+        if settings.op_node_urls:
+            operators = Operators(secret, operator_addresses)
+            development = RpcDevelopment(follower, reads, self._deposit_injector, operators, fork)
+        accounts = unlocked_accounts(settings.host, genesis[2], settings.unlock_accounts)
+        keys = RpcKeys(accounts, filler, self._sender, run, development)
         read_methods = {
             **reads.methods(),
             **calls.methods(),
@@ -288,7 +304,7 @@ class RpcNode:
                 **keys.methods(),
                 **self._admin.methods(),
                 **self._rewinding.methods(),
-                **restrict_to_operators(commands, secret, settings.operator_addresses),
+                **restrict_to_operators(commands, secret, operator_addresses),
                 **self._subscriber.methods(),
                 "web3_clientVersion": self._client_version,
                 "op_supportedCapabilities": self._capabilities,

@@ -42,10 +42,15 @@ class DepositInjector:
     """Injects deposits and waits for their preconfirmation. `fork` is None on a chain that is not forked."""
 
     def __init__(
-        self, op_node_urls: Sequence[str], sender: RpcSender, platform: Platform, fork: ForkDeposits | None = None
+        self,
+        op_node_urls: Sequence[str],
+        secret: bytes | None,
+        sender: RpcSender,
+        platform: Platform,
+        fork: ForkDeposits | None = None,
     ) -> None:
         self._fork = fork
-        self._op_nodes = [platform.rpc_client(url, timeout_s=RESPONSE_S_MAX) for url in op_node_urls]
+        self._op_nodes = [platform.rpc_client(url, jwt_secret=secret, timeout_s=RESPONSE_S_MAX) for url in op_node_urls]
         self._sender = sender
 
     async def close(self) -> None:

@@ -16,7 +16,7 @@ from typing import Any, NoReturn
 from flashblocks.actors.execution.reads import RpcReads
 from flashblocks.actors.fork.endpoints import display_names
 from flashblocks.actors.fork.reader import ForkFile
-from flashblocks.actors.links.jsonrpc.caller import CALLER
+from flashblocks.actors.links.jsonrpc.operator_methods import Operators
 from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.actors.rpc_node.deposit_injector import Deposit, DepositInjector
 from flashblocks.actors.rpc_node.follower import PreconfFollower
@@ -53,11 +53,17 @@ class RpcDevelopment:
     """The development methods. As in anvil, amounts and counts may be hexadecimal quantities or numbers."""
 
     def __init__(
-        self, follower: PreconfFollower, reads: RpcReads, injector: DepositInjector, fork: ForkFile | None = None
+        self,
+        follower: PreconfFollower,
+        reads: RpcReads,
+        injector: DepositInjector,
+        operators: Operators,
+        fork: ForkFile | None = None,
     ) -> None:
         self._follower = follower
         self._reads = reads
         self._injector = injector
+        self._operators = operators
         self._fork = fork
         self._impersonated: dict[bytes, None] = {}
         self._auto_impersonate = False
@@ -103,8 +109,8 @@ class RpcDevelopment:
         return [data(account) for account in self._impersonated]
 
     def can_impersonate(self, account: bytes) -> bool:
-        """Return whether the caller is on this machine and may send unsigned transactions from the account."""
-        return CALLER.get().is_local and (self._auto_impersonate or account in self._impersonated)
+        """Return whether the caller is an operator and may send unsigned transactions from the account."""
+        return (self._auto_impersonate or account in self._impersonated) and self._operators.include_caller()
 
     async def send_impersonated(self, filled: FilledTransaction) -> str:
         """Send an impersonated account's transaction as a deposit, and return its hash once it has a receipt."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import Any, Literal
 
 import orjson
 
@@ -31,13 +31,14 @@ MESSAGE_BYTES_MAX = 256 * 1024
 """Maximum JSON size of a message or typed data to sign."""
 
 
-def unlocked_accounts(host: str, genesis: WorldState) -> tuple[FundedAccount, ...]:
-    """Return the test accounts that the genesis funds, or none unless the node listens only on loopback."""
-    return tuple(
-        one
-        for one in TEST_ACCOUNTS
-        if is_loopback(host) and genesis.balance(one.address) and not genesis.code(one.address)
-    )
+UnlockAccounts = Literal["loopback", "always", "never"]
+
+
+def unlocked_accounts(host: str, genesis: WorldState, when: UnlockAccounts = "loopback") -> tuple[FundedAccount, ...]:
+    """Return the test accounts that the genesis funds; by default none unless the node listens only on loopback."""
+    if when == "never" or (when == "loopback" and not is_loopback(host)):
+        return ()
+    return tuple(one for one in TEST_ACCOUNTS if genesis.balance(one.address) and not genesis.code(one.address))
 
 
 class RpcKeys:

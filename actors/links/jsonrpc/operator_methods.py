@@ -42,7 +42,6 @@ READ_ONLY_METHODS = frozenset(
         "debug_traceTransaction",
         "flashblocks_deposits",
         "flashblocks_openBlock",
-        "flashblocks_partsFor",
         "flashblocks_readiness",
         "flashblocks_status",
     }

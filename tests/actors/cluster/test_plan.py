@@ -2,6 +2,7 @@
 
 import re
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -188,7 +189,44 @@ def test_host_option_exposes_only_user_facing_components() -> None:
     assert opened == {"websocket-proxy", "rpc-node", "ingress"}
     assert "0.0.0.0:" not in repr(plan), "a wildcard address cannot be connected to"
     trusted = [each.settings["trusted_proxy_addresses"] for each in plan if each.component in opened]
-    assert trusted == [["10.0.0.0/8", "127.0.0.1", "::1"]] * 4
+    assert trusted == [["10.0.0.0/8", "127.0.0.1", "::1"]] * 3 + [["10.0.0.0/8", "local"]]
+
+
+def plan_with(**options: Any) -> list[ComponentPlan]:
+    return build_plan(ClusterOptions(**options), cluster_ports(groups=5, proxies=2, rpc_nodes=1, ingresses=1), DATA_DIR)
+
+
+def test_host_option_leaves_l1_and_batcher_on_loopback() -> None:
+    plan = plan_with(host="0.0.0.0", seats={"op-node": ["op-node"], "batcher": ["op-batcher"]})
+    assert [each.settings["host"] for each in plan if each.component in ("l1", "batcher")] == ["127.0.0.1"] * 2
+
+
+def test_trusted_proxy_is_excluded_wherever_there_are_operators() -> None:
+    plan = plan_with(trusted_proxy_addresses=("127.0.0.1",))
+    excluding = {each.component for each in plan if "!127.0.0.1" in each.settings.get("operator_addresses", ())}
+    assert excluding == {"op-node", "conductor", "rollup-boost", "builder", "fallback-el", "page"}
+
+
+def test_external_binary_cannot_share_the_address_of_a_trusted_proxy() -> None:
+    seats = {"op-node": ["op-node"]}
+    assert plan_with(trusted_proxy_addresses=("127.0.0.2",), seats=seats)
+    with pytest.raises(OptionsError, match="an address of its own"):
+        plan_with(trusted_proxy_addresses=("127.0.0.1",), seats=seats)
+
+
+@pytest.mark.parametrize(
+    ("host", "access", "has_methods", "unlock"),
+    [
+        ("127.0.0.1", "local", True, "loopback"),
+        ("127.0.0.1", "off", False, "never"),
+        ("0.0.0.0", "local", False, "loopback"),
+        ("0.0.0.0", "open", True, "always"),
+    ],
+)
+def test_development_access(host: str, access: str, has_methods: bool, unlock: str) -> None:
+    (node,) = (each.settings for each in plan_with(host=host, dev_access=access) if each.component == "rpc-node")
+    assert ("op_node_urls" in node, node["unlock_accounts"]) == (has_methods, unlock)
+    assert node["operator_addresses"] == (["*"] if access == "open" else [])
 
 
 def test_one_fallback_el_per_machine_serves_cross_checks() -> None:

@@ -1,0 +1,83 @@
+"""The options of ``flashblocks up`` that decide who reaches a cluster, and the notices that report the outcome."""
+
+from __future__ import annotations
+
+import argparse
+
+from flashblocks.actors.cluster.plan import ClusterOptions
+from flashblocks.wire.forwarded_for import AddressAllowlist, is_loopback
+
+
+def configure(group: argparse._ArgumentGroup, defaults: ClusterOptions) -> None:
+    """Add the network access options to *group*."""
+    group.add_argument(
+        "--host",
+        default=defaults.host,
+        help="address on which the RPC nodes, proxies and ingresses listen; all other components stay on loopback",
+    )
+    group.add_argument(
+        "--trusted-proxy-addresses",
+        type=_parse_addresses,
+        default=defaults.trusted_proxy_addresses,
+        metavar="A,B",
+        help="IP addresses or networks of reverse proxies: their X-Forwarded-For is trusted, and they need a JWT for "
+        "admin and development methods (default: none, but the header is trusted from loopback)",
+    )
+    group.add_argument(
+        "--operator-addresses",
+        type=_parse_addresses,
+        default=defaults.operator_addresses,
+        metavar="A,B",
+        help="remote IP addresses or networks that may call admin methods without a JWT (default: none)",
+    )
+    group.add_argument(
+        "--idle-timeout",
+        type=int,
+        default=defaults.idle_timeout_s,
+        metavar="S",
+        help="seconds after which the RPC nodes and ingresses close an idle connection; keep it above a load "
+        "balancer's",
+    )
+    development = group.add_mutually_exclusive_group()
+    development.add_argument(
+        "--no-dev-methods",
+        action="store_true",
+        help="turn off anvil_setBalance, impersonation and the unlocked accounts, which are otherwise on when --host "
+        "is loopback",
+    )
+    development.add_argument(
+        "--insecure-dev-access",
+        action="store_true",
+        help="open the unlocked accounts, the development methods and the live page with its fault controls to anyone "
+        "who reaches --host; for containers",
+    )
+
+
+def _parse_addresses(text: str) -> tuple[str, ...]:
+    named = tuple(part.strip() for part in text.split(",") if part.strip())
+    try:
+        AddressAllowlist(named)
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
+    return named
+
+
+def format_development_access(options: argparse.Namespace) -> list[str]:
+    """Return a line that says who may call the development methods, or none if they are off."""
+    if options.insecure_dev_access:
+        page = "" if options.no_page else ", and kill components from the live page"
+        return [
+            f"WARNING: development methods are on for anyone who can reach {options.host} (--insecure-dev-access): "
+            f"they can set balances and act as any account{page}"
+        ]
+    can_change_state = options.address is None and is_loopback(options.host) and not options.no_dev_methods
+    if not options.rpc_nodes or not (can_change_state or options.rewindable):
+        return []
+    example = "anvil_setBalance" if can_change_state else "evm_revert"
+    switch = "omitting --rewindable" if options.rewindable else ""
+    switch = " and ".join(filter(None, ("--no-dev-methods" if can_change_state else "", switch)))
+    if options.trusted_proxy_addresses:
+        proxies = f"requests from {', '.join(options.trusted_proxy_addresses)} need a JWT"
+    else:
+        proxies = "so is a local reverse proxy, unless --trusted-proxy-addresses names it"
+    return [f"development methods such as {example} are on (off: {switch}): local programs are operators; {proxies}"]

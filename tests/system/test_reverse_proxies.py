@@ -1,0 +1,140 @@
+"""A cluster behind nginx and HAProxy on its own machine, with the configurations in the operations guide.
+
+The test runs itself again inside a network namespace, where the documented ports are free.
+"""
+
+import asyncio
+import json
+import re
+import shutil
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import aiohttp
+import pytest
+
+from flashblocks.actors.cluster.ports import can_listen
+from flashblocks.actors.cluster.run_directory import run_root
+from flashblocks.actors.component.chain_files import read_jwt_secret
+from flashblocks.wire.jwt import bearer_header
+from tests.system.command_line import flashblocks
+from tests.system.namespaces import machine_and_neighbour
+from tests.waiting import wait_until
+
+pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.timeout(300)]
+
+ROOT = Path(__file__).parents[2]
+PUBLIC_RPC = "http://127.0.0.1:8000"
+PUBLIC_STREAM = "http://127.0.0.1:8000/ws"
+ACCOUNT = "0x" + "12" * 20
+NGINX_MAIN = "daemon off; user root; pid nginx.pid; error_log stderr; events {}\nhttp { access_log off;\n%s}"
+NGINX_TEMPORARY = "".join(f"{kind}_temp_path .;" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
+BARE_NGINX = "server { listen 8000; location / { proxy_pass http://127.0.0.1:8545; } }"
+
+
+def documented(language: str) -> str:
+    (block,) = re.findall(rf"^```{language}\n(.*?)^```", (ROOT / "docs/operators.md").read_text(), re.S | re.M)
+    return block
+
+
+@contextmanager
+def running(program: str, configuration: str, directory: Path) -> Iterator[None]:
+    file = directory / "proxy.conf"
+    file.write_text(NGINX_MAIN % (NGINX_TEMPORARY + configuration) if program == "nginx" else configuration)
+    options = ["-p", directory, "-e", "stderr", "-c", file] if program == "nginx" else ["-db", "-f", file]
+    with subprocess.Popen([program, *options]) as process:
+        try:
+            wait_until(lambda: process.poll() is not None or not can_listen("127.0.0.1", 8000))
+            assert process.poll() is None, f"{program} rejected the configuration"
+            yield
+        finally:
+            process.terminate()
+
+
+async def call(url: str, method: str, *params: Any, websocket: bool = False, **headers: str) -> Any:
+    request = {"jsonrpc": "2.0", "id": 1, "method": method, "params": params}
+    async with aiohttp.ClientSession(headers=headers) as session:
+        if websocket:
+            async with session.ws_connect(url) as link:
+                await link.send_json(request)
+                return await link.receive_json()
+        async with session.post(url, json=request) as response:
+            return await response.json()
+
+
+async def check_operators(url: str, secret: bytes | None, *, websocket: bool) -> None:
+    """Check that anyone can read at `url`, but only a token's holder can change the state."""
+    assert (await call(url, "eth_chainId", websocket=websocket))["result"] == "0x385"
+    for method, *params in (("anvil_setBalance", ACCOUNT, "0x1"), ("anvil_impersonateAccount", ACCOUNT)):
+        assert "is for operators" in (await call(url, method, *params, websocket=websocket))["error"]["message"]
+        response = await call(url, method, *params, websocket=websocket, **bearer_header(secret, time.time()))
+        assert "result" in response, response
+    unsigned = {"from": ACCOUNT, "to": ACCOUNT, "gas": "0x5208"}
+    assert "unknown account" in (await call(url, "eth_sendTransaction", unsigned))["error"]["message"]
+    assert "result" in await call(url, "eth_sendTransaction", unsigned, **bearer_header(secret, time.time()))
+
+
+async def check_stream() -> None:
+    async with aiohttp.ClientSession() as session, session.ws_connect(PUBLIC_STREAM) as link:
+        assert (await link.receive()).type in (aiohttp.WSMsgType.TEXT, aiohttp.WSMsgType.BINARY)
+
+
+async def check_internal_ports(endpoints: dict[str, Any]) -> None:
+    actors = endpoints["groups"][0]["actors"]
+    for url, method in (
+        (actors["conductor"]["rpc"], "conductor_pause"),
+        (actors["op-node"]["rpc"], "admin_stopSequencer"),
+        (actors["rollup-boost"]["debug"], "debug_setExecutionMode"),
+        (actors["builder"]["rpc"], "miner_setGasPrice"),
+        (actors["fallback-el"]["rpc"], "miner_setGasPrice"),
+        (endpoints["page"], "page_load"),
+        (endpoints["rpc"]["http"], "evm_snapshot"),
+    ):
+        for websocket in (False, True):
+            assert "is for operators" in (await call(url, method, websocket=websocket))["error"]["message"], method
+
+
+def check_cluster(directory: Path) -> None:
+    root = run_root()
+    options = ("--groups", "2", "--proxies", "1", "--rewindable", "--trusted-proxy-addresses", "127.0.0.1")
+    try:
+        up = flashblocks("up", *options, "--detach", "--json", root=root)
+        assert "development methods" in up.stderr
+        endpoints = json.loads(up.stdout)
+        secret = read_jwt_secret(endpoints["jwt_secret"])
+        asyncio.run(check_internal_ports(endpoints))
+        for program in filter(shutil.which, ("nginx", "haproxy")):
+            with running(program, documented(program), directory):
+                asyncio.run(check_operators(PUBLIC_RPC, secret, websocket=False))
+                asyncio.run(check_operators(PUBLIC_RPC, secret, websocket=True))
+                asyncio.run(check_stream())
+                print(f"{program} works")
+        if shutil.which("nginx"):
+            with running("nginx", BARE_NGINX, directory):
+                asyncio.run(check_operators(PUBLIC_RPC, secret, websocket=False))
+        flashblocks("leader", "transfer", root=root)
+        flashblocks("status", root=root)
+        for log in Path(endpoints["log_dir"]).glob("*.jsonl"):
+            assert "is for operators" not in log.read_text(), f"a component's own call was rejected: {log}"
+    finally:
+        flashblocks("down", root=root, check=False)
+
+
+def test_users_behind_a_local_proxy_are_not_operators(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    installed = list(filter(shutil.which, ("nginx", "haproxy")))
+    if not installed:
+        pytest.skip("needs nginx or haproxy")
+    monkeypatch.chdir(ROOT)
+    monkeypatch.setenv("FLASHBLOCKS_RUN_ROOT", f"{run_root()}p")  # the documented ports belong to the default name
+    with machine_and_neighbour() as (machine, _):
+        output = machine.run(sys.executable, "-m", "tests.system.test_reverse_proxies", tmp_path)
+    assert output.splitlines() == [f"{program} works" for program in installed]
+
+
+if __name__ == "__main__":
+    check_cluster(Path(sys.argv[1]))
