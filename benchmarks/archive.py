@@ -41,16 +41,10 @@ def measure(directory: Path, blocks: int, transactions: int) -> None:
     chain = persistence.open(*load_genesis(default_genesis()))
     for number in range(blocks):
         append_block(chain, [sign_transfer(number * transactions + nonce) for nonce in range(transactions)])
-        while persistence.maintain(chain):
-            pass
-    for what, pattern in (
-        ("log", "blocks-*.log"),
-        ("snapshots", "snapshot-*.bin"),
-        ("transactions", "transactions.db*"),
-    ):
+        persistence.maintain(chain)
+    for what, pattern in (("log", "blocks-*.log"), ("states and index", "state.mdb")):
         size = sum(path.stat().st_size for path in directory.glob(pattern))
         print(f"{what}: {size / blocks:.0f} bytes/block")
-    assert persistence.historical_states is not None
     seconds = []
     for number in random.Random(1).sample(range(blocks - 200), STATE_SAMPLES):
         block = chain.by_number(number)

@@ -1,4 +1,4 @@
-"""Measure a follower's execution client: flashblock validation, block import and storage, snapshots, and reopening.
+"""Measure a follower's execution client: flashblock validation, block import and storage, checkpoints, and reopening.
 
     python benchmarks/execution_client.py --accounts 100000 --transactions 40
 
@@ -24,7 +24,6 @@ from flashblocks.execution.block.payloads import block_from_envelope
 from flashblocks.execution.chain.chain import Chain
 from flashblocks.execution.chain.follower import PayloadFollower, build_flashblock
 from flashblocks.execution.chain.persistence import ChainPersistence
-from flashblocks.execution.chain.snapshot import SnapshotMetadata, SnapshotWriter
 from flashblocks.execution.chain.store import ChainStore
 from flashblocks.execution.primitives.header import Block, Header
 from flashblocks.execution.primitives.signing import sign_transaction
@@ -77,7 +76,7 @@ def measure(directory: Path, accounts: int, transactions: int, blocks: int) -> N
     funded = [account.address for account in TEST_ACCOUNTS]
     funded += [(FIRST_ACCOUNT + number).to_bytes(20, "big") for number in range(accounts)]
     genesis = default_genesis(funded=funded)
-    persistence = ChainPersistence(ChainStore(directory))
+    persistence = ChainPersistence(ChainStore(directory), checkpoint_every_blocks=1)
     chain = persistence.open(*load_genesis(genesis))
     follower = PayloadFollower(chain)
     wallets = Wallets(accounts)
@@ -149,23 +148,16 @@ def time_reexecution(chain: Chain, block: Block) -> float:
 
 
 def report_disk(persistence: ChainPersistence, chain: Chain, genesis: dict[str, Any]) -> None:
-    head = chain.head
     directory = persistence.store.directory
-    assert head.state is not None
-    writer = SnapshotWriter(directory, SnapshotMetadata(head.number, head.hash, head.header.state_root), head.state)
-    slices: list[float] = []
-    done = False
-    while not done:
-        started_at = time.process_time()
-        done = writer.step()
-        slices.append(time.process_time() - started_at)
-    report(f"snapshot, each of {len(slices)} slices", slices)
+    started_at = time.process_time()
+    assert persistence.maintain(chain)
+    report("write a checkpoint of all blocks", [time.process_time() - started_at])
     persistence.close()
     parts = load_genesis(genesis)
     started_at = time.process_time()
     reopened = ChainPersistence(ChainStore(directory))
     reopened.open(*parts)
-    report("reopen from the snapshot", [time.process_time() - started_at])
+    report("reopen from the checkpoint", [time.process_time() - started_at])
     reopened.close()
 
 

@@ -16,6 +16,7 @@ import resource
 import tempfile
 import time
 from collections.abc import Awaitable, Callable
+from copy import copy
 from pathlib import Path
 from typing import Any
 
@@ -29,10 +30,8 @@ from flashblocks.execution.block.genesis import default_genesis, load_genesis
 from flashblocks.execution.block.open_block import OpenBlock
 from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.execution.chain.chain import Chain
-from flashblocks.execution.chain.persistence import SNAPSHOT_DEPTH_BLOCKS, ChainPersistence
-from flashblocks.execution.chain.snapshot import SnapshotMetadata, SnapshotWriter
-from flashblocks.execution.chain.store import ChainStore, StoredForkchoice
-from flashblocks.execution.chain.transaction_index import IndexEntry
+from flashblocks.execution.chain.persistence import ChainPersistence
+from flashblocks.execution.chain.store import ChainStore
 from flashblocks.execution.primitives.receipt import Log, bloom_bits
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction
 from flashblocks.op_node.deposits import L1Info, encode_l1_info
@@ -42,7 +41,8 @@ from flashblocks.wire.engine import PayloadAttributes
 EVENTS = 100
 CONTRACT = b"\x70" * 20
 EVENT = Log(CONTRACT, (b"\x11" * 32,), b"")
-INDEX_BATCH_BLOCKS = 1_000
+CHECKPOINT_BLOCKS = 8_192
+TAIL_BLOCKS = 64  # after the last checkpoint: half of a client's interval
 GENESIS = load_genesis(default_genesis(jovian_time=0, karst_time=0, denim_time=0))
 L1 = L1Info(
     number=1,
@@ -108,31 +108,18 @@ def clone_block(block: ChainBlock, parent: ChainBlock, *, event: bool) -> ChainB
 
 def write_chain(directory: Path, blocks: int) -> None:
     """Write a chain of about `blocks` blocks to `directory`."""
-    store = ChainStore(directory)
-    persistence = ChainPersistence(store)
+    persistence = ChainPersistence(ChainStore(directory), checkpoint_every_blocks=1)
     chain = persistence.open(*GENESIS)
     first = block = append_block(chain)
-    assert first.state is not None
-    index = persistence.transaction_index
-    indexed = list[IndexEntry]()
-    blocks += first.number - blocks % len(
-        MILLIS_PARTS
-    )  # the next block must match the millisecond offset stored in the state
+    # The next block must match the millisecond offset stored in the state.
+    blocks += first.number - blocks % len(MILLIS_PARTS)
+    template = copy(first)
     while block.number < blocks:
-        event = block.number % (blocks // EVENTS) == 0
-        block = clone_block(first, block, event=event)
-        persistence.store_block(block, first.state)
-        indexed.append(IndexEntry(block.number, [tx.hash for tx in block.transactions], [CONTRACT] if event else []))
-        if len(indexed) == INDEX_BATCH_BLOCKS or block.number == blocks:
-            index.add(indexed)
-            indexed = []
-        if block.number == blocks - SNAPSHOT_DEPTH_BLOCKS:
-            writer = SnapshotWriter(
-                directory, SnapshotMetadata(block.number, block.hash, first.state.root), first.state
-            )
-            while not writer.step():
-                pass
-    store.append_forkchoice(StoredForkchoice(block.hash, bytes(32), bytes(32)))
+        block = chain.add(clone_block(template, block, event=block.number % (blocks // EVENTS) == 0))
+        if (blocks - block.number) % TAIL_BLOCKS == 0:
+            chain.set_head(block.hash)
+        if (blocks - block.number) % CHECKPOINT_BLOCKS == TAIL_BLOCKS:
+            persistence.maintain(chain)
     persistence.close()
 
 
@@ -162,8 +149,7 @@ async def measure_queries(persistence: ChainPersistence, chain: Chain) -> None:
 
     async def next_block(turn: int) -> None:
         append_block(chain)
-        while persistence.maintain(chain):
-            pass
+        persistence.maintain(chain)
 
     async def events(turn: int) -> None:
         found = await reads.logs({"address": "0x" + CONTRACT.hex(), "fromBlock": "0x0", "toBlock": "latest"})
@@ -206,7 +192,7 @@ def measure(blocks: int) -> None:
         persistence = ChainPersistence(ChainStore(directory))
         chain = persistence.open(*GENESIS)
         memory = (resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - before) / 1024
-        print(f"  opened in {time.perf_counter() - started_at:.1f} s, using {memory:.0f} MB of extra memory")
+        print(f"  opened in {1000 * (time.perf_counter() - started_at):.0f} ms, using {memory:.0f} MB of extra memory")
         asyncio.run(measure_queries(persistence, chain))
         persistence.close()
         os._exit(0)

@@ -11,7 +11,7 @@ from flashblocks.actors.links.jsonrpc.execution_peers import ExecutionPeers
 from flashblocks.execution.chain.chain import UnknownBlock
 from flashblocks.execution.chain.store import StoreError
 from flashblocks.execution.errors import ExecutionError
-from flashblocks.execution.primitives.header import Block, Header
+from flashblocks.execution.primitives.header import ZERO_HASH, Block, Header
 from flashblocks.wire.engine import ForkchoiceState
 from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes
 
@@ -100,7 +100,7 @@ class ChainBackfill:
         self._forkchoice = None
         if forkchoice is None or self._live.chain.block_in_memory(forkchoice.head) is None:
             return
-        known = [each if each in self._live.chain else bytes(32) for each in (forkchoice.safe, forkchoice.finalized)]
+        known = [each if each in self._live.chain else ZERO_HASH for each in (forkchoice.safe, forkchoice.finalized)]
         try:
             self._live.set_head(forkchoice.head, known[0], known[1])
         except UnknownBlock as error:
@@ -133,18 +133,34 @@ class ChainBackfill:
                 if not await self._import(block):
                     raise WireError(f"peer block {block.header.number} does not extend the local chain")
                 number = block.header.number + 1
+            self._advance_head(block.header)
+
+    def _advance_head(self, header: Header) -> None:
+        """Move the head along during a long backfill, because only that frees memory and saves the progress."""
+        live = self._live
+        chain = live.chain
+        if header.number <= chain.head.number:
+            return
+        ancestors = chain.ancestor_hashes(header.hash)
+        labels = [
+            each if (number := chain.number_of(each)) is not None and ancestors(number) == each else ZERO_HASH
+            for each in (chain.safe_hash, chain.finalized_hash)
+        ]
+        live.set_head(header.hash, *labels)
+        if live.persistence is not None:
+            live.persistence.maintain(chain)
 
     async def _first_to_import(self, end: int) -> int:
         """Return the number after a block shared with the peers, searching back with a doubling stride."""
         chain = self._live.chain
         number = min(chain.head.number, end - 1)
         stride = 1
-        while number > chain.first.number:
+        while number > chain.earliest_number:
             response = await self.peers.call("debug_getRawHeader", quantity(number))
             peer_header = Header.from_rlp(to_bytes(response, None, "raw header"))
             if chain.canonical_hash(number) == peer_header.hash:
                 break
-            number = max(number - stride, chain.first.number)
+            number = max(number - stride, chain.earliest_number)
             stride = stride * 2
         return number + 1
 

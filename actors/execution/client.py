@@ -145,7 +145,14 @@ class ExecutionClient:
         data_dir = Path(options.data_dir) if options.data_dir else None
         switches = SwitchStore(MinerSwitches, options.data_dir, options.component, log)
         load_engine()  # first, because opening the chain may execute blocks
-        persistence, chain = open_chain(genesis, data_dir, log, archive=options.archive or options.rewindable)
+        persistence, chain = open_chain(
+            genesis,
+            data_dir,
+            log,
+            archive=options.archive or options.rewindable,
+            has_peers=bool(options.peer_urls),
+            use_thread=not self._platform.simulated,
+        )
         stages = self._platform.stages(options.component, options.name, options.data_dir, self.registry)
         return LiveChain(
             chain,

@@ -22,6 +22,7 @@ class HistoricalStateReader:
         self._chain = chain
         self._states = states
         self._executor = executor
+        self.is_archive = states.is_archive
         self._in_progress: dict[bytes, asyncio.Future[WorldState]] = {}
 
     async def state_after(self, block: RpcBlock) -> WorldState:

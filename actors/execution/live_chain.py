@@ -10,6 +10,7 @@ import asyncio
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from typing import NamedTuple
 
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram
@@ -30,7 +31,7 @@ from flashblocks.execution.chain.follower import FollowedBlock, PayloadFollower,
 from flashblocks.execution.chain.persistence import ChainPersistence
 from flashblocks.execution.chain.stagger import ExecutionStagger
 from flashblocks.execution.chain.store import StoreError
-from flashblocks.execution.errors import InvalidTransaction
+from flashblocks.execution.errors import InvalidTransaction, MissingState
 from flashblocks.execution.pool.pool import LONG_RUNNING_GAS_MIN, PoolLimits, TransactionPool, authorities_of
 from flashblocks.execution.pool.validation import PoolHead, decode_for_pool
 from flashblocks.execution.primitives.header import Block
@@ -44,8 +45,7 @@ from flashblocks.wire.flashblock import Flashblock
 from flashblocks.wire.payload_id import payload_era
 
 BAD_BLOCKS_KEPT = 10
-MAINTENANCE_IDLE_S = 1.0
-MAINTENANCE_BUSY_S = 0.05
+MAINTENANCE_INTERVAL_S = 1.0
 EXECUTION_BUCKETS_S = (0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1, 2, 5)
 
 
@@ -214,6 +214,8 @@ class LiveChain:
         async with self.apply_lock:
             if flashblock.index == 0:
                 self.enter_era(flashblock.payload_id)
+            if flashblock.base is not None:
+                await self.restore_state(flashblock.base.parent_hash)
             try:
                 skip_decoding = shared_result.outcome is not None or self._is_duplicate(flashblock)
                 decoded = None if skip_decoding else await self.decode(flashblock.diff.transactions, shared_result)
@@ -261,14 +263,19 @@ class LiveChain:
             self.drop_by_operator([tx.hash for tx in self.pending_transactions()])
 
     async def restore_state(self, block_hash: bytes) -> None:
-        """Rebuild the state after an old block, so that a development chain can rewind to it."""
-        historical_states = None if self.persistence is None else self.persistence.historical_states
-        if not self._rewindable or historical_states is None or self.chain.state(block_hash) is not None:
+        """Rebuild a block's state if it left memory: a recent block's for a reorg, or any on a development chain."""
+        if self.persistence is None or self._has_state(block_hash):
             return
         async with self._restore_lock:  # a retry of a slow rewind waits here for the first attempt's result
-            known = self.chain.block(block_hash)
-            if known is not None and self.chain.state(block_hash) is None:
-                self.chain.restore_state(known, await run_in_slices(historical_states.rebuild_steps(self.chain, known)))
+            known = None if self._has_state(block_hash) else self.chain.block(block_hash)
+            if known is not None and (self._rewindable or self.chain.is_within_reach(known)):
+                with suppress(MissingState):  # the caller treats the block as too old
+                    steps = self.persistence.historical_states.rebuild_steps(self.chain, known)
+                    self.chain.restore_state(known, await run_in_slices(steps))
+
+    def _has_state(self, block_hash: bytes) -> bool:
+        block = self.chain.block_in_memory(block_hash)
+        return block is not None and block.state is not None
 
     async def import_block(self, block: Block) -> ImportResult:
         """Import a complete block, yielding to the event loop every few milliseconds.
@@ -276,6 +283,8 @@ class LiveChain:
         Raises:
             StoreError: If the block cannot be persisted. Nothing has changed.
         """
+        if block.hash not in self.chain:
+            await self.restore_state(block.header.parent_hash)
         known = self._known_status(block)
         if known is not None:
             return known
@@ -379,19 +388,20 @@ class LiveChain:
     # Background maintenance
 
     async def maintain(self) -> None:
-        """Write snapshots and the transaction index in small steps, and fsync the log, until cancelled."""
-        seen = self.chain.head.number
+        """Begin checkpoints and fsync the log, until cancelled. Raises StoreCorrupt if the store needs repair."""
+        synced = self.chain.head.hash
         while True:
-            busy = self.persistence is not None and self.persistence.maintain(self.chain)
-            if self.persistence is not None and self.persistence.snapshot_error is not None:
-                self.log.warning("failed to write or prune a snapshot", error=self.persistence.snapshot_error)
-                self.persistence.snapshot_error = None
+            if self.persistence is not None:
+                self.persistence.maintain(self.chain)
             self._cross_checker.step()
-            moved = self.chain.head.number != seen
-            seen = self.chain.head.number
-            if moved and self.persistence is not None and self._sync_every_block:
-                await asyncio.to_thread(self.persistence.store.sync)
-            await asyncio.sleep(MAINTENANCE_BUSY_S if busy else MAINTENANCE_IDLE_S)
+            head = self.chain.head.hash
+            if head != synced and self.persistence is not None and self._sync_every_block:
+                try:
+                    await asyncio.to_thread(self.persistence.store.sync)
+                    synced = head
+                except StoreError as error:
+                    self._on_store_error(error)
+            await asyncio.sleep(MAINTENANCE_INTERVAL_S)
 
     def _create_metrics(self, registry: CollectorRegistry) -> None:
         Gauge("chain_head_block", "Number of the head block", registry=registry).set_function(

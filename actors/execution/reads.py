@@ -172,16 +172,18 @@ class RpcReads:
         return data(self._view.chain.head.header.fee_recipient)
 
     async def capabilities(self) -> dict[str, Any]:
-        """eth_capabilities: return the oldest block for each kind of data. Only states are pruned, unless archived."""
+        """eth_capabilities: return the oldest block for each kind of data."""
         head, kept = await self._view.latest(), self._view.states_kept
-        always: dict[str, Any] = {"disabled": False, "oldestBlock": "0x0"}
-        states = always
+        chain = self._view.chain
+        oldest = 0 if chain.earliest_number == chain.genesis_number else chain.earliest_number
+        blocks: dict[str, Any] = {"disabled": False, "oldestBlock": quantity(oldest)}
+        states = blocks
         if kept is not None:
             window = {"type": "window", "retentionBlocks": quantity(kept)}
-            states = {**always, "oldestBlock": quantity(max(0, head.number - kept)), "deleteStrategy": window}
+            states = {**blocks, "oldestBlock": quantity(max(oldest, head.number - kept)), "deleteStrategy": window}
         return {
             "head": {"number": quantity(head.number), "hash": data(head.hash)},
-            **dict.fromkeys(("tx", "logs", "receipts", "blocks"), always),
+            **dict.fromkeys(("tx", "logs", "receipts", "blocks"), blocks),
             **dict.fromkeys(("state", "stateproofs"), states),
         }
 
@@ -219,7 +221,7 @@ class RpcReads:
             raise RpcError(SERVER_ERROR, f"request beyond head block: requested {newest}, head {self._head_number()}")
         if wanted == 0:
             return {"oldestBlock": "0x0", "gasUsedRatio": None}
-        first = max(0, found.number - min(max(wanted, 1), FEE_HISTORY_BLOCKS_MAX) + 1)
+        first = max(self._view.chain.earliest_number, found.number - min(max(wanted, 1), FEE_HISTORY_BLOCKS_MAX) + 1)
 
         def steps() -> Steps[dict[str, Any]]:
             blocks: list[RpcBlock] = []
@@ -412,10 +414,11 @@ class RpcReads:
         return result
 
     def _collect_logs(self, wanted: LogFilter, start: int, last: RpcBlock) -> Steps[list[dict[str, Any]]]:
+        self._view.check_not_pruned(start, last.number)
         began = self._clock()
         collected = list[dict[str, Any]]()
         for number in self._view.chain.heights_with_logs(wanted.addresses, start, last.number):
-            block = last if number == last.number else self._view.chain.by_number(number)
+            block = last if number == last.number else self._view.by_number(number)
             if block is None:
                 raise RpcError(SERVER_ERROR, "unknown block")
             collected += logs_json(block, wanted)

@@ -20,6 +20,8 @@ UNKNOWN_BLOCK = -39001  # geth's code for a tag that names no block yet
 PINNED_STATES: ContextVar[dict[BlockId, tuple[Header, WorldState]] | None] = ContextVar("pinned_states", default=None)
 """Set by a request that runs several times, so that `latest` and `pending` name the same block in every run."""
 
+PRUNED_HISTORY = 4444  # geth's error code (EIP-4444)
+
 
 class ChainView:
     """A read-only view of one chain for RPC handlers. It has no open block, so `pending` is `latest`.
@@ -42,17 +44,29 @@ class ChainView:
     @property
     def states_kept(self) -> int | None:
         """The number of recent blocks whose state is available, or None if all are."""
-        return None if self._historical_states is not None else STATES_IN_MEMORY_MAX
+        return None if self._historical_states and self._historical_states.is_archive else STATES_IN_MEMORY_MAX
+
+    def check_not_pruned(self, first: int, last: int) -> None:
+        """Raise RpcError if a block in `first..last` has been pruned."""
+        earliest = self.chain.earliest_number
+        if max(first, self.chain.genesis_number + 1) <= min(last, earliest - 1):
+            text = f"pruned history unavailable: the oldest block that this node keeps (--keep-blocks) is {earliest}"
+            raise RpcError(PRUNED_HISTORY, text)
+
+    def by_number(self, number: int) -> RpcBlock | None:
+        """Return the canonical block with this number, or None. Raises RpcError if it has been pruned."""
+        self.check_not_pruned(number, number)
+        return self.chain.by_number(number)
 
     async def find_block(self, name: BlockId) -> RpcBlock | None:
         """Return the block, or None if it does not exist. Raises RpcError if `safe` or `finalized` is unset."""
         if name.hash is not None:
             return self.chain.block(name.hash)
         if name.number is not None:
-            return self.chain.by_number(name.number)
+            return self.by_number(name.number)
         match name.tag:
             case "earliest":
-                return self.chain.by_number(self.chain.genesis_number)
+                return self.chain.by_number(self.chain.earliest_number)
             case "safe" | "finalized":
                 block_hash = self.chain.safe_hash if name.tag == "safe" else self.chain.finalized_hash
                 block = None if block_hash == ZERO_HASH else self.chain.block(block_hash)
@@ -95,8 +109,8 @@ class ChainView:
 
     async def state_after(self, block: RpcBlock) -> WorldState:
         """Return the state after a block. Raises RpcError if it is unavailable."""
-        if block.state is not None:
-            return self._wrap_state(block.state)
+        if (state := block.state) is not None:
+            return self._wrap_state(state)
         if self._historical_states is not None:
             return self._wrap_state(await self._historical_states.state_after(block))
         # geth's message: tools match on "missing trie node" to report that the node is not an archive.

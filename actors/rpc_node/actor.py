@@ -204,7 +204,14 @@ class RpcNode:
         self._sent = SentTransactions()
         secret = read_jwt_secret(settings.jwt_secret_path)
         data_dir = Path(settings.data_dir) if settings.data_dir else None
-        self._local = LocalChain(genesis, data_dir, log, archive=settings.archive, known_transaction=self._sent.get)
+        self._local = LocalChain(
+            genesis,
+            data_dir,
+            log,
+            archive=settings.archive,
+            use_thread=not platform.simulated,
+            known_transaction=self._sent.get,
+        )
         self.follower = PreconfFollower(
             self._local,
             stream_urls=settings.stream_urls,

@@ -26,7 +26,6 @@ from flashblocks.wire.flashblock import Flashblock
 T = TypeVar("T")
 
 CACHED_TRANSACTIONS_MAX = 50_000  # high, because clients query this node for receipts and logs of older blocks
-MAINTENANCE_SLICES_PER_BLOCK = 4  # each takes a few milliseconds, for state snapshots and the index
 
 
 class LocalChain:
@@ -37,6 +36,8 @@ class LocalChain:
     Args:
         data_dir: None keeps the chain in memory only.
         archive: Whether the state after every block can be rebuilt.
+        keep_blocks: Prune the blocks that are further behind the head; 0 keeps all.
+        use_thread: Whether to write checkpoints in the background.
         known_transaction: Returns an already decoded transaction by hash, which saves recovering its sender.
     """
 
@@ -47,9 +48,13 @@ class LocalChain:
         log: Logger,
         *,
         archive: bool,
+        keep_blocks: int = 0,
+        use_thread: bool = True,
         known_transaction: Callable[[bytes], Transaction | None],
     ) -> None:
-        self._persistence, self.chain = open_chain(genesis, data_dir, log, archive=archive)
+        self._persistence, self.chain = open_chain(
+            genesis, data_dir, log, archive=archive, keep_blocks=keep_blocks, use_thread=use_thread
+        )
         self.chain.decoded_transactions_max = CACHED_TRANSACTIONS_MAX
         self.historical_states = None if self._persistence is None else self._persistence.historical_states
         self._known_transaction = known_transaction
@@ -125,9 +130,8 @@ class LocalChain:
             self._restore_archived_state(block_hash)
             change = self.chain.set_head(block_hash, self._safe.hash, self._finalized.hash)
             self._payloads.prune_below(self.chain.head.number)
-            for _ in range(MAINTENANCE_SLICES_PER_BLOCK):
-                if self._persistence is None or not self._persistence.maintain(self.chain):
-                    break
+            if self._persistence is not None:
+                self._persistence.maintain(self.chain)
             return change
 
         return await self._run_in_evm_thread(work)
@@ -135,8 +139,9 @@ class LocalChain:
     def _restore_archived_state(self, block_hash: bytes) -> None:
         """Rebuild a pruned block's state from the archive, so that an archive node can rewind to any block."""
         known = self.chain.block(block_hash)
-        if known is not None and self.chain.state(block_hash) is None and self.historical_states is not None:
-            self.chain.restore_state(known, run_to_completion(self.historical_states.rebuild_steps(self.chain, known)))
+        states = self.historical_states
+        if known is not None and self.chain.state(block_hash) is None and states is not None and states.is_archive:
+            self.chain.restore_state(known, run_to_completion(states.rebuild_steps(self.chain, known)))
 
     async def _run_in_evm_thread(self, work: Callable[[], T]) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._evm_thread, work)

@@ -7,13 +7,13 @@ header. A decoded transaction with its receipt takes over a kilobyte, so older b
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import NamedTuple
 
-from flashblocks.execution.chain.store import StoreCorrupt
+from flashblocks.execution.chain.store import StoreCorrupt, StoredBlock
 from flashblocks.execution.errors import ExecutionError
 from flashblocks.execution.primitives.header import Block, Header
 from flashblocks.execution.primitives.keccak import keccak256
-from flashblocks.execution.primitives.receipt import Receipt, pack_receipt, unpack_receipt
+from flashblocks.execution.primitives.receipt import Receipt, log_addresses, pack_receipt, unpack_receipt
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction, set_trusted_sender
-from flashblocks.execution.state.world import WorldState
+from flashblocks.execution.state.world import StateDiff, WorldState
 from flashblocks.wire.base_time import read_millis_part
 
 HASH_BYTES = 32
@@ -92,6 +92,23 @@ class ChainBlock:
         block._emitters = emitters
         return block
 
+    @staticmethod
+    def from_stored(stored: StoredBlock, state: WorldState | None = None) -> "ChainBlock":
+        """Decode a record of the block log. Raises StoreCorrupt if it is malformed or does not match its hash."""
+        try:
+            block = Block.from_rlp(stored.block)
+        except (ExecutionError, ValueError) as error:
+            raise StoreCorrupt(f"stored block {stored.number} does not decode: {error}") from error
+        if block.hash != stored.hash:
+            raise StoreCorrupt(f"stored block {stored.number} does not match its stored hash")
+        return ChainBlock.from_encoded(block.header, EncodedBody(block.transactions, stored.receipts), state)
+
+    def to_stored(self, diff: StateDiff) -> StoredBlock:
+        """Return the block as a record of the block log."""
+        raws, receipts = self.body()
+        encoded = Block(self.header, raws).rlp()
+        return StoredBlock(self.number, self.hash, self.header.parent_hash, encoded, receipts, diff)
+
     @property
     def hash(self) -> bytes:
         """The block hash."""
@@ -127,10 +144,22 @@ class ChainBlock:
         """Return the hashes of the block's transactions, in order."""
         return _split_fixed(self.listing.joined_hashes, HASH_BYTES)
 
+    def position_of(self, tx_hash: bytes) -> int | None:
+        """Return the index of a transaction in the block, or None."""
+        joined = self.listing.joined_hashes
+        at = joined.find(tx_hash)
+        while at > 0 and at % HASH_BYTES:
+            at = joined.find(tx_hash, at + 1)
+        return None if at < 0 else at // HASH_BYTES
+
     def log_addresses(self) -> Collection[bytes]:
         """Return the addresses of the contracts that emitted logs in this block."""
         if self._emitters is None:
-            self._emitters = tuple({log.address for receipt in self.receipts for log in receipt.logs})
+            decoded = self._decoded
+            if decoded is None:
+                self._emitters = tuple(log_addresses(self.body().receipts))
+            else:
+                self._emitters = tuple({log.address for receipt in decoded.receipts for log in receipt.logs})
         return self._emitters
 
     def block(self) -> Block:

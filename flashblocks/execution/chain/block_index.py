@@ -1,137 +1,117 @@
-"""Two compact in-memory block indexes that cost tens of bytes per block, where a dict costs hundreds.
+"""The index of the block log: where a block is, and which blocks have a transaction or the logs of a contract.
 
-A week of two-second blocks is 302,400 blocks, and an execution client keeps them all on disk. To find them it needs the
-canonical hash of each number (32 bytes) and the log position of each hash (24 to 48 bytes).
+It covers the blocks of all branches, so a reorg does not change it; callers check its block numbers against the
+canonical blocks. Entries wait in memory until the next checkpoint writes them, and are read from the log again after a
+crash.
 """
 
-from array import array
-from collections.abc import Callable, Iterable
+import heapq
+from collections.abc import Callable, Collection, Iterator
+from dataclasses import dataclass, field
+from itertools import groupby
 
-HASH_BYTES = 32
-KEY_BYTES = 8
-INITIAL_CAPACITY = 1 << 10  # slots; a power of two
-LOAD_FACTOR_NUMERATOR, LOAD_FACTOR_DENOMINATOR = 2, 3  # grow when more than this fraction of the slots is used
-REHASH_BATCH_SLOTS = 64  # rehashing all at once would stall every client for a second, at the same block
+from flashblocks.execution.chain.block import ChainBlock
+from flashblocks.execution.chain.database import BLOCKS, LOGS, TRANSACTIONS, WRITE_ROWS_MAX, Database, number_key
+
+BLOCK_KEY_BYTES = 16
+HINT_KEY_BYTES = 8
+ANY_ADDRESS = bytes(HINT_KEY_BYTES)
 
 
-Table = tuple["array[int]", "array[int]"]
+@dataclass(slots=True)
+class IndexBatch:
+    """Entries that are not in the database yet."""
+
+    positions: dict[bytes, int] = field(default_factory=dict)  # by `block_key`
+    numbers: dict[bytes, tuple[int, ...]] = field(default_factory=dict)  # by the key of a transaction or an address
 
 
-class BlockPositionIndex:
-    """Block hash → position in the log, by open addressing on the first eight bytes of the hash.
+class BlockIndex:
+    """One thread adds blocks, another may write them, and any may read."""
 
-    Only those bytes are stored. `hash_at(position)` reads the full hash to tell apart hashes with the same prefix.
-    """
-
-    def __init__(self, hash_at: Callable[[int], bytes]) -> None:
-        self._hash_at = hash_at
-        # Each table is (keys, positions + 1), where 0 marks an empty slot. While rehashing, the smaller old table comes
-        # second. The tuple is replaced atomically because other threads read it.
-        self._tables: tuple[Table, ...] = (_empty_table(INITIAL_CAPACITY),)
-        self._count = self._rehashed = 0
-
-    def __len__(self) -> int:
-        return self._count
-
-    def get(self, block_hash: bytes) -> int | None:
-        """Return the log position of a block hash, or None."""
-        key = int.from_bytes(block_hash[:KEY_BYTES], "big")
-        for keys, positions in self._tables:
-            mask = len(keys) - 1
-            slot = key & mask
-            while position := positions[slot]:
-                if keys[slot] == key and self._hash_at(position - 1) == block_hash:
-                    return position - 1
-                slot = (slot + 1) & mask
-        return None
-
-    def __contains__(self, block_hash: bytes) -> bool:
-        return self.get(block_hash) is not None
-
-    def add(self, block_hash: bytes, position: int) -> None:
-        """Add a new hash. Its record must already be readable."""
-        newest = self._tables[0]
-        if (self._count + 1) * LOAD_FACTOR_DENOMINATOR > len(newest[0]) * LOAD_FACTOR_NUMERATOR:
-            newest = _empty_table(2 * len(newest[0]))
-            self._tables = (newest, self._tables[0])
-            self._rehashed = 0
-        _put(newest, int.from_bytes(block_hash[:KEY_BYTES], "big"), position + 1)
-        self._count += 1
-        if len(self._tables) > 1:
-            self._rehash_batch(newest, self._tables[1])
-
-    def _rehash_batch(self, larger: Table, smaller: Table) -> None:
-        begin = self._rehashed
-        self._rehashed += REHASH_BATCH_SLOTS
-        for key, position in zip(smaller[0][begin : self._rehashed], smaller[1][begin : self._rehashed], strict=True):
-            if position:
-                _put(larger, key, position)
-        if self._rehashed >= len(smaller[0]):
-            self._tables = (larger,)
+    def __init__(self, database: Database) -> None:
+        self._database = database
+        self._batches: tuple[IndexBatch, ...] = (IndexBatch(),)  # only the last one grows
 
     @property
-    def size_bytes(self) -> int:
-        """The memory used by the tables."""
-        return sum(2 * KEY_BYTES * len(keys) for keys, _ in self._tables)
+    def unwritten_entries(self) -> int:
+        """The number of entries since the last `seal`."""
+        return len(self._batches[-1].positions) + len(self._batches[-1].numbers)
+
+    def add(self, block: ChainBlock, position: int) -> None:
+        """Index a block that is at `position` in the log."""
+        batch = self._batches[-1]
+        numbers = batch.numbers
+        number = (block.number,)
+        for key in _hint_keys(block):
+            numbers[key] = numbers.get(key, ()) + number
+        batch.positions[_block_key(block.hash)] = position
+
+    def seal(self) -> tuple[IndexBatch, ...]:
+        """Return the unwritten entries. They stay readable until `release`."""
+        sealed = self._batches
+        self._batches = (*sealed, IndexBatch())
+        return sealed
+
+    def write(self, batches: tuple[IndexBatch, ...], pause: Callable[[], None] = lambda: None) -> None:
+        """Write sealed entries, in key order so that each page is written once. Raises StoreError."""
+        for batch in batches:
+            keys = sorted([*batch.positions, *batch.numbers])
+            for at in range(0, len(keys), WRITE_ROWS_MAX):
+                chunk = keys[at : at + WRITE_ROWS_MAX]
+                rows = [(key, number_key(batch.positions[key])) for key in chunk if key in batch.positions]
+                rows += [(key + number_key(each), b"") for key in chunk for each in set(batch.numbers.get(key, ()))]
+                self._database.write(rows)
+                pause()
+
+    def release(self) -> None:
+        """Drop the sealed entries from memory, after they were written."""
+        self._batches = self._batches[-1:]
+
+    def position_of(self, block_hash: bytes) -> int | None:
+        """Return the position of a block in the log, or None."""
+        key = _block_key(block_hash)
+        for batch in self._batches:
+            if key in batch.positions:
+                return batch.positions[key]
+        found = self._database.get(key)
+        return None if found is None else int.from_bytes(found)
+
+    def find_transaction(self, tx_hash: bytes) -> Iterator[int]:
+        """Yield the numbers of the blocks that may contain a transaction, recent blocks first."""
+        key = TRANSACTIONS + tx_hash[:HINT_KEY_BYTES]
+        for batch in self._batches:
+            yield from batch.numbers.get(key, ())
+        yield from self._stored_numbers(key, 0)
+
+    def heights_with_logs(self, emitters: Collection[bytes], first: int, last: int) -> Iterator[int]:
+        """Yield the block numbers in `first..last` that may have logs of `emitters` (any address if empty)."""
+        keys = {_address_key(address) for address in emitters} or {LOGS + ANY_ADDRESS}
+        recent = [n for batch in self._batches for key in keys for n in batch.numbers.get(key, ()) if n >= first]
+        for number, _ in groupby(heapq.merge(sorted(recent), *(self._stored_numbers(key, first) for key in keys))):
+            if number > last:
+                return
+            yield number
+
+    def _stored_numbers(self, key: bytes, first: int) -> Iterator[int]:
+        return (int.from_bytes(row[len(key) :]) for row, _ in self._database.scan(key, number_key(first)))
 
 
-def _empty_table(slots: int) -> Table:
-    return array("Q", (0,)) * slots, array("Q", (0,)) * slots
+def index_keys(block: ChainBlock) -> list[bytes]:
+    """Return the keys of all rows that index a block."""
+    return [_block_key(block.hash), *(key + number_key(block.number) for key in _hint_keys(block))]
 
 
-def _put(table: Table, key: int, position: int) -> None:
-    keys, positions = table
-    mask = len(keys) - 1
-    slot = key & mask
-    while positions[slot]:
-        slot = (slot + 1) & mask
-    keys[slot] = key
-    positions[slot] = position  # written last: a concurrent reader sees an empty slot until then
+def _hint_keys(block: ChainBlock) -> list[bytes]:
+    keys = [TRANSACTIONS + tx_hash[:HINT_KEY_BYTES] for tx_hash in block.transaction_hashes()]
+    if addresses := block.log_addresses():
+        keys += {LOGS + ANY_ADDRESS, *map(_address_key, addresses)}
+    return keys
 
 
-class CanonicalHashes:
-    """Block number → hash of the canonical chain, as one contiguous byte array.
+def _block_key(block_hash: bytes) -> bytes:
+    return BLOCKS + block_hash[:BLOCK_KEY_BYTES]
 
-    The array grows and shrinks at its end. It is extended at its start only once, when the chain is opened.
-    """
 
-    def __init__(self, number: int, block_hash: bytes) -> None:
-        self._first = number
-        self._hashes = bytearray(block_hash)
-
-    @property
-    def first(self) -> int:
-        """The lowest block number."""
-        return self._first
-
-    @property
-    def last(self) -> int:
-        """The highest block number."""
-        return self._first + len(self._hashes) // HASH_BYTES - 1
-
-    def get(self, number: int) -> bytes | None:
-        """Return the hash of this block number, or None if it is out of range."""
-        if not self._first <= number <= self.last:
-            return None
-        at = (number - self._first) * HASH_BYTES
-        return bytes(self._hashes[at : at + HASH_BYTES])
-
-    def append(self, number: int, block_hash: bytes) -> None:
-        """Append the hash of the next block number."""
-        assert number == self.last + 1 and len(block_hash) == HASH_BYTES
-        self._hashes += block_hash
-
-    def truncate_to(self, number: int) -> None:
-        """Remove all hashes above this block number."""
-        assert self._first <= number <= self.last
-        del self._hashes[(number - self._first + 1) * HASH_BYTES :]
-
-    def prepend(self, ancestors: Iterable[tuple[int, bytes]]) -> None:
-        """Add the contiguous (number, hash) pairs below the first number, newest first."""
-        backwards = bytearray()
-        for number, block_hash in ancestors:
-            assert number == self._first - 1
-            self._first = number
-            backwards += block_hash[::-1]
-        backwards.reverse()  # each hash was appended reversed, so this restores its byte order too
-        self._hashes = backwards + self._hashes
+def _address_key(address: bytes) -> bytes:
+    return LOGS + address[-HINT_KEY_BYTES:]  # well-known contracts share their first bytes

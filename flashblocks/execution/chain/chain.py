@@ -1,8 +1,8 @@
 """The block tree of one execution client: known blocks, the canonical chain, and each block's state.
 
 Blocks arrive already executed (`insert`) or still to be executed (`import_block`). Only forkchoice decides which are
-canonical. Recent blocks and their states are in memory. Older blocks are reloaded from storage; older states are
-pruned.
+canonical. Recent blocks and their states are in memory. Older blocks are reloaded from storage, which can also rebuild
+the states that a reorg needs.
 """
 
 from collections import OrderedDict
@@ -13,7 +13,6 @@ import msgspec
 
 from flashblocks.execution.block.import_block import execute_block
 from flashblocks.execution.chain.block import ChainBlock, EncodedBody
-from flashblocks.execution.chain.block_index import CanonicalHashes
 from flashblocks.execution.chain_spec import ChainSpec
 from flashblocks.execution.errors import ExecutionError, InvalidBlock, InvalidTransaction
 from flashblocks.execution.primitives.header import ZERO_HASH, Block, Header
@@ -24,7 +23,10 @@ from flashblocks.execution.state.world import WorldState
 BLOCKS_IN_MEMORY_MAX = 300  # per branch, counted from the head; exceeds the 256 that BLOCKHASH can reach
 STATES_IN_MEMORY_MAX = 128  # per branch, counted from the head: how deep a reorg or an eth_call can reach
 INVALID_BLOCKS_CACHED_MAX = 64
-TRANSACTIONS_IN_MEMORY_MAX = 50_000  # enough to cover the fullest blocks until storage has indexed them
+TRANSACTIONS_IN_MEMORY_MAX = 50_000  # hashes and senders: about 3 MB with storage
+STATE_BYTES_MAX = 8 << 20
+"""With storage, older states are released once those above them take this much memory. They are rebuilt on demand."""
+STATES_IN_MEMORY_MIN = 4
 BLOCK_NUMBERS_CACHED_MAX = 8
 DECODED_TRANSACTIONS_MAX = 1_024
 """Blocks stay decoded, from the head down, up to this many transactions. Older ones are reloaded on demand."""
@@ -33,8 +35,15 @@ DECODED_TRANSACTIONS_MAX = 1_024
 class ChainStorage(Protocol):
     """Persistent storage that receives inserted blocks and returns those pruned from memory."""
 
-    def store_block(self, block: ChainBlock, parent_state: WorldState) -> None:
-        """Persist the block. On StoreError the block must not become part of the chain."""
+    @property
+    def earliest_number(self) -> int:
+        """The number of the oldest block that was not pruned. The genesis block is always available."""
+
+    def store_block(self, block: ChainBlock, parent_state: WorldState) -> int:
+        """Persist the block, and return roughly how many bytes of memory its state adds to its parent's.
+
+        On StoreError the block must not become part of the chain.
+        """
 
     def store_forkchoice(self, head: bytes, safe: bytes, finalized: bytes) -> None:
         """Persist the forkchoice state. Raises StoreError."""
@@ -45,8 +54,14 @@ class ChainStorage(Protocol):
     def load_body(self, block_hash: bytes) -> EncodedBody:
         """Return the encoded body of a stored block. Raises StoreError."""
 
-    def find_transaction(self, tx_hash: bytes) -> int | None:
-        """Return the number of the block that may contain the transaction, or None."""
+    def load_state(self, chain: "Chain", block: ChainBlock) -> WorldState | None:
+        """Rebuild the state after a stored block, or return None if that is not possible."""
+
+    def canonical_hash(self, number: int) -> bytes | None:
+        """Return the canonical hash of a block number that the chain no longer has in memory."""
+
+    def find_transaction(self, tx_hash: bytes) -> Iterable[int]:
+        """Return the numbers of the blocks that may contain the transaction."""
 
     def heights_with_logs(self, chain: "Chain", emitters: Collection[bytes], first: int, last: int) -> Iterator[int]:
         """Yield the block numbers in `first..last` that may have logs of `emitters` (any address if empty)."""
@@ -72,20 +87,27 @@ class UnknownBlock(ExecutionError):
 
 
 class Chain:
-    """The block tree of one client, rooted at a trusted first block (genesis or a snapshot's block)."""
+    """The block tree of one client. It starts with a trusted first block as its head: genesis, or the stored head."""
 
-    def __init__(self, spec: ChainSpec, first: ChainBlock, storage: ChainStorage | None = None) -> None:
+    def __init__(
+        self, spec: ChainSpec, first: ChainBlock, storage: ChainStorage | None = None, genesis_number: int | None = None
+    ) -> None:
         self.spec = spec
         self.storage = storage
-        self.first = first
+        self.genesis_number = first.number if genesis_number is None else genesis_number
+        """The number of the genesis block: 0, except on a forked chain."""
         self.head = first
         self.decoded_transactions_max = DECODED_TRANSACTIONS_MAX
         self.safe_hash = ZERO_HASH
         self.finalized_hash = ZERO_HASH
         self._blocks: dict[bytes, ChainBlock] = {first.hash: first}
         self._by_number: dict[int, list[bytes]] = {first.number: [first.hash]}
-        self._canonical = CanonicalHashes(first.number, first.hash)
-        self._transactions = OrderedDict[bytes, bytes]()  # transaction hash → hash of its canonical block, oldest first
+        self.recent_hashes = {first.number: first.hash}
+        """Canonical hashes by number, up to the head. Storage removes the older ones once it has written them."""
+        self.restored_states = 0
+        self._state_bytes: dict[bytes, int] = {}  # by block hash
+        # Without storage: transaction hash → number of its canonical block, oldest first.
+        self._transactions = OrderedDict[bytes, int]()
         self._invalid: dict[bytes, ImportResult] = {}
         # Caches the numbers of old blocks that are queried repeatedly, such as the finalized one.
         self._numbers: dict[bytes, int] = {}
@@ -117,39 +139,52 @@ class Chain:
         return self._numbers[block_hash]
 
     def state(self, block_hash: bytes) -> WorldState | None:
-        """Return the state after the block, or None if the block is unknown or its state was pruned."""
+        """Return the state after the block, or None if the block is unknown or too far behind the head."""
         known = self._blocks.get(block_hash)
-        return known.state if known else None
+        if known is not None and known.state is not None:
+            return known.state
+        block = self.block(block_hash)
+        if block is None or self.storage is None or not self.is_within_reach(block):
+            return None
+        state = self.storage.load_state(self, block)
+        if state is not None:
+            self.restore_state(block, state)
+        return state
+
+    def is_within_reach(self, block: ChainBlock) -> bool:
+        """Return whether the block is recent enough for every client to have, or to rebuild, its state."""
+        return block.number >= self.head.number - STATES_IN_MEMORY_MAX
 
     @property
-    def genesis_number(self) -> int:
-        """The number of the genesis block: 0, except on a forked chain."""
-        return self._canonical.first
+    def earliest_number(self) -> int:
+        """The number of the oldest block that was not pruned. The genesis block is always available."""
+        return self.genesis_number if self.storage is None else self.storage.earliest_number
 
     def canonical_hash(self, number: int) -> bytes | None:
         """Return the hash of the canonical block with this number, or None."""
-        return self._canonical.get(number)
+        found = self.recent_hashes.get(number)
+        if found is None and self.storage is not None and self.genesis_number <= number < self.head.number:
+            return self.storage.canonical_hash(number)
+        return found
 
     def by_number(self, number: int) -> ChainBlock | None:
         """Return the canonical block with this number, or None."""
-        block_hash = self._canonical.get(number)
+        block_hash = self.canonical_hash(number)
         return None if block_hash is None else self.block(block_hash)
 
     def is_canonical(self, block: ChainBlock) -> bool:
         """Return whether the block is on the canonical chain."""
-        return self._canonical.get(block.number) == block.hash
+        return self.canonical_hash(block.number) == block.hash
 
     def find_transaction(self, tx_hash: bytes) -> tuple[ChainBlock, int] | None:
         """Return the canonical block that contains the transaction and its index in that block, or None."""
-        block_hash = self._transactions.get(tx_hash)
-        if block_hash is None and self.storage is not None:
-            number = self.storage.find_transaction(tx_hash)
-            block_hash = None if number is None else self._canonical.get(number)
-        block = None if block_hash is None else self.block(block_hash)
-        if block is None:
-            return None
-        for position, tx in enumerate(block.transactions):
-            if tx.hash == tx_hash:
+        if self.storage is not None:
+            numbers = self.storage.find_transaction(tx_hash)
+        else:
+            numbers = [self._transactions[tx_hash]] if tx_hash in self._transactions else []
+        for number in numbers:
+            block = self.by_number(number)
+            if block is not None and (position := block.position_of(tx_hash)) is not None:
                 return block, position
         return None
 
@@ -161,7 +196,7 @@ class Chain:
     def ancestor_hashes(self, block_hash: bytes) -> Callable[[int], bytes | None]:
         """Return the BLOCKHASH lookup (number → hash) for a child of this block, along the block's own branch.
 
-        The lookup walks back only until it meets the canonical chain, whose hashes are in memory at any depth.
+        The lookup walks back only until it meets the canonical chain, whose hashes are indexed by number.
         """
         known: dict[int, bytes] = {}
         walked = self.block(block_hash)
@@ -170,7 +205,7 @@ class Chain:
             nonlocal walked
             while walked is not None and number not in known and walked.number >= number:
                 if self.is_canonical(walked):
-                    return self._canonical.get(number)
+                    return self.canonical_hash(number)
                 known[walked.number] = walked.hash
                 walked = self.block(walked.header.parent_hash)
             return known.get(number)
@@ -242,7 +277,7 @@ class Chain:
         if parent_state is None:
             raise UnknownBlock(f"the state of parent block 0x{header.parent_hash.hex()} is not available")
         if self.storage is not None:
-            self.storage.store_block(block, parent_state)
+            self._state_bytes[block.hash] = self.storage.store_block(block, parent_state)
         self._add_to_memory(block)
         return block
 
@@ -250,16 +285,22 @@ class Chain:
         """Return the block if it is in memory, without reading storage."""
         return self._blocks.get(block_hash)
 
-    def restore(self, block: ChainBlock) -> None:
-        """Add a block that storage already holds. Used while opening the chain."""
-        self._add_to_memory(block)
-
     def restore_state(self, block: ChainBlock, state: WorldState) -> None:
         """Attach a rebuilt state to an old block, so that new blocks can be built on it again."""
         known = self._blocks.get(block.hash)
         if known is None:
             self._add_to_memory(block)
         (known or block).state = state
+        self.restored_states += 1
+
+    def release_states(self, number: int, block_hash: bytes) -> None:
+        """Release the states that do not descend from a canonical block."""
+        kept = {block_hash}
+        for block in sorted(self._blocks.values(), key=lambda block: block.number):
+            if block.header.parent_hash in kept or (block.number >= number and self.is_canonical(block)):
+                kept.add(block.hash)
+            else:
+                block.state = None
 
     def _add_to_memory(self, block: ChainBlock) -> None:
         self._blocks[block.hash] = block
@@ -281,12 +322,12 @@ class Chain:
         """Make `head` the canonical head.
 
         Raises:
-            UnknownBlock: If the block or its state is not in memory.
+            UnknownBlock: If the block is unknown or its state is not available.
             StoreError: If the forkchoice cannot be persisted.
         """
-        block = self._blocks.get(head)
-        if block is None or block.state is None:
+        if self.state(head) is None:
             raise UnknownBlock(f"unknown head block 0x{head.hex()}, or one too old to build on")
+        block = self._blocks[head]
         change = self._head_change_to(block)
         if change.removed or change.added or (safe, finalized) != (self.safe_hash, self.finalized_hash):
             if self.storage is not None:
@@ -312,59 +353,57 @@ class Chain:
         return HeadChange(tuple(removed), tuple(reversed(added)))
 
     def _apply_head_change(self, change: HeadChange, head: ChainBlock) -> None:
-        if change.removed:
-            self._canonical.truncate_to(change.removed[-1].number - 1)
+        # Other threads may be reading, so that no number up to the head may be missing at any moment.
+        self.recent_hashes[head.number] = head.hash
+        self.recent_hashes.update({block.number: block.hash for block in change.added})
+        self.head = head
+        for block in change.removed:
+            if block.number > head.number:
+                self.recent_hashes.pop(block.number, None)
+        if self.storage is None:
+            self._index_transactions(change)
+        else:
+            self._evict_stored(self.storage)
+        self._prune_old_blocks()
+
+    def _index_transactions(self, change: HeadChange) -> None:
+        index = self._transactions
         for block in change.removed:
             for tx_hash in block.transaction_hashes():
-                self._transactions.pop(tx_hash, None)
+                index.pop(tx_hash, None)
         for block in change.added:
-            self._canonical.append(block.number, block.hash)
-            self._index_transactions(block)
-        self.head = head
-        self._prune_old_blocks()
-        self._evict_old_bodies()
-
-    def restore_forkchoice(self, head: ChainBlock, safe: bytes, finalized: bytes) -> None:
-        """Apply the stored forkchoice while opening the chain. Raises UnknownBlock."""
-        self._apply_head_change(self._head_change_to(head), head)
-        self.safe_hash = safe
-        self.finalized_hash = finalized
-
-    def prepend_canonical_hashes(self, ancestors: Iterable[tuple[int, bytes]]) -> None:
-        """Add the (number, hash) pairs below the first block, newest first. Used while opening the chain."""
-        self._canonical.prepend(ancestors)
-
-    def _index_transactions(self, block: ChainBlock) -> None:
-        index = self._transactions
-        block_hash = block.hash
-        for tx_hash in block.transaction_hashes():
-            index[tx_hash] = block_hash
+            index.update(dict.fromkeys(block.transaction_hashes(), block.number))
         while len(index) > TRANSACTIONS_IN_MEMORY_MAX:
             index.popitem(last=False)  # a plain dict would have to skip all deleted entries to find its first key
 
     def _prune_old_blocks(self) -> None:
-        """Prune blocks and states that are too far behind the head to be built on.
-
-        Full blocks take much memory. When blocks are full and can be reloaded from storage, only those that still have
-        a state are kept.
-        """
-        is_full = self.storage is not None and len(self._transactions) >= TRANSACTIONS_IN_MEMORY_MAX
-        blocks_max = STATES_IN_MEMORY_MAX if is_full else BLOCKS_IN_MEMORY_MAX
+        """Prune blocks and states that are too far behind the head to be built on."""
         for number in [n for n in self._by_number if n < self.head.number - STATES_IN_MEMORY_MAX]:
-            if number < self.head.number - blocks_max:
-                for block_hash in self._by_number.pop(number):
-                    del self._blocks[block_hash]
+            if number < self.head.number - BLOCKS_IN_MEMORY_MAX:
+                self._remove_blocks(number)
                 continue
             for block_hash in self._by_number[number]:
                 self._blocks[block_hash].state = None
 
-    def _evict_old_bodies(self) -> None:
-        """Evict the bodies of older stored blocks, including bodies reloaded since the last call."""
-        capacity = self.decoded_transactions_max
-        if self.storage is None or len(self._transactions) < min(capacity, TRANSACTIONS_IN_MEMORY_MAX):
-            return
-        read = self.storage.load_body
-        for block in reversed(self._blocks.values()):
-            capacity -= block.transaction_count
-            if capacity < 0 and block is not self.head:
-                block.evict_body(read)
+    def _remove_blocks(self, number: int) -> None:
+        for block_hash in self._by_number.pop(number):
+            del self._blocks[block_hash]
+            self._state_bytes.pop(block_hash, None)
+
+    def _evict_stored(self, storage: ChainStorage) -> None:
+        """Release the bodies, states and blocks that exceed their memory limits, from the head down."""
+        head = self.head
+        read = storage.load_body
+        transactions = state_bytes = 0
+        for number in sorted(self._by_number, key=lambda number: abs(head.number - number)):
+            is_near = abs(head.number - number) < STATES_IN_MEMORY_MIN
+            for block_hash in self._by_number[number]:
+                block = self._blocks[block_hash]
+                transactions += block.transaction_count
+                state_bytes += self._state_bytes.get(block_hash, 0)
+                if transactions > self.decoded_transactions_max and block is not head:
+                    block.evict_body(read)
+                if state_bytes > STATE_BYTES_MAX and not is_near:
+                    block.state = None
+            if transactions > TRANSACTIONS_IN_MEMORY_MAX and not is_near:
+                self._remove_blocks(number)

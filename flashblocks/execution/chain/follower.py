@@ -7,6 +7,7 @@ flashblock can replace an uncommitted one and the finished block joins the chain
 """
 
 from collections.abc import Callable, Generator, Mapping, Sequence
+from copy import copy
 from typing import TypeVar
 
 import msgspec
@@ -278,9 +279,9 @@ class PayloadFollower:
         if found is None:
             return False
         followed, index = found
-        if not self.insert_into_chain(followed.parent_hash):
+        if not self.insert_into_chain(followed.parent_hash) and self.chain.state(followed.parent_hash) is None:
             return False
-        self.chain.add(followed.block(index))
+        self.chain.add(copy(followed.block(index)))  # the chain may release the state of its copy
         return True
 
     def prune_below(self, number: int) -> None:
@@ -290,11 +291,11 @@ class PayloadFollower:
 
     def header_and_state(self, block_hash: bytes) -> tuple[Header, WorldState] | None:
         """Return the header and state of a chain block or followed prefix to build on, or None if unavailable."""
+        if self.chain.block_in_memory(block_hash) is None and (found := self._find(block_hash)) is not None:
+            return found[0].header_and_state(found[1])
+        state = self.chain.state(block_hash)
         block = self.chain.block_in_memory(block_hash)
-        if block is not None:
-            return None if block.state is None else (block.header, block.state)
-        found = self._find(block_hash)
-        return None if found is None else found[0].header_and_state(found[1])
+        return None if block is None or state is None else (block.header, state)
 
     def transactions_root(self, payload: ExecutionPayload) -> bytes | None:
         """Return the payload's transactions root if its transactions match a followed block, else None."""
@@ -406,11 +407,12 @@ class PayloadFollower:
             followed, index, count = known
             return followed.fork_open_block(index), count
         header = block.header
-        parent = self.chain.block_in_memory(header.parent_hash)
-        assert parent is not None and parent.state is not None, "known_status checked that the parent has its state"
-        check_header(self.chain.spec, parent.header, header)
+        found = self.header_and_state(header.parent_hash)
+        assert found is not None, "known_status checked that the parent has its state"
+        parent, state = found
+        check_header(self.chain.spec, parent, header)
         hashes = self.chain.ancestor_hashes(header.parent_hash)
-        return OpenBlock.from_header(self.chain.spec, parent.header, header, parent.state, block_hashes=hashes), 0
+        return OpenBlock.from_header(self.chain.spec, parent, header, state, block_hashes=hashes), 0
 
     def _followed_prefix(self, block: Block) -> tuple[FollowedBlock, int, int] | None:
         """Find the longest followed prefix of `block`: the followed block, its index and its transaction count."""

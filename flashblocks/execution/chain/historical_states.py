@@ -1,80 +1,120 @@
-"""Rebuild the state after any canonical block from the state diffs in the block log.
+"""Rebuild the state after a block from the nearest available state and the state diffs in the block log.
 
-The log holds every block's diff, so history needs no extra disk. The diffs since the nearest available state (genesis,
-a snapshot or a recently rebuilt state) are merged, later over earlier, and applied at once. `ChainPersistence` spaces
-old snapshots so that both this work and their total size stay bounded.
+The diffs are merged, later over earlier, and applied at once. The nearest state is one in memory or a checkpoint.
 """
 
+from array import array
 from collections.abc import Generator, Iterable
+from typing import NamedTuple
 
 from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.execution.chain.chain import Chain
-from flashblocks.execution.chain.snapshot import Snapshot, SnapshotMetadata, load_snapshot, snapshots_on_disk
-from flashblocks.execution.chain.store import ChainStore, StoreError
-from flashblocks.execution.errors import ExecutionError, MissingState
+from flashblocks.execution.chain.checkpoints import RETAIN_EVERY_CHANGES, ChainFiles
+from flashblocks.execution.errors import MissingState
 from flashblocks.execution.state.diff_accumulator import DiffAccumulator
-from flashblocks.execution.state.world import WorldState
+from flashblocks.execution.state.world import StateDiff, WorldState
 
 CACHED_STATES_MAX = 8
-BLOCKS_PER_STEP = 16
+CACHED_CHANGES_MAX = RETAIN_EVERY_CHANGES  # each takes about a kilobyte
+REBUILD_TRIES_MAX = 3
+LONG_STEP_GAS = 1 << 30  # announces a step that should run in a thread
+
+Steps = Generator[int | None, None, WorldState]
+
+
+class _Rebuilt(NamedTuple):
+    state: WorldState
+    changes: int  # accounts and slots that are in memory
+    is_lasting: bool  # whether it rests on a retained checkpoint, which outlives the recent ones
 
 
 class HistoricalStates:
-    """Rebuilds and caches the pruned states of canonical blocks. Thread-safe."""
+    """Rebuilds and caches states that are no longer in memory. Thread-safe."""
 
-    def __init__(self, store: ChainStore, genesis: Snapshot) -> None:
-        self._store = store
-        self._genesis = genesis
-        self._cache: dict[bytes, Snapshot] = {}  # by block hash, most recently used last
+    def __init__(self, files: ChainFiles) -> None:
+        self._files = files
+        self.is_archive = files.retention.archive
+        self._cache: dict[bytes, _Rebuilt] = {}  # by block hash, newest last; replaced, never changed
+        self._expiries = 0
 
     def cached(self, block_hash: bytes) -> WorldState | None:
         """Return the state after a block if it was rebuilt recently, else None."""
-        snapshot = self._cache.get(block_hash)
-        return None if snapshot is None else snapshot.state
+        found = self._cache.get(block_hash)
+        return None if found is None else found.state
 
-    def rebuild_steps(self, chain: Chain, block: ChainBlock) -> Generator[None, None, WorldState]:
+    def expire(self, *, everything: bool) -> None:
+        """Forget the states whose nodes the next checkpoint may delete."""
+        self._expiries += 1
+        self._cache = {key: each for key, each in self._cache.items() if each.is_lasting and not everything}
+
+    def rebuild_steps(self, chain: Chain, block: ChainBlock) -> Steps:
         """Rebuild the state after `block`, yielding between steps. Raises MissingState or StoreError."""
-        if chain.canonical_hash(block.number) != block.hash:
-            raise MissingState(f"block {block.number} 0x{block.hash.hex()} is on an abandoned branch")
-        near = self._nearest_snapshot(chain, block.number)
-        yield
-        changes = DiffAccumulator()
-        for number in range(near.metadata.number + 1, block.number + 1):
-            block_hash = chain.canonical_hash(number)
-            stored = None if block_hash is None else self._store.read_block(block_hash)
-            if stored is None:
-                raise MissingState(f"block {number} is missing from the block log")
-            changes.add(stored.diff)
-            if number % BLOCKS_PER_STEP == 0:
-                yield
-        root = block.header.state_root
-        state = near.state.apply_diff(changes.to_diff(near.state.root, root))
-        self._add_to_cache(Snapshot(SnapshotMetadata(block.number, block.hash, root), state))
-        return state
+        if not chain.is_within_reach(block):
+            if not self.is_archive:
+                # geth's message: tools match on "missing trie node" to report that the node is not an archive.
+                root = block.header.state_root.hex()
+                raise MissingState(f"missing trie node {root} (path ) state 0x{root} is not available")
+            if not chain.is_canonical(block):
+                raise MissingState(f"block {block.number} 0x{block.hash.hex()} is on an abandoned branch")
+        for _ in range(REBUILD_TRIES_MAX):
+            expiries = self._expiries
+            rebuilt = yield from self._rebuild(chain, block)
+            yield None  # the caller continues in the thread of the next step
+            if expiries == self._expiries:
+                self._add_to_cache(block.hash, rebuilt)
+            if expiries == self._expiries or rebuilt.is_lasting:
+                return rebuilt.state
+        raise MissingState(f"the state after block {block.number} expired while it was being rebuilt; try again")
 
-    def _nearest_snapshot(self, chain: Chain, number: int) -> Snapshot:
-        def usable(kept: Iterable[Snapshot]) -> list[Snapshot]:
-            return [
-                one
-                for one in kept
-                if one.metadata.number <= number
-                and chain.canonical_hash(one.metadata.number) == one.metadata.block_hash
-            ]
+    def _rebuild(self, chain: Chain, block: ChainBlock) -> Generator[int | None, None, _Rebuilt]:
+        positions = array("Q")
+        block_hash = block.hash
+        while (base := self._available(chain, block_hash)) is None:
+            found = self._files.read_key(block_hash)
+            if found is None:
+                raise MissingState(f"missing trie node: the state after block {block.number} has been pruned")
+            positions.append(found[0])
+            block_hash = found[1].parent_hash
+            yield None
+        diffs = (self._files.log.read_block(position).diff for position in reversed(positions))
+        state, changes = yield from apply_diffs(base.state, diffs)
+        if state.root != block.header.state_root:
+            raise self._files.database.corrupt(f"the state after block {block.number} has the wrong root")
+        return _Rebuilt(state, base.changes + changes, base.is_lasting)
 
-        best = max([self._genesis, *usable(list(self._cache.values()))], key=lambda one: one.metadata.number)
-        for at, path in reversed(snapshots_on_disk(self._store.directory)):
-            if best.metadata.number < at <= number:
-                try:
-                    loaded = usable([load_snapshot(path)])
-                except (StoreError, ExecutionError, OSError):
-                    continue  # an older snapshot gives the same state, with more work
-                if loaded:
-                    self._add_to_cache(loaded[0])
-                    return loaded[0]
-        return best
+    def _available(self, chain: Chain, block_hash: bytes) -> _Rebuilt | None:
+        files = self._files
+        if (cached := self._cache.get(block_hash)) is not None:
+            return cached
+        if (retained := files.retained_checkpoint(block_hash)) is not None:
+            return _Rebuilt(files.states.state(retained.root), 0, True)
+        if (block := chain.block_in_memory(block_hash)) is not None and (state := block.state) is not None:
+            return _Rebuilt(state, 0, False)
+        if (recent := files.recent_checkpoint(block_hash)) is not None:
+            return _Rebuilt(files.states.state(recent.root), 0, False)
+        return None
 
-    def _add_to_cache(self, snapshot: Snapshot) -> None:
-        self._cache.pop(snapshot.metadata.block_hash, None)
-        self._cache[snapshot.metadata.block_hash] = snapshot
-        while len(self._cache) > CACHED_STATES_MAX:
-            self._cache.pop(next(iter(self._cache)), None)
+    def _add_to_cache(self, block_hash: bytes, rebuilt: _Rebuilt) -> None:
+        entries = [*((key, each) for key, each in self._cache.items() if key != block_hash), (block_hash, rebuilt)]
+        entries = entries[-CACHED_STATES_MAX:]
+        while len(entries) > 1 and sum(each.changes for _, each in entries) > CACHED_CHANGES_MAX:
+            del entries[0]
+        self._cache = dict(entries)
+
+
+def apply_diffs(state: WorldState, diffs: Iterable[StateDiff]) -> Generator[int | None, None, tuple[WorldState, int]]:
+    """Return the state after consecutive diffs, and how many accounts and slots changed. Raises ExecutionError."""
+    merged = DiffAccumulator()
+    root = state.root
+    changes = 0
+    for diff in diffs:
+        if not merged.can_add(diff):
+            yield LONG_STEP_GAS
+            state = state.apply_diff(merged.to_diff(state.root, root))
+            changes += merged.change_count
+            merged = DiffAccumulator()
+        merged.add(diff)
+        root = diff.root
+        yield None
+    yield LONG_STEP_GAS
+    return state.apply_diff(merged.to_diff(state.root, root)), changes + merged.change_count

@@ -1,73 +1,143 @@
-"""Chain persistence: store every inserted block, and recover the same chain from the store at startup.
+"""Chain persistence: append every block to the log at once, and write the head's state to the database now and then.
 
-Recovery loads the newest intact snapshot that the stored head descends from, applies the state diffs of the later
-blocks, and checks each resulting root against the block's header. Without a usable snapshot it starts at genesis.
+The log makes a block durable. The database makes opening quick, and lets old trie nodes and index entries leave memory.
 """
 
 import os
-from collections.abc import Collection, Generator, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
+from concurrent.futures import Executor, Future
 from contextlib import suppress
+from functools import partial
+from typing import NamedTuple
 from zlib import crc32
 
-from flashblocks.execution.chain.block import ChainBlock, EncodedBody
-from flashblocks.execution.chain.chain import STATES_IN_MEMORY_MAX, Chain
-from flashblocks.execution.chain.historical_states import HistoricalStates
-from flashblocks.execution.chain.snapshot import (
-    Snapshot,
-    SnapshotMetadata,
-    SnapshotWriter,
-    load_snapshots,
-    remove_temporary_files,
-    snapshots_on_disk,
-)
-from flashblocks.execution.chain.store import (
-    ChainStore,
-    StoreCorrupt,
-    StoredBlock,
-    StoredForkchoice,
-    StoreError,
-)
-from flashblocks.execution.chain.transaction_index import IndexEntry, TransactionIndex
-from flashblocks.execution.chain_spec import ChainSpec
-from flashblocks.execution.errors import ExecutionError
-from flashblocks.execution.primitives.header import Block
-from flashblocks.execution.state.world import StateDiff, WorldState
+from msgspec.structs import replace
 
-SNAPSHOT_EVERY_BLOCKS = 512
-SNAPSHOT_DEPTH_BLOCKS = 32  # behind the head, beyond the reach of a reorg
-RECENT_SNAPSHOTS_KEPT = 2
-LOG_TO_SNAPSHOT_SIZE_RATIO = 4  # bytes of log per byte of the snapshots that an archive node keeps
-INDEX_BATCH_BLOCKS_MIN = 12  # larger batches cost less per block; the chain's in-memory index covers the wait
-INDEX_BATCH_BLOCKS_MAX = 32
-STARTUP_INDEX_BATCHES_MAX = 64  # an empty index catches up with the rest in the background
+from flashblocks.execution.chain.block import ChainBlock, EncodedBody
+from flashblocks.execution.chain.chain import BLOCKS_IN_MEMORY_MAX, Chain
+from flashblocks.execution.chain.checkpoints import ChainFiles, Retention
+from flashblocks.execution.chain.follower import run_to_completion
+from flashblocks.execution.chain.historical_states import HistoricalStates
+from flashblocks.execution.chain.pruning import prune
+from flashblocks.execution.chain.recovery import Progress, open_files, recover_head
+from flashblocks.execution.chain.store import ChainStore, StoreCorrupt, StoredForkchoice, StoreError
+from flashblocks.execution.chain_spec import ChainSpec
+from flashblocks.execution.errors import MissingState
+from flashblocks.execution.primitives.header import Block
+from flashblocks.execution.state.world import WorldState
+
+CHECKPOINT_EVERY_BLOCKS = 128
+CHECKPOINT_EVERY_CHANGES = 8_192
+"""A checkpoint is due after this many blocks, or this many written accounts and slots, or index entries."""
+PRUNE_EVERY_BLOCKS_MIN = 16
+BYTES_PER_CHANGE = 700  # the trie nodes that one changed account or slot adds to a state in memory
+DAMAGE_FILE = "DAMAGED"
+"""Asks the next opening to check the whole log and to rebuild the database."""
+
+
+class Background(NamedTuple):
+    """The thread that writes checkpoints, and a function with which it briefly lets the other threads run."""
+
+    executor: Executor
+    pause: Callable[[], None]
+
+
+class _Closing(Exception):
+    """Ends a checkpoint early, because the store is being closed."""
 
 
 class ChainPersistence:
-    """The chain's `ChainStorage`: writes blocks to the store, and builds snapshots and indexes in small steps."""
+    """The chain's `ChainStorage`. Call `open` first, and `maintain` regularly in the thread that changes the chain.
+
+    Args:
+        archive: Whether the state after every block can be rebuilt.
+        keep_blocks: Prune the blocks that are further behind the head; 0 keeps all.
+        background: Without it, `maintain` writes checkpoints itself. `close` shuts its executor down.
+    """
+
+    files: ChainFiles
+    historical_states: HistoricalStates
 
     def __init__(
-        self, store: ChainStore, *, snapshot_every_blocks: int = SNAPSHOT_EVERY_BLOCKS, archive: bool = False
+        self,
+        store: ChainStore,
+        *,
+        checkpoint_every_blocks: int = CHECKPOINT_EVERY_BLOCKS,
+        archive: bool = False,
+        keep_blocks: int = 0,
+        background: Background | None = None,
     ) -> None:
         self.store = store
-        self.transaction_index = TransactionIndex(store.directory)
-        self.historical_states: HistoricalStates | None = None
-        """Rebuilds the states of old blocks. Set only in archive mode."""
-        self.snapshot_number = 0
-        self.snapshot_error: str | None = None
-        self._snapshot_every_blocks = snapshot_every_blocks
-        self._writer: SnapshotWriter | None = None
-        self._archive = archive
-        self._indexing: Generator[None] | None = None
-        # Jitter the batch size, so that the clients on one machine do not all index at the same moment.
+        self.on_error: Callable[[StoreError], None] = lambda error: None
+        """Called when a checkpoint fails. The chain continues from its log, and the next checkpoint tries again."""
+        self.can_refetch = False
+        """Whether peers can replace a damaged log. If not, only reads of the damaged blocks fail."""
+        self._retention = Retention(archive, keep_blocks)
+        self._background = background
+        if keep_blocks:
+            checkpoint_every_blocks = min(checkpoint_every_blocks, max(PRUNE_EVERY_BLOCKS_MIN, keep_blocks // 4))
+        # Jitter the interval, so that the clients on one machine do not all write at the same moment.
         # Only instance/component/chain counts, so that a simulation replays exactly in any data directory.
-        jitter = crc32(os.fsencode("/".join(store.directory.parts[-3:])))
-        self._index_batch_blocks_min = INDEX_BATCH_BLOCKS_MIN + jitter % INDEX_BATCH_BLOCKS_MIN
-        self._indexed_hash: bytes | None = None
+        share = 1 - crc32(os.fsencode("/".join(store.directory.parts[-3:]))) % 256 / 1024
+        self._blocks_max = max(1, round(checkpoint_every_blocks * share))
+        self._changes_max = CHECKPOINT_EVERY_CHANGES * share
+        self._blocks = self._changes = 0  # since the last checkpoint began
+        self._restored_states = 0
+        self._writing: Future[None] | None = None
+        self._is_open = False
 
-    def store_block(self, block: ChainBlock, parent_state: WorldState) -> None:
-        """Append the block and its state diff to the log. Raises StoreError."""
+    def open(
+        self, spec: ChainSpec, genesis: Block, genesis_state: WorldState, progress: Progress = lambda *_: None
+    ) -> Chain:
+        """Recover the chain from the store, or start a new one if the store is empty.
+
+        Raises:
+            StoreError: If the store belongs to another chain, or is too damaged to reach the head.
+        """
+        self._genesis = genesis.header
+        self.files = open_files(self.store, genesis, genesis_state, self._retention)
+        self._is_open = True
+        self.historical_states = HistoricalStates(self.files)
+        recovered = recover_head(self.files, progress)
+        head = self.load_block(recovered.forkchoice.head)
+        if head is None or head.header.state_root != recovered.state.root:
+            raise StoreCorrupt(f"{self.store.directory}: the stored state is not that of the stored head")
+        head.state = recovered.state
+        chain = Chain(spec, head, self, genesis.header.number)
+        chain.recent_hashes.update(recovered.canonical)
+        chain.safe_hash = recovered.forkchoice.safe
+        chain.finalized_hash = recovered.forkchoice.finalized
+        self._blocks = len(recovered.canonical) - 1
+        self._changes = recovered.changes
+        return chain
+
+    def close(self) -> None:
+        """Abort an unfinished checkpoint and close the store. Idempotent."""
+        was_open = self._is_open
+        self._is_open = False
+        if self._background is not None:
+            self._background.executor.shutdown()
+        if was_open:
+            self.files.database.close()
+        self.store.close()
+
+    # ChainStorage
+
+    @property
+    def earliest_number(self) -> int:
+        """The number of the oldest block that was not pruned. The genesis block is always available."""
+        return self.files.manifest.earliest
+
+    def store_block(self, block: ChainBlock, parent_state: WorldState) -> int:
+        """Append the block and its state diff to the log; return the memory that its state adds. Raises StoreError."""
         assert block.state is not None
-        self.store.append_block(_to_stored_block(block, block.state.diff(parent_state)))
+        diff = block.state.diff(parent_state)
+        if self.files.index.position_of(block.hash) is None:
+            self.files.index.add(block, self.store.append_block(block.to_stored(diff)))
+        changes = diff.change_count
+        self._blocks += 1
+        self._changes += changes
+        return changes * BYTES_PER_CHANGE
 
     def store_forkchoice(self, head: bytes, safe: bytes, finalized: bytes) -> None:
         """Append the forkchoice state to the log. Raises StoreError."""
@@ -75,238 +145,120 @@ class ChainPersistence:
 
     def load_block(self, block_hash: bytes) -> ChainBlock | None:
         """Load a block from the log, without its state. Raises StoreCorrupt."""
-        stored = self.store.read_block(block_hash)
-        return None if stored is None else _from_stored_block(stored, None)
+        if block_hash == self._genesis.hash:
+            return ChainBlock(self._genesis, (), (), None)
+        stored = self.files.read_block(block_hash)
+        return None if stored is None else ChainBlock.from_stored(stored)
 
     def load_body(self, block_hash: bytes) -> EncodedBody:
-        """Load an evicted block body from the log. Raises StoreCorrupt."""
+        """Load an evicted block body from the log. Raises StoreError."""
         block = self.load_block(block_hash)
         if block is None:
-            raise StoreCorrupt(f"{self.store.directory}: block 0x{block_hash.hex()} is missing from the block log")
+            raise StoreError(f"block 0x{block_hash.hex()} has been pruned")
         return block.body()
 
-    def find_transaction(self, tx_hash: bytes) -> int | None:
-        """Return the number of the block that may contain the transaction, however old, or None."""
-        return self.transaction_index.find(tx_hash)
+    def load_state(self, chain: Chain, block: ChainBlock) -> WorldState | None:
+        """Rebuild the state after a block, or return None if its checkpoint has expired. Raises StoreError."""
+        try:
+            return run_to_completion(self.historical_states.rebuild_steps(chain, block))
+        except MissingState:
+            return None
+
+    def canonical_hash(self, number: int) -> bytes | None:
+        """Return the canonical hash of a block number that the chain no longer has in memory."""
+        return self.files.canonical_hash(number)
+
+    def find_transaction(self, tx_hash: bytes) -> Iterable[int]:
+        """Return the numbers of the blocks that may contain the transaction."""
+        return self.files.index.find_transaction(tx_hash)
 
     def heights_with_logs(self, chain: Chain, emitters: Collection[bytes], first: int, last: int) -> Iterator[int]:
         """Yield the block numbers in `first..last` that may have logs of `emitters` (any address if empty)."""
-        index = self.transaction_index
-        known = range(0)
-        if self._indexed_hash is not None and self._indexed_hash == chain.canonical_hash(index.last_indexed):
-            known = range(max(first, index.logs_from), min(last, index.last_indexed) + 1)
-        if not known:
-            yield from range(first, last + 1)
-            return
-        yield from range(first, known.start)
-        try:
-            for number in index.heights_with_logs(emitters, known.start, known.stop - 1):
-                first = number + 1
-                yield number
-            first = known.stop
-        except StoreError:
-            pass  # fall back to scanning every remaining block
-        yield from range(max(first, known.start), last + 1)
+        head = chain.head.number
+        yield from self.files.index.heights_with_logs(emitters, first, min(last, head))
+        yield from range(max(first, head + 1), last + 1)
+
+    # Checkpoints
 
     def maintain(self, chain: Chain) -> bool:
-        """Do a few milliseconds of background indexing or snapshot work. Return False if there is none left."""
-        return self._step_index(chain) or self._step_snapshot(chain)
-
-    def close(self) -> None:
-        """Abort unfinished background work and close the store."""
-        if self._indexing is not None:
-            self._indexing.close()
-            self._indexing = None
-        if self._writer is not None:
-            self._writer.abort()
-            self._writer = None
-        self.transaction_index.close()
-        self.store.close()
-
-    def _step_snapshot(self, chain: Chain) -> bool:
-        try:
-            if self._writer is not None:
-                if self._writer.step():
-                    self.snapshot_number = self._writer.metadata.number
-                    self._writer = None
-                    self._prune_snapshots(chain)
-                return True
-            number = chain.head.number - SNAPSHOT_DEPTH_BLOCKS
-            if number < self.snapshot_number + self._snapshot_every_blocks:
-                return False
-            block = chain.by_number(number)
-            if block is None or block.state is None:
-                return False
-            mark = SnapshotMetadata(number, block.hash, block.header.state_root)
-            self._writer = SnapshotWriter(self.store.directory, mark, block.state)
-        except StoreError as error:
-            # A snapshot only speeds up the next start, so the chain continues without it and retries later.
-            self._writer = None
-            self.snapshot_number += self._snapshot_every_blocks
-            self.snapshot_error = str(error)
-            return False
-        return True
-
-    def _prune_snapshots(self, chain: Chain) -> None:
-        """Delete older snapshots, except those that an archive node needs.
-
-        Between two retained snapshots the log has grown by four times their size. Snapshots therefore take at most a
-        quarter of the log's size, and a state between them is rebuilt from diffs only a few times its own size.
-        """
-        reached = 0
-        for number, path in snapshots_on_disk(self.store.directory)[:-RECENT_SNAPSHOTS_KEPT]:
-            block_hash = chain.canonical_hash(number)
-            log_bytes = None if block_hash is None else self.store.size_before(block_hash)
-            try:
-                if (
-                    self._archive
-                    and log_bytes is not None
-                    and log_bytes - reached >= LOG_TO_SNAPSHOT_SIZE_RATIO * path.stat().st_size
-                ):
-                    reached = log_bytes
-                else:
-                    path.unlink(missing_ok=True)
-            except OSError as error:  # the file only takes space, and is tried again after the next snapshot
-                self.snapshot_error = f"{path}: {error.strerror}"
-
-    def _step_index(self, chain: Chain) -> bool:
-        """Advance the transaction index by one step, once a full batch of blocks is waiting."""
-        if self._indexing is None:
-            if chain.head.number - self._indexed_upto(chain) < self._index_batch_blocks_min:
-                return False
-            self._indexing = self._index_batch(chain)
-        try:
-            next(self._indexing)
-        except StopIteration:
-            self._indexing = None
-        except StoreError:
-            self._indexing = None
-            return False  # retried later; meanwhile recent transactions are found in memory
-        return True
-
-    def _indexed_upto(self, chain: Chain) -> int:
-        """Return the block number up to which the index is known to match the canonical chain."""
-        upto = self.transaction_index.last_indexed
-        if self._indexed_hash == chain.canonical_hash(upto):
-            return upto
-        # The store was just opened, or a reorg replaced the indexed blocks.
-        return max(chain.genesis_number, min(upto, chain.head.number) - STATES_IN_MEMORY_MAX)
-
-    def _index_batch(self, chain: Chain) -> Generator[None]:
-        index = self.transaction_index
-        index.last_indexed = self._indexed_upto(chain)
-        numbers = range(index.last_indexed + 1, min(index.last_indexed + INDEX_BATCH_BLOCKS_MAX, chain.head.number) + 1)
-        hashes = [chain.canonical_hash(number) for number in numbers]
-        yield from index.add(self._index_entry(chain, *each) for each in zip(numbers, hashes, strict=True))
-        self._indexed_hash = hashes[-1]
-
-    def _index_entry(self, chain: Chain, number: int, block_hash: bytes | None) -> IndexEntry:
-        assert block_hash is not None, "the canonical chain has no gap"
-        with suppress(StoreCorrupt):  # the corruption is reported when the block itself is requested
-            block = chain.block_in_memory(block_hash) or self.load_block(block_hash)
-            if block is not None:
-                return IndexEntry(number, block.transaction_hashes(), block.log_addresses())
-        return IndexEntry(number, (), ())
-
-    def open(self, spec: ChainSpec, genesis: Block, genesis_state: WorldState) -> Chain:
-        """Recover the chain from the store, or start a new one if the store is empty.
+        """Complete a checkpoint that has been written, and begin one if it is due. Return whether one began.
 
         Raises:
-            StoreError: If the store belongs to another chain, or is too damaged to reach the head.
+            StoreCorrupt: If a read has found damage. Opening the store again repairs it.
         """
-        store = self.store
-        remove_temporary_files(store.directory)
-        self.snapshot_number = genesis.header.number
-        self.transaction_index.last_indexed = max(self.transaction_index.last_indexed, genesis.header.number)
-        genesis_snapshot = Snapshot(
-            SnapshotMetadata(genesis.header.number, genesis.hash, genesis_state.root), genesis_state
+        damage = self.files.database.damage or (self.store.damage if self.can_refetch else None)
+        if damage is not None:
+            with suppress(OSError):  # the damage will be found again
+                (self.store.directory / DAMAGE_FILE).write_text(damage + "\n")
+            raise StoreCorrupt(f"{damage}; the next start repairs the store")
+        self.files.database.release_pages()
+        if self._writing is not None and self._writing.done():
+            written = self._writing
+            self._writing = None
+            self._complete_checkpoint(chain, written.result)
+        if self._writing is not None or not self._is_checkpoint_due():
+            return False
+        write = self._begin_checkpoint(chain)
+        if self._background is None:
+            self._complete_checkpoint(chain, write)
+        else:
+            self._writing = self._background.executor.submit(write)
+        return True
+
+    def _is_checkpoint_due(self) -> bool:
+        changes = max(self._changes, self.files.index.unwritten_entries)
+        return self._blocks >= self._blocks_max or changes >= self._changes_max
+
+    def _begin_checkpoint(self, chain: Chain) -> Callable[[], None]:
+        """Capture the head, and return the function that writes it."""
+        files = self.files
+        newest = files.manifest.recent[-1]
+        if chain.canonical_hash(newest.number) == newest.hash:  # otherwise the head rests on an older checkpoint
+            chain.release_states(newest.number, newest.hash)
+            files.manifest = replace(files.manifest, recent=files.unexpired())
+        # A cached state that the chain has built on shares nodes with the checkpoints.
+        is_shared = self._restored_states != chain.restored_states
+        self.historical_states.expire(everything=is_shared or self._retention.keep_blocks > 0)
+        self._restored_states = chain.restored_states
+        forkchoice = StoredForkchoice(chain.head.hash, chain.safe_hash, chain.finalized_hash)
+        manifest = replace(files.manifest, log_indexed=self.store.mark(), forkchoice=forkchoice)
+        assert chain.head.state is not None, "the head always has its state"
+        write_checkpoint = partial(
+            files.write_checkpoint, manifest, dict(chain.recent_hashes), chain.head.state, self._changes, self._pause
         )
-        if self._archive:
-            self.historical_states = HistoricalStates(store, genesis_snapshot)
-        if len(store) == 0:
-            first = ChainBlock(genesis.header, (), (), genesis_state)
-            store.append_block(_to_stored_block(first, genesis_state.diff(WorldState())))
-            return Chain(spec, first, self)
-        if genesis.hash not in store:
-            raise StoreError(f"{store.directory}: holds another chain (its genesis is not 0x{genesis.hash.hex()})")
-        for snapshot in (*load_snapshots(store.directory), genesis_snapshot):
-            chain = self._open_from(spec, snapshot)
-            if chain is not None:
-                self.snapshot_number = snapshot.metadata.number
-                self._load_ancestors(chain)
-                return chain
-        raise StoreCorrupt(f"{store.directory}: the stored head cannot be reached from any snapshot or from genesis")
+        needed_from = self._needed_from(chain) if self._retention.keep_blocks else None
+        batches = files.index.seal()
+        self._blocks = self._changes = 0
 
-    def _open_from(self, spec: ChainSpec, snapshot: Snapshot) -> Chain | None:
-        """Replay the log from this snapshot. Return None if the head does not descend from it."""
-        position = self.store.position_of(snapshot.metadata.block_hash)
-        found = None if position is None else self.store.read_block(snapshot.metadata.block_hash)
-        if position is None or found is None:
-            return None
-        first = _from_stored_block(found, snapshot.state)
-        if first.header.state_root != snapshot.state.root:
-            return None
-        chain = Chain(spec, first, self)
-        forkchoice = None
-        for record in self.store.records_from(position):
-            if isinstance(record, StoredForkchoice):
-                forkchoice = record
-            elif not _replay(chain, record):
-                return None
-        if forkchoice is None:
-            return chain
-        head = chain.block_in_memory(forkchoice.head)
-        if head is None:
-            # The head is not among the replayed blocks: unless it is the snapshot's own block, it is on another branch.
-            return chain if forkchoice.head == first.hash else None
-        chain.restore_forkchoice(head, forkchoice.safe, forkchoice.finalized)
-        return chain
+        def write() -> None:
+            self.store.sync()
+            files.index.write(batches, self._pause)
+            write_checkpoint()
+            if needed_from is not None:
+                prune(files, needed_from, self._genesis.number, self._pause)
 
-    def _load_ancestors(self, chain: Chain) -> None:
-        """Load the canonical hashes below the chain's first block, and index their remaining transactions."""
-        chain.prepend_canonical_hashes(self._ancestors(chain.first))
-        with suppress(StoreError):  # retried in the background
-            for _ in range(STARTUP_INDEX_BATCHES_MAX):
-                if self.transaction_index.last_indexed >= chain.first.number:
-                    break
-                for _ in self._index_batch(chain):
-                    pass
+        return write
 
-    def _ancestors(self, block: ChainBlock) -> Iterator[tuple[int, bytes]]:
-        parent = block.header.parent_hash
-        while (link := self.store.parent_link(parent)) is not None:
-            yield link.number, parent
-            parent = link.parent_hash
+    def _needed_from(self, chain: Chain) -> int:
+        """Return the oldest block to keep. An op-node reads the safe and finalized blocks when it starts."""
+        labelled = (chain.number_of(each) for each in (chain.safe_hash, chain.finalized_hash))
+        numbers = [number for number in labelled if number is not None and number != chain.genesis_number]
+        return min([chain.head.number - self._retention.keep_blocks, *numbers])
 
+    def _pause(self) -> None:
+        if not self._is_open:
+            raise _Closing
+        if self._background is not None and not self._is_checkpoint_due():  # otherwise there is no time to lose
+            self._background.pause()
 
-def _replay(chain: Chain, record: StoredBlock) -> bool:
-    """Apply one block of the log. Return False if its diff does not match the parent's state."""
-    parent_state = chain.state(record.parent_hash)
-    if parent_state is None or chain.block_in_memory(record.hash) is not None:
-        return True  # a branch from below the snapshot, or one whose parent state was already pruned
-    try:
-        block = _from_stored_block(record, parent_state.apply_diff(record.diff))
-    except ExecutionError:
-        return False
-    if block.state is None or block.header.state_root != block.state.root:
-        return False
-    chain.restore(block)
-    return True
-
-
-def _to_stored_block(block: ChainBlock, diff: StateDiff) -> StoredBlock:
-    raws, receipts = block.body()
-    return StoredBlock(
-        block.number, block.hash, block.header.parent_hash, Block(block.header, raws).rlp(), receipts, diff
-    )
-
-
-def _from_stored_block(stored: StoredBlock, state: WorldState | None) -> ChainBlock:
-    """Decode a stored block. Raises StoreCorrupt if it is malformed or does not match its hash."""
-    try:
-        block = Block.from_rlp(stored.block)
-    except (ExecutionError, ValueError) as error:
-        raise StoreCorrupt(f"stored block {stored.number} does not decode: {error}") from error
-    if block.hash != stored.hash:
-        raise StoreCorrupt(f"stored block {stored.number} does not match its stored hash")
-    return ChainBlock.from_encoded(block.header, EncodedBody(block.transactions, stored.receipts), state)
+    def _complete_checkpoint(self, chain: Chain, result: Callable[[], None]) -> None:
+        try:
+            result()
+        except StoreError as error:
+            self.on_error(error)
+            return
+        self.files.index.release()
+        newest = self.files.manifest.recent[-1]
+        if chain.canonical_hash(newest.number) == newest.hash:
+            for number in [each for each in chain.recent_hashes if each < newest.number - BLOCKS_IN_MEMORY_MAX]:
+                del chain.recent_hashes[number]

@@ -1,12 +1,12 @@
-"""The chain on disk: an append-only log of blocks with their state diffs, plus snapshots that shorten the replay.
+"""The block log: an append-only file of blocks with their state diffs, split into segments.
 
 Records are atomic across crashes: each carries its length and a CRC-32, and reopening truncates the log at the first
 record that fails the check. Writing a block costs one `write`; nothing is rewritten in place. Unlike the sans-I/O code
 around it, this module does disk I/O. It knows nothing of consensus: blocks and receipts are bytes.
 
-    <directory>/LOCK                      held with flock(2) while the store is open
-    <directory>/blocks-00000000.log       magic, then records; a new segment starts when one is full
-    <directory>/snapshot-000000000512.bin magic, then the accounts of one state in slices, then an end record
+    <directory>/LOCK                 held with flock(2) while the store is open
+    <directory>/FORMAT               the data format; absent before format 4
+    <directory>/blocks-00000000.log  magic, then records; a new segment starts when one is full
 """
 
 import errno
@@ -15,14 +15,16 @@ import os
 import struct
 import zlib
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
 import msgspec
 
-from flashblocks.execution.chain.block_index import BlockPositionIndex
 from flashblocks.execution.state.world import StateDiff
 
+DATA_FORMAT = 4
+FORMAT_FILE = "FORMAT"
 SEGMENT_MAGIC = b"FBCHAIN2"
 SEGMENT_SIZE_BYTES_MAX = 64 << 20
 RECORD_SIZE_BYTES_MAX = 256 << 20  # far above any block; a larger length on disk means corruption
@@ -33,9 +35,6 @@ KIND_FORKCHOICE = 2
 KIND_DELTA_BLOCK = 3  # a block compressed with an earlier block as the zlib dictionary
 KIND_HEAD = 4  # an empty forkchoice: the last block written is the head; safe and finalized are unchanged
 
-FULL_FORKCHOICE_EVERY_BLOCKS = 16
-"""A full forkchoice is written at least this often, so that a replay from a (deeper) snapshot finds one."""
-
 DELTA_RUN_BLOCKS_MAX = 64
 """Consecutive blocks that depend on one self-contained block. Blocks without user transactions shrink to a third."""
 DELTA_DEPTH_MAX = 8  # base blocks that must be decompressed to read one block
@@ -44,7 +43,7 @@ DELTA_BASE_BYTES_MAX = 32 << 10  # the size of zlib's window
 _FRAME = struct.Struct(">IIB")  # payload length in bytes, CRC-32 over kind and payload, kind
 _BLOCK_KEY = struct.Struct(">Q32s32s")  # number, hash, parent hash: allows indexing old segments without decoding
 _POSITION = struct.Struct(">Q")
-_OFFSET_BITS = 40
+_OFFSET_BITS = 40  # a position is a segment number followed by an offset
 
 
 class StoreError(Exception):
@@ -83,62 +82,82 @@ class StoredForkchoice(msgspec.Struct, frozen=True, array_like=True):
 
 
 Record = StoredBlock | StoredForkchoice
+NO_FORKCHOICE = StoredForkchoice(b"", bytes(32), bytes(32))
 
 
-class ParentLink(NamedTuple):
-    """The number and parent hash of a stored block."""
+class BlockKey(NamedTuple):
+    """The start of a block's record, which can be read without decoding the block."""
 
     number: int
+    hash: bytes
     parent_hash: bytes
 
 
 class ChainStore:
-    """The append-only block log of one execution client. Not thread-safe, except for `sync`."""
+    """The block log of one execution client. One thread appends; others may read, sync and delete old segments."""
 
     def __init__(self, directory: Path, *, segment_size_bytes_max: int = SEGMENT_SIZE_BYTES_MAX) -> None:
-        """Open or create the store. Raises StoreLocked, StoreCorrupt, StoreFull or StoreError."""
+        """Open or create the log. Call `truncate_torn_tail` before appending.
+
+        Raises:
+            StoreError: If the log is locked, corrupt or of a newer format, or if the disk fails.
+        """
         self.directory = directory
         self.dropped_bytes = 0  # torn or corrupt bytes truncated from the end of the log at opening
-        self._segment_size_bytes_max = segment_size_bytes_max
-        self._positions = BlockPositionIndex(lambda position: self._key_at(position)[1])
-        self._files: list[int] = []
+        self.damage: str | None = None  # the last corrupt record that was read
+        self.segment_size_bytes_max = segment_size_bytes_max
+        self._files: dict[int, int] = {}  # segment number → file descriptor
+        self._segment = -1  # the last segment
+        self._synced_segment = -1  # earlier segments, and the directory entry of this one, are flushed
         self._end = 0
-        self._delta_bases: list[
-            tuple[int, bytes]
-        ] = []  # (position, content) of the blocks since the last self-contained one
+        self._delta_bases: list[tuple[int, bytes]] = []  # (position, content) since the last self-contained block
         self._content_cache: dict[int, bytes] = {}  # decompressed content of recently read blocks, by position
         self._last_block = b""  # hash of the last block written
         self._forkchoice: StoredForkchoice | None = None  # the last forkchoice written in full
-        self._blocks_since_forkchoice = 0
-        self._last_key_read: tuple[int, tuple[int, bytes, bytes]] = -1, (0, b"", b"")
-        directory.mkdir(parents=True, exist_ok=True)
+        try:
+            directory.mkdir(parents=True, exist_ok=True)
+        except OSError as error:
+            raise store_error(directory, error) from error
         self._lock = _lock(directory / "LOCK")
         try:
+            _check_format(directory / FORMAT_FILE)
             self._open_segments()
-        except BaseException:
+        except BaseException as error:
             self.close()
+            if isinstance(error, OSError):
+                raise store_error(directory, error) from error
             raise
 
     def close(self) -> None:
         """Release the files and the lock; idempotent."""
-        for file in self._files:
-            os.close(file)
-        self._files = []
+        while self._files:
+            os.close(self._files.popitem()[1])
         if self._lock is not None:
             os.close(self._lock)
             self._lock = None
 
-    def __contains__(self, block_hash: bytes) -> bool:
-        return block_hash in self._positions
+    @property
+    def start(self) -> int:
+        """The position of the first segment. It is 0 unless the log was pruned."""
+        return min(self._files) << _OFFSET_BITS
 
-    def __len__(self) -> int:
-        """Return the number of distinct blocks in the log."""
-        return len(self._positions)
+    @property
+    def end(self) -> int:
+        """The position after the last record."""
+        return self._segment << _OFFSET_BITS | self._end
 
-    def append_block(self, block: StoredBlock) -> None:
-        """Append a block unless it is already stored. Raises StoreFull or StoreError."""
-        if block.hash in self._positions:
-            return
+    def size_before(self, position: int) -> int:
+        """Return the size of the log before a position, in bytes."""
+        segment, offset = _split(position)
+        return offset + sum(os.fstat(file).st_size for number, file in list(self._files.items()) if number < segment)
+
+    def mark(self) -> int:
+        """Return the end of the log, as a position from which `records_from` can continue."""
+        self._last_block = b""
+        return self.end
+
+    def append_block(self, block: StoredBlock) -> int:
+        """Append a block and return its position. Raises StoreFull or StoreError."""
         key = _BLOCK_KEY.pack(block.number, block.hash, block.parent_hash)
         content = _encode_content(block)
         base = self._next_delta_base()
@@ -149,11 +168,12 @@ class ChainStore:
             packed = zlib.compressobj(COMPRESSION_LEVEL, zdict=base[1])
             payload = key + _POSITION.pack(base[0]) + packed.compress(content) + packed.flush()
             position = self._append(KIND_DELTA_BLOCK, payload)
-        self._positions.add(block.hash, position)
         self._last_block = block.hash
-        self._blocks_since_forkchoice += 1
         if len(content) <= DELTA_BASE_BYTES_MAX:
             self._delta_bases.append((position, content))
+        else:
+            self._delta_bases = []  # otherwise a run of large blocks would never end, and could not be pruned
+        return position
 
     def _next_delta_base(self) -> tuple[int, bytes] | None:
         """Return the position and content of the next block's delta base, or None to start a new run.
@@ -167,168 +187,193 @@ class ChainStore:
 
     def append_forkchoice(self, forkchoice: StoredForkchoice) -> None:
         """Append the current forkchoice state. Raises StoreFull or StoreError."""
-        last = self._forkchoice
-        if (
-            last is not None
-            and self._blocks_since_forkchoice < FULL_FORKCHOICE_EVERY_BLOCKS
-            and forkchoice == _with_head(last, self._last_block)
-        ):
+        if self._forkchoice is not None and forkchoice == _with_head(self._forkchoice, self._last_block):
             self._append(KIND_HEAD, b"")
             return
         self._append(KIND_FORKCHOICE, msgspec.msgpack.encode(forkchoice))
         self._forkchoice = forkchoice
-        self._blocks_since_forkchoice = 0
 
-    def read_block(self, block_hash: bytes) -> StoredBlock | None:
-        """Return the block, or None if it was never written. Raises StoreCorrupt if its record is corrupt."""
-        position = self._positions.get(block_hash)
-        if position is None:
-            return None
+    def read_block(self, position: int) -> StoredBlock:
+        """Return the block at a position. Raises StoreCorrupt."""
         record, _ = self._read(position)
-        if not isinstance(record, StoredBlock) or record.hash != block_hash:
-            raise StoreCorrupt(
-                f"{self.directory}: found a different record at the position of block {block_hash.hex()}"
-            )
+        if not isinstance(record, StoredBlock):
+            raise self._corrupt(position)
         return record
 
-    def parent_link(self, block_hash: bytes) -> ParentLink | None:
-        """Return the number and parent hash of a stored block without decoding it, or None."""
-        position = self._positions.get(block_hash)
-        if position is None:
-            return None
-        number, _, parent_hash = self._key_at(position)
-        return ParentLink(number, parent_hash)
+    def read_key(self, position: int) -> BlockKey:
+        """Return the number, hash and parent hash of the block at a position. Raises StoreCorrupt."""
+        kind, payload, _ = self._read_frame(position)
+        if kind not in (KIND_BLOCK, KIND_DELTA_BLOCK):
+            raise self._corrupt(position)
+        return BlockKey(*_BLOCK_KEY.unpack_from(payload))
 
-    def _key_at(self, position: int) -> tuple[int, bytes, bytes]:
-        """Return the number, hash and parent hash of the block record at `position`."""
-        latest, found = self._last_key_read  # an index lookup has usually just read this key
-        if latest != position:
-            segment = position >> _OFFSET_BITS
-            offset = position & ((1 << _OFFSET_BITS) - 1)
-            found = _BLOCK_KEY.unpack(os.pread(self._files[segment], _BLOCK_KEY.size, offset + _FRAME.size))
-            self._last_key_read = position, found
-        return found
+    def is_self_contained(self, position: int) -> bool:
+        """Return whether the record at a position is a block, and the log can be read from there without the rest."""
+        return self._read_frame(position)[0] == KIND_BLOCK
 
-    def position_of(self, block_hash: bytes) -> int | None:
-        """Return the block's position in the log, for `records_from`, or None."""
-        return self._positions.get(block_hash)
+    def records_from(
+        self, position: int = 0, forkchoice: StoredForkchoice = NO_FORKCHOICE
+    ) -> Iterator[tuple[int, Record]]:
+        """Yield (position, record) from a block's position or a `mark` to the end. Raises StoreCorrupt.
 
-    def size_before(self, block_hash: bytes) -> int | None:
-        """Return the approximate size of the log, in bytes, before a block's record, or None."""
-        position = self._positions.get(block_hash)
-        if position is None:
-            return None
-        return (position >> _OFFSET_BITS) * self._segment_size_bytes_max + (position & ((1 << _OFFSET_BITS) - 1))
-
-    def records_from(self, position: int = 0) -> Iterator[Record]:
-        """Yield the records from `position` (0: the start) to the end, in write order. Raises StoreCorrupt."""
-        segment = position >> _OFFSET_BITS
-        offset = position & ((1 << _OFFSET_BITS) - 1)
-        offset = max(offset, len(SEGMENT_MAGIC))
+        Args:
+            forkchoice: The forkchoice state at `position`.
+        """
+        first, offset = _split(position)
         last_block = b""
-        forkchoice = StoredForkchoice(b"", bytes(32), bytes(32))
-        while segment < len(self._files):
-            size = os.fstat(self._files[segment]).st_size
+        for segment in range(first, self._segment + 1):
+            offset = max(offset, len(SEGMENT_MAGIC))
+            size = os.fstat(self._file(segment)).st_size
             while offset < size:
-                record, offset = self._read(segment << _OFFSET_BITS | offset)
+                position = segment << _OFFSET_BITS | offset
+                record, offset = self._read(position)
                 if isinstance(record, StoredBlock):
                     last_block = record.hash
                 else:
                     record = forkchoice = record or _with_head(forkchoice, last_block)
-                yield record
-            segment = segment + 1
-            offset = len(SEGMENT_MAGIC)
+                yield position, record
+            offset = 0
 
     def sync(self) -> None:
-        """Flush the log to disk so that it survives a power loss. May run in another thread.
+        """Flush the log to disk so that it survives a power loss. Raises StoreFull or StoreError.
 
         Written data survives a killed process without this.
         """
-        if self._files:
-            os.fdatasync(self._files[-1])
+        last = self._segment
+        try:
+            for segment, file in list(self._files.items()):
+                if segment >= self._synced_segment:
+                    os.fdatasync(file)
+            if last != self._synced_segment:
+                sync_path(self.directory)
+        except OSError as error:
+            raise store_error(self.directory, error) from error
+        self._synced_segment = last
+
+    def truncate_torn_tail(self, position: int = 0) -> None:
+        """Check the records from `position` on, and truncate the log at the first bad one.
+
+        Only the last segment is truncated, or the last two if `position` is in them: a power loss can tear both.
+
+        Raises:
+            StoreCorrupt: If the log ends before `position`.
+        """
+        if position > self.end:
+            raise StoreCorrupt(f"{self.directory}: the block log has lost records that were already indexed")
+        first = self._segment - 1 if position else self._segment
+        first, offset = _split(max(position, max(first, 0) << _OFFSET_BITS))
+        for segment in range(first, self._segment + 1):
+            file = self._file(segment)
+            size = os.fstat(file).st_size
+            offset = max(offset, len(SEGMENT_MAGIC))
+            while offset < size and (found := read_frame(file, offset, size)) is not None and found[0]:
+                offset = found[2]
+            if offset < size:
+                self.dropped_bytes = self.size_before(self.end) - self.size_before(segment << _OFFSET_BITS | offset)
+                if segment != self._segment:
+                    self._delete_segment(self._segment)
+                os.ftruncate(file, offset)
+                self._segment = segment
+                self._end = offset
+                return
+            offset = 0
+
+    def delete_before(self, position: int) -> None:
+        """Delete the segments that end before a position. Raises StoreError."""
+        for segment in range(min(self._files), _split(position)[0]):
+            self._delete_segment(segment)
+
+    def write_format(self) -> None:
+        """Mark the directory as having this release's data format. Raises StoreFull or StoreError."""
+        path = self.directory / FORMAT_FILE
+        if _check_format(path) != DATA_FORMAT:
+            try:
+                path.write_text(f"{DATA_FORMAT}\n")
+            except OSError as error:
+                raise store_error(path, error) from error
+
+    def _delete_segment(self, segment: int) -> None:
+        try:
+            (self.directory / _segment_name(segment)).unlink()
+        except OSError as error:
+            raise store_error(self.directory, error) from error
+        os.close(self._files.pop(segment))
 
     def _open_segments(self) -> None:
-        paths = sorted(self.directory.glob("blocks-*.log"))
-        for number, path in enumerate(paths):
-            if path.name != _segment_name(number):
-                raise StoreCorrupt(f"{self.directory}: segment {_segment_name(number)} is missing")
-            self._files.append(os.open(path, os.O_RDWR | os.O_CLOEXEC))
-            last = number == len(paths) - 1
-            self._end = self._index_segment(number, last)
+        paths = sorted(self.directory.glob("blocks-" + "[0-9]" * 8 + ".log"))
         if not paths:
             self._start_segment()
-
-    def _index_segment(self, segment: int, is_last: bool) -> int:
-        """Index a segment's blocks and return its end offset.
-
-        The last segment is also checksummed, and truncated at the first bad record.
-        """
-        file = self._files[segment]
-        size = os.fstat(file).st_size
-        if os.pread(file, len(SEGMENT_MAGIC), 0) != SEGMENT_MAGIC:
-            if not is_last or size > len(SEGMENT_MAGIC):
-                raise StoreCorrupt(f"{self.directory / _segment_name(segment)}: not a chain log")
-            _write_at(file, SEGMENT_MAGIC, 0)  # the process died between creating the file and writing its magic
-            return len(SEGMENT_MAGIC)
-        data = _read_all(file, size)
-        offset = len(SEGMENT_MAGIC)
-        while offset < size:
-            key = _scan_record(data, offset, checked=is_last)
-            if key is None:
-                if not is_last:
-                    raise StoreCorrupt(f"{self.directory / _segment_name(segment)}: corrupt record at byte {offset}")
-                self.dropped_bytes = size - offset
-                os.ftruncate(file, offset)
-                break
-            next_offset, block = key
-            if block is not None and block not in self._positions:
-                self._positions.add(block, segment << _OFFSET_BITS | offset)
-            offset = next_offset
-        return offset
+            return
+        for segment, path in enumerate(paths, int(paths[0].stem.removeprefix("blocks-"))):
+            if path.name != _segment_name(segment):
+                raise StoreCorrupt(f"{self.directory}: segment {_segment_name(segment)} is missing")
+            file = self._files[segment] = os.open(path, os.O_RDWR | os.O_CLOEXEC)
+            self._segment = segment
+            self._end = os.fstat(file).st_size
+            if os.pread(file, len(SEGMENT_MAGIC), 0) != SEGMENT_MAGIC:
+                if path != paths[-1] or self._end > len(SEGMENT_MAGIC):
+                    raise StoreCorrupt(f"{path}: not a chain log")
+                self._end = _write_at(file, SEGMENT_MAGIC, 0)  # the process died just after creating the file
+        self._synced_segment = self._segment - 1
 
     def _start_segment(self) -> None:
-        path = self.directory / _segment_name(len(self._files))
+        path = self.directory / _segment_name(self._segment + 1)
         try:
             file = os.open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o644)
         except OSError as error:
-            raise _store_error(path, error) from error
+            raise store_error(path, error) from error
         try:
             _write_at(file, SEGMENT_MAGIC, 0)
         except OSError as error:
             os.close(file)
             path.unlink(missing_ok=True)
-            raise _store_error(path, error) from error
-        if self._files:
-            os.fdatasync(self._files[-1])
-        self._files.append(file)
+            raise store_error(path, error) from error
+        self._files[self._segment + 1] = file
         self._end = len(SEGMENT_MAGIC)
+        self._segment += 1
 
     def _append(self, kind: int, payload: bytes) -> int:
         if not self._files:
             raise StoreError(f"{self.directory}: the store is closed")
-        if self._end >= self._segment_size_bytes_max:
+        if self._end >= self.segment_size_bytes_max:
             self._start_segment()
-        file = self._files[-1]
-        offset = self._end
+        position = self.end
+        file = self._files[self._segment]
         try:
-            self._end = _write_at(file, frame_record(kind, payload), offset)
+            self._end = _write_at(file, frame_record(kind, payload), self._end)
         except OSError as error:
-            try:
-                os.ftruncate(file, offset)
-            except OSError:
-                pass  # the next opening detects the torn record by its checksum
-            raise _store_error(self.directory, error) from error
-        return (len(self._files) - 1) << _OFFSET_BITS | offset
+            with suppress(OSError):  # the next opening detects the torn record by its checksum
+                os.ftruncate(file, self._end)
+            raise store_error(self.directory, error) from error
+        return position
+
+    def _file(self, segment: int) -> int:
+        file = self._files.get(segment)
+        if file is None:
+            if self._lock is None:
+                raise StoreError(f"{self.directory}: the store is closed")
+            raise StoreCorrupt(f"{self.directory}: segment {_segment_name(segment)} is missing")
+        return file
+
+    def _corrupt(self, position: int) -> StoreCorrupt:
+        segment, offset = _split(position)
+        self.damage = f"{self.directory / _segment_name(segment)}: corrupt record at byte {offset}"
+        return StoreCorrupt(self.damage)
+
+    def _read_frame(self, position: int) -> tuple[int, bytes, int]:
+        segment, offset = _split(position)
+        file = self._file(segment)
+        try:
+            found = read_frame(file, offset, 1 << _OFFSET_BITS)
+        except OSError as error:
+            raise store_error(self.directory, error) from error
+        if found is None:
+            raise self._corrupt(position)
+        return found
 
     def _read(self, position: int) -> tuple[Record | None, int]:
         """Return the record at `position` (None for KIND_HEAD) and the offset of the next record."""
-        segment = position >> _OFFSET_BITS
-        offset = position & ((1 << _OFFSET_BITS) - 1)
-        file = self._files[segment]
-        found = read_frame(file, offset, os.fstat(file).st_size)
-        if found is None:
-            raise StoreCorrupt(f"{self.directory / _segment_name(segment)}: corrupt record at byte {offset}")
-        kind, payload, next_offset = found
+        kind, payload, next_offset = self._read_frame(position)
         if kind in (KIND_FORKCHOICE, KIND_HEAD):
             return None if kind == KIND_HEAD else _decode_forkchoice(payload), next_offset
         return _decode_block(payload, self._content_at(position, kind, payload)), next_offset
@@ -340,9 +385,8 @@ class ChainStore:
             known = _decompress(
                 payload, self._delta_base_content(position, payload) if kind == KIND_DELTA_BLOCK else None
             )
-            if len(self._content_cache) >= DELTA_DEPTH_MAX:
-                self._content_cache.pop(next(iter(self._content_cache)), None)
-            self._content_cache[position] = known
+            if len(known) <= DELTA_BASE_BYTES_MAX:
+                self._content_cache = {**dict(list(self._content_cache.items())[-DELTA_DEPTH_MAX:]), position: known}
         return known
 
     def _delta_base_content(self, position: int, payload: bytes) -> bytes:
@@ -353,10 +397,8 @@ class ChainStore:
             raise StoreCorrupt(f"{self.directory}: a record is too short: {error}") from error
         if earlier >= position:
             raise StoreCorrupt(f"{self.directory}: a block record names a later record as its delta base")
-        segment = earlier >> _OFFSET_BITS
-        offset = earlier & ((1 << _OFFSET_BITS) - 1)
-        found = read_frame(self._files[segment], offset, os.fstat(self._files[segment]).st_size)
-        if found is None or found[0] not in (KIND_BLOCK, KIND_DELTA_BLOCK):
+        found = self._read_frame(earlier)
+        if found[0] not in (KIND_BLOCK, KIND_DELTA_BLOCK):
             raise StoreCorrupt(f"{self.directory}: the delta base of a block record is corrupt or not a block")
         return self._content_at(earlier, found[0], found[1])
 
@@ -381,32 +423,29 @@ def read_frame(file: int, offset: int, size: int) -> tuple[int, bytes, int] | No
     return kind, payload, next_offset
 
 
-def _read_all(file: int, size: int) -> bytes:
-    parts = []
-    offset = 0
-    while offset < size and (part := os.pread(file, size - offset, offset)):
-        parts.append(part)
-        offset += len(part)
-    return b"".join(parts)
+def sync_path(path: Path) -> None:
+    """Flush a file, or the entries of a directory, to disk. Raises OSError."""
+    file = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+    try:
+        os.fsync(file)
+    finally:
+        os.close(file)
 
 
-def _scan_record(data: bytes, offset: int, *, checked: bool) -> tuple[int, bytes | None] | None:
-    """Return the next offset and, for a block record, its hash.
+def _check_format(path: Path) -> int | None:
+    """Return the format that a marker file names, if any. Raises StoreError if it is too new."""
+    text = path.read_bytes().strip() if path.exists() else b""
+    found = int(text) if text.isdigit() else None
+    if found is not None and found > DATA_FORMAT:
+        raise StoreError(
+            f"{path.parent}: has data format {found}, but this release reads formats up to {DATA_FORMAT}; "
+            "upgrade flashblocks, or use another data directory"
+        )
+    return found
 
-    Returns None if the record is torn or, with `checked`, fails its checksum.
-    """
-    begin = offset + _FRAME.size
-    if begin > len(data):
-        return None
-    length, checksum, kind = _FRAME.unpack_from(data, offset)
-    next_offset: int = begin + length
-    if length > RECORD_SIZE_BYTES_MAX or next_offset > len(data):
-        return None
-    if checked and zlib.crc32(memoryview(data)[begin:next_offset], kind) != checksum:
-        return None
-    if kind not in (KIND_BLOCK, KIND_DELTA_BLOCK):
-        return next_offset, None
-    return (next_offset, data[begin + 8 : begin + 40]) if length >= _BLOCK_KEY.size else None
+
+def _split(position: int) -> tuple[int, int]:
+    return position >> _OFFSET_BITS, position & ((1 << _OFFSET_BITS) - 1)
 
 
 def _encode_content(block: StoredBlock) -> bytes:
@@ -454,7 +493,8 @@ def _write_at(file: int, data: bytes, offset: int) -> int:
     return offset
 
 
-def _store_error(path: Path, error: OSError) -> StoreError:
+def store_error(path: Path, error: OSError) -> StoreError:
+    """Convert an error of the operating system into a StoreFull or StoreError that names the path."""
     if error.errno in (errno.ENOSPC, errno.EDQUOT):
         return StoreFull(f"{path}: no space left on the disk; the chain is intact up to the last block written")
     return StoreError(f"{path}: {error.strerror}")
@@ -468,7 +508,7 @@ def _lock(path: Path) -> int | None:
     try:
         file = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
     except OSError as error:
-        raise _store_error(path, error) from error
+        raise store_error(path, error) from error
     try:
         fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except OSError as error:

@@ -37,7 +37,15 @@ class Code:
         code = _interned.get(code_hash)
         if code is None:
             code = _interned[code_hash] = Code(code_hash, raw)
+        elif code._raw is None:
+            code._raw = raw
         return code
+
+    @staticmethod
+    def interned(code_hash: bytes) -> "Code | None":
+        """Return the object for a code hash if its bytecode is in memory, else None."""
+        code = NO_CODE if code_hash == EMPTY_HASH else _interned.get(code_hash)
+        return None if code is None or code._raw is None else code
 
     @staticmethod
     def deferred(code_hash: bytes, fetch: Callable[[bytes], bytes]) -> "Code":

@@ -4,12 +4,14 @@ Nodes are immutable, so a flashblock, a fork or a reorg is just a pointer to ano
 freed. Paths are strings of hex digits, so that slicing and prefix tests run in C. A batch of changes visits, encodes
 and hashes each affected node once.
 
-A child may also be a reference (`bytes`) to a node that is not in memory, which `load(hash) -> rlp` reads on demand. A
-fully in-memory state contains no such references.
+A child may also be a node that is not in memory: a `Stored` node, which its database reads on demand, or a reference
+(`bytes`) that embeds a short node or that `load(hash) -> rlp` reads from a witness.
 """
 
 from collections.abc import Callable, Iterator, Mapping
-from typing import Protocol, cast
+from typing import NamedTuple, Protocol, cast
+
+import msgspec
 
 from flashblocks.execution.errors import MissingState
 from flashblocks.execution.primitives.header import EMPTY_ROOT
@@ -79,7 +81,19 @@ class Branch:
         )
 
 
-Node = Leaf | Extension | Branch | bytes
+LoadedNode = Leaf | Extension | Branch
+NodeSource = Callable[[str, bytes], LoadedNode]
+"""Reads the node of one trie at a path, given its reference."""
+
+
+class Stored(msgspec.Struct, eq=False, gc=False):
+    """A node that is on disk."""
+
+    ref: bytes
+    source: NodeSource
+
+
+Node = Leaf | Extension | Branch | Stored | bytes
 
 
 def _compact(path: str, even: str, odd: str) -> bytes:
@@ -134,8 +148,25 @@ def get(root: Node | None, key: str, load: NodeLoader = no_load) -> Value | None
             depth += len(node.path)  # type: ignore
             node = node.child  # type: ignore
         else:
-            node = _resolve(cast(bytes, node), key[:depth], load)
+            node = _resolve(node, key[:depth], load)
     return None
+
+
+def reference_at(root: Node | None, path: str) -> bytes | None:
+    """Return the reference of the node at `path`, without loading that node. Return None if there is none."""
+    node = root
+    depth = 0
+    while node is not None and depth < len(path):
+        node = _resolve(node, path[:depth], no_load)
+        if isinstance(node, Branch):
+            node = node.children[_DIGIT_VALUE[path[depth]]]
+            depth += 1
+        elif isinstance(node, Extension) and path.startswith(node.path, depth):
+            depth += len(node.path)
+            node = node.child
+        else:
+            return None
+    return None if node is None else _reference_of(node)
 
 
 def proof(root: Node | None, key: str, load: NodeLoader = no_load) -> list[bytes]:
@@ -147,9 +178,9 @@ def proof(root: Node | None, key: str, load: NodeLoader = no_load) -> list[bytes
     below = root
     depth = 0
     while below is not None:
-        node = cast(Leaf | Extension | Branch, _resolve(below, key[:depth], load) if type(below) is bytes else below)
+        node = _resolve(below, key[:depth], load)
         if depth == 0 or len(node.ref) > INLINE_NODE_LIMIT_BYTES:
-            found.append(_encode_node(node, depth))
+            found.append(encode_node(node, depth))
         if isinstance(node, Branch):
             below = node.children[_DIGIT_VALUE[key[depth]]]
             depth += 1
@@ -161,7 +192,7 @@ def proof(root: Node | None, key: str, load: NodeLoader = no_load) -> list[bytes
     return found
 
 
-def _encode_node(node: Leaf | Extension | Branch, depth: int) -> bytes:
+def encode_node(node: LoadedNode, depth: int) -> bytes:
     """Return the RLP encoding of a node at `depth`."""
     if isinstance(node, Leaf):
         value = node.value
@@ -169,7 +200,8 @@ def _encode_node(node: Leaf | Extension | Branch, depth: int) -> bytes:
         return wrap_list(encode_bytes(_compact(node.key[depth:], "2", "3")) + encode_bytes(payload))
     if isinstance(node, Extension):
         return wrap_list(encode_bytes(_compact(node.path, "0", "1")) + _reference_of(node.child))
-    return wrap_list(b"".join([NO_CHILD if c is None else _reference_of(c) for c in node.children]) + NO_CHILD)
+    references = [NO_CHILD if c is None else c if type(c) is bytes else c.ref for c in node.children]  # type: ignore
+    return wrap_list(b"".join(references) + NO_CHILD)
 
 
 def _reference_of(node: Node) -> bytes:
@@ -189,7 +221,7 @@ def items(root: Node | None, load: NodeLoader = no_load) -> Iterator[tuple[str, 
 
 
 def _items(node: Node | None, prefix: str, load: NodeLoader) -> Iterator[tuple[str, Value]]:
-    if isinstance(node, bytes):
+    if node is not None:
         node = _resolve(node, prefix, load)
     if isinstance(node, Leaf):
         yield node.key, node.value
@@ -220,13 +252,14 @@ def _compare(
 ) -> None:
     if old is new or _same_reference(old, new):
         return
-    if isinstance(old, bytes):
+    if type(old) is Stored or type(old) is bytes:
         old = _resolve(old, prefix, load)
-    if isinstance(new, bytes):
+    if type(new) is Stored or type(new) is bytes:
         new = _resolve(new, prefix, load)
     if isinstance(old, Branch) and isinstance(new, Branch):
         for digit, before, after in zip(_DIGITS, old.children, new.children, strict=True):
-            _compare(before, after, prefix + digit, load, found)
+            if before is not after:
+                _compare(before, after, prefix + digit, load, found)
         return
     if isinstance(old, Extension) and isinstance(new, Extension) and old.path == new.path:
         _compare(old.child, new.child, prefix + old.path, load, found)
@@ -249,13 +282,71 @@ def _same_reference(old: Node | None, new: Node | None) -> bool:
     return a == b and len(a) == 33  # an inline node may mean something else at another depth
 
 
-def _resolve(reference: bytes, prefix: str, load: NodeLoader) -> Node:
-    """Load the node behind a reference. A short node is embedded in the reference itself."""
-    hashed = len(reference) == 33 and reference[0] == HASH_REFERENCE_PREFIX
-    parts = split_list(load(reference[1:]) if hashed else reference)
+class _Gap(NamedTuple):
+    """The rest of an extension's path, below the extension itself."""
+
+    path: str
+    child: Node
+
+
+_NO_CHILDREN: list[Node | _Gap | None] = [None] * 16
+
+
+def changed_nodes(old: Node | None, new: Node | None) -> Iterator[tuple[str, LoadedNode | None, LoadedNode | None]]:
+    """Yield (path, old node, new node) wherever two tries differ, in path order, without embedded nodes."""
+    stack: list[tuple[str, Node | _Gap | None, Node | _Gap | None]] = []
+    if root_hash(old) != root_hash(new):
+        stack.append(("", old, new))
+    while stack:
+        path, left, right = stack.pop()
+        before, old_children = _expand(left, path)
+        after, new_children = _expand(right, path)
+        if before is not None or after is not None:
+            yield path, before, after
+        if old_children is not new_children:
+            for digit, a, b in zip("fedcba9876543210", reversed(old_children), reversed(new_children), strict=True):
+                if a is not b and getattr(a, "ref", 0) != getattr(b, "ref", 1):
+                    stack.append((path + digit, a, b))
+
+
+def _expand(node: Node | _Gap | None, path: str) -> tuple[LoadedNode | None, list[Node | _Gap | None]]:
+    """Return the hashed node at `path`, if there is one, and what lies one digit below."""
+    if type(node) is Stored:
+        node = node.source(path, node.ref)
+    if isinstance(node, _Gap):
+        found = None
+    elif node is None or isinstance(node, bytes | Stored) or len(node.ref) < INLINE_NODE_LIMIT_BYTES:
+        return None, _NO_CHILDREN
+    elif isinstance(node, Leaf):
+        return node, _NO_CHILDREN
+    elif isinstance(node, Branch):
+        return node, node.children  # type: ignore[return-value]
+    else:
+        found = node
+    children = _NO_CHILDREN.copy()
+    children[_DIGIT_VALUE[node.path[0]]] = _Gap(node.path[1:], node.child) if node.path[1:] else node.child
+    return found, children
+
+
+def _resolve(node: Node, prefix: str, load: NodeLoader) -> LoadedNode:
+    """Load a node unless it is in memory. A short node is embedded in its reference."""
+    if isinstance(node, Stored):
+        return node.source(prefix, node.ref)
+    if not isinstance(node, bytes):
+        return node
+    hashed = len(node) == 33 and node[0] == HASH_REFERENCE_PREFIX
+    return decode_node(load(node[1:]) if hashed else node, node, prefix)
+
+
+def decode_node(encoded: bytes, reference: bytes, prefix: str, source: NodeSource | None = None) -> LoadedNode:
+    """Decode the trusted node at the path `prefix`. With a `source`, its hashed children are `Stored` nodes."""
+    parts = split_list(encoded)
     if len(parts) == 17:
         branch = Branch.__new__(Branch)
-        branch.children = [None if part == NO_CHILD else part for part in parts[:16]]
+        branch.children = [
+            None if part == NO_CHILD else Stored(part, source) if source and len(part) == 33 else part
+            for part in parts[:16]
+        ]
         branch.ref = reference
         return branch
     compact = string_payload(parts[0]).hex()
@@ -268,7 +359,7 @@ def _resolve(reference: bytes, prefix: str, load: NodeLoader) -> Node:
         return leaf
     extension = Extension.__new__(Extension)
     extension.path = path
-    extension.child = parts[1]
+    extension.child = Stored(parts[1], source) if source and len(parts[1]) == 33 else parts[1]
     extension.ref = reference
     return extension
 
@@ -296,7 +387,7 @@ def _build_without_deletions(changes: list[Change], depth: int) -> Node | None:
 
 
 def _updated(node: Node | None, depth: int, changes: list[Change], load: NodeLoader) -> Node | None:
-    if type(node) is bytes:
+    if type(node) is Stored or type(node) is bytes:
         node = _resolve(node, changes[0][0][:depth], load)
     if type(node) is Branch:
         return _update_branch(node, depth, changes, load)
@@ -373,7 +464,7 @@ def _update_extension(node: Extension, depth: int, changes: list[Change], load: 
     children: list[Node | None] = [None] * 16
     if not rest:
         below = child
-    elif isinstance(child, bytes):
+    elif isinstance(child, bytes | Stored):
         below = Extension(rest, child)  # an extension's unloaded child is a branch, so no paths need merging
     else:
         below = _prepend(rest, child, prefix + path[: fork + 1], depth + fork + 1, load)
@@ -390,8 +481,7 @@ def _update_extension(node: Extension, depth: int, changes: list[Change], load: 
 
 def _prepend(path: str, child: Node, prefix: str, depth: int, load: NodeLoader) -> Node:
     """Return the node at `depth` that reaches `child` through `path`, merging the path into a leaf or extension."""
-    if isinstance(child, bytes):
-        child = _resolve(child, prefix + path, load)
+    child = _resolve(child, prefix + path, load)
     if isinstance(child, Leaf):
         return Leaf(child.key, child.value, depth)
     if isinstance(child, Extension):

@@ -71,6 +71,11 @@ class StateDiff(msgspec.Struct, frozen=True, array_like=True):
     accounts: tuple[AccountDiff, ...]
     codes: dict[bytes, bytes]  # code hash → code, for each account whose code changed
 
+    @property
+    def change_count(self) -> int:
+        """The number of changed accounts and slots."""
+        return len(self.accounts) + sum([len(account.storage) for account in self.accounts])
+
     def to_bytes(self) -> bytes:
         """Serialize the diff as MessagePack, for storage or transfer."""
         return msgspec.msgpack.encode(self)

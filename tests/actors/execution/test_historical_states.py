@@ -40,11 +40,7 @@ class Node:
             self.chain.set_head(block.hash)
         self.executor = CallExecutor()
         limits = CallLimits()
-        historical_states = (
-            None
-            if self.persistence.historical_states is None
-            else HistoricalStateReader(self.chain, self.persistence.historical_states, self.executor)
-        )
+        historical_states = HistoricalStateReader(self.chain, self.persistence.historical_states, self.executor)
         view = ChainView(self.chain, historical_states=historical_states)
         unused: Any = None
         calls = RpcCalls(view, self.executor, limits)

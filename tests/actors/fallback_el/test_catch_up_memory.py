@@ -35,7 +35,7 @@ def write_empty_blocks(directory):
     prepare_data_directory(directory, ClusterOptions(), int(time.time()) - 2 * BLOCKS)
     genesis = str(directory / "genesis.json")
     config, l1 = load_chain(Settings(name="writer", genesis_path=genesis, engine_url=""))
-    persistence, chain = open_chain(load_genesis(read_genesis(genesis)), directory / "full", None)
+    persistence, chain = open_chain(load_genesis(read_genesis(genesis)), directory / "full", None, use_thread=False)
     tip = config.genesis
     for _ in range(BLOCKS):
         attributes = next_attributes(config, l1, tip, select_origin(config, l1, tip, time.time()))
@@ -46,8 +46,7 @@ def write_empty_blocks(directory):
         sealed = block.seal()
         chain.set_head(chain.insert(sealed.header, deposits, sealed.receipts, sealed.state).hash)
         tip = block_ref_from_payload(envelope_from_block(sealed.block).payload)
-    while persistence.maintain(chain):
-        pass
+        persistence.maintain(chain)
     persistence.close()
     return "0x" + tip.hash.hex()
 
@@ -87,7 +86,6 @@ class ClientProcess:
 
 @pytest.mark.long
 @pytest.mark.timeout(1800)
-@pytest.mark.xfail(raises=AssertionError, strict=True, reason="the state of every fetched block stays in memory")
 async def test_memory_does_not_grow_with_the_length_of_the_chain(tmp_path):
     head = write_empty_blocks(tmp_path)
     with ExitStack() as stack:

@@ -5,7 +5,6 @@ from unittest.mock import patch
 import pytest
 
 from flashblocks.execution.chain import block as block_module
-from flashblocks.execution.chain import chain as chain_module
 from flashblocks.execution.chain.block import ChainBlock, EncodedBody
 from flashblocks.execution.chain.persistence import ChainPersistence
 from flashblocks.execution.chain.store import ChainStore, StoreCorrupt
@@ -17,10 +16,9 @@ def rpc_views(block):
     return block_json(block, full=False), block_json(block, full=True), receipts_json(block), set(block.log_addresses())
 
 
-@pytest.fixture(params=[4, 100], ids="an index of {}".format)
-def stored_chain(block_factory, tmp_path, request, monkeypatch):
+@pytest.fixture
+def stored_chain(block_factory, tmp_path):
     """Six blocks of two transactions with four kept decoded, and each block's RPC results while it was the head."""
-    monkeypatch.setattr(chain_module, "TRANSACTIONS_IN_MEMORY_MAX", request.param)
     persistence = ChainPersistence(ChainStore(tmp_path))
     chain = persistence.open(block_factory.spec, block_factory.block, block_factory.state)
     expected = []

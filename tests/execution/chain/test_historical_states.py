@@ -7,17 +7,16 @@ import pytest
 
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.chain import chain as chain_module
-from flashblocks.execution.chain import persistence
+from flashblocks.execution.chain import checkpoints
 from flashblocks.execution.chain.chain import Chain
 from flashblocks.execution.chain.follower import run_to_completion
-from flashblocks.execution.chain.persistence import SNAPSHOT_DEPTH_BLOCKS, ChainPersistence
-from flashblocks.execution.chain.snapshot import snapshots_on_disk
+from flashblocks.execution.chain.persistence import ChainPersistence
 from flashblocks.execution.chain.store import ChainStore
 from flashblocks.execution.errors import MissingState
 from flashblocks.execution.primitives.header import Block
 from flashblocks.execution.primitives.transaction import decode_transaction
 
-BLOCKS = SNAPSHOT_DEPTH_BLOCKS + 40
+BLOCKS = 72
 BOB = TEST_ACCOUNTS[9].address  # receives one wei in every block
 
 
@@ -26,12 +25,12 @@ def small_memory_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(chain_module, "STATES_IN_MEMORY_MAX", 40)
     monkeypatch.setattr(chain_module, "BLOCKS_IN_MEMORY_MAX", 45)
     monkeypatch.setattr(chain_module, "TRANSACTIONS_IN_MEMORY_MAX", 10)
-    monkeypatch.setattr(persistence, "STATES_IN_MEMORY_MAX", 40)
-    monkeypatch.setattr(persistence, "INDEX_BATCH_BLOCKS_MIN", 2)
+    monkeypatch.setattr(checkpoints, "RECENT_BLOCKS_MIN", 42)
+    monkeypatch.setattr(checkpoints, "RETAIN_EVERY_BLOCKS", 12)
 
 
 def open_store(forge: Any, directory: Path, *, archive: bool = True) -> tuple[ChainPersistence, Chain]:
-    storage = ChainPersistence(ChainStore(directory), snapshot_every_blocks=5, archive=archive)
+    storage = ChainPersistence(ChainStore(directory), checkpoint_every_blocks=5, archive=archive)
     return storage, storage.open(forge.spec, forge.block, forge.state)
 
 
@@ -39,16 +38,10 @@ def extend(storage: ChainPersistence, chain: Chain, blocks: list[Block]) -> None
     for block in blocks:
         assert chain.import_block(block).status == "VALID"
         chain.set_head(block.hash)
-        run_maintenance(storage, chain)
-
-
-def run_maintenance(storage: ChainPersistence, chain: Chain) -> None:
-    while storage.maintain(chain):
-        pass
+        storage.maintain(chain)
 
 
 def assert_history_available(storage: ChainPersistence, chain: Chain, blocks: list[Block], first_balance: int) -> None:
-    assert storage.historical_states is not None
     for number in (0, 1, 2, 17, 30, 31, 5):
         block = chain.by_number(number)
         assert block is not None
@@ -73,29 +66,16 @@ def test_every_state_and_transaction_is_available_before_and_after_restart(block
     storage.close()
 
 
-def test_retained_snapshots_are_bounded_by_log_size(
-    block_factory: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(
-        persistence, "LOG_TO_SNAPSHOT_SIZE_RATIO", 0.5
-    )  # the default genesis is larger than so few blocks
+def test_archive_mode_can_be_turned_on_later(block_factory: Any, tmp_path: Path) -> None:
     blocks = block_factory.blocks(BLOCKS)
-    before = block_factory.state.balance(BOB)
-    storage, chain = open_store(block_factory, tmp_path)
-    extend(storage, chain, blocks)
-    *stay, _, _ = snapshots_on_disk(tmp_path)
-    assert 0 < len(stay) < BLOCKS // 5
-    log_bytes = sum(path.stat().st_size for path in tmp_path.glob("blocks-*.log"))
-    assert sum(path.stat().st_size for _, path in stay) <= log_bytes / 0.5
-    assert_history_available(storage, chain, blocks, before)
-    stay[0][1].write_bytes(b"damaged")
-    storage.close()
-    storage, chain = open_store(block_factory, tmp_path)
-    assert_history_available(storage, chain, blocks, before)
-    storage.close()
     storage, chain = open_store(block_factory, tmp_path, archive=False)
-    extend(storage, chain, block_factory.blocks(BLOCKS + 6)[BLOCKS:])
-    assert storage.historical_states is None and len(snapshots_on_disk(tmp_path)) == 2
+    extend(storage, chain, blocks)
+    assert chain.state(blocks[-40].hash).root == blocks[-40].header.state_root
+    with pytest.raises(MissingState, match="missing trie node"):
+        run_to_completion(storage.historical_states.rebuild_steps(chain, chain.by_number(17)))
+    storage.close()
+    storage, chain = open_store(block_factory, tmp_path)
+    assert_history_available(storage, chain, blocks, block_factory.state.balance(BOB))
     storage.close()
 
 
@@ -109,31 +89,8 @@ def test_transaction_lookup_follows_a_reorg(block_factory: Any, tmp_path: Path) 
     for number in range(1, 21):
         found = chain.find_transaction(decode_transaction(ours[number - 1].transactions[1]).hash)
         assert (None if found is None else found[0].hash) == (side_branch[number - 1].hash if number <= 12 else None)
+    extend(storage, chain, block_factory.blocks(50, randao=8)[12:])
     old = storage.load_block(ours[3].hash)
-    assert old is not None and storage.historical_states is not None
     with pytest.raises(MissingState, match="abandoned branch"):
         run_to_completion(storage.historical_states.rebuild_steps(chain, old))
-    storage.close()
-
-
-def test_starts_when_the_index_file_cannot_be_opened(block_factory: Any, tmp_path: Path) -> None:
-    (tmp_path / "transactions.db").mkdir()  # can be neither opened nor removed
-    blocks = block_factory.blocks(BLOCKS)
-    before = block_factory.state.balance(BOB)
-    storage, chain = open_store(block_factory, tmp_path)
-    extend(storage, chain, blocks)
-    assert_history_available(storage, chain, blocks, before)
-    storage.close()
-
-
-def test_rebuilds_corrupt_index(block_factory: Any, tmp_path: Path) -> None:
-    blocks = block_factory.blocks(BLOCKS)
-    before = block_factory.state.balance(BOB)
-    storage, chain = open_store(block_factory, tmp_path)
-    extend(storage, chain, blocks)
-    storage.close()
-    (tmp_path / "transactions.db").write_bytes(b"no database" * 1_000)
-    storage, chain = open_store(block_factory, tmp_path)
-    run_maintenance(storage, chain)
-    assert_history_available(storage, chain, blocks, before)
     storage.close()

@@ -1,8 +1,8 @@
 """Reopening a store gives the same head, states and lookups, even after torn or interrupted writes."""
 
-import sqlite3
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import msgspec
 import pytest
@@ -10,11 +10,9 @@ import pytest
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
 from flashblocks.execution.chain import chain as chain_module
-from flashblocks.execution.chain import persistence
 from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.execution.chain.chain import Chain
-from flashblocks.execution.chain.persistence import SNAPSHOT_DEPTH_BLOCKS, ChainPersistence
-from flashblocks.execution.chain.snapshot import load_snapshots, snapshots_on_disk
+from flashblocks.execution.chain.persistence import ChainPersistence
 from flashblocks.execution.chain.store import ChainStore, StoreCorrupt, StoredBlock, StoreError
 from flashblocks.execution.evm.assembler import assemble
 from flashblocks.execution.primitives.header import Block
@@ -26,7 +24,7 @@ class PersistedChain:
     """A `ChainPersistence` together with the chain that it opened."""
 
     def __init__(self, forge: Any, directory: Path, every: int = 1_000_000) -> None:
-        self.persistence = ChainPersistence(ChainStore(directory), snapshot_every_blocks=every)
+        self.persistence = ChainPersistence(ChainStore(directory), checkpoint_every_blocks=every)
         self.chain = self.persistence.open(forge.spec, forge.block, forge.state)
 
     def extend(self, blocks: list[Block]) -> None:
@@ -35,8 +33,7 @@ class PersistedChain:
             self.chain.set_head(block.hash, blocks[0].hash, blocks[0].hash)
 
     def run_maintenance(self) -> None:
-        while self.persistence.maintain(self.chain):
-            pass
+        self.persistence.maintain(self.chain)
 
     def close(self) -> None:
         self.persistence.close()
@@ -109,6 +106,8 @@ def test_reads_receipts_in_the_older_json_format(block_factory: Any, tmp_path: P
     header = built.block.header
     stored = StoredBlock(header.number, header.hash, header.parent_hash, built.block.rlp(), kept, diff)
     opened.persistence.store.append_block(stored)
+    opened.close()
+    opened = PersistedChain(block_factory, tmp_path)
     found = opened.persistence.load_block(header.hash)
     assert found is not None and found.receipts == built.receipts
     opened.close()
@@ -123,12 +122,6 @@ def block_with_log(forge: Any, log: str, parent: Any, nonce: int) -> Any:
     return forge.seal(parent.header, parent.state, [raw])
 
 
-@pytest.fixture
-def index_every_block(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(persistence, "INDEX_BATCH_BLOCKS_MIN", 1)
-
-
-@pytest.mark.usefixtures("index_every_block")
 def test_blocks_with_logs_are_found_without_reading_the_others(block_factory: Any, tmp_path: Path) -> None:
     genesis = ChainBlock(block_factory.block.header, (), (), block_factory.state)
     silent = "push0 push0 return"
@@ -136,9 +129,9 @@ def test_blocks_with_logs_are_found_without_reading_the_others(block_factory: An
     for nonce, code in enumerate([silent, "push0 push0 log0 push0 push0 return", silent], 1):
         built.append(block_with_log(block_factory, code, built[-1], nonce))
     first, _, third, _ = (block.receipts[1].contract_address for block in built)
-    opened = PersistedChain(block_factory, tmp_path)
+    opened = PersistedChain(block_factory, tmp_path, every=1)
     opened.extend([block.block for block in built])
-    assert list(opened.chain.heights_with_logs([], 0, 4)) == [0, 1, 2, 3, 4]  # nothing is indexed yet
+    assert list(opened.chain.heights_with_logs([], 0, 4)) == [1, 3]  # from memory
     opened.run_maintenance()
     assert list(opened.chain.heights_with_logs([], 0, 4)) == [1, 3]
     assert (
@@ -155,42 +148,6 @@ def test_blocks_with_logs_are_found_without_reading_the_others(block_factory: An
     opened.run_maintenance()
     assert list(opened.chain.heights_with_logs([], 1, 2)) == [1, 2]
     opened.close()
-
-
-def test_batch_indexing_misses_no_transaction_across_a_reorg(block_factory: Any, tmp_path: Path) -> None:
-    count = persistence.INDEX_BATCH_BLOCKS_MIN
-    ours = block_factory.blocks(2 * count)
-    side_branch = block_factory.blocks(2 * count + 2, randao=8)
-    opened = PersistedChain(block_factory, tmp_path)
-    index = opened.persistence.transaction_index
-    opened.extend(ours[: count - 1])
-    opened.run_maintenance()
-    assert index.last_indexed == 0
-    opened.extend(ours[count - 1 :])
-    assert opened.persistence.maintain(opened.chain)
-    opened.extend(side_branch)  # a reorg in the middle of an indexing batch
-    opened.run_maintenance()
-    assert index.last_indexed == 2 * count + 2
-    numbers = [index.find(decode_transaction(block.transactions[1]).hash) for block in side_branch]
-    assert numbers == [block.header.number for block in side_branch]
-    opened.close()
-
-
-@pytest.mark.usefixtures("index_every_block")
-def test_blocks_older_than_the_log_index_are_all_scanned(block_factory: Any, tmp_path: Path) -> None:
-    opened = PersistedChain(block_factory, tmp_path)
-    opened.extend(block_factory.blocks(3))
-    opened.run_maintenance()
-    opened.close()
-    with sqlite3.connect(tmp_path / "transactions.db") as database:
-        database.execute("DROP TABLE logs")
-        database.execute("DELETE FROM places WHERE key = -2")
-    database.close()
-    again = PersistedChain(block_factory, tmp_path)
-    again.extend(block_factory.blocks(5)[3:])
-    again.run_maintenance()
-    assert list(again.chain.heights_with_logs([], 0, 5)) == [0, 1, 2, 3]
-    again.close()
 
 
 def test_an_empty_store_starts_at_genesis(block_factory: Any, tmp_path: Path) -> None:
@@ -233,90 +190,38 @@ def test_side_chains_and_reorgs_survive(block_factory: Any, tmp_path: Path) -> N
     again.close()
 
 
-def test_opening_from_snapshot_or_genesis_gives_the_same_chain(
-    block_factory: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    blocks = block_factory.blocks(SNAPSHOT_DEPTH_BLOCKS + 8)
-    opened = PersistedChain(block_factory, tmp_path, every=5)
-    for block in blocks:
-        opened.extend([block])
-        opened.run_maintenance()
-    assert opened.persistence.snapshot_number >= 5
-    opened.close()
-    again = PersistedChain(block_factory, tmp_path)
-    assert again.chain.first.number == opened.persistence.snapshot_number
-    assert_same_chain(again.chain, opened.chain)
-    found = again.chain.find_transaction(decode_transaction(blocks[1].transactions[1]).hash)
-    assert found is not None and found[0].hash == blocks[1].hash
-    again.close()
-
-    for path in tmp_path.glob("snapshot-*.bin"):
-        path.write_bytes(path.read_bytes()[:-1])
-    from_genesis = PersistedChain(block_factory, tmp_path)
-    assert from_genesis.chain.first.number == 0
-    assert_same_chain(from_genesis.chain, opened.chain)
-    from_genesis.close()
-
-
 def test_reading_a_corrupt_old_block_raises_store_corrupt(block_factory: Any, tmp_path: Path) -> None:
-    opened = PersistedChain(block_factory, tmp_path, every=5)
-    for block in block_factory.blocks(SNAPSHOT_DEPTH_BLOCKS + 8):
-        opened.extend([block])
+    blocks = block_factory.blocks(4)
+    for part in (blocks[:2], blocks[2:]):  # later blocks of one run depend on the earlier ones
+        opened = PersistedChain(block_factory, tmp_path, every=1)
+        opened.extend(part)
         opened.run_maintenance()
-    old = opened.chain.canonical_hash(2)
-    assert old is not None
-    opened.close()
+        opened.close()
     again = PersistedChain(block_factory, tmp_path)
-    place = again.persistence.store.position_of(old)
-    assert place is not None
     with (tmp_path / "blocks-00000000.log").open("r+b") as file:
-        file.seek(place + 200)
+        file.seek(again.persistence.files.index.position_of(blocks[1].hash) + 100)
         file.write(b"\xff" * 8)
-    again.run_maintenance()
     with pytest.raises(StoreCorrupt, match="corrupt record at byte"):
         again.chain.by_number(2)
+    again.run_maintenance()  # without peers, the chain continues
     assert again.chain.by_number(1) is not None
     again.close()
 
 
-def test_a_snapshot_of_an_abandoned_branch_is_not_used(block_factory: Any, tmp_path: Path) -> None:
-    ours = block_factory.blocks(SNAPSHOT_DEPTH_BLOCKS + 2)
-    side_branch = block_factory.blocks(2, randao=8)
+def test_opening_reads_only_the_blocks_after_the_last_checkpoint(block_factory: Any, tmp_path: Path) -> None:
+    blocks = block_factory.blocks(12)
     opened = PersistedChain(block_factory, tmp_path, every=1)
-    opened.extend(ours)
+    opened.extend(blocks[:10])
     opened.run_maintenance()
-    assert [snapshot.metadata.number for snapshot in load_snapshots(tmp_path)] == [2]
-    opened.extend(side_branch)
+    opened.extend(blocks[10:])
     opened.close()
-    again = PersistedChain(block_factory, tmp_path)
-    assert again.chain.head.hash == side_branch[1].hash and again.chain.first.number == 0
+    with patch.object(ChainStore, "_read", autospec=True, side_effect=ChainStore._read) as read:
+        again = PersistedChain(block_factory, tmp_path)
+    assert min(call.args[1] for call in read.call_args_list) == again.persistence.files.index.position_of(
+        blocks[10].hash
+    )
+    assert_same_chain(again.chain, opened.chain)
     again.close()
-
-
-def test_a_crash_while_a_snapshot_is_written_leaves_no_trace(block_factory: Any, tmp_path: Path) -> None:
-    opened = PersistedChain(block_factory, tmp_path, every=1)
-    opened.extend(block_factory.blocks(SNAPSHOT_DEPTH_BLOCKS + 2))
-    while not list(tmp_path.glob("*.tmp")):
-        assert opened.persistence.maintain(opened.chain)
-    opened.persistence.store.close()  # simulate a kill: the snapshot writer is not aborted
-    again = PersistedChain(block_factory, tmp_path)
-    assert again.chain.head.number == SNAPSHOT_DEPTH_BLOCKS + 2 and not list(tmp_path.glob("*.tmp"))
-    again.close()
-    opened.close()
-
-
-def test_snapshot_that_cannot_be_deleted_does_not_stop_pruning(block_factory: Any, tmp_path: Path) -> None:
-    blocks = block_factory.blocks(SNAPSHOT_DEPTH_BLOCKS + 5)
-    opened = PersistedChain(block_factory, tmp_path, every=1)
-    stuck = tmp_path / "snapshot-000000000000.bin"
-    stuck.mkdir()
-    for block in blocks:
-        opened.extend([block])
-        opened.run_maintenance()
-    kept = [number for number, _ in snapshots_on_disk(tmp_path)]
-    assert kept == [0, *range(6 - persistence.RECENT_SNAPSHOTS_KEPT, 6)]
-    assert opened.persistence.snapshot_error.startswith(str(stuck))
-    opened.close()
 
 
 def test_rejects_directory_of_another_chain(block_factory: Any, tmp_path: Path) -> None:
@@ -357,7 +262,7 @@ def test_keeps_fewer_blocks_in_memory_when_they_are_full(
         loaded.append([opened.chain.block_in_memory(block.hash) is not None for block in blocks])
         assert opened.chain.by_number(2).block() == blocks[1]
         opened.close()
-    assert loaded == [[False] * 5 + [True] * 3, [True] * 8]
+    assert loaded == [[False] * 4 + [True] * 4, [True] * 8]
 
 
 def test_a_block_that_cannot_be_written_is_not_part_of_the_chain(

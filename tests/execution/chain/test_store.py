@@ -11,11 +11,12 @@ import msgspec
 import pytest
 
 from flashblocks.execution.chain.store import (
-    FULL_FORKCHOICE_EVERY_BLOCKS,
+    DATA_FORMAT,
     ChainStore,
     StoreCorrupt,
     StoredBlock,
     StoredForkchoice,
+    StoreError,
     StoreFull,
     StoreLocked,
 )
@@ -38,32 +39,49 @@ def forkchoice_at(number: int) -> StoredForkchoice:
     return StoredForkchoice(block_hash(number), block_hash(0), block_hash(0))
 
 
+def reopen(directory: Path, **options: int) -> ChainStore:
+    store = ChainStore(directory, **options)
+    store.truncate_torn_tail()
+    return store
+
+
+def records(store: ChainStore, *start) -> list:
+    return [record for _, record in store.records_from(*start)]
+
+
 def test_records_survive_reopening(tmp_path: Path) -> None:
     store = ChainStore(tmp_path)
-    for number in range(5):
-        store.append_block(block(number))
+    positions = [store.append_block(block(number)) for number in range(5)]
     store.append_forkchoice(forkchoice_at(4))
     store.close()
 
-    again = ChainStore(tmp_path)
-    assert len(again) == 5
-    assert again.read_block(block_hash(3)) == block(3)
-    assert again.parent_link(block_hash(3)) == (3, block_hash(2)) and again.parent_link(block_hash(9)) is None
-    assert block_hash(9) not in again and again.read_block(block_hash(9)) is None
-    assert list(again.records_from()) == [*(block(number) for number in range(5)), forkchoice_at(4)]
-    position = again.position_of(block_hash(3))
-    assert position is not None
-    assert list(again.records_from(position)) == [block(3), block(4), forkchoice_at(4)]
+    again = reopen(tmp_path)
+    assert again.read_block(positions[3]) == block(3)
+    assert again.read_key(positions[3]) == (3, block_hash(3), block_hash(2))
+    assert records(again) == [*(block(number) for number in range(5)), forkchoice_at(4)]
+    assert records(again, positions[3]) == [block(3), block(4), forkchoice_at(4)]
     assert again.dropped_bytes == 0
     again.close()
 
 
-def test_a_block_is_written_once(tmp_path: Path) -> None:
-    store = ChainStore(tmp_path)
-    store.append_block(block(1))
-    store.append_block(block(1))
-    assert list(store.records_from()) == [block(1)]
+def test_rejects_a_newer_data_format(tmp_path: Path) -> None:
+    (tmp_path / "FORMAT").write_text(f"{DATA_FORMAT + 1}\n")
+    with pytest.raises(StoreError, match=f"has data format {DATA_FORMAT + 1}.*upgrade flashblocks") as raised:
+        ChainStore(tmp_path)
+    assert not isinstance(raised.value, StoreCorrupt), "a corrupt store would be moved aside"
+
+
+def test_power_loss_just_after_a_new_segment_truncates_both(tmp_path: Path) -> None:
+    store = ChainStore(tmp_path, segment_size_bytes_max=500)
+    positions = [store.append_block(block(number)) for number in range(6)]
     store.close()
+    first, _ = sorted(tmp_path.glob("*.log"))
+    os.truncate(first, positions[2] + 20)
+    again = ChainStore(tmp_path)
+    again.truncate_torn_tail(positions[1])
+    again.append_block(block(2))
+    assert records(again) == [block(0), block(1), block(2)]
+    again.close()
 
 
 def test_a_record_torn_at_any_byte_is_dropped_and_the_rest_kept(tmp_path: Path) -> None:
@@ -76,11 +94,11 @@ def test_a_record_torn_at_any_byte_is_dropped_and_the_rest_kept(tmp_path: Path) 
     full = log.read_bytes()
     for cut in range(whole, len(full)):
         log.write_bytes(full[:cut])
-        again = ChainStore(tmp_path)
-        assert list(again.records_from()) == [block(1)]
+        again = reopen(tmp_path)
+        assert records(again) == [block(1)]
         assert again.dropped_bytes == cut - whole
         again.append_block(block(2, fork=1))  # writing continues at the end of the intact part
-        assert list(again.records_from()) == [block(1), block(2, fork=1)]
+        assert records(again) == [block(1), block(2, fork=1)]
         again.close()
 
 
@@ -96,35 +114,32 @@ def test_detects_flipped_bit(tmp_path: Path) -> None:
         bad = bytearray(good)
         bad[position] ^= 0x10
         log.write_bytes(bad)
-        again = ChainStore(tmp_path)
-        assert list(again.records_from()) == [block(1)]
+        again = reopen(tmp_path)
+        assert records(again) == [block(1)]
         again.close()
 
 
 def test_corruption_while_open_raises_store_corrupt(tmp_path: Path) -> None:
     store = ChainStore(tmp_path)
-    store.append_block(block(1))
+    position = store.append_block(block(1))
     with (tmp_path / "blocks-00000000.log").open("r+b") as file:
         file.seek(-3, os.SEEK_END)
         file.write(b"\xff\xff\xff")
     with pytest.raises(StoreCorrupt, match="corrupt record at byte"):
-        store.read_block(block_hash(1))
+        store.read_block(position)
     store.close()
 
 
 def test_records_span_segments(tmp_path: Path) -> None:
     store = ChainStore(tmp_path, segment_size_bytes_max=500)
     written = [block(number) for number in range(20)]
-    for each in written:
-        store.append_block(each)
+    positions = [store.append_block(each) for each in written]
     store.close()
     assert len(list(tmp_path.glob("blocks-*.log"))) > 3
-    again = ChainStore(tmp_path, segment_size_bytes_max=500)
-    assert list(again.records_from()) == written
-    position = again.position_of(block_hash(10))
-    assert position is not None
-    assert list(again.records_from(position)) == written[10:]
-    assert again.read_block(block_hash(7)) == block(7)
+    again = reopen(tmp_path, segment_size_bytes_max=500)
+    assert records(again) == written
+    assert records(again, positions[10]) == written[10:]
+    assert again.read_block(positions[7]) == block(7)
     again.close()
 
 
@@ -172,7 +187,7 @@ try:
         store.append_block(StoredBlock(number, number.to_bytes(32, "big"), bytes(32), bytes(100), (), nothing))
         written += 1
 except StoreError as error:
-    print(written, [record.number for record in store.records_from()] == list(range(written)))
+    print(written, [record.number for _, record in store.records_from()] == list(range(written)))
     print(error)
 """
     ran = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
@@ -180,8 +195,8 @@ except StoreError as error:
     count, intact = first.split()
     assert 0 < int(count) < 100 and intact == "True"
     assert "File too large" in message
-    again = ChainStore(tmp_path)
-    assert len(again) == int(count) and again.dropped_bytes == 0
+    again = reopen(tmp_path)
+    assert len(records(again)) == int(count) and again.dropped_bytes == 0
     again.close()
 
 
@@ -196,9 +211,9 @@ def test_enospc_raises_store_full(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
         patched.setattr(os, "pwrite", full)
         with pytest.raises(StoreFull, match="no space left"):
             store.append_block(block(2))
-    assert block_hash(2) not in store
+    assert records(store) == [block(1)]
     store.append_block(block(2))  # succeeds once there is space again
-    assert list(store.records_from()) == [block(1), block(2)]
+    assert records(store) == [block(1), block(2)]
     store.close()
 
 
@@ -222,8 +237,8 @@ for number in range(1_000_000):
         writer.send_signal(signal.SIGKILL)
         reported += writer.stdout.readlines()
     last_reported = int([line for line in reported if line.endswith("\n")][-1])
-    store = ChainStore(tmp_path, segment_size_bytes_max=5000)
-    numbers = [record.number for record in store.records_from() if isinstance(record, StoredBlock)]
+    store = reopen(tmp_path, segment_size_bytes_max=5000)
+    numbers = [record.number for _, record in store.records_from() if isinstance(record, StoredBlock)]
     assert numbers == list(range(len(numbers))) and len(numbers) > last_reported
     store.close()
 
@@ -235,17 +250,18 @@ def test_similar_blocks_compress_well_and_allow_random_access(tmp_path: Path) ->
         return msgspec.structs.replace(block(number), block=common + number.to_bytes(4, "big"))
 
     store = ChainStore(tmp_path, segment_size_bytes_max=4_000)
+    positions = []
     for number in range(200):
-        store.append_block(alike(number))
+        positions.append(store.append_block(alike(number)))
         if number == 100:
             store.close()
             store = ChainStore(tmp_path, segment_size_bytes_max=4_000)
     store.close()
     assert sum(path.stat().st_size for path in tmp_path.glob("*.log")) < 200 * 300
-    again = ChainStore(tmp_path)
+    again = reopen(tmp_path)
     for number in (199, 3, 130, 64, 0):
-        assert again.read_block(block_hash(number)) == alike(number)
-    assert list(again.records_from()) == [alike(number) for number in range(200)]
+        assert again.read_block(positions[number]) == alike(number)
+    assert records(again) == [alike(number) for number in range(200)]
     again.close()
 
 
@@ -255,11 +271,12 @@ def test_forkchoices_round_trip_across_restarts(tmp_path: Path) -> None:
     store = ChainStore(tmp_path, segment_size_bytes_max=9_000)
     written = []
     safe = block_hash(0)
-    positions = {}
+    marks = []
     for number in range(400):
         written.append(block(number))
         store.append_block(block(number))
-        positions[number] = len(written) - 1
+        if number % 13 == 1:
+            marks.append((len(written), store.mark(), written[-2]))
         if rng.random() < 0.1:
             safe = block_hash(number)
         chosen = number if rng.random() < 0.9 else max(0, number - rng.randrange(4))
@@ -268,12 +285,9 @@ def test_forkchoices_round_trip_across_restarts(tmp_path: Path) -> None:
         if rng.random() < 0.02:
             store.close()
             store = ChainStore(tmp_path, segment_size_bytes_max=9_000)
-    assert list(store.records_from()) == written
-    for number in range(0, 400 - FULL_FORKCHOICE_EVERY_BLOCKS, 13):
-        position = store.position_of(block_hash(number))
-        assert position is not None
-        read = list(store.records_from(position))
-        assert len(read) == len(written) - positions[number] and read[-1] == written[-1]
+    assert records(store) == written
+    for count, position, forkchoice in marks:
+        assert records(store, position, forkchoice) == written[count:]
     store.close()
 
 
