@@ -167,9 +167,10 @@ class OpNodeCore:
 
     def _force_deposits(self, token: int, transactions: tuple[bytes, ...]) -> None:
         error = ""
+        system = self.config.system_config if self.head is None else self.config.system_config_at(self.head.timestamp)
         try:
             for transaction in transactions:
-                self.driver.forced.add(transaction)
+                self.driver.forced.add(transaction, system.gas_limit)
         except DepositRejected as rejected:
             error = str(rejected)
         self._respond(token, error)

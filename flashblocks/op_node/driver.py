@@ -91,7 +91,7 @@ class SequencerDriver:
         self.recover_mode = False
         self.skips_missed_slots = False
         """Give the next block the current time, however old the head is. Used on rewindable development chains."""
-        self.forced = ForcedDeposits()
+        self.forced = ForcedDeposits(is_forked=config.genesis_number > 0)
         self._era = 0
         self._job = 0
         self._step_in_flight = False
@@ -199,7 +199,7 @@ class SequencerDriver:
             if self.skips_missed_slots:  # the L1 origin is far behind and advances by only one L1 block at a time
                 origin = msgspec.structs.replace(origin, no_tx_pool=False)
             attributes = next_attributes(config, self._l1, head, origin, time_ms)
-            transactions = attributes.transactions + self.forced.for_next_block()
+            transactions = attributes.transactions + self.forced.for_next_block(attributes.gas_limit)
             self._attributes = msgspec.structs.replace(attributes, transactions=transactions, era=self._era)
             if self.recover_mode:
                 self._attributes = msgspec.structs.replace(self._attributes, no_tx_pool=True)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from flashblocks.execution.state.fork_import import is_import_deposit
 from flashblocks.op_node.deposits import (
     BYTES_PER_BLOCK_MAX,
     GAS_PER_BLOCK_MAX,
@@ -19,6 +20,8 @@ from flashblocks.wire.base_time import read_millis_part
 from flashblocks.wire.keccak import keccak256
 
 WAITING_BYTES_MAX: Final = 4 * 1024 * 1024
+SYSTEM_GAS_MAX: Final = 250_000
+"""The gas kept free in a block for what its L1 attributes and BaseTime deposits use."""
 SEEN_MAX: Final = 65_536
 L1_INFO_PREFIX: Final = bytes((L1_INFO_TRANSACTION_TYPE,))
 
@@ -26,13 +29,17 @@ L1_INFO_PREFIX: Final = bytes((L1_INFO_TRANSACTION_TYPE,))
 class ForcedDeposits:
     """FIFO queue of forced deposits that are not yet in a block."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_forked: bool = False) -> None:
+        self._is_forked = is_forked
         self._waiting: dict[bytes, int] = {}  # raw transaction → gas limit
         self._seen: dict[bytes, None] = {}
 
-    def add(self, transaction: bytes) -> None:
+    def add(self, transaction: bytes, block_gas_limit: int | None = None) -> None:
         """Queue a deposit for the next block, unless it was already included. Raises DepositRejected."""
-        gas = read_user_deposit(transaction).gas_limit
+        deposit = read_user_deposit(transaction)
+        gas = 0 if self._is_forked and is_import_deposit(deposit) else deposit.gas_limit
+        if gas > (gas_max := _gas_for_deposits(block_gas_limit)):
+            raise DepositRejected(f"exceeds block gas limit: gas {gas}, but a block has room for {gas_max}")
         if sum(map(len, self._waiting)) + len(transaction) > WAITING_BYTES_MAX:
             raise DepositRejected(
                 f"the forced deposit queue is full ({WAITING_BYTES_MAX} bytes); retry after the next block"
@@ -44,10 +51,10 @@ class ForcedDeposits:
         """Drop all queued deposits."""
         self._waiting.clear()
 
-    def for_next_block(self) -> tuple[bytes, ...]:
+    def for_next_block(self, block_gas_limit: int | None = None) -> tuple[bytes, ...]:
         """Return the oldest queued deposits that fit within one block's gas and size limits."""
         selected = []
-        gas_left = GAS_PER_BLOCK_MAX
+        gas_left = _gas_for_deposits(block_gas_limit)
         bytes_left = BYTES_PER_BLOCK_MAX
         for transaction, gas in self._waiting.items():
             gas_left = gas_left - gas
@@ -66,3 +73,8 @@ class ForcedDeposits:
             self._seen[keccak256(transaction)] = None
             if len(self._seen) > SEEN_MAX:
                 del self._seen[next(iter(self._seen))]
+
+
+def _gas_for_deposits(block_gas_limit: int | None) -> int:
+    """Return the total gas limit of a block's forced deposits. More would make the block impossible to build."""
+    return GAS_PER_BLOCK_MAX if block_gas_limit is None else min(GAS_PER_BLOCK_MAX, block_gas_limit - SYSTEM_GAS_MAX)

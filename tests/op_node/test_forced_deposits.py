@@ -2,6 +2,7 @@
 
 import pytest
 
+from flashblocks.execution.state.fork_import import FetchedAccount, FetchedState, encode_import_deposit
 from flashblocks.op_node.deposits import (
     BYTES_PER_BLOCK_MAX,
     GAS_PER_DEPOSIT_MAX,
@@ -35,6 +36,17 @@ def test_deposits_per_block_are_limited_by_gas() -> None:
     for transaction in transactions:
         forced.add(transaction)
     assert forced.for_next_block() == tuple(transactions[:2])
+
+
+def test_deposits_fit_into_a_block_with_a_low_gas_limit() -> None:
+    forced = ForcedDeposits(is_forked=True)
+    large_import = encode_import_deposit(FetchedState({bytes(20): FetchedAccount(1, b"", b"\x01" * 90_000)}), b"")
+    transactions = [large_import, deposit(1, 2_500_000), deposit(2, 2_500_000)]
+    for transaction in transactions:
+        forced.add(transaction, 3_000_000)
+    assert forced.for_next_block(3_000_000) == tuple(transactions[:2]), "an import uses no gas"
+    with pytest.raises(DepositRejected, match="exceeds block gas limit"):
+        forced.add(deposit(3, 3_000_000), 3_000_000)
 
 
 def deposit_with(**wrong: object) -> bytes:
