@@ -63,6 +63,14 @@ class ListRecorder(AccessRecorder):
         return super().slot(address, slot)
 
 
+def load_first_from_disk(reader: ForkReader, recorder: AccessRecorder) -> bool:
+    """Load the missing keys that are on disk, and return whether the first one was.
+
+    Only the first is certainly needed. The run may have reached the others through a guessed value.
+    """
+    return next(iter(recorder.missing)) not in reader.load_from_disk(recorder.missing)
+
+
 def next_recorder(reader: ForkReader, round_number: int, previous: AccessRecorder) -> AccessRecorder:
     """Return the recorder for the round after `round_number`, which used `previous`."""
     walks_list = round_number >= GUESSING_ROUNDS_MAX and len(previous.missing) <= LIST_STEP_KEYS_MAX
@@ -98,17 +106,17 @@ class StateDiscovery:
             await self._record(run, recorder)
             if not recorder.missing:
                 return recorder.used
-            keys = list(recorder.missing)
-            if round_number < GUESSING_ROUNDS_MAX and not reader.is_rate_limited:
-                optimistic = AccessRecorder(reader.cache, OPTIMISTIC_SLOT_VALUE)
-                if recorder.missing_slots():
-                    await self._record(run, optimistic)
-                keys = with_likely_keys(keys, optimistic.missing_slots())
-            if message is not None and reader.load_from_disk(keys):
-                hinted, _ = await asyncio.gather(reader.access_hint(message), reader.read(keys))
-                keys = hinted
-                message = None
-            await reader.read(keys)
+            if not load_first_from_disk(reader, recorder):
+                keys = list(recorder.missing)
+                if round_number < GUESSING_ROUNDS_MAX and not reader.is_rate_limited:
+                    optimistic = AccessRecorder(reader.cache, OPTIMISTIC_SLOT_VALUE)
+                    if recorder.missing_slots():
+                        await self._record(run, optimistic)
+                    keys = with_likely_keys(keys, optimistic.missing_slots())
+                if message is not None:
+                    keys, _ = await asyncio.gather(reader.access_hint(message), reader.read(keys))
+                    message = None
+                await reader.read(keys)
             recorder = next_recorder(reader, round_number, recorder)
         raise ForkFetchError(TOO_MANY_ROUNDS)
 

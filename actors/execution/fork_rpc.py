@@ -11,7 +11,12 @@ from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
 from typing import Any, Final, Protocol, TypeVar
 
-from flashblocks.actors.execution.fork_discovery import DISCOVERY_ROUNDS_MAX, TOO_MANY_ROUNDS, next_recorder
+from flashblocks.actors.execution.fork_discovery import (
+    DISCOVERY_ROUNDS_MAX,
+    TOO_MANY_ROUNDS,
+    load_first_from_disk,
+    next_recorder,
+)
 from flashblocks.actors.execution.view import PINNED_STATES
 from flashblocks.actors.fork.endpoints import ForkFetchError
 from flashblocks.actors.fork.reader import ForkReader
@@ -86,6 +91,7 @@ async def _run_until_complete(
 ) -> Any:
     """Run the handler and fetch what it missed, until it misses nothing. Raises ForkFetchError."""
     recorder = AccessRecorder(reader.cache)
+    message = arguments[0] if arguments and isinstance(arguments[0], dict) and "to" in arguments[0] else None
     is_pinned_earlier = False
     for round_number in range(DISCOVERY_ROUNDS_MAX):
         token = _RECORDER.set(recorder)
@@ -104,10 +110,12 @@ async def _run_until_complete(
             if recorder.used and method.__name__ == "proof":
                 raise RpcError(SERVER_ERROR, NO_PROOF_MESSAGE.format(reader.file.number))
             return result
-        keys = list(recorder.missing) if reader.is_rate_limited else with_likely_keys(recorder.missing)
-        if round_number == HINT_ROUND and arguments and isinstance(message := arguments[0], dict) and "to" in message:
-            keys += await reader.access_hint({name: message[name] for name in HINT_FIELDS if name in message})
-        await reader.read(keys)
+        if not load_first_from_disk(reader, recorder):
+            keys = list(recorder.missing) if reader.is_rate_limited else with_likely_keys(recorder.missing)
+            if round_number >= HINT_ROUND and message is not None:
+                keys += await reader.access_hint({name: message[name] for name in HINT_FIELDS if name in message})
+                message = None
+            await reader.read(keys)
         is_pinned_earlier = True
         recorder = next_recorder(reader, round_number, recorder)
     raise ForkFetchError(TOO_MANY_ROUNDS)

@@ -8,6 +8,7 @@ import pytest
 
 from flashblocks.actors.cluster.plan import SINGLE_FLASHBLOCK_BLOCK_TIME_S
 from flashblocks.actors.execution import fork_prefetch
+from flashblocks.actors.fork.reader import ForkReader
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.primitives.keccak import hashed_address, hashed_slot, keccak256
@@ -15,7 +16,7 @@ from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.execution.state.code import Code
 from flashblocks.execution.state.world import Account
 from flashblocks.wire.hexadecimal import data
-from tests.fork.exchange import live_exchange
+from tests.fork.exchange import BOB, address_of, live_exchange
 from tests.fork.fake_endpoint import FakeEndpoint
 from tests.fork.test_system import User, forked_cluster
 
@@ -95,6 +96,27 @@ async def test_transactions_that_move_each_others_slots_all_succeed(tmp_path, mo
     async with live, forked_cluster(live, tmp_path, block_time_s=SINGLE_FLASHBLOCK_BLOCK_TIME_S) as user:
         receipts = await asyncio.gather(*(send(user, sender, counter) for sender in senders))
     assert sorted(map(logged, receipts)) == list(range(101, 101 + len(senders)))
+
+
+async def test_offline_fork_needs_no_guessed_keys(tmp_path, monkeypatch):
+    """Under a rate limit nothing is fetched on a guess, so the cache has only what a run really needs."""
+    exchange = live_exchange()
+    options = {"block_time_s": SINGLE_FLASHBLOCK_BLOCK_TIME_S}
+    token, balance_call = exchange.balance_of(1, address_of(BOB))
+    async with exchange.live as live:
+        for offline in (False, True):
+            monkeypatch.setattr(ForkReader, "is_rate_limited", not offline)
+            async with forked_cluster(live, tmp_path, offline=offline, **options) as user:
+                assert await user.call_int("eth_call", {"to": token, "data": balance_call}) == 0
+                assert (await user.send_and_wait(BOB, *exchange.swap(10**18, address_of(BOB))))["status"] == "0x1"
+
+
+async def test_impersonated_transaction_above_the_block_gas_limit_is_rejected(tmp_path):
+    live = live_exchange().live
+    async with live, forked_cluster(live, tmp_path, block_time_s=SINGLE_FLASHBLOCK_BLOCK_TIME_S) as user:
+        with pytest.raises(RpcRejected, match="exceeds block gas limit"):
+            await send(user, IMPERSONATED, SIGNER, live.header.gas_limit // 10 + 1)
+        assert (await send(user, IMPERSONATED, SIGNER))["status"] == "0x1"
 
 
 async def test_slot_of_the_parent_hash_is_fetched_within_its_block(tmp_path):
