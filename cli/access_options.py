@@ -63,7 +63,7 @@ def _parse_addresses(text: str) -> tuple[str, ...]:
 
 
 def format_development_access(options: argparse.Namespace) -> list[str]:
-    """Return a line that says who may call the development methods, or none if they are off."""
+    """Return the lines that say who may call the development methods, or none if they are off."""
     if options.insecure_dev_access:
         page = "" if options.no_page else ", and kill components from the live page"
         return [
@@ -74,10 +74,12 @@ def format_development_access(options: argparse.Namespace) -> list[str]:
     if not options.rpc_nodes or not (can_change_state or options.rewindable):
         return []
     example = "anvil_setBalance" if can_change_state else "evm_revert"
-    switch = "omitting --rewindable" if options.rewindable else ""
-    switch = " and ".join(filter(None, ("--no-dev-methods" if can_change_state else "", switch)))
+    switch = "without --rewindable, " if options.rewindable else ""
     if options.trusted_proxy_addresses:
-        proxies = f"requests from {', '.join(options.trusted_proxy_addresses)} need a JWT"
+        proxies = f"{', '.join(options.trusted_proxy_addresses)} needs a JWT"
     else:
-        proxies = "so is a local reverse proxy, unless --trusted-proxy-addresses names it"
-    return [f"development methods such as {example} are on (off: {switch}): local programs are operators; {proxies}"]
+        proxies = "that includes a reverse proxy's users, unless --trusted-proxy-addresses names it"
+    return [
+        f"development methods such as {example} are on ({switch}--no-dev-methods turns them off)",
+        f"programs on this machine may call them; {proxies}",
+    ]

@@ -159,6 +159,7 @@ def start(
 
 def _reserve_ports(claim: NameClaim, options: ClusterOptions, data_dir: Path, temporary: bool) -> ClusterPorts:
     """Choose free ports and record them in ``state.json`` before another starter can choose the same."""
+    hosts = {LOOPBACK, options.host, *(["::1"] if can_listen("::1", 0) else [])}  # `localhost` may mean either
     with _ports_lock():
         ports = choose_ports(
             groups=options.groups,
@@ -167,7 +168,7 @@ def _reserve_ports(claim: NameClaim, options: ClusterOptions, data_dir: Path, te
             ingresses=options.ingresses,
             standard_first=options.name == ClusterOptions().name,
             reserved=ports_of_running_clusters(),
-            is_free=lambda port: all(can_listen(host, port) for host in {LOOPBACK, options.host}),
+            is_free=lambda port: all(can_listen(host, port) for host in hosts),
         )
         if options.jaeger:
             jaeger = choose_jaeger_ports(ports_of_running_clusters(), lambda port: can_listen(LOOPBACK, port))

@@ -75,7 +75,7 @@ async def check_operators(url: str, secret: bytes | None, *, websocket: bool) ->
         response = await call(url, method, *params, websocket=websocket, **bearer_header(secret, time.time()))
         assert "result" in response, response
     unsigned = {"from": ACCOUNT, "to": ACCOUNT, "gas": "0x5208"}
-    assert "unknown account" in (await call(url, "eth_sendTransaction", unsigned))["error"]["message"]
+    assert "No Signer available" in (await call(url, "eth_sendTransaction", unsigned))["error"]["message"]
     assert "result" in await call(url, "eth_sendTransaction", unsigned, **bearer_header(secret, time.time()))
 
 

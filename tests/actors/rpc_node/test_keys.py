@@ -95,6 +95,18 @@ def test_accounts_are_unlocked_only_on_loopback_and_if_funded() -> None:
     for host in ("0.0.0.0", "192.168.1.5", "node.example"):
         assert unlocked_accounts(host, ours) == ()
     assert unlocked_accounts("127.0.0.1", load_genesis(default_genesis(funded=()))[2]) == ()
+    assert unlocked_accounts("0.0.0.0", ours, "always") == TEST_ACCOUNTS
+    assert unlocked_accounts("127.0.0.1", ours, "never") == ()
+
+
+@pytest.mark.parametrize(("proxy", "is_operator"), [("local", True), ("10.0.0.9", True), ("127.0.0.1", False)])
+async def test_named_proxy_cannot_impersonate(sequencer: SingleSequencer, proxy: str, is_operator: bool) -> None:
+    settings = {"op_node_urls": ("http://127.0.0.1:1",), "trusted_proxy_addresses": (proxy,)}
+    async with following_rpc_node(sequencer, **settings) as node:
+        client = RpcClient(node.server.url)
+        response = await client.post_json({"id": 1, "method": "anvil_impersonateAccount", "params": [ALICE]})
+        await client.close()
+    assert ("result" in response) == is_operator, response
 
 
 async def test_a_transaction_without_a_chain_id_is_executed(wallet: RpcClient, sequencer: SingleSequencer) -> None:
