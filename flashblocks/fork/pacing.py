@@ -20,6 +20,9 @@ ARRIVAL_S_MAX: Final = 5.0
 HISTORY_S: Final = 3.0
 YIELD_S_MAX: Final = 0.03
 """A process waits this long, times its share of the recent calls, so that lighter users get free calls first."""
+HEAD_START_SHARE: Final = 0.8
+HEAD_START_S_MAX: Final = 0.5
+WAIT_S_MIN: Final = 0.001
 FIRST_LIMIT: Final = 25
 """The calls per second to try if an endpoint rejects calls before it has answered that many."""
 LIMITED_BATCH_MIN: Final = 5
@@ -58,6 +61,8 @@ class EndpointPace(msgspec.Struct):
     rejections: int = 0
     """How often in a row the limit was lowered without an answered call."""
     paused_until_s: float = 0.0
+    round_trip_s: float = float("inf")
+    """The shortest so far."""
 
 
 class Pacer(msgspec.Struct):
@@ -83,16 +88,21 @@ class Pacer(msgspec.Struct):
         self.leases = [lease for lease in self.leases if lease.until_s + HISTORY_S > now]
         own = sum(lease.calls for lease in self.leases if lease.reader == reader)
         since = now - YIELD_S_MAX * own / max(1, sum(lease.calls for lease in self.leases))
-        held = [lease for lease in self.leases if lease.until_s > since]
-        limits = [(max(1, int(cap_per_s)), held)] if cap_per_s else []
-        if (limit := self.paces[endpoint].limit) is not None:
-            limits.append((limit, [lease for lease in held if lease.endpoint == endpoint]))
-            calls = min(calls, max(LIMITED_BATCH_MIN, limit // BATCHES_PER_WINDOW))
-        for allowed, leases in limits:
-            calls = min(calls, allowed - sum(lease.calls for lease in leases))
-            if calls <= 0:  # a response may shorten a lease, but not to less than a window from now
-                return max(0.001, min(now + WINDOW_S, *(lease.until_s for lease in leases)) - since)
-        fills_limit = limit == calls + sum(lease.calls for lease in held if lease.endpoint == endpoint)
+        pace = self.paces[endpoint]
+        limits = [(max(1, int(cap_per_s)), self.leases, since)] if cap_per_s else []
+        if pace.limit is not None:
+            # The next call also needs time to arrive. Only the cap, which must never be exceeded, does not rely on it.
+            head_start_s = min(HEAD_START_SHARE * pace.round_trip_s, HEAD_START_S_MAX)
+            limits.append((pace.limit, [one for one in self.leases if one.endpoint == endpoint], since + head_start_s))
+            calls = min(calls, max(LIMITED_BATCH_MIN, pace.limit // BATCHES_PER_WINDOW))
+        free = 0
+        for allowed, leases, expired_s in limits:
+            held = [lease for lease in leases if lease.until_s > expired_s]
+            free = allowed - sum(lease.calls for lease in held)
+            if free <= 0:  # a response may shorten a lease, but not to less than a window from now
+                return max(WAIT_S_MIN, min(now + WINDOW_S, *(lease.until_s for lease in held)) - expired_s)
+            calls = min(calls, free)
+        fills_limit = pace.limit is not None and calls == free
         until_s = now + ARRIVAL_S_MAX + _window_s(cap_per_s)
         self.issued += 1
         self.leases.append(Lease(self.issued, reader, endpoint, calls, now, until_s, fills_limit))
@@ -106,6 +116,7 @@ class Pacer(msgspec.Struct):
                 stored.until_s = min(stored.until_s, now + _window_s(cap_per_s))
                 stored.answered = answered
         pace = self.paces[lease.endpoint]
+        pace.round_trip_s = min(pace.round_trip_s, now - lease.sent_s)
         if pace.limit is None or not answered:
             return
         pace.rejections = 0

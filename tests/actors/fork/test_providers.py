@@ -137,6 +137,12 @@ async def test_start_takes_little_longer_than_the_limit_allows(window, whole, ca
 
 
 @on_virtual_clock
+async def test_distant_endpoint_is_read_near_its_limit(open_reader):
+    provider = MockProvider(on_call=rejecting_calls(SlidingWindow(25)), latency_s=lambda: 0.2)
+    assert await read_slots(open_reader(provider), range(200)) < 1.2 * 200 / 25
+
+
+@on_virtual_clock
 async def test_start_without_limits_takes_few_round_trips(tmp_path):
     provider = provider_with()
     assert (await start(provider, tmp_path)).requests == 3
