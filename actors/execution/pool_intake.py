@@ -7,9 +7,9 @@ from collections.abc import Awaitable, Callable, Sequence
 
 from flashblocks.actors.execution.time_slicing import Steps, run_in_slices
 from flashblocks.actors.links.jsonrpc.caller import CALLER
-from flashblocks.execution.errors import InvalidTransaction
+from flashblocks.execution.errors import InvalidTransaction, StateNotFetched
 from flashblocks.execution.pool.pool import TransactionPool
-from flashblocks.execution.pool.validation import decode_for_pool, validate_size
+from flashblocks.execution.pool.validation import FORK_STATE_UNAVAILABLE, decode_for_pool, validate_size
 from flashblocks.execution.primitives.keccak import keccak256
 from flashblocks.execution.primitives.transaction import Transaction, set_trusted_sender
 from flashblocks.tracing.context import transaction_root
@@ -64,7 +64,10 @@ class PoolIntake:
                 await self._recover(unrecovered)
             except InvalidTransaction:
                 pass  # each is recovered again below, where only the invalid one is rejected
-        await self._fetch_accounts([tx for tx in decoded if isinstance(tx, Transaction)])
+        try:
+            await self._fetch_accounts([tx for tx in decoded if isinstance(tx, Transaction)])
+        except InvalidTransaction:
+            pass  # only the transactions whose accounts are still missing are rejected below
         # Signal to the callbacks that this batch is traced. Each transaction has its own trace, derived from its hash.
         traced = next((transaction_root(tx.hash) for tx in decoded if isinstance(tx, Transaction)), None)
         CALLER.set(CALLER.get()._replace(traceparent=traced.traceparent if traced and forwarded[0].traced else ""))
@@ -110,5 +113,7 @@ class PoolIntake:
             self._pool.add(tx, self._clock())
         except InvalidTransaction as error:
             return str(error)
+        except StateNotFetched as error:
+            return f"{FORK_STATE_UNAVAILABLE}no endpoint returned the account 0x{error.address.hex()}"
         self._on_submitted(tx.hash)
         return None

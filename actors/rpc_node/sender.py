@@ -20,6 +20,7 @@ from flashblocks.actors.rpc_node.forwarder import TransactionForwarder
 from flashblocks.actors.rpc_node.inclusion_waiters import InclusionWaiters
 from flashblocks.actors.rpc_node.pool_lookup import PoolLookup
 from flashblocks.execution.errors import InvalidTransaction
+from flashblocks.execution.pool.pool import authorities_of
 from flashblocks.execution.pool.validation import FORK_STATE_UNAVAILABLE, decode_for_pool
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.execution.rpc.serialization import receipt_json
@@ -111,7 +112,7 @@ class RpcSender:
         """eth_sendRawTransaction."""
         transaction = _decode_transaction(raw)
         if self._fork_reader is not None:
-            await self._fetch_sender(self._fork_reader, transaction)
+            await self._fetch_accounts(self._fork_reader, transaction)
         await self._forward_and_record(transaction)
         return data(transaction.hash)
 
@@ -120,7 +121,7 @@ class RpcSender:
         timeout_s = _parse_timeout_s(timeout_ms)
         transaction = _decode_transaction(raw)
         if self._fork_reader is not None:
-            await self._fetch_sender(self._fork_reader, transaction)
+            await self._fetch_accounts(self._fork_reader, transaction)
         client = CALLER.get().client_ip(self._trusted_proxies)
         if not self._waiters.has_capacity(client):
             text = "The transaction was not added to the mempool: the node is busy, too many calls await a receipt."
@@ -197,13 +198,12 @@ class RpcSender:
 
     # Helpers
 
-    async def _fetch_sender(self, reader: ForkReader, transaction: Transaction) -> None:
-        """Fetch the account that the pools validate against, so that the caller learns if that fails."""
+    async def _fetch_accounts(self, reader: ForkReader, transaction: Transaction) -> None:
+        """Fetch the accounts that the pools validate against, so that the caller learns if that fails."""
         state = self._view.chain.head.state
-        if state is not None and state.stored_account(transaction.sender) is not None:
-            return
+        accounts = (transaction.sender, *authorities_of(transaction))
         try:
-            await reader.read([StateKey(transaction.sender)])
+            await reader.read(StateKey(each) for each in accounts if state is None or not state.stored_account(each))
         except ForkFetchError as error:
             raise RpcError(SERVER_ERROR, FORK_STATE_UNAVAILABLE + str(error)) from None
 

@@ -10,11 +10,13 @@ from flashblocks.actors.cluster.plan import SINGLE_FLASHBLOCK_BLOCK_TIME_S
 from flashblocks.actors.execution import fork_prefetch
 from flashblocks.actors.fork.reader import ForkReader
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
+from flashblocks.actors.rpc_node import deposit_injector
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.primitives.keccak import hashed_address, hashed_slot, keccak256
 from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.execution.state.code import Code
 from flashblocks.execution.state.world import Account
+from flashblocks.wire.base_time import BASE_TIME_PREDEPLOY
 from flashblocks.wire.hexadecimal import data
 from tests.fork.exchange import BOB, address_of, live_exchange
 from tests.fork.fake_endpoint import FakeEndpoint
@@ -26,7 +28,14 @@ SIGNER = data(TEST_ACCOUNTS[0].address)
 IMPERSONATED = data(b"\x66" * 20)
 LIST_ENTRIES = 1_000
 COUNT_LIST = "5f5f5b54801560115790600101906002565b505f5260205fa060205ff3"  # logs and returns the length
-SLOTS = {"timestamp": "42", "number": "43", "block_hash": "6001430340", "counter": "5f54600101805f55"}
+READ_TIME_MS = f"63{keccak256(b'timestampMs()')[:4].hex()}5f5260205f6004601c73{BASE_TIME_PREDEPLOY.hex()}5afa505f51"
+SLOTS = {
+    "milliseconds": READ_TIME_MS,
+    "timestamp": "42",
+    "number": "43",
+    "block_hash": "6001430340",
+    "counter": "5f54600101805f55",
+}
 """Code that computes a slot. The contract then logs that slot's value, and writes to it."""
 BLOCK_TIMES = pytest.mark.parametrize("block_time_s", [SINGLE_FLASHBLOCK_BLOCK_TIME_S, 2])
 
@@ -77,6 +86,7 @@ async def test_slots_of_the_time_and_number_are_fetched_from_an_endpoint_slower_
     live = live_exchange().live
     by_number = deploy_writer(live, "number", {number: number + 7 for number in range(5_000)})
     by_time = deploy_writer(live, "timestamp")
+    by_milliseconds = deploy_writer(live, "milliseconds")
     async with live, forked_cluster(live, tmp_path, block_time_s=block_time_s) as user:
         live.delay_s = 0.5
         for contract in (by_number, by_time):
@@ -86,6 +96,8 @@ async def test_slots_of_the_time_and_number_are_fetched_from_an_endpoint_slower_
             receipt = await send(user, sender, by_number)
             assert logged(receipt) == int(receipt["blockNumber"], 16) + 7
             assert (await send(user, sender, by_time))["status"] == "0x1"
+            if block_time_s == SINGLE_FLASHBLOCK_BLOCK_TIME_S:
+                assert logged(await send(user, sender, by_milliseconds)) == 0, "each block has its own slot"
 
 
 async def test_transactions_that_move_each_others_slots_all_succeed(tmp_path, monkeypatch):
@@ -145,11 +157,13 @@ async def test_sender_is_told_if_a_transaction_cannot_be_served(tmp_path):
         assert (await user.receipt(await user.call("eth_sendRawTransaction", raw)))["status"] == "0x1"
 
 
-async def test_sender_is_told_if_its_slots_change_faster_than_they_are_fetched(tmp_path):
+async def test_sender_is_told_if_its_slots_change_faster_than_they_are_fetched(tmp_path, monkeypatch):
+    monkeypatch.setattr(fork_prefetch, "FUTILE_PREFETCHES_MAX", 3)
+    monkeypatch.setattr(deposit_injector, "FORK_TRIES_MAX", 2)
     live = live_exchange().live
     contract = deploy_writer(live, "block_hash")
     async with live, forked_cluster(live, tmp_path, block_time_s=SINGLE_FLASHBLOCK_BLOCK_TIME_S) as user:
-        live.delay_s = 0.5
+        live.delay_s = 1.5
         for sender in (SIGNER, IMPERSONATED):
             with pytest.raises(RpcRejected, match="other slots in every block"):
                 await send(user, sender, contract)

@@ -4,13 +4,16 @@ from collections.abc import Sequence
 
 import pytest
 
-from flashblocks.actors.execution.pool_intake import PoolIntake
+from flashblocks.actors.execution.pool_intake import PoolIntake, skip_account_fetch
 from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
+from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.pool.pool import TransactionPool
-from flashblocks.execution.pool.validation import PoolHead
+from flashblocks.execution.pool.validation import FORK_STATE_UNAVAILABLE, PoolHead
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction, recover_sender
+from flashblocks.execution.state.fork_markers import FORK_KEY
+from flashblocks.execution.state.world import ABSENT_ACCOUNT
 from flashblocks.wire.hexadecimal import to_bytes
 from flashblocks.wire.transactions import ForwardedTransaction, ForwardResult
 from tests.actors.execution.fake_client import signed_transfer_hex
@@ -89,3 +92,20 @@ async def test_on_submitted_is_called_per_transaction_with_trace_context() -> No
     await pool.forward(ForwardedTransaction(3, to_bytes(signed_transfer_hex(2))))
     hashes = [decode_transaction(to_bytes(signed_transfer_hex(nonce))).hash for nonce in range(3)]
     assert pool.submitted == list(zip(hashes, [True, True, False], strict=True))
+
+
+async def test_account_that_a_fork_cannot_fetch_rejects_only_its_own_transaction() -> None:
+    async def fail(transactions: Sequence[Transaction]) -> None:
+        raise InvalidTransaction("no endpoint responds")
+
+    forked = STATE.with_accounts({FORK_KEY: ABSENT_ACCOUNT})
+    pool = TransactionPool(SPEC, PoolHead.from_header(SPEC, GENESIS.header, forked))
+    intake = PoolIntake(pool, skip_account_fetch, lambda _: None, trust_senders=True, fetch_accounts=fail)
+    forwarded = (
+        ForwardedTransaction(0, to_bytes(signed_transfer_hex(1)), b"\x55" * 20),
+        ForwardedTransaction(1, to_bytes(signed_transfer_hex(0)), ALICE),
+    )
+    results: list[ForwardResult] = []
+    await intake.receive(forwarded, True, results.extend)
+    assert results[0].message.startswith(FORK_STATE_UNAVAILABLE)
+    assert results[1] == ForwardResult(1)
