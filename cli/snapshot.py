@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Iterator, Mapping
 from typing import Any
 
 from flashblocks.actors.cluster.client import ClusterClient, select_leader
+from flashblocks.cli.lag import behind_clock_s, with_lag
 
 MULTI_HOST_KEYS = ("hosts", "keeper", "listens", "remarks", "ray_address")
 # The address at which each group member serves `flashblocks_status`. rollup-boost's engine port requires a JWT.
@@ -44,12 +46,14 @@ async def take_snapshot(target: ClusterClient, endpoints: Mapping[str, Any]) -> 
         key: [{**entry, "status": next(responses)} for entry in endpoints[key]]
         for key in ("proxies", "rpc_nodes", "ingress")
     }
+    leader = leader_of(groups)
     return {
         "name": endpoints["name"],
         "chain_id": endpoints["chain_id"],
         "page": endpoints.get("page"),
-        "leader": leader_of(groups),
-        "groups": groups,
+        "leader": leader,
+        "behind_clock_s": behind_clock_s(groups, endpoints.get("block_time_s", 0), time.time()),
+        "groups": with_lag(groups, None if leader is None else leader["group"]),
         **rest,
         "data_dir": endpoints["data_dir"],
         **{key: endpoints[key] for key in MULTI_HOST_KEYS if key in endpoints},
@@ -109,6 +113,8 @@ def role(status: Mapping[str, Any]) -> str:
 
 def health(status: Mapping[str, Any]) -> str:
     """Return a component's health as it reports it, or "" if it reports none."""
+    if status.get("syncing") and status.get("health") in ("ok", "ready", "not ready"):
+        return "syncing"
     if "health" in status:
         return str(status["health"])
     for key, good, bad in (("healthy", "healthy", "unhealthy"), ("ready", "ready", "not ready")):

@@ -24,6 +24,7 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
 def run(options: argparse.Namespace) -> int:
     """Print the status. Exit with 0 if there is an active leader and all components respond, else with 3."""
     from flashblocks.actors.cluster.client import ClusterClient
+    from flashblocks.cli.lag import describe_lag
     from flashblocks.cli.snapshot import describe_upgrades, iter_components, take_snapshot_and_close
     from flashblocks.cli.switches import describe_halt, describe_switches, describe_unused_builder
 
@@ -47,8 +48,8 @@ def run(options: argparse.Namespace) -> int:
         console.print(others_table(snapshot))
         if rules := describe_upgrades(snapshot, time.time()):
             console.print(f"\n{rules}")
-        if switches := describe_switches(snapshot):
-            print_line("\n".join(["", *switches]))
+        if remarks := [*describe_switches(snapshot), *describe_lag(snapshot)]:
+            print_line("\n".join(["", *remarks]))
     for line in describe_halt(snapshot, or_leader=True) or describe_unused_builder(snapshot):
         print_notice(line)
     for host in snapshot.get("hosts", ()):

@@ -11,6 +11,7 @@ from rich.panel import Panel
 from rich.table import Table
 from rich.text import Text
 
+from flashblocks.cli.lag import describe_lag
 from flashblocks.cli.snapshot import BAD, DEGRADED, GOOD, describe_upgrades, health, health_grade, role
 from flashblocks.cli.stream import SeenEvent, SeenFlashblock, SeenGap
 from flashblocks.cli.switches import describe_switches
@@ -61,7 +62,7 @@ def live_panel(
     if snapshot is not None and (rules := describe_upgrades(snapshot, now)):
         parts.append(Text(rules, style="bold", justify="center"))
     if snapshot is not None:
-        parts += [Text(line, style="yellow") for line in describe_switches(snapshot)]
+        parts += [Text(line, style="yellow") for line in (*describe_switches(snapshot), *describe_lag(snapshot))]
         parts += ["", groups_table(snapshot, fixed_widths=True, narrow=narrow)]
         parts += ["", others_table(snapshot, fixed_widths=True, narrow=narrow)]
     up_s = int(now - started_at)
@@ -171,5 +172,7 @@ def _cell(entry: Mapping[str, Any] | None, *, short: bool = False) -> Text:
 def _height(status: Mapping[str, Any]) -> str:
     if status.get("number") is None:
         return ""
+    if status.get("highest_block") is not None:
+        return f"#{status['number']} of {status['highest_block']}"
     index = status.get("index")
     return f"#{status['number']}" + (f".{index}" if index is not None and index >= 0 else "")

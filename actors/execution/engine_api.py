@@ -22,6 +22,7 @@ from flashblocks.actors.execution.payload_source import (
     UnexpectedIndex,
     UnknownPayload,
 )
+from flashblocks.actors.execution.sync_status import SyncStatus
 from flashblocks.actors.links.http.server import PostResponse
 from flashblocks.actors.links.jsonrpc.server import Method, Post
 from flashblocks.execution.block.base_time import ExpectedBlockTime
@@ -85,6 +86,7 @@ class EngineApi:
         self._live = live
         self._source = source
         self._backfill = backfill
+        self.sync = SyncStatus(lambda: live.chain.head.number, live.platform.monotonic, lambda: backfill.target_number)
         self._apply_jobs: LongPollTasks[tuple[ValidationResult, float]] = LongPollTasks()
         self._fallback_jobs: LongPollTasks[Flashblock] = LongPollTasks()
 
@@ -169,7 +171,8 @@ class EngineApi:
             known = live.follower.insert_into_chain(state.head)
             if known:
                 self._check_ancestors(state)
-                live.set_head(state.head, state.safe, state.finalized)
+                if live.set_head(state.head, state.safe, state.finalized).removed:
+                    self.sync.announce(live.chain.head.number)
                 self._backfill.on_head_set(state.head)
         except StoreError as error:
             raise RpcError(SERVER_ERROR, f"chain store: {error}") from error
@@ -257,6 +260,7 @@ class EngineApi:
             raise RpcError(SERVER_ERROR, f"chain store: {error}") from error
         if imported.status == SYNCING:
             self._backfill.add_orphan(block)
+            self.sync.on_peer_head(block.header.number)
         return _to_payload_status(imported).to_json()
 
     async def apply_flashblock(self, body: bytes) -> PostResponse:
@@ -279,6 +283,8 @@ class EngineApi:
         except (WireError, ExecutionError) as error:
             return PostResponse.text(400, str(error))
         committed = frame.epoch > 0
+        if committed and frame.index == 0:
+            self.sync.announce(frame.number - 1)
         outcome = await self._apply_jobs.poll(
             (frame.digest, committed),
             lambda: self._live.apply(flashblock, committed=committed, shared_result=shared_result),

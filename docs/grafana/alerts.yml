@@ -31,9 +31,10 @@ groups:
         annotations:
           summary: "{{ $labels.name }} received two different flashblocks with the same block number and index"
       - alert: FollowerBehind
-        # Measures time, because a number of blocks depends on the block time. Unlike `offset`, the minimum follows a
-        # rewind immediately.
-        expr: flashblocks_ledger_head < scalar(max(min_over_time(flashblocks_ledger_head[30s])))
+        # Compares the heads of each group's conductor, op-node and execution clients with the committed head of 30 s
+        # ago, because a number of blocks depends on the block time. Unlike `offset`, the minimum follows a rewind
+        # immediately.
+        expr: min by (name) (flashblocks_ledger_head or op_node_unsafe_head or chain_head_block) < scalar(max(min_over_time(flashblocks_ledger_head[30s])))
         for: 30s
         annotations:
           summary: "{{ $labels.name }} is about 30 s or more behind and cannot take over as leader"

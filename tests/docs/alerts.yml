@@ -58,6 +58,25 @@ tests:
           - exp_labels: {name: sequencer-2}
             exp_annotations: {summary: sequencer-2 is about 30 s or more behind and cannot take over as leader}
   - interval: 5s
+    name: every conductor has the head, but one group's fallback EL is far behind and another group's builder is stuck
+    input_series:
+      - {series: 'flashblocks_ledger_head{name="sequencer-0",component="conductor"}', values: "2000+25x30"}
+      - {series: 'flashblocks_ledger_head{name="sequencer-1",component="conductor"}', values: "2000+25x30"}
+      - {series: 'flashblocks_ledger_head{name="sequencer-2",component="conductor"}', values: "2000+25x30"}
+      - {series: 'chain_head_block{name="sequencer-0",component="builder"}', values: "1995+25x30"}
+      - {series: 'chain_head_block{name="sequencer-1",component="builder"}', values: "1995+25x30"}
+      - {series: 'chain_head_block{name="sequencer-1",component="fallback-el"}', values: "142+60x30"}
+      - {series: 'op_node_unsafe_head{name="sequencer-1",component="op-node"}', values: "142+60x30"}
+      - {series: 'chain_head_block{name="sequencer-2",component="builder"}', values: "2000x30"}
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: FollowerBehind
+        exp_alerts:
+          - exp_labels: {name: sequencer-1}
+            exp_annotations: {summary: sequencer-1 is about 30 s or more behind and cannot take over as leader}
+          - exp_labels: {name: sequencer-2}
+            exp_annotations: {summary: sequencer-2 is about 30 s or more behind and cannot take over as leader}
+  - interval: 5s
     name: a rewind, which one follower reports a scrape later, leaves nobody behind
     input_series:
       - {series: 'flashblocks_ledger_head{name="sequencer-0"}', values: "1000+25x11 100+25x18"}
