@@ -150,7 +150,8 @@ class Chain:
         """Make a JSON-RPC call and return its result. Raise RuntimeError with the node's message on error."""
         body = json.dumps({"jsonrpc": "2.0", "id": 1, "method": method, "params": params}).encode()
         request = urllib.request.Request(self.url, body, {"content-type": "application/json"})
-        with urllib.request.urlopen(request, timeout=CALL_S_MAX) as response:
+        direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))  # ignores HTTP_PROXY
+        with direct.open(request, timeout=CALL_S_MAX) as response:
             reply = json.load(response)
         if "error" in reply:
             raise RuntimeError(f"{method}: {reply['error']['message']}")

@@ -127,7 +127,7 @@ def post_best_effort(target: DrillTarget, url: str, body: bytes) -> bool:
     headers = {"Content-Type": "application/json", **bearer_header(target.secret(), time.time())}
     request = urllib.request.Request(url, body, headers)
     try:
-        urllib.request.urlopen(request, timeout=UNDO_S_MAX).close()
+        urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=UNDO_S_MAX).close()
     except OSError as error:
         return isinstance(error, urllib.error.HTTPError)
     return True

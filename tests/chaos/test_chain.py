@@ -2,10 +2,12 @@
 
 import asyncio
 import contextlib
+import http.server
 import itertools
 import math
 import os
 import signal
+import threading
 import time
 
 import pytest
@@ -25,6 +27,7 @@ from flashblocks.chaos.history import (
     SealedBlock,
     TransactionAcknowledged,
 )
+from flashblocks.chaos.operator_faults import post_best_effort
 from flashblocks.chaos.result_store import load_results
 from flashblocks.chaos.runner import DrillOptions, DrillRunner
 from flashblocks.chaos.target import DrillTarget
@@ -240,3 +243,29 @@ def test_custom_drill_runs_count_times_and_fails_on_an_exception(chain):
         running.run()
     assert [fault.in_effect for fault in faults] == [False] * 3
     assert any("my app broke" in text for text in running.report.violations)
+
+
+def test_synchronous_calls_ignore_http_proxy(chain, monkeypatch):
+    paths = []
+
+    class Node(http.server.BaseHTTPRequestHandler):
+        def do_POST(self):
+            paths.append(self.path)  # a request through a proxy would carry the whole URL
+            self.rfile.read(int(self.headers["content-length"]))
+            self.send_response(200)
+            self.end_headers()
+            self.wfile.write(b'{"result": "0x1"}')
+
+    with http.server.HTTPServer(("127.0.0.1", 0), Node) as server:
+        chain.url = f"http://127.0.0.1:{server.server_port}/"
+        monkeypatch.setenv("http_proxy", chain.url)
+        monkeypatch.setenv("no_proxy", "")
+        serving = threading.Thread(target=server.serve_forever, args=(TICK_S,))
+        serving.start()
+        try:
+            assert chain.call("eth_blockNumber") == "0x1"
+            post_best_effort(chain.target, chain.url, b"{}")
+        finally:
+            server.shutdown()
+            serving.join()
+    assert paths == ["/", "/"]
