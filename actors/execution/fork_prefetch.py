@@ -18,6 +18,7 @@ from flashblocks.actors.fork.endpoints import ForkFetchError
 from flashblocks.actors.fork.reader import ForkReader
 from flashblocks.execution.block.open_block import OpenBlock
 from flashblocks.execution.errors import InvalidTransaction, MissingState
+from flashblocks.execution.pool.pool import authorities_of
 from flashblocks.execution.pool.validation import FORK_STATE_UNAVAILABLE
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.execution.state.fork_import import encode_import_deposit
@@ -83,13 +84,7 @@ class ForkStatePrefetcher:
         Raises:
             InvalidTransaction: If no endpoint responds.
         """
-        accounts = [StateKey(tx.sender) for tx in transactions]
-        for tx in transactions:
-            for authorization in tx.authorization_list:
-                try:
-                    accounts.append(StateKey(authorization.authority()))
-                except InvalidTransaction:
-                    continue  # an invalid authorization sets no code
+        accounts = [StateKey(each) for tx in transactions for each in (tx.sender, *authorities_of(tx))]
         try:
             await self._reader.read(accounts)
         except ForkFetchError as error:
@@ -113,7 +108,7 @@ class ForkStatePrefetcher:
     def on_executed(self, transaction: Transaction) -> None:
         """Forget the transaction's prefetches. It may have moved the slots that others to its contract wait for."""
         if self._waiting.pop(transaction.hash, None) is not None:
-            for other in self._waiting.values():
+            for other in list(self._waiting.values()):  # a long-running transaction executes in a thread
                 if other.to == transaction.to:
                     other.futile_prefetches = 0
 

@@ -1,21 +1,23 @@
 """Transactions and calls whose fork state is hard to discover: long lists, and slots that change with every block."""
 
 import asyncio
-from itertools import pairwise
+from itertools import count, pairwise
 from typing import Any
 
 import pytest
 
 from flashblocks.actors.cluster.plan import SINGLE_FLASHBLOCK_BLOCK_TIME_S
-from flashblocks.actors.execution import fork_prefetch
+from flashblocks.actors.execution import calls, fork_prefetch
 from flashblocks.actors.fork.reader import ForkReader
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from flashblocks.actors.rpc_node import deposit_injector
 from flashblocks.execution.accounts import TEST_ACCOUNTS
+from flashblocks.execution.errors import MissingState
 from flashblocks.execution.primitives.keccak import hashed_address, hashed_slot, keccak256
 from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.execution.state.code import Code
 from flashblocks.execution.state.world import Account
+from flashblocks.fork.dry_run import DryRunBlock
 from flashblocks.wire.base_time import BASE_TIME_PREDEPLOY
 from flashblocks.wire.hexadecimal import data
 from tests.fork.exchange import BOB, address_of, live_exchange
@@ -108,6 +110,27 @@ async def test_transactions_that_move_each_others_slots_all_succeed(tmp_path, mo
     async with live, forked_cluster(live, tmp_path, block_time_s=SINGLE_FLASHBLOCK_BLOCK_TIME_S) as user:
         receipts = await asyncio.gather(*(send(user, sender, counter) for sender in senders))
     assert sorted(map(logged, receipts)) == list(range(101, 101 + len(senders)))
+
+
+async def test_fetch_goes_on_in_a_newer_block_when_its_own_is_pruned(tmp_path, monkeypatch):
+    def pruned_in_second_run(function):
+        runs = count(1)
+
+        def run(*arguments, **named):
+            if next(runs) == 2:
+                raise MissingState("pruned")
+            return function(*arguments, **named)
+
+        return run
+
+    live = live_exchange().live
+    contracts = [deploy_writer(live, "counter", {1: 7}) for _ in range(3)]
+    async with live, forked_cluster(live, tmp_path, block_time_s=SINGLE_FLASHBLOCK_BLOCK_TIME_S) as user:
+        monkeypatch.setattr(calls, "call", pruned_in_second_run(calls.call))
+        assert await user.call("eth_call", {"to": contracts.pop()}) == "0x"
+        for sender in (SIGNER, IMPERSONATED):
+            monkeypatch.setattr(DryRunBlock, "run", pruned_in_second_run(DryRunBlock.run))
+            assert logged(await send(user, sender, contracts.pop())) == 7
 
 
 async def test_offline_fork_needs_no_guessed_keys(tmp_path, monkeypatch):
