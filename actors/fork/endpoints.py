@@ -58,7 +58,7 @@ class EndpointPool:
         self._calls_per_s = calls_per_s
         self._transport = transport or HttpTransport()
         self._observer = observer or Observer()
-        self._pacer = SharedPacer(pace_path, display_names(urls))
+        self._pacer = SharedPacer(pace_path, display_names(urls), calls_per_s)
         self._reader_id = randbits(63)
         self._turns = [asyncio.Lock() for _ in urls]  # queries take turns, one batch each
         self._own_connections = [asyncio.Semaphore(CONCURRENT_REQUESTS_MAX) for _ in urls]

@@ -102,14 +102,14 @@ class ForkStateStore:
 
 
 class SharedPacer:
-    """The `Pacer` of some endpoints, in a file that all of this machine's readers update in turn.
+    """The `Pacer` of some endpoints and a cap, in a file that all of this machine's readers update in turn.
 
     If the file cannot be used, as when a stopped process holds its lock, the process continues with its own copy.
     """
 
-    def __init__(self, path: Path, names: Sequence[str]) -> None:
+    def __init__(self, path: Path, names: Sequence[str], cap_per_s: float) -> None:
         self._path = path
-        self._names = names
+        self._key = " ".join([*names, f"{cap_per_s:g}"])
         self._database: sqlite3.Connection | None = None
         self.latest = Pacer.create(len(names))
         """The state as of this process's last update."""
@@ -123,9 +123,8 @@ class SharedPacer:
     @contextmanager
     def update(self, now: float) -> Iterator[Pacer]:
         """Yield the current state, and store what the caller makes of it."""
-        key = " ".join(self._names)
         try:
-            row = self._lock().execute("SELECT state FROM pacers WHERE endpoints = ?", (key,)).fetchone()
+            row = self._lock().execute("SELECT state FROM pacers WHERE endpoints = ?", (self._key,)).fetchone()
             if row is not None:
                 self.latest = msgspec.msgpack.decode(row[0], type=Pacer)
         except (sqlite3.Error, OSError):
@@ -133,14 +132,14 @@ class SharedPacer:
         except msgspec.DecodeError:
             pass  # written by another release, and replaced below
         if self.latest.is_stale(now):
-            self.latest = Pacer.create(len(self._names))
+            self.latest = Pacer.create(len(self.latest.paces))
         try:
             yield self.latest
         finally:
             if self._database is not None:
                 try:
                     state = msgspec.msgpack.encode(self.latest)
-                    self._database.execute("INSERT OR REPLACE INTO pacers VALUES (?, ?)", (key, state))
+                    self._database.execute("INSERT OR REPLACE INTO pacers VALUES (?, ?)", (self._key, state))
                     self._database.execute("COMMIT")
                 except sqlite3.Error:
                     self.close()

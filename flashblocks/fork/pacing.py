@@ -18,6 +18,8 @@ WINDOW_S: Final = 1.0
 ARRIVAL_S_MAX: Final = 5.0
 """A batch without a response, as from a killed process, is taken to have arrived after this long."""
 HISTORY_S: Final = 3.0
+UNLIMITED_LEASES_MAX: Final = 64
+"""Without a limit, leases only give its first estimate, and the whole state is stored for every batch."""
 YIELD_S_MAX: Final = 0.03
 """A process waits this long, times its share of the recent calls, so that lighter users get free calls first."""
 HEAD_START_SHARE: Final = 0.8
@@ -86,6 +88,8 @@ class Pacer(msgspec.Struct):
         """Return a lease on up to `calls` calls, or the seconds to wait before asking again. A cap of 0 is none."""
         self.updated_s = now
         self.leases = [lease for lease in self.leases if lease.until_s + HISTORY_S > now]
+        if not cap_per_s and all(pace.limit is None for pace in self.paces):
+            del self.leases[:-UNLIMITED_LEASES_MAX]
         own = sum(lease.calls for lease in self.leases if lease.reader == reader)
         since = now - YIELD_S_MAX * own / max(1, sum(lease.calls for lease in self.leases))
         pace = self.paces[endpoint]
