@@ -38,6 +38,7 @@ FLASHBLOCKS = Path(sys.executable).with_name("flashblocks")
 NAME = "cost"
 STARTUP_SETTLE_S = 25  # after 20 s the rpc-node and a fallback EL load the interpreter, which takes a second
 SETTLE_S = 10  # long enough for every process to execute a transaction
+MEMORY_SAMPLES = 10
 LATENCY_LIMITS_MS = {"p50": 300, "p99": 1_000}
 PHASES = {
     "starting": "supervisor started",
@@ -223,6 +224,17 @@ def highest_rate(cluster: Cluster, speed: CpuSpeedProbe, rates: list[float], sec
     print(f"highest sustained rate: {highest}\nmemory afterwards: {format_breakdown(cluster.memory_mb(), 'MB', 0)}")
 
 
+def measure_memory(cluster: Cluster, tps: float, minutes: float) -> None:
+    """Print the memory after each tenth of a steady load, half of it ERC-20, and its growth in the second half."""
+    totals = []
+    for step in range(1, MEMORY_SAMPLES + 1):
+        cluster.load(tps, 60 * minutes / MEMORY_SAMPLES, "transfer,erc20")
+        memory = cluster.memory_mb()
+        totals.append(sum(memory.values()))
+        print(f"minute {step * minutes / MEMORY_SAMPLES:g}: {format_breakdown(memory, 'MB', 0)}", flush=True)
+    print(f"growth in the second half: {totals[-1] / totals[MEMORY_SAMPLES // 2 - 1] - 1:.1%}", flush=True)
+
+
 def _format_latency(report: dict[str, Any]) -> str:
     seen = report["preconfirmed_ms"]
     return f"preconfirmed after p50 {seen['p50']:.0f}, p99 {seen['p99']:.0f} ms"
@@ -258,11 +270,19 @@ def main() -> None:
     parser.add_argument(
         "--rate-seconds", type=float, help="duration of each rate, in seconds (default: the value of --seconds)"
     )
+    parser.add_argument(
+        "--memory-minutes",
+        type=float,
+        default=0,
+        help="also follow the memory for this many minutes of load at --tps (default: %(default)s)",
+    )
     options = parser.parse_args()
     rates = [float(each) for each in options.rates.split(",") if each]
     speed = CpuSpeedProbe()
     with Cluster(options.groups) as cluster:
         measure(cluster, speed, options.tps, options.seconds, options.turns)
+        if options.memory_minutes:
+            measure_memory(cluster, options.tps, options.memory_minutes)
         if rates:
             highest_rate(cluster, speed, rates, options.rate_seconds or options.seconds)
 

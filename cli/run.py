@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, get_args
 from flashblocks.actors.component.aliases import flag_aliases, ignored_flags
 from flashblocks.actors.component.registry import COMPONENTS
 from flashblocks.cli.output import CommandError, print_notice
+from flashblocks.execution.chain.store import StoreError
 
 if TYPE_CHECKING:
     from msgspec.structs import FieldInfo
@@ -110,7 +111,7 @@ def run(options: argparse.Namespace) -> int:
         return run_component(component, values)
     except SettingsError as error:
         raise CommandError(str(error), status=2) from None
-    except (OSError, ValueError) as error:  # a file is missing or has invalid content
+    except (OSError, ValueError, StoreError) as error:  # a file is missing or has invalid content
         raise CommandError(f"cannot start {component}: {error}", status=2) from None
     except LookupError as error:
         raise CommandError(f"cannot start {component}: {error!r}", status=2) from None

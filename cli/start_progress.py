@@ -6,12 +6,14 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping
 from typing import Any
 
+from flashblocks.actors.cluster.preparation import PREPARING_EVENT
 from flashblocks.actors.cluster.start import LocalClusterHandle
 from flashblocks.actors.component.host_health import with_host_problems
 from flashblocks.actors.hosts.start import MultiHostClusterHandle
 from flashblocks.cli.output import CommandError
 
 PROGRESS_POLL_S = 0.05
+PREPARING_LINE_EVERY_S = 10.0
 
 
 REPLAY_WINDOW_S = 0.5
@@ -25,6 +27,7 @@ class StartProgress:
         self._show = show
         self._total = 0
         self._up: set[str] = set()
+        self._quiet_until_s: dict[str, float] = {}  # by component
 
     def add(self, event: Mapping[str, Any]) -> None:
         """Print the line for one event. Unknown events are ignored."""
@@ -55,6 +58,9 @@ class StartProgress:
             self._show(f"{after}  chain {event['chain_id']}, genesis {event['genesis_hash']}")
         elif kind == "awaited":
             self._show(f"{after}  waiting for external {event['component']}; start it with:\n{event['command']}")
+        elif kind == PREPARING_EVENT and event["after_s"] >= self._quiet_until_s.get(event["component"], 0):
+            self._quiet_until_s[event["component"]] = event["after_s"] + PREPARING_LINE_EVERY_S
+            self._show(f"{after}  {event['component']}: {event['task']}, {event['percent']} %")
         elif kind == "component-up":
             self._up.add(event["component"])
             self._show(f"{after}  [{len(self._up):>2}/{self._total}] {event['component']}")

@@ -22,12 +22,14 @@ from flashblocks.actors.cluster.jaeger import JAEGER, JaegerError, find_jaeger
 from flashblocks.actors.cluster.plan import GENESIS_FILE, ClusterOptions, OptionsError, parse_block_time
 from flashblocks.actors.cluster.ports import NoFreePorts
 from flashblocks.actors.cluster.preflight import DirectoryInUse
+from flashblocks.actors.cluster.preparation import PREPARING_EVENT, extend_deadline
 from flashblocks.actors.cluster.run_directory import AlreadyRunning, RunDirectory
 from flashblocks.actors.cluster.start import LocalClusterHandle, start
 from flashblocks.actors.component.aliases import RAFT_ALWAYS_SYNCS, parse_duration_s
 from flashblocks.actors.component.chain_files import CHAIN_FILE, parse_chain_id, read_block_time_s, read_chain_id
 from flashblocks.actors.component.host_health import with_host_problems
 from flashblocks.actors.component.log_levels import LOG_LEVELS, parse_log_level
+from flashblocks.actors.component.startup_progress import ProgressReporter
 from flashblocks.actors.hosts import start as multi_host
 from flashblocks.actors.hosts.spec import SPEC_FILE, ClusterSpec
 from flashblocks.actors.hosts.start import MissingRayToken, MultiHostClusterHandle
@@ -38,6 +40,7 @@ from flashblocks.cli.output import CommandError, print_json, print_line, print_n
 from flashblocks.cli.start_progress import FirstFlashblockDetector, StartProgress, progress_events
 from flashblocks.execution.block.genesis_files import UPGRADES
 from flashblocks.wire.forwarded_for import is_loopback
+from flashblocks.wire.genesis_outline import is_large_file
 
 READY_S_MAX = 200.0
 FIRST_FLASHBLOCK_S_MAX = 60.0
@@ -176,6 +179,14 @@ def _add_chain_options(group: argparse._ArgumentGroup, defaults: ClusterOptions)
         action="store_true",
         help="enable evm_snapshot, evm_revert and anvil_reset, which rewind the chain; for development only",
     )
+    group.add_argument(
+        "--keep-blocks",
+        type=int,
+        default=0,
+        metavar="N",
+        help="delete the blocks and states that are more than N blocks behind the head, once they are finalized, "
+        "which takes 13 minutes on the simulated L1 (default: 0, keep all)",
+    )
 
 
 def _add_external_options(group: argparse._ArgumentGroup) -> None:
@@ -275,6 +286,9 @@ def run(options: argparse.Namespace) -> int:
     fork = fork_options.prepare_fork(options)
     if options.block_time is None:
         options.block_time = (fork and fork.block_time_s) or ClusterOptions().block_time_s
+    for path in (options.genesis, options.alloc):
+        if path is not None and is_large_file(path):
+            print_notice(f"reading {path} ({path.stat().st_size >> 20} MiB) …")
     try:
         custom = read_custom_genesis(options.genesis, options.alloc)
     except OptionsError as error:
@@ -303,6 +317,7 @@ def run(options: argparse.Namespace) -> int:
         l1=options.l1,
         log_level=options.log_level,
         rewindable=options.rewindable,
+        keep_blocks=options.keep_blocks,
         page=not options.no_page,
         dashboard=options.dashboard,
         jaeger=jaeger,
@@ -314,6 +329,7 @@ def run(options: argparse.Namespace) -> int:
         cluster = _start(wanted, options, command_at, custom, fork)
     except START_ERRORS as error:
         raise CommandError(str(error)) from None
+    del custom  # a large alloc takes gigabytes
     for number in STOP_SIGNALS:
         signal.signal(number, _interrupt)
     try:
@@ -335,7 +351,8 @@ def _start(
     fork: fork_options.ForkSetup | None,
 ) -> LocalClusterHandle | MultiHostClusterHandle:
     if options.address is None:
-        return start(wanted, options.data_dir, command_at, custom, None if fork is None else fork.install)
+        progress = ProgressReporter(lambda report: print_notice(f"{report.task}, {report.percent} %"))
+        return start(wanted, options.data_dir, command_at, custom, None if fork is None else fork.install, progress)
     if wanted.dashboard:
         raise OptionsError("with --address, the Ray head runs the dashboard: flashblocks ray start --head --dashboard")
     if wanted.dev_access == "open":
@@ -481,9 +498,11 @@ async def _wait_for_first_flashblock(
     is_ready = False
     switches: list[str] = []
     try:
-        async with asyncio.timeout(READY_S_MAX + wait_s):
+        async with asyncio.timeout(READY_S_MAX + wait_s) as deadline:
             async for event in progress_events(cluster):
                 progress.add(event)
+                if event["event"] == PREPARING_EVENT:
+                    extend_deadline(deadline, READY_S_MAX + wait_s)
                 if event["event"] == "actors-created":
                     first = asyncio.create_task(first_flashblock(_stream_urls(directory)))
                 if event["event"] == "failed":

@@ -18,7 +18,16 @@ from flashblocks.actors.builder.candidates import FlashblockFactory
 from flashblocks.actors.builder.metrics import builder_metrics
 from flashblocks.actors.builder.publisher import FlashblockPublisher
 from flashblocks.actors.builder.source import FlashblockSource
-from flashblocks.actors.component.options import BlockTimeS, FlashblockTimeMs, GenesisPath, Group, Host, LogLevel, Name
+from flashblocks.actors.component.options import (
+    BlockTimeS,
+    FlashblockTimeMs,
+    GenesisPath,
+    Group,
+    Host,
+    KeepBlocks,
+    LogLevel,
+    Name,
+)
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.execution.client import ClientOptions, ExecutionClient
 from flashblocks.actors.execution.live_chain import ChainCallbacks, LiveChain
@@ -113,6 +122,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
             "and external clients; 0 means no limit"
         ),
     ] = SUBSCRIBERS_MAX_DEFAULT
+    keep_blocks: KeepBlocks = 0
     rewindable: Annotated[
         bool,
         Meta(
@@ -154,6 +164,7 @@ class Builder:
                 operator_addresses=settings.operator_addresses,
                 peer_urls=settings.peer_urls,
                 trust_senders=True,  # the builder only proposes; the fallback EL validates
+                keep_blocks=settings.keep_blocks,
                 rewindable=settings.rewindable,
             ),
             log,

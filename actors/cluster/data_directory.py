@@ -34,9 +34,11 @@ from flashblocks.execution.block.genesis_files import (
     with_alloc,
     with_upgrades,
 )
-from flashblocks.execution.state.world import Account
+from flashblocks.execution.chain.store import FORMAT_FILE, Progress, StoreError, check_format
+from flashblocks.execution.state.world import Account, WorldState
 from flashblocks.l1.headers import chain_config
 from flashblocks.wire.files import FileError, read_json
+from flashblocks.wire.genesis_outline import is_large_file
 
 SECRET_BYTES = 32
 PRIVATE_MODE = 0o600
@@ -78,7 +80,11 @@ def _read_option_file(option: str, path: Path | None, check: Callable[[Any], dic
 
 
 def prepare_data_directory(
-    data_dir: Path, options: ClusterOptions, now: int, custom: CustomGenesis | None = None
+    data_dir: Path,
+    options: ClusterOptions,
+    now: int,
+    custom: CustomGenesis | None = None,
+    progress: Progress = lambda *_: None,
 ) -> dict[str, Any]:
     """Create the files missing from *data_dir* and return the content of ``chain.json``.
 
@@ -88,16 +94,26 @@ def prepare_data_directory(
     Args:
         now: Current Unix time in whole seconds; the timestamp of a newly generated genesis.
         custom: The operator's genesis and accounts, used if the directory has no genesis yet.
+        progress: Receives (task, done, total) while a large genesis is imported.
 
     Raises:
         ChainMismatch: If the directory holds a different chain.
         OptionsError: If the genesis is invalid.
     """
-    chain, files = _existing_chain(data_dir, options, now, custom) or _new_chain(data_dir, options, now, custom)
+    chain, files, imported = _existing_chain(data_dir, options, now, custom) or _new_chain(
+        data_dir, options, now, custom, progress
+    )
     (data_dir / LOG_DIRECTORY).mkdir(parents=True, exist_ok=True)
     write_secret(data_dir / JWT_FILE)
     write_secret(data_dir / RAFT_PASSWORD_FILE)
     _write_json_files(data_dir, files)
+    if imported is not None and is_large_file(data_dir / GENESIS_FILE):
+        from flashblocks.actors.execution.genesis_import import save_genesis_state
+
+        try:
+            save_genesis_state(data_dir / GENESIS_FILE, *imported, progress)
+        except StoreError as error:
+            raise OptionsError(str(error)) from None
     return chain
 
 
@@ -107,8 +123,13 @@ def check_chain(data_dir: Path, options: ClusterOptions) -> bool:
     That is the case if it holds no genesis, or a fully prepared chain. The check is quick and writes nothing.
 
     Raises:
-        ChainMismatch: If the stored chain has a different chain id or block time.
+        ChainMismatch: If the stored chain has a different chain id or block time, or a newer data format.
     """
+    for marker in data_dir.glob(f"*/*/chain/{FORMAT_FILE}"):
+        try:
+            check_format(marker)
+        except StoreError as error:
+            raise ChainMismatch(str(error)) from None
     path = data_dir / CHAIN_FILE
     if not path.exists():
         return not (data_dir / GENESIS_FILE).exists()
@@ -122,8 +143,8 @@ def check_chain(data_dir: Path, options: ClusterOptions) -> bool:
     return (data_dir / ROLLUP_FILE).exists()
 
 
-_ChainFiles = tuple[dict[str, Any], dict[str, Any]]
-"""The content of chain.json, and the files to write (name → JSON value, with chain.json last)."""
+_ChainFiles = tuple[dict[str, Any], dict[str, Any], tuple[dict[str, Any], WorldState] | None]
+"""chain.json, the files to write (name → JSON value, with chain.json last), and a new chain's alloc and state."""
 
 
 def _existing_chain(
@@ -132,7 +153,10 @@ def _existing_chain(
     """Load the chain in *data_dir*, applying newly scheduled upgrades; return None if there is no chain."""
     if not (data_dir / CHAIN_FILE).exists():
         return None
-    check_chain(data_dir, options)
+    if check_chain(data_dir, options) and custom is None and is_large_file(data_dir / GENESIS_FILE):
+        outline = _read_stored_genesis(data_dir, with_state=False)
+        if not options.upgrades and _with_rewind_config(outline, options) == outline:
+            return read_json(data_dir / CHAIN_FILE), {}, None
     genesis = _read_stored_genesis(data_dir)
     if custom is not None:
         _check_same_genesis(data_dir, genesis, _requested_genesis(custom, options, int(genesis["timestamp"], 0)))
@@ -143,10 +167,12 @@ def _existing_chain(
     )
     if not (data_dir / ROLLUP_FILE).exists():  # missing from data directories of earlier releases
         files |= _external_config_files(changed, block_time_s)
-    return read_json(data_dir / CHAIN_FILE), files
+    return read_json(data_dir / CHAIN_FILE), files, None
 
 
-def _new_chain(data_dir: Path, options: ClusterOptions, now: int, custom: CustomGenesis | None) -> _ChainFiles:
+def _new_chain(
+    data_dir: Path, options: ClusterOptions, now: int, custom: CustomGenesis | None, progress: Progress
+) -> _ChainFiles:
     path = data_dir / GENESIS_FILE
     existing = _read_stored_genesis(data_dir) if path.exists() else None  # placed there by the operator
     if existing is None:
@@ -159,7 +185,7 @@ def _new_chain(data_dir: Path, options: ClusterOptions, now: int, custom: Custom
         genesis = _with_upgrades(genesis, {"denim": 0})
     genesis = _with_rewind_config(_with_upgrades(genesis, options.upgrades), options)
     first = plan_chain_start(genesis, now, options.slow_block_time_s)
-    spec, block, state = _load_genesis(first.genesis)
+    spec, block, state = _load_genesis(first.genesis, progress)
     if spec.chain_id != options.chain_id:
         raise ChainMismatch(f"the genesis has chain_id {spec.chain_id}, not {options.chain_id}")
     accounts = read_generated_accounts(data_dir) or TEST_ACCOUNTS
@@ -177,12 +203,13 @@ def _new_chain(data_dir: Path, options: ClusterOptions, now: int, custom: Custom
         **_fork_metadata(path, first.genesis),
     }
     files = {GENESIS_FILE: first.genesis} if first.genesis != existing else {}
-    return chain, files | _external_config_files(first.genesis, options.slow_block_time_s) | {CHAIN_FILE: chain}
+    files |= _external_config_files(first.genesis, options.slow_block_time_s, state)
+    return chain, files | {CHAIN_FILE: chain}, (first.genesis["alloc"], state)
 
 
-def _read_stored_genesis(data_dir: Path) -> dict[str, Any]:
+def _read_stored_genesis(data_dir: Path, *, with_state: bool = True) -> dict[str, Any]:
     try:
-        return read_genesis(data_dir / GENESIS_FILE)
+        return read_genesis(data_dir / GENESIS_FILE, with_state=with_state)
     except ValueError as error:
         raise OptionsError(str(error)) from None
 
@@ -274,25 +301,31 @@ def _requested_genesis(custom: CustomGenesis, options: ClusterOptions, timestamp
     return genesis if custom.alloc is None else with_alloc(genesis, custom.alloc)
 
 
-def _load_genesis(genesis: dict[str, Any]) -> Any:
-    from flashblocks.execution.block.genesis import load_genesis
+def _load_genesis(genesis: dict[str, Any], progress: Progress = lambda *_: None) -> Any:
+    from flashblocks.execution.block.genesis import build_alloc_state, load_genesis
 
     try:
-        return load_genesis(genesis)
+        return load_genesis(genesis, build_alloc_state(genesis["alloc"], progress))
     except (KeyError, TypeError, ValueError) as error:
         raise OptionsError(f"invalid genesis: {error}") from None
 
 
 def _check_same_genesis(data_dir: Path, existing: dict[str, Any], wanted: dict[str, Any]) -> None:
+    if existing["alloc"] == wanted["alloc"]:  # a large state takes long to build
+        blocks = [_load_genesis({**genesis, "alloc": {}})[1] for genesis in (existing, wanted)]
+        if blocks[0] == blocks[1]:
+            return
     found, expected = (_load_genesis(genesis)[1].header.hash.hex() for genesis in (existing, wanted))
     if found != expected:
         raise ChainMismatch(f"{data_dir} holds a chain with genesis hash 0x{found}, not 0x{expected}")
 
 
-def _external_config_files(genesis: dict[str, Any], block_time_s: int) -> dict[str, Any]:
+def _external_config_files(
+    genesis: dict[str, Any], block_time_s: int, state: WorldState | None = None
+) -> dict[str, Any]:
     """Return the chain configuration files that external binaries need, by file name."""
     try:
-        return {L1_CHAIN_FILE: chain_config(), ROLLUP_FILE: build_rollup_config(genesis, block_time_s)}
+        return {L1_CHAIN_FILE: chain_config(), ROLLUP_FILE: build_rollup_config(genesis, block_time_s, state)}
     except (AttributeError, ValueError, msgspec.ValidationError) as error:
         raise OptionsError(f"invalid genesis: {error}") from None
 
@@ -309,14 +342,14 @@ def _write_json_files(data_dir: Path, files: Mapping[str, Any]) -> None:
         write_atomically(data_dir / name, _encode_json(content))
 
 
-def build_rollup_config(genesis: dict[str, Any], block_time_s: int) -> dict[str, Any]:
-    """Build the chain's rollup.json, which an external op-node needs."""
+def build_rollup_config(genesis: dict[str, Any], block_time_s: int, state: WorldState | None = None) -> dict[str, Any]:
+    """Build the chain's rollup.json, which an external op-node needs. `state` is that of the genesis, if known."""
     from flashblocks.execution.block.genesis import load_genesis
     from flashblocks.l1.headers import SEED
     from flashblocks.op_node.l1 import SimulatedL1, read_origin
     from flashblocks.op_node.rollup import rollup_config_from_genesis
 
-    _, block, _ = load_genesis(genesis)
+    _, block, _ = load_genesis(genesis, state)
     l1 = SimulatedL1(SEED.encode(), block.header.timestamp, origin=read_origin(genesis))
     return rollup_config_from_genesis(genesis, block.header.hash, l1.first_block.id, block_time_s).to_json()
 

@@ -89,6 +89,7 @@ class ClusterOptions(msgspec.Struct, frozen=True, kw_only=True):
     chain_id: int = 901
     log_level: str = "info"
     rewindable: bool = False
+    keep_blocks: int = 0
     """Whether `evm_revert` and `anvil_reset` may rewind the chain. For development only."""
     upgrades: dict[str, int] = {}
     """Network upgrades and their activation times in Unix seconds: `{"karst": 1782000000}`."""
@@ -127,6 +128,10 @@ class ClusterOptions(msgspec.Struct, frozen=True, kw_only=True):
                 raise OptionsError(f"{flag} {value}: must be between {low} and {high}")
         if self.rewindable and self.dev_access == "off":
             raise OptionsError("--rewindable enables development methods; it cannot be used with --no-dev-methods")
+        if self.keep_blocks < 0:
+            raise OptionsError(f"--keep-blocks {self.keep_blocks}: must be positive, or 0 to keep all")
+        if self.keep_blocks and self.rewindable:
+            raise OptionsError("--keep-blocks cannot be used with --rewindable, which can return to any block")
         if self.rpc_nodes and not self.ingresses:
             raise OptionsError(
                 "--ingresses 0: an rpc-node needs an ingress to send transactions to; use --rpc-nodes 0 too"
@@ -422,6 +427,7 @@ class _PlanBuilder:
             **self._genesis_settings(),
             **self._engine_host_settings(),
             **self._rewind_settings(),
+            **self._pruning_settings(),
             "engine_port": own.builder_engine,
             "rpc_port": own.builder_rpc,
             "ws_port": own.builder_ws,
@@ -443,6 +449,7 @@ class _PlanBuilder:
             **self._genesis_settings(),
             **self._engine_host_settings(),
             **self._rewind_settings(),
+            **self._pruning_settings(),
             "engine_port": own.fallback_el_engine,
             "rpc_port": own.fallback_el_rpc,
             **({"second_opinions": False} if host in self.placement.groups[:group] else {}),
@@ -453,6 +460,9 @@ class _PlanBuilder:
             "rpc": http_url(host, own.fallback_el_rpc),
         }
         return self._plan("fallback-el", instance, group, host, addresses, settings)
+
+    def _pruning_settings(self) -> dict[str, int]:
+        return {"keep_blocks": self.options.keep_blocks} if self.options.keep_blocks else {}
 
     def _rewind_settings(self) -> dict[str, bool]:
         return {"rewindable": True} if self.options.rewindable else {}
@@ -486,6 +496,7 @@ class _PlanBuilder:
             **self._genesis_settings(),
             **self._jwt_settings(),
             "port": port,
+            **self._pruning_settings(),
             "stream_urls": self._stream_urls(),
             "execution_urls": self._execution_urls(),
             "ingress_urls": self._ingress_urls(),

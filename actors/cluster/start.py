@@ -110,6 +110,7 @@ def start(
     command_at: float,
     custom: CustomGenesis | None = None,
     install_chain: Callable[[Path], None] | None = None,
+    progress: Callable[[str, int, int], None] = lambda *_: None,
 ) -> LocalClusterHandle:
     """Launch a cluster and return immediately. Progress events go to ``RunDirectory.progress``.
 
@@ -120,6 +121,7 @@ def start(
         command_at: Unix time in seconds at which the user's command started.
         custom: The operator's genesis and accounts.
         install_chain: Called with the data directory to write a prebuilt chain, such as a fork, into it.
+        progress: Receives (task, done, total) while a large genesis is imported.
 
     Raises:
         OptionsError, AlreadyRunning, DirectoryInUse, NoFreePorts, ChainMismatch, OSError: If the cluster cannot start.
@@ -141,7 +143,7 @@ def start(
             if install_chain is not None:
                 install_chain(data)
             if custom is not None or options.upgrades or not check_chain(data, options):
-                prepare_data_directory(data, options, int(command_at), custom)
+                prepare_data_directory(data, options, int(command_at), custom, progress)
             spec = LaunchSpec(options=options, plan=plan, data_dir=str(data), command_at=command_at)
             if data_lock is None and not temporary:
                 data.mkdir(parents=True, exist_ok=True)

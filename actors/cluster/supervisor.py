@@ -30,6 +30,7 @@ from flashblocks.actors.cluster.endpoints import describe_endpoints
 from flashblocks.actors.cluster.fork_workers import ForkedWorkers
 from flashblocks.actors.cluster.operator_config import OPERATOR_CONFIG_FILE, operator_config
 from flashblocks.actors.cluster.plan import ComponentPlan, count_needed_for_first_block
+from flashblocks.actors.cluster.preparation import watching_preparations
 from flashblocks.actors.cluster.progress import ProgressWriter
 from flashblocks.actors.cluster.ray_actor import create_wake_pipe, read_pid_file, start_error_path
 from flashblocks.actors.cluster.ray_environment import GCS, RAY_PROCESSES
@@ -133,7 +134,10 @@ class Supervisor:
     async def _start(self) -> None:
         """Start Ray and prepare the chain concurrently, then create the actors and wait until all are serving."""
         self._progress.emit("starting", components=len(self._spec.plan))
-        async with asyncio.timeout(START_S_MAX):
+        async with (
+            asyncio.timeout(START_S_MAX) as deadline,
+            watching_preparations(self._data_dir, deadline, START_S_MAX, self._progress),
+        ):
             _, plan = await asyncio.gather(self._start_ray(), self._prepare_chain())
             for pid, process in find_descendants_by_name(os.getpid(), RAY_PROCESSES).items():
                 if _is_alive(pid):  # skip zombies of an earlier attempt

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from flashblocks.wire.files import FileError, parse_uint, read_json, read_text, with_canonical_keys
+from flashblocks.wire.genesis_outline import read_json_outline
 from flashblocks.wire.hexadecimal import to_bytes
 
 CHAIN_FILE = "chain.json"
@@ -44,7 +45,7 @@ def read_chain_id(genesis_path: str) -> int:
     """Return the chain id from `chain.json` or, failing that, the genesis file itself; 0 if neither has it."""
     for path in _chain_file_candidates(genesis_path):
         try:
-            if found := parse_chain_id(read_json(path)):
+            if found := parse_chain_id(read_json_outline(path)):
                 return found
         except (OSError, ValueError):
             continue

@@ -12,3 +12,6 @@ LogLevel = Annotated[str, Meta(description="Lowest level to log: debug, info, wa
 GenesisPath = Annotated[str, Meta(description="Path to the chain's genesis file")]
 BlockTimeS = Annotated[int, Meta(description="Time between blocks, in seconds")]
 FlashblockTimeMs = Annotated[int, Meta(description="Time between flashblocks, in milliseconds")]
+KeepBlocks = Annotated[
+    int, Meta(ge=0, description="Delete the finalized blocks that are more than this many behind the head; 0 keeps all")
+]

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import msgspec
@@ -24,33 +24,38 @@ class StartupProgress(msgspec.Struct, frozen=True):
 
 
 class ProgressReporter:
-    """A context manager that is called with (task, done, total) as often as convenient."""
+    """Is called with (task, done, total) as often as convenient, and calls `report` every few seconds."""
 
-    def __init__(self, directory: Path, log: Logger | None, clock: Callable[[], float] = time.monotonic) -> None:
-        self._path = directory / PROGRESS_FILE
-        self._log = log
-        self._clock = clock
-        self._reported_at_s = clock()
+    def __init__(self, report: Callable[[StartupProgress], None]) -> None:
+        self._report = report
+        self._reported_at_s = time.monotonic()
         self._sequence = 0
-
-    def __enter__(self) -> ProgressReporter:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        with suppress(OSError):
-            self._path.unlink()
 
     def __call__(self, task: str, done: int, total: int) -> None:
         """Report the progress, unless the last report is recent."""
-        if self._clock() - self._reported_at_s < REPORT_INTERVAL_S:
-            return
-        self._reported_at_s = self._clock()
-        self._sequence += 1
-        progress = StartupProgress(task, min(100, 100 * done // max(1, total)), self._sequence)
-        if self._log is not None:
-            self._log.info("preparing the chain", task=task, percent=progress.percent)
-        with suppress(OSError):  # the work itself reports a failing disk
-            self._path.write_bytes(msgspec.json.encode(progress))
+        if time.monotonic() - self._reported_at_s >= REPORT_INTERVAL_S:
+            self._reported_at_s = time.monotonic()
+            self._sequence += 1
+            self._report(StartupProgress(task, min(100, 100 * done // max(1, total)), self._sequence))
+
+
+@contextmanager
+def component_progress(data_dir: Path | None, log: Logger) -> Iterator[ProgressReporter]:
+    """Report progress to a component's log and, if it has a data directory, to its progress file."""
+
+    def report(progress: StartupProgress) -> None:
+        log.info("preparing the chain", task=progress.task, percent=progress.percent)
+        if data_dir is not None:
+            with suppress(OSError):  # the work itself reports a failing disk
+                data_dir.mkdir(parents=True, exist_ok=True)
+                (data_dir / PROGRESS_FILE).write_bytes(msgspec.json.encode(progress))
+
+    try:
+        yield ProgressReporter(report)
+    finally:
+        if data_dir is not None:
+            with suppress(OSError):
+                (data_dir / PROGRESS_FILE).unlink()
 
 
 def read_progress(directory: Path) -> StartupProgress | None:

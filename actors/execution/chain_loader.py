@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 
-from flashblocks.actors.component.startup_progress import ProgressReporter
+from flashblocks.actors.component.startup_progress import component_progress
 from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.execution.chain.chain import Chain
 from flashblocks.execution.chain.database import DATABASE_FILE
@@ -66,7 +66,7 @@ def open_chain(
         persistence = ChainPersistence(
             store, archive=archive, keep_blocks=keep_blocks, background=background if use_thread else None
         )
-        persistence.can_refetch = has_peers
+        persistence.has_peers = has_peers
         persistence.on_error = lambda error: log.warning("failed to write a checkpoint", error=str(error))
         try:
             if rebuild:
@@ -74,7 +74,7 @@ def open_chain(
                 (directory / DAMAGE_FILE).unlink(missing_ok=True)
             elif (directory / DAMAGE_FILE).exists():
                 raise StoreCorrupt((directory / DAMAGE_FILE).read_text(errors="replace").strip())
-            with ProgressReporter(data_dir, log) as progress:
+            with component_progress(data_dir, log) as progress:
                 return persistence, persistence.open(*genesis, progress)
         except BaseException:
             persistence.close()

@@ -16,6 +16,7 @@ import msgspec
 from prometheus_client import CollectorRegistry
 
 from flashblocks.actors.component.chain_files import read_jwt_secret
+from flashblocks.actors.component.settings import SettingsError
 from flashblocks.actors.component.switches import SwitchStore
 from flashblocks.actors.execution.backfill import ChainBackfill
 from flashblocks.actors.execution.call_executor import CallExecutor
@@ -25,6 +26,7 @@ from flashblocks.actors.execution.engine_cache import load_engine
 from flashblocks.actors.execution.engine_spans import traced_methods
 from flashblocks.actors.execution.eth_rpc import EthRpc
 from flashblocks.actors.execution.garbage_collection import collect_between_blocks
+from flashblocks.actors.execution.genesis_import import load_genesis_file
 from flashblocks.actors.execution.live_chain import ChainCallbacks, LiveChain
 from flashblocks.actors.execution.miner import MinerSwitches
 from flashblocks.actors.execution.payload_source import PayloadSource
@@ -37,8 +39,6 @@ from flashblocks.actors.links.jsonrpc.limits import ServerLimits
 from flashblocks.actors.links.jsonrpc.operator_methods import guard_operator_methods, require_token
 from flashblocks.actors.links.jsonrpc.server import Method, Probes
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
-from flashblocks.execution.block.genesis import load_genesis
-from flashblocks.execution.block.genesis_files import read_genesis
 from flashblocks.execution.pool.pool import PoolLimits
 from flashblocks.tracing.logs import Logger
 from flashblocks.wire import transactions as handover
@@ -65,6 +65,7 @@ class ClientOptions(msgspec.Struct, frozen=True, kw_only=True):
     peer_urls: list[str]
     sync_every_block: bool = True
     archive: bool = False
+    keep_blocks: int = 0
     rewindable: bool = False  # development chain: rewound transactions do not return to the pool
     pool: PoolLimits = PoolLimits()
     cross_check: bool = False  # re-execute some blocks with the interpreter, which takes 15 MB
@@ -141,8 +142,10 @@ class ExecutionClient:
     def _open(self, callbacks: ChainCallbacks) -> LiveChain:
         options = self.options
         log = self._log
-        genesis = load_genesis(read_genesis(options.genesis_path))
+        if options.keep_blocks and options.rewindable:
+            raise SettingsError("--keep-blocks cannot be used with --rewindable, which can return to any block")
         data_dir = Path(options.data_dir) if options.data_dir else None
+        genesis = load_genesis_file(options.genesis_path, data_dir, log)
         switches = SwitchStore(MinerSwitches, options.data_dir, options.component, log)
         load_engine()  # first, because opening the chain may execute blocks
         persistence, chain = open_chain(
@@ -150,6 +153,7 @@ class ExecutionClient:
             data_dir,
             log,
             archive=options.archive or options.rewindable,
+            keep_blocks=options.keep_blocks,
             has_peers=bool(options.peer_urls),
             use_thread=not self._platform.simulated,
         )

@@ -7,7 +7,7 @@ from typing import Annotated, Any
 import msgspec
 from msgspec import Meta
 
-from flashblocks.actors.component.options import GenesisPath, Group, Host, LogLevel, Name
+from flashblocks.actors.component.options import GenesisPath, Group, Host, KeepBlocks, LogLevel, Name
 from flashblocks.actors.execution.client import ClientOptions, ExecutionClient
 from flashblocks.actors.execution.warm_up import warm_up
 from flashblocks.actors.fallback_el.payloads import FallbackPayloadSource
@@ -55,6 +55,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
         ),
     ] = True
     archive: Annotated[bool, Meta(description="Serve the state of every block, not only of the last 128")] = False
+    keep_blocks: KeepBlocks = 0
     second_opinions: Annotated[
         bool,
         Meta(
@@ -92,6 +93,7 @@ class FallbackEl:
             peer_urls=settings.peer_urls,
             sync_every_block=settings.sync_every_block,
             archive=settings.archive,
+            keep_blocks=settings.keep_blocks,
             rewindable=settings.rewindable,
             cross_check=settings.second_opinions,
         )

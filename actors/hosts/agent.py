@@ -24,6 +24,7 @@ import msgspec
 from flashblocks.actors.cluster.data_directory import write_private
 from flashblocks.actors.cluster.plan import GENESIS_FILE, JWT_FILE, LOG_DIRECTORY
 from flashblocks.actors.cluster.ports import can_listen
+from flashblocks.actors.cluster.preparation import read_preparations
 from flashblocks.actors.cluster.ray_actor import read_pid_file
 from flashblocks.actors.cluster.reaper import remove_path
 from flashblocks.actors.cluster.run_directory import ENDPOINTS_FILE, PID_FILES_DIRECTORY, STATE_FILE, RunState
@@ -177,6 +178,7 @@ class HostAgent:
             delivered=self._delivered_path.exists(),
             order_version=self._spec.version if self._spec is not None else 0,
             actors=actors,
+            preparing=read_preparations(self._data_dir),
         )
 
     def _chain_conflict(self, files: Mapping[str, bytes]) -> str:

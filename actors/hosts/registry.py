@@ -11,6 +11,8 @@ from typing import Any
 import msgspec
 
 from flashblocks.actors.cluster.plan import ComponentPlan
+from flashblocks.actors.cluster.preparation import PREPARING_EVENT, event_details
+from flashblocks.actors.component.startup_progress import StartupProgress
 
 
 class HostReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -21,6 +23,7 @@ class HostReport(msgspec.Struct, frozen=True, kw_only=True):
     order_version: int = 0  # version of the host's cluster spec; 0 if it has none for this run
     actors: dict[str, tuple[int, bool]]
     """(pid, serving) by pid file name. The pid is 0 if the process has exited."""
+    preparing: dict[str, StartupProgress] = {}  # by actor name
 
 
 class ProgressEvent(msgspec.Struct, frozen=True):
@@ -39,6 +42,7 @@ class ProcessRegistry:
         self.serving: set[str] = set()
         self.reachable: set[str] = set()  # host addresses
         self._plan = plan
+        self._preparing: dict[str, StartupProgress] = {}
         self._last_pids: dict[str, int] = {}  # the last nonzero pid of each actor
 
     @property
@@ -60,6 +64,10 @@ class ProcessRegistry:
         for each in self._plan:
             if each.host == address:
                 events += self._update_component(each, *report.actors.get(each.pid_file_name, (0, False)))
+        for name, progress in report.preparing.items():
+            if self._preparing.get(name) != progress:
+                self._preparing[name] = progress
+                events.append(ProgressEvent(PREPARING_EVENT, event_details(name, progress)))
         return events
 
     def _update_component(self, each: ComponentPlan, pid: int, serving: bool) -> list[ProgressEvent]:

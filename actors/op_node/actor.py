@@ -36,7 +36,7 @@ from flashblocks.op_node.rollup import (
     rollup_config_from_genesis,
 )
 from flashblocks.tracing.logs import Logger, set_level
-from flashblocks.wire.files import read_json
+from flashblocks.wire.genesis_outline import read_json_outline
 from flashblocks.wire.hexadecimal import to_int
 
 
@@ -166,7 +166,7 @@ class OpNode:
 
 def load_chain(settings: Settings) -> tuple[RollupConfig, SimulatedL1]:
     """Load the rollup configuration and the simulated L1 from a genesis file or a rollup.json."""
-    file = read_json(settings.genesis_path)
+    file = read_json_outline(settings.genesis_path)
     try:
         return _parse_chain(file, settings)
     except ValueError as error:

@@ -17,7 +17,7 @@ from msgspec import Meta
 from prometheus_client import CollectorRegistry
 
 from flashblocks.actors.component.chain_files import read_jwt_secret
-from flashblocks.actors.component.options import FlashblockTimeMs, GenesisPath, Group, Host, LogLevel, Name
+from flashblocks.actors.component.options import FlashblockTimeMs, GenesisPath, Group, Host, KeepBlocks, LogLevel, Name
 from flashblocks.actors.component.trusted_proxies import LOCAL, named_proxies, trusted_proxies
 from flashblocks.actors.execution.call_executor import CallExecutor
 from flashblocks.actors.execution.calls import RpcCalls
@@ -26,6 +26,7 @@ from flashblocks.actors.execution.debug_trace import RpcDebugTrace
 from flashblocks.actors.execution.engine_fallbacks import report_engine_fallbacks
 from flashblocks.actors.execution.fork_rpc import ForkStateLoader
 from flashblocks.actors.execution.garbage_collection import collect_between_blocks
+from flashblocks.actors.execution.genesis_import import load_genesis_file
 from flashblocks.actors.execution.historical_states import HistoricalStateReader
 from flashblocks.actors.execution.pre_fork_proxy import PreForkProxy
 from flashblocks.actors.execution.reads import RpcReads
@@ -50,8 +51,6 @@ from flashblocks.actors.rpc_node.simulate import RpcSimulation
 from flashblocks.actors.rpc_node.subscriptions import RpcSubscriptions
 from flashblocks.actors.rpc_node.transaction_filler import TransactionFiller
 from flashblocks.actors.rpc_node.view import PreconfView
-from flashblocks.execution.block.genesis import load_genesis
-from flashblocks.execution.block.genesis_files import read_genesis
 from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.ingress.rate_limit import RateLimiter
 from flashblocks.rpc_node.chain_updates import ChainUpdate
@@ -91,6 +90,7 @@ class Settings(CallLimits, frozen=True, kw_only=True, forbid_unknown_fields=True
         str, Meta(description="Directory for the chain and traces; if empty, the chain is kept in memory only")
     ] = ""
     archive: Annotated[bool, Meta(description="Serve the state of every block, not only of the last 128")] = True
+    keep_blocks: KeepBlocks = 0
     log_level: LogLevel = "info"
     genesis_path: GenesisPath
     stream_urls: Annotated[
@@ -200,15 +200,16 @@ class RpcNode:
         self._stages = platform.stages("rpc-node", settings.name, settings.data_dir, self._registry)
         sends = SendTrace(self._stages, names.SEND)
         self._stale_after_ms = settings.stale_after_ms or 3 * settings.flashblock_time_ms
-        genesis = load_genesis(read_genesis(settings.genesis_path))
+        data_dir = Path(settings.data_dir) if settings.data_dir else None
+        genesis = load_genesis_file(settings.genesis_path, data_dir, log)
         self._sent = SentTransactions()
         secret = read_jwt_secret(settings.jwt_secret_path)
-        data_dir = Path(settings.data_dir) if settings.data_dir else None
         self._local = LocalChain(
             genesis,
             data_dir,
             log,
             archive=settings.archive,
+            keep_blocks=settings.keep_blocks,
             use_thread=not platform.simulated,
             known_transaction=self._sent.get,
         )

@@ -25,7 +25,7 @@ from flashblocks.wire.flashblock import Flashblock
 
 T = TypeVar("T")
 
-CACHED_TRANSACTIONS_MAX = 50_000  # high, because clients query this node for receipts and logs of older blocks
+CACHED_TRANSACTIONS_MAX = 10_000  # high, because clients query this node for receipts and logs of older blocks
 
 
 class LocalChain:

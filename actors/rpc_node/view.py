@@ -105,7 +105,7 @@ class PreconfView(ChainView):
             prefix = None if pending is None else BlockPrefix(pending.number, len(pending.transactions))
             match resolver(name, head.number, prefix, self._watermarks.get(client)):
                 case UseSealedBlock(number):
-                    return head if number == head.number else self.chain.by_number(number)
+                    return head if number == head.number else self.by_number(number)
                 case UseOpenBlock():
                     return pending
                 case WaitForSeal(number):

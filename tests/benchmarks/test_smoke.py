@@ -9,7 +9,7 @@ import pytest
 FOLDER = Path(__file__).parents[2] / "benchmarks"
 RUN_S_MAX = 170.0
 SHORT_RUN_ARGUMENTS = {
-    "cluster_cost": "--groups 1 --tps 5 --seconds 3 --rates 5",
+    "cluster_cost": "--groups 1 --tps 5 --seconds 3 --rates 5 --memory-minutes 0.1",
     "fork": "--delay-ms 1 --groups 1",
     "idle": "--block-times 0.2 --groups 1 --seconds 3",
     "long_transactions": "--groups 1 --tps 5 --duration 12",
@@ -21,6 +21,7 @@ SHORT_RUN_ARGUMENTS = {
     "flashblock_path": "--tps 5 --blocks 2",
     "foreign_stream": "--rounds 22 --turns 1",
     "ingress": "--tps 20 --seconds 0.5 --pools 2",
+    "large_state": "--accounts 2000 --blocks 3 --transactions 5",
     "long_chain": "--blocks 2000",
     "proxy_fanout": "--subscribers 5 --rounds 3 --turns 1",
     "proxy_race": "--cases 5x19 --rounds 2 --turns 1",

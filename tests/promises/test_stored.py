@@ -27,6 +27,7 @@ EXTRA_OPTIONS = {
     # A chain from before Jovian schedules that upgrade and the next.
     "data-3ee4a56": ("--upgrade", "jovian@+10m", "--upgrade", "karst@+20m"),
     "data-6bcfbdb-200ms": ("--block-time", "0.2"),
+    "data-format4-200ms": ("--block-time", "0.2"),  # with a checkpoint, and blocks after it
 }
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(400)]
 on_one_release = pytest.mark.parametrize("cluster", ["data-224e1ef"], indirect=True)

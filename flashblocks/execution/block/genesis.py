@@ -1,6 +1,6 @@
 """Create and load genesis files in the format of op-geth and op-reth."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from flashblocks.execution.accounts import TEST_ACCOUNTS
@@ -49,6 +49,7 @@ FUNDED_BY_DEFAULT = tuple([funded.address for funded in TEST_ACCOUNTS])
 PROXY_ADMIN_SLOT = f"0x{ADMIN_SLOT:064x}"
 """EIP-1967. The real message passer is a proxy; if it has no storage, op-geth omits the withdrawals root."""
 FUNDED_BALANCE_WEI = 10_000 * 10**18
+ALLOC_BATCH_ACCOUNTS = 10_000
 
 _BLOCK_FORKS = (
     "homestead", "eip150", "eip155", "eip158", "byzantium", "constantinople", "petersburg", "istanbul", "muirGlacier",
@@ -148,19 +149,18 @@ def _default_alloc(funded: Sequence[bytes], *, denim: bool) -> dict[str, dict[st
     return alloc
 
 
-def load_genesis(genesis: dict[str, Any]) -> tuple[ChainSpec, Block, WorldState]:
+def load_genesis(genesis: dict[str, Any], state: WorldState | None = None) -> tuple[ChainSpec, Block, WorldState]:
     """Return the chain spec, the genesis block and its state from a parsed genesis file.
+
+    Args:
+        state: The state of its `alloc`, if that is already built.
 
     Raises:
         ValueError: If the genesis has an invalid value.
         KeyError: If the genesis lacks a required field.
     """
     spec = ChainSpec.from_genesis(genesis)
-    accounts = {
-        hashed_address(_parse_hex(address)): parse_alloc_account(entry, _parse_hex(address))
-        for address, entry in genesis["alloc"].items()
-    }
-    state = WorldState().with_accounts(accounts)
+    state = build_alloc_state(genesis["alloc"]) if state is None else state
     timestamp = _parse_int(genesis.get("timestamp", 0))
     isthmus = spec.is_isthmus(timestamp)
     header = Header(
@@ -182,6 +182,18 @@ def load_genesis(genesis: dict[str, Any]) -> tuple[ChainSpec, Block, WorldState]
         requests_hash=EMPTY_REQUESTS_HASH if isthmus else None,
     )
     return spec, Block(header, ()), state
+
+
+def build_alloc_state(alloc: dict[str, Any], progress: Callable[[str, int, int], None] = lambda *_: None) -> WorldState:
+    """Return the state that a genesis `alloc` describes, reporting (task, done, total). Raises ValueError."""
+    addresses = {hashed_address(_parse_hex(address)): address for address in alloc}
+    keys = sorted(addresses)  # so that each batch changes its own part of the trie
+    state = WorldState()
+    for at in range(0, len(keys), ALLOC_BATCH_ACCOUNTS):
+        batch = {key: addresses[key] for key in keys[at : at + ALLOC_BATCH_ACCOUNTS]}
+        state = state.with_accounts({key: parse_alloc_account(alloc[a], _parse_hex(a)) for key, a in batch.items()})
+        progress("importing accounts", at + len(batch), len(keys))
+    return state
 
 
 def parse_alloc_account(entry: dict[str, Any], address: bytes = b"") -> Account:

@@ -17,6 +17,7 @@ import msgspec
 from flashblocks.execution.chain_spec import ChainSpec
 from flashblocks.wire.base_time import BASE_TIME_PREDEPLOY as BASE_TIME
 from flashblocks.wire.files import parse_json, parse_uint, parse_unix_seconds, read_json, with_canonical_keys
+from flashblocks.wire.genesis_outline import read_json_outline
 
 UPGRADES: Final = ("jovian", "karst", "lagoon", "denim")
 """The forks that a running chain can still activate, in order. Lagoon and Denim exclude each other."""
@@ -59,7 +60,8 @@ class ChainStart(msgspec.Struct, frozen=True):
 def read_genesis(path: Path | str, *, with_state: bool = True) -> dict[str, Any]:
     """Read and normalize a genesis file (see `check_genesis`). Raises ValueError or OSError."""
     try:
-        return check_genesis(read_json(path), with_state=with_state, legacy=is_legacy_genesis(path))
+        document = read_json(path) if with_state else read_json_outline(path)
+        return check_genesis(document, with_state=with_state, legacy=is_legacy_genesis(path))
     except ValueError as error:
         raise ValueError(str(error) if str(error).startswith(str(path)) else f"{path}: {error}") from None
 

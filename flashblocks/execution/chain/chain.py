@@ -30,6 +30,8 @@ STATES_IN_MEMORY_MIN = 4
 BLOCK_NUMBERS_CACHED_MAX = 8
 DECODED_TRANSACTIONS_MAX = 1_024
 """Blocks stay decoded, from the head down, up to this many transactions. Older ones are reloaded on demand."""
+DECODED_BYTES_MAX = 32 << 20
+GAS_PER_DECODED_BYTE = 8  # no transaction, call data or log takes much more memory for its gas
 
 
 class ChainStorage(Protocol):
@@ -394,14 +396,16 @@ class Chain:
         """Release the bodies, states and blocks that exceed their memory limits, from the head down."""
         head = self.head
         read = storage.load_body
-        transactions = state_bytes = 0
+        transactions = gas = state_bytes = 0
         for number in sorted(self._by_number, key=lambda number: abs(head.number - number)):
             is_near = abs(head.number - number) < STATES_IN_MEMORY_MIN
             for block_hash in self._by_number[number]:
                 block = self._blocks[block_hash]
                 transactions += block.transaction_count
+                gas += block.header.gas_used
                 state_bytes += self._state_bytes.get(block_hash, 0)
-                if transactions > self.decoded_transactions_max and block is not head:
+                is_over = transactions > self.decoded_transactions_max or gas > GAS_PER_DECODED_BYTE * DECODED_BYTES_MAX
+                if is_over and block is not head:
                     block.evict_body(read)
                 if state_bytes > STATE_BYTES_MAX and not is_near:
                     block.state = None

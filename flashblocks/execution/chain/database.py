@@ -28,6 +28,7 @@ LOW_DISK_BYTES = 1 << 20
 Row = tuple[bytes, bytes]
 
 # The tables. Numbers in keys are big-endian, so that they sort.
+GENESIS_ROOT: Final = b"G"  # only if the file began as an imported genesis state
 MANIFEST: Final = b"M"
 BLOCKS: Final = b"b"  # block hash → position in the block log
 CANONICAL: Final = b"c"  # block number → block hash

@@ -19,15 +19,15 @@ from flashblocks.execution.chain.checkpoints import ChainFiles, Retention
 from flashblocks.execution.chain.follower import run_to_completion
 from flashblocks.execution.chain.historical_states import HistoricalStates
 from flashblocks.execution.chain.pruning import prune
-from flashblocks.execution.chain.recovery import Progress, open_files, recover_head
-from flashblocks.execution.chain.store import ChainStore, StoreCorrupt, StoredForkchoice, StoreError
+from flashblocks.execution.chain.recovery import open_files, recover_head
+from flashblocks.execution.chain.store import ChainStore, Progress, StoreCorrupt, StoredForkchoice, StoreError
 from flashblocks.execution.chain_spec import ChainSpec
 from flashblocks.execution.errors import MissingState
 from flashblocks.execution.primitives.header import Block
 from flashblocks.execution.state.world import WorldState
 
 CHECKPOINT_EVERY_BLOCKS = 128
-CHECKPOINT_EVERY_CHANGES = 8_192
+CHECKPOINT_EVERY_CHANGES = 4_096
 """A checkpoint is due after this many blocks, or this many written accounts and slots, or index entries."""
 PRUNE_EVERY_BLOCKS_MIN = 16
 BYTES_PER_CHANGE = 700  # the trie nodes that one changed account or slot adds to a state in memory
@@ -70,8 +70,8 @@ class ChainPersistence:
         self.store = store
         self.on_error: Callable[[StoreError], None] = lambda error: None
         """Called when a checkpoint fails. The chain continues from its log, and the next checkpoint tries again."""
-        self.can_refetch = False
-        """Whether peers can replace a damaged log. If not, only reads of the damaged blocks fail."""
+        self.has_peers = False
+        """Whether blocks can be fetched from peers. If not, a damaged log stays, and only reads of the damage fail."""
         self._retention = Retention(archive, keep_blocks)
         self._background = background
         if keep_blocks:
@@ -95,9 +95,9 @@ class ChainPersistence:
             StoreError: If the store belongs to another chain, or is too damaged to reach the head.
         """
         self._genesis = genesis.header
-        self.files = open_files(self.store, genesis, genesis_state, self._retention)
-        self._is_open = True
+        self.files = open_files(self.store, genesis, genesis_state, self._retention, progress)
         self.historical_states = HistoricalStates(self.files)
+        self._is_open = True
         recovered = recover_head(self.files, progress)
         head = self.load_block(recovered.forkchoice.head)
         if head is None or head.header.state_root != recovered.state.root:
@@ -119,6 +119,8 @@ class ChainPersistence:
             self._background.executor.shutdown()
         if was_open:
             self.files.database.close()
+            self.files.states.close()
+            self.historical_states.expire(everything=True)
         self.store.close()
 
     # ChainStorage
@@ -186,7 +188,7 @@ class ChainPersistence:
         Raises:
             StoreCorrupt: If a read has found damage. Opening the store again repairs it.
         """
-        damage = self.files.database.damage or (self.store.damage if self.can_refetch else None)
+        damage = self.files.database.damage or (self.store.damage if self.has_peers else None)
         if damage is not None:
             with suppress(OSError):  # the damage will be found again
                 (self.store.directory / DAMAGE_FILE).write_text(damage + "\n")
@@ -240,10 +242,11 @@ class ChainPersistence:
         return write
 
     def _needed_from(self, chain: Chain) -> int:
-        """Return the oldest block to keep. An op-node reads the safe and finalized blocks when it starts."""
-        labelled = (chain.number_of(each) for each in (chain.safe_hash, chain.finalized_hash))
-        numbers = [number for number in labelled if number is not None and number != chain.genesis_number]
-        return min([chain.head.number - self._retention.keep_blocks, *numbers])
+        """Return the oldest block to keep. Forkchoice can still name any block from the finalized one on."""
+        finalized = chain.number_of(chain.finalized_hash)
+        if finalized is None:  # a client that is catching up from its peers has not heard of it yet
+            finalized = chain.genesis_number if self.has_peers else chain.head.number
+        return min(chain.head.number - self._retention.keep_blocks, finalized)
 
     def _pause(self) -> None:
         if not self._is_open:

@@ -4,9 +4,8 @@ After a restart that is a few blocks. It is the whole chain after damage to the 
 which have the same log and no database. The work is checkpointed, so it resumes after an interruption.
 """
 
-import shutil
 from array import array
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from pathlib import Path
 from typing import NamedTuple
 
@@ -24,17 +23,17 @@ from flashblocks.execution.chain.checkpoints import (
 )
 from flashblocks.execution.chain.database import CANONICAL, DATABASE_FILE, MANIFEST, Database, number_key
 from flashblocks.execution.chain.follower import run_to_completion
+from flashblocks.execution.chain.genesis_state import ImportedState
 from flashblocks.execution.chain.historical_states import apply_diffs
 from flashblocks.execution.chain.state_store import StateStore
 from flashblocks.execution.chain.store import (
     NO_FORKCHOICE,
     ChainStore,
+    Progress,
     StoreCorrupt,
     StoredBlock,
     StoredForkchoice,
     StoreError,
-    store_error,
-    sync_path,
 )
 from flashblocks.execution.errors import ExecutionError
 from flashblocks.execution.primitives.header import Block, Header
@@ -43,19 +42,6 @@ from flashblocks.execution.state.world import StateDiff, WorldState
 INDEX_ENTRIES_MAX = 100_000  # in memory, while a long log is indexed
 REPLAY_CHANGES_MAX = 16_384  # between two checkpoints
 OBSOLETE_FILES = ("snapshot-*.bin", "snapshot-*.tmp", "transactions.db*")
-
-Progress = Callable[[str, int, int], None]
-"""Receives the name of a task, how much of it is done, and its total. It is called often."""
-
-
-class ImportedState(WorldState):
-    """A genesis state that is already in a database file, which a new store copies."""
-
-    __slots__ = ("path",)
-
-    def __init__(self, state: WorldState, path: Path) -> None:
-        super().__init__(state.node, is_forked=state.is_forked)
-        self.path = path
 
 
 class RecoveredHead(NamedTuple):
@@ -67,7 +53,9 @@ class RecoveredHead(NamedTuple):
     changes: int  # accounts and slots written since the last checkpoint
 
 
-def open_files(log: ChainStore, genesis: Block, state: WorldState, retention: Retention) -> ChainFiles:
+def open_files(
+    log: ChainStore, genesis: Block, state: WorldState, retention: Retention, progress: Progress
+) -> ChainFiles:
     """Open the database that belongs to a log, or create it from the genesis state.
 
     Raises:
@@ -81,7 +69,7 @@ def open_files(log: ChainStore, genesis: Block, state: WorldState, retention: Re
             if database is not None:
                 database.close()
             _start_log(log, genesis)
-            database = _create_database(path, state)
+            database = _create_database(path, state, progress)
             manifest = initialize(database, genesis, genesis.header, {})
         else:
             _check_genesis(log, Block.from_rlp(manifest.genesis).hash, genesis)
@@ -151,20 +139,11 @@ def _start_log(log: ChainStore, genesis: Block) -> None:
         _check_genesis(log, first.hash if isinstance(first, StoredBlock) else b"", genesis)
 
 
-def _create_database(path: Path, state: WorldState) -> Database:
-    try:
-        path.unlink(missing_ok=True)
-        if isinstance(state, ImportedState):
-            partial = path.with_suffix(".tmp")
-            try:
-                shutil.copyfile(state.path, partial)
-                sync_path(partial)
-                partial.rename(path)
-            finally:
-                partial.unlink(missing_ok=True)
-            return Database(path)
-    except OSError as error:
-        raise store_error(path, error) from error
+def _create_database(path: Path, state: WorldState, progress: Progress) -> Database:
+    if isinstance(state, ImportedState):
+        state.copy_to(path, progress)
+        return Database(path)
+    path.unlink(missing_ok=True)
     database = Database(path)
     try:
         StateStore(database).write(state, 0)

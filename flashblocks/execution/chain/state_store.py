@@ -82,6 +82,12 @@ class StateStore:
         node = _stored_root(root, self._accounts)
         return WorldState(node, is_forked=trie.get(node, FORK_KEY) is not None)
 
+    def close(self) -> None:
+        """Free the nodes in memory. They refer back to this object, in a cycle that no garbage collector sees."""
+        self.newest = WorldState()
+        self._young = {}
+        self._old = {}
+
     # Reading
 
     def _read_node(self, table: bytes, path: str, reference: bytes) -> LoadedNode:
@@ -202,7 +208,7 @@ class StateStore:
                         written.fresh.append(new)
                         if not isinstance(new, Leaf):
                             written.parents.append((new, source))
-                    yield node_key(table, path, new.ref), trie.encode_node(new, len(path))
+                    yield node_key(table, path, new.ref), trie.encode_node(new)
 
         yield from compare(ACCOUNT_NODES, self.newest.node, state.node)
         for key in sorted({*contracts[0], *contracts[1]}):
@@ -227,9 +233,9 @@ class StateStore:
             if isinstance(parent, Extension):
                 parent.child = unloaded(parent.child, source)
             else:
-                parent.children = [
-                    c if c is None or type(c) is Stored else unloaded(c, source) for c in parent.children
-                ]
+                parent.children = tuple(
+                    [c if c is None or type(c) is Stored else unloaded(c, source) for c in parent.children]
+                )
 
     # Deleting
 

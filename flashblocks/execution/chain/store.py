@@ -14,7 +14,7 @@ import fcntl
 import os
 import struct
 import zlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -44,6 +44,9 @@ _FRAME = struct.Struct(">IIB")  # payload length in bytes, CRC-32 over kind and 
 _BLOCK_KEY = struct.Struct(">Q32s32s")  # number, hash, parent hash: allows indexing old segments without decoding
 _POSITION = struct.Struct(">Q")
 _OFFSET_BITS = 40  # a position is a segment number followed by an offset
+
+Progress = Callable[[str, int, int], None]
+"""Receives the name of a task, how much of it is done, and its total. It is called often."""
 
 
 class StoreError(Exception):
@@ -120,7 +123,7 @@ class ChainStore:
             raise store_error(directory, error) from error
         self._lock = _lock(directory / "LOCK")
         try:
-            _check_format(directory / FORMAT_FILE)
+            check_format(directory / FORMAT_FILE)
             self._open_segments()
         except BaseException as error:
             self.close()
@@ -286,7 +289,7 @@ class ChainStore:
     def write_format(self) -> None:
         """Mark the directory as having this release's data format. Raises StoreFull or StoreError."""
         path = self.directory / FORMAT_FILE
-        if _check_format(path) != DATA_FORMAT:
+        if check_format(path) != DATA_FORMAT:
             try:
                 path.write_text(f"{DATA_FORMAT}\n")
             except OSError as error:
@@ -432,7 +435,7 @@ def sync_path(path: Path) -> None:
         os.close(file)
 
 
-def _check_format(path: Path) -> int | None:
+def check_format(path: Path) -> int | None:
     """Return the format that a marker file names, if any. Raises StoreError if it is too new."""
     text = path.read_bytes().strip() if path.exists() else b""
     found = int(text) if text.isdigit() else None

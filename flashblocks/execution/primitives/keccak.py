@@ -6,7 +6,7 @@ from flashblocks.wire.keccak import keccak256
 
 __all__ = ["EMPTY_HASH", "hashed_address", "hashed_slot", "keccak256"]
 
-HASHED_KEY_CACHE_ENTRIES = 1 << 16
+HASHED_KEY_CACHE_ENTRIES = 1 << 14  # about 4 MB in each cache
 
 EMPTY_HASH = keccak256(b"")
 

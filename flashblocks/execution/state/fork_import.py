@@ -107,7 +107,7 @@ def with_fetched_state(state: WorldState, fetched: FetchedState) -> WorldState:
             for slot, value in values.items()
             if not state.has_slot(account, _slot_key(slot))
         }
-        accounts[key] = account._replace(storage=trie.update(account.storage, fresh, state.load))
+        accounts[key] = account.with_storage(trie.update(account.storage, fresh, state.load))
     return state.with_accounts({key: account or ABSENT_ACCOUNT for key, account in accounts.items()})
 
 

@@ -134,7 +134,7 @@ class Journal:
         found = self.accounts.get(address, _UNREAD)
         if found is _UNREAD:
             account = self._base_account(address)
-            found = self.accounts[address] = None if account is None else (account[0], account[1], account[2])
+            found = self.accounts[address] = None if account is None else (account.nonce, account.balance, account.code)
         return found  # type: ignore
 
     def _base_account(self, address: bytes) -> Account | None:
@@ -311,7 +311,7 @@ class Journal:
         """
         account = self._base_account(address)
         if account is not None:
-            self._base_accounts[address] = account._replace(storage=None)
+            self._base_accounts[address] = account.with_storage(None)
         self.storage[address] = {}
         for slot, value in slots.items():
             self.set_storage(address, slot, value)

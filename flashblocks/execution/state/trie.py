@@ -8,7 +8,7 @@ A child may also be a node that is not in memory: a `Stored` node, which its dat
 (`bytes`) that embeds a short node or that `load(hash) -> rlp` reads from a witness.
 """
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import NamedTuple, Protocol, cast
 
 import msgspec
@@ -43,42 +43,50 @@ def no_load(reference: bytes) -> bytes:
     raise MissingState(f"trie node {reference.hex()} is not in memory")
 
 
-class Leaf:
+# A node computes its `ref` unless it is given. Nodes form no cycles, so the garbage collector need not know them, which
+# keeps its pauses short. It also skips tuples of such objects.
+
+
+class Leaf(msgspec.Struct, eq=False, gc=False):
     """A leaf node. `key` is the full path from the root, so that the leaf can move without being reloaded."""
 
-    __slots__ = ("key", "ref", "value")
+    key: str
+    value: Value
+    depth: int
+    ref: bytes = b""
 
-    def __init__(self, key: str, value: Value, depth: int) -> None:
-        self.key = key
-        self.value = value
-        kind = type(value)
-        payload = value if kind is bytes else encode_uint(value) if kind is int else value.rlp()  # type: ignore
-        self.ref = reference_to(encode_bytes(_compact(key[depth:], "2", "3")) + encode_bytes(cast(bytes, payload)))
+    def __post_init__(self) -> None:
+        if not self.ref:
+            value = self.value
+            kind = type(value)
+            payload: bytes = value if kind is bytes else encode_uint(value) if kind is int else value.rlp()  # type: ignore
+            self.ref = reference_to(encode_bytes(_compact(self.key[self.depth :], "2", "3")) + encode_bytes(payload))
 
 
-class Extension:
+class Extension(msgspec.Struct, eq=False, gc=False):
     """An extension node: a shared path segment whose child is always a branch."""
 
-    __slots__ = ("child", "path", "ref")
+    path: str
+    child: "Node"
+    ref: bytes = b""
 
-    def __init__(self, path: str, child: "Node") -> None:
-        self.path = path
-        self.child = child
-        below: bytes = child if isinstance(child, bytes) else child.ref  # type: ignore[has-type]
-        self.ref: bytes = reference_to(encode_bytes(_compact(path, "0", "1")) + below)
+    def __post_init__(self) -> None:
+        if not self.ref:
+            self.ref = reference_to(encode_bytes(_compact(self.path, "0", "1")) + _reference_of(self.child))
 
 
-class Branch:
+class Branch(msgspec.Struct, eq=False, gc=False):
     """A branch node with sixteen children. No key here is a prefix of another, so a branch never has a value."""
 
-    __slots__ = ("children", "ref")
+    children: "tuple[Node | None, ...]"
+    ref: bytes = b""
 
-    def __init__(self, children: "list[Node | None]") -> None:
-        self.children = children
-        self.ref = reference_to(
-            b"".join([NO_CHILD if c is None else c if type(c) is bytes else c.ref for c in children])  # type: ignore
-            + NO_CHILD
-        )
+    def __post_init__(self) -> None:
+        if not self.ref:
+            self.ref = reference_to(
+                b"".join([NO_CHILD if c is None else c if type(c) is bytes else c.ref for c in self.children])  # type: ignore
+                + NO_CHILD
+            )
 
 
 LoadedNode = Leaf | Extension | Branch
@@ -180,7 +188,7 @@ def proof(root: Node | None, key: str, load: NodeLoader = no_load) -> list[bytes
     while below is not None:
         node = _resolve(below, key[:depth], load)
         if depth == 0 or len(node.ref) > INLINE_NODE_LIMIT_BYTES:
-            found.append(encode_node(node, depth))
+            found.append(encode_node(node))
         if isinstance(node, Branch):
             below = node.children[_DIGIT_VALUE[key[depth]]]
             depth += 1
@@ -192,12 +200,12 @@ def proof(root: Node | None, key: str, load: NodeLoader = no_load) -> list[bytes
     return found
 
 
-def encode_node(node: LoadedNode, depth: int) -> bytes:
-    """Return the RLP encoding of a node at `depth`."""
+def encode_node(node: LoadedNode) -> bytes:
+    """Return the RLP encoding of a node."""
     if isinstance(node, Leaf):
         value = node.value
         payload = value if isinstance(value, bytes) else encode_uint(value) if isinstance(value, int) else value.rlp()
-        return wrap_list(encode_bytes(_compact(node.key[depth:], "2", "3")) + encode_bytes(payload))
+        return wrap_list(encode_bytes(_compact(node.key[node.depth :], "2", "3")) + encode_bytes(payload))
     if isinstance(node, Extension):
         return wrap_list(encode_bytes(_compact(node.path, "0", "1")) + _reference_of(node.child))
     references = [NO_CHILD if c is None else c if type(c) is bytes else c.ref for c in node.children]  # type: ignore
@@ -309,7 +317,7 @@ def changed_nodes(old: Node | None, new: Node | None) -> Iterator[tuple[str, Loa
                     stack.append((path + digit, a, b))
 
 
-def _expand(node: Node | _Gap | None, path: str) -> tuple[LoadedNode | None, list[Node | _Gap | None]]:
+def _expand(node: Node | _Gap | None, path: str) -> tuple[LoadedNode | None, Sequence[Node | _Gap | None]]:
     """Return the hashed node at `path`, if there is one, and what lies one digit below."""
     if type(node) is Stored:
         node = node.source(path, node.ref)
@@ -320,7 +328,7 @@ def _expand(node: Node | _Gap | None, path: str) -> tuple[LoadedNode | None, lis
     elif isinstance(node, Leaf):
         return node, _NO_CHILDREN
     elif isinstance(node, Branch):
-        return node, node.children  # type: ignore[return-value]
+        return node, node.children
     else:
         found = node
     children = _NO_CHILDREN.copy()
@@ -342,26 +350,16 @@ def decode_node(encoded: bytes, reference: bytes, prefix: str, source: NodeSourc
     """Decode the trusted node at the path `prefix`. With a `source`, its hashed children are `Stored` nodes."""
     parts = split_list(encoded)
     if len(parts) == 17:
-        branch = Branch.__new__(Branch)
-        branch.children = [
+        children = [
             None if part == NO_CHILD else Stored(part, source) if source and len(part) == 33 else part
             for part in parts[:16]
         ]
-        branch.ref = reference
-        return branch
+        return Branch(tuple(children), reference)
     compact = string_payload(parts[0]).hex()
     path = compact[1:] if compact[0] in "13" else compact[2:]
     if compact[0] in "23":
-        leaf = Leaf.__new__(Leaf)
-        leaf.key = prefix + path
-        leaf.value = string_payload(parts[1])
-        leaf.ref = reference
-        return leaf
-    extension = Extension.__new__(Extension)
-    extension.path = path
-    extension.child = Stored(parts[1], source) if source and len(parts[1]) == 33 else parts[1]
-    extension.ref = reference
-    return extension
+        return Leaf(prefix + path, string_payload(parts[1]), len(prefix), reference)
+    return Extension(path, Stored(parts[1], source) if source and len(parts[1]) == 33 else parts[1], reference)
 
 
 def _build(entries: list[tuple[str, Value]], depth: int) -> Node:
@@ -377,7 +375,7 @@ def _build(entries: list[tuple[str, Value]], depth: int) -> Node:
     children: list[Node | None] = [None] * 16
     for digit, group in groups.items():
         children[_DIGIT_VALUE[digit]] = _build(group, fork + 1)
-    branch = Branch(children)
+    branch = Branch(tuple(children))
     return branch if fork == depth else Extension(low[depth:fork], branch)
 
 
@@ -399,7 +397,7 @@ def _updated(node: Node | None, depth: int, changes: list[Change], load: NodeLoa
 
 
 def _update_branch(node: Branch, depth: int, changes: list[Change], load: NodeLoader) -> Node | None:
-    children = node.children.copy()
+    children = list(node.children)
     if len(changes) == 1:
         groups = {changes[0][0][depth]: changes}
     else:
@@ -427,7 +425,7 @@ def _update_branch(node: Branch, depth: int, changes: list[Change], load: NodeLo
             return None
         if len(left) == 1:
             return _prepend(_DIGITS[left[0]], cast(Node, children[left[0]]), changes[0][0][:depth], depth, load)
-    return Branch(children)
+    return Branch(tuple(children))
 
 
 def _update_leaf(node: Leaf, depth: int, changes: list[Change]) -> Node | None:
@@ -475,7 +473,7 @@ def _update_extension(node: Extension, depth: int, changes: list[Change], load: 
     for digit, group in groups.items():
         index = _DIGIT_VALUE[digit]
         children[index] = _updated(children[index], depth + fork + 1, group, load)
-    branch = Branch(children)
+    branch = Branch(tuple(children))
     return branch if fork == 0 else Extension(path[:fork], branch)
 
 

@@ -5,7 +5,7 @@ reorgs are different handles that share all unchanged nodes. Dropping a handle f
 """
 
 from collections.abc import Callable, Mapping
-from typing import NamedTuple, Protocol
+from typing import Protocol
 
 import msgspec
 
@@ -18,13 +18,17 @@ from flashblocks.execution.state.code import NO_CODE, Code
 from flashblocks.execution.state.fork_markers import FORK_KEY, FORK_KEY_BYTES, PARTIAL_STORAGE_KEY, write_slots
 
 
-class Account(NamedTuple):
+class Account(msgspec.Struct, frozen=True, gc=False):
     """One account as the state trie holds it; `storage` is the root node of its storage trie."""
 
     nonce: int
     balance: int  # wei
     code: Code
     storage: trie.Node | None
+
+    def with_storage(self, storage: trie.Node | None) -> "Account":
+        """Return the account with another storage trie."""
+        return Account(self.nonce, self.balance, self.code, storage)
 
     def rlp(self) -> bytes:
         """Encode the account as a leaf of the state trie (yellow paper §4.1)."""

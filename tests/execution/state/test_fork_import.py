@@ -196,7 +196,7 @@ def test_diff_preserves_zeroed_slots_and_removed_accounts():
     parts = FetchedState({CONTRACT: FetchedAccount(1, b"", b"\x00")}, {CONTRACT: {word(5): b"\x09"}})
     state = with_fetched_state(empty_fork_state(), parts)
     account = state.account(CONTRACT)
-    emptied = account._replace(storage=state.write_slots(account.storage, {hashed_slot(5): 0}))
+    emptied = account.with_storage(state.write_slots(account.storage, {hashed_slot(5): 0}))
     after = state.with_accounts({hashed_address(CONTRACT): emptied, hashed_address(HOLDER): None})
     for copy in (
         state.apply_diff(StateDiff.from_bytes(after.diff(state).to_bytes())),

@@ -2,6 +2,7 @@
 
 import gc
 import itertools
+import sys
 import weakref
 from typing import Any
 
@@ -90,11 +91,12 @@ def test_dropped_states_are_freed(chain: Any) -> None:
 
     def branches() -> int:
         gc.collect()
-        return sum(isinstance(thing, Branch) for thing in gc.get_objects())
+        return sys.getrefcount(Branch)  # each instance refers to its class
 
     parent = chain.head, chain.state, dict(chain.nonces)
     before = branches()
     for seed in range(10):
         next_state(chain, seed)
+        assert branches() > before
         chain.head, chain.state, chain.nonces = parent[0], parent[1], dict(parent[2])
     assert branches() == before
