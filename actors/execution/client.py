@@ -109,8 +109,10 @@ class ExecutionClient:
         )
         live.pool.on_dropped = port.notify_dropped
         engine = EngineApi(live, self.source, self.backfill)
+        self.sync = engine.sync
         public = {
             **EthRpc(live, self.backfill, self._executor).methods(),
+            "eth_syncing": self.sync.eth_syncing,
             "flashblocks_status": self._flashblocks_status,
             EXECUTION_RESULT_METHOD: self._execution_result,
             **(rpc_methods or {}),
@@ -230,7 +232,7 @@ class ExecutionClient:
             "index": followed[-1].last_index if followed else None,
             "following": followed[-1].number if followed else None,
             "pool": len(self.live.pool),
-            "syncing": self.backfill.target_number is not None,
+            **self.sync.describe(),
             "switches": self.live.miner.switches.describe(),
             **self._status(),
         }
