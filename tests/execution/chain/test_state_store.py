@@ -1,6 +1,8 @@
 """A stored chain behaves like the in-memory trie, through random writes, deletions, reorgs, restarts and failures."""
 
 import random
+import subprocess
+import sys
 from collections import Counter
 from contextlib import suppress
 from itertools import count
@@ -261,4 +263,36 @@ def test_migration_resumes_after_a_kill_at_any_write(tmp_path: Path, monkeypatch
     for number in range(0, 31, 3):
         model.check(number)
     assert (tmp_path / "FORMAT").read_text() == "4\n" and not list(tmp_path.glob("snapshot-*"))
+    model.storage.close()
+
+
+WRITER = """
+import sys, time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from flashblocks.execution.chain.persistence import Background
+from tests.execution.chain.test_state_store import Model
+background = Background(ThreadPoolExecutor(1), lambda: time.sleep(0))
+model = Model(Path(sys.argv[1]), int(sys.argv[2]), archive=True, keep_blocks=20, background=background)
+while True:
+    model.extend()
+    print(model.chain.head.number, flush=True)
+"""
+
+
+@pytest.mark.long
+def test_sigkill_during_background_checkpoints_and_pruning_loses_no_block(tmp_path: Path):
+    reported = 0
+    for seed in range(12):
+        command = [sys.executable, "-c", WRITER, str(tmp_path), str(seed)]
+        with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, cwd=Path(__file__).parents[3]) as writer:
+            lines = [writer.stdout.readline() for _ in range(40 + 7 * seed)]
+            writer.kill()
+            lines += writer.stdout.readlines()
+        assert int(lines[0]) > reported
+        reported = int([line for line in lines if line.endswith("\n")][-1])
+    model = Model(tmp_path, archive=True)
+    assert model.chain.head.number >= reported and model.chain.earliest_number > 0
+    for number in (model.chain.earliest_number, model.chain.head.number):
+        assert content(model.state_at(number))[0] == model.chain.by_number(number).header.state_root
     model.storage.close()
