@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import fcntl
+import json
 import os
 from contextlib import suppress
 from functools import cache
@@ -19,9 +20,10 @@ from flashblocks.execution.chain.state_store import NODES_PER_PAUSE
 from flashblocks.execution.chain.store import Progress, StoreCorrupt
 from flashblocks.execution.state.world import WorldState
 from flashblocks.tracing.logs import Logger
-from flashblocks.wire.genesis_outline import GenesisOutline, read_outline
+from flashblocks.wire.genesis_outline import GenesisOutline, is_large_file, read_outline
 
 NAME_PREFIX = "genesis-state-"
+OUTLINE_FILE = ".genesis-outline.json"
 DIGEST_DIGITS = 24
 NODES_PER_LEAF = 1.4  # in a trie with random keys; only for the progress
 
@@ -34,7 +36,7 @@ def load_genesis_file(genesis_path: str, data_dir: Path | None, log: Logger) -> 
     The import is kept next to the genesis file or, if that directory is read-only, in `data_dir`.
     """
     path = Path(genesis_path)
-    outline = read_outline(path)
+    outline = _cached_outline(path)
     if outline is None:
         return load_genesis(read_genesis(path))
     state = _find_import(path.parent, path, outline)
@@ -58,6 +60,24 @@ def save_genesis_state(path: Path, alloc: dict[str, Any], state: WorldState, pro
     outline = read_outline(path)
     if outline is not None:
         _write_import(path.parent, path, outline, alloc, state, progress)
+
+
+def _cached_outline(path: Path) -> GenesisOutline | None:
+    """Like `read_outline`, but without reading the file again if it has not changed."""
+    if not is_large_file(path):
+        return None
+    status = path.stat()
+    identity = [status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns]
+    saved = path.with_name(OUTLINE_FILE)
+    with suppress(OSError, ValueError, TypeError):  # missing, or another client is writing it
+        known, document, digest = json.loads(saved.read_bytes())
+        if known == identity:
+            return GenesisOutline(document, digest)
+    outline = read_outline(path)
+    if outline is not None:
+        with suppress(OSError):
+            saved.write_text(json.dumps([identity, *outline]))
+    return outline
 
 
 def _name(path: Path, outline: GenesisOutline) -> str:

@@ -27,8 +27,9 @@ from flashblocks.execution.primitives.header import Block
 from flashblocks.execution.state.world import WorldState
 
 CHECKPOINT_EVERY_BLOCKS = 128
-CHECKPOINT_EVERY_CHANGES = 4_096
-"""A checkpoint is due after this many blocks, or this many written accounts and slots, or index entries."""
+CHECKPOINT_EVERY_CHANGES = 2_048
+"""A checkpoint is due after this many blocks, or written accounts and slots. A restart repeats the work since then."""
+INDEX_ENTRIES_PER_CHANGE = 2  # cost about as much to repeat
 PRUNE_EVERY_BLOCKS_MIN = 16
 BYTES_PER_CHANGE = 700  # the trie nodes that one changed account or slot adds to a state in memory
 DAMAGE_FILE = "DAMAGED"
@@ -208,7 +209,7 @@ class ChainPersistence:
         return True
 
     def _is_checkpoint_due(self) -> bool:
-        changes = max(self._changes, self.files.index.unwritten_entries)
+        changes = max(self._changes, self.files.index.unwritten_entries // INDEX_ENTRIES_PER_CHANGE)
         return self._blocks >= self._blocks_max or changes >= self._changes_max
 
     def _begin_checkpoint(self, chain: Chain) -> Callable[[], None]:
