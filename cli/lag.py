@@ -13,6 +13,7 @@ from flashblocks.conductor.lag import BLOCK_TIME_S_MIN, is_in_sync
 BEHIND_CLOCK_S_MIN = 30
 """A smaller gap, such as that of a quick restart, closes within seconds and is not reported."""
 SAMPLE_S = 3.0
+RESPONSE_S_MAX = 2.0
 CATCH_UP_SPEED_MIN = 0.05
 """Seconds gained per second below which no estimate is given."""
 HEAD_COMPONENTS = ("op-node", "builder", "fallback-el")
@@ -55,6 +56,15 @@ def describe_lag(snapshot: Mapping[str, Any]) -> list[str]:
         for group in snapshot["groups"]
         if not is_in_sync((group.get("blocks_behind") or 0) * BLOCK_TIME_S_MIN)
     ]
+
+
+async def describe_resumed_chain(endpoints: Mapping[str, Any], *, can_skip: bool) -> list[str]:
+    """Run `describe_catch_up` on the op-nodes in ``endpoints.json``."""
+    op_nodes = [RpcClient(each["actors"]["op-node"]["rpc"], timeout_s=RESPONSE_S_MAX) for each in endpoints["groups"]]
+    try:
+        return await describe_catch_up(op_nodes, endpoints["block_time_s"], can_skip=can_skip)
+    finally:
+        await asyncio.gather(*(client.close() for client in op_nodes))
 
 
 async def describe_catch_up(

@@ -187,6 +187,12 @@ def _add_chain_options(group: argparse._ArgumentGroup, defaults: ClusterOptions)
         help="delete the blocks and states that are more than N blocks behind the head, once they are finalized, "
         "which takes 13 minutes on the simulated L1 (default: 0, keep all)",
     )
+    group.add_argument(
+        "--skip-gap",
+        action="store_true",
+        help="continue the chain in --data-dir at the current time, instead of building the blocks that it missed "
+        "while stopped; external binaries cannot follow such a chain, now or later",
+    )
 
 
 def _add_external_options(group: argparse._ArgumentGroup) -> None:
@@ -318,6 +324,7 @@ def run(options: argparse.Namespace) -> int:
         log_level=options.log_level,
         rewindable=options.rewindable,
         keep_blocks=options.keep_blocks,
+        skip_gap_before=int(command_at) if options.skip_gap else 0,
         page=not options.no_page,
         dashboard=options.dashboard,
         jaeger=jaeger,
@@ -457,6 +464,12 @@ async def _run_cluster(
         show(f"first flashblock {first_at - command_at:.1f} s after the command")
     for line in switches:
         print_notice(line)
+    if resumed and first_at is not None and not options.skip_gap:
+        from flashblocks.cli.lag import describe_resumed_chain
+
+        can_skip = not any(getattr(options, component.replace("-", "_")) for component in EXTERNAL_BINARY_HELP)
+        for line in await describe_resumed_chain(endpoints, can_skip=can_skip):
+            print_notice(line)
     if options.detach:
         cluster.detach()
         show(f"detached; stop the cluster with: flashblocks down --name {options.name}")

@@ -91,6 +91,8 @@ class ClusterOptions(msgspec.Struct, frozen=True, kw_only=True):
     rewindable: bool = False
     keep_blocks: int = 0
     """Whether `evm_revert` and `anvil_reset` may rewind the chain. For development only."""
+    skip_gap_before: int = 0
+    """With `--skip-gap`, the Unix time of the command. Blocks that were due before it are not built."""
     upgrades: dict[str, int] = {}
     """Network upgrades and their activation times in Unix seconds: `{"karst": 1782000000}`."""
     seats: dict[str, list[str]] = {}
@@ -143,6 +145,11 @@ class ClusterOptions(msgspec.Struct, frozen=True, kw_only=True):
         if self.seats.get("conductor") and not self._is_external_in_all_groups("conductor"):
             raise OptionsError(
                 "--conductor must cover every group: built-in and external conductors cannot share a Raft log"
+            )
+        if self.skip_gap_before and self.seats:
+            raise OptionsError(
+                f"--skip-gap cannot be used with --{next(iter(self.seats))}: upstream's programs require a block at "
+                "every block time. Start without --skip-gap, and the chain builds the missed blocks"
             )
         for component, choices in self.seats.items():
             for choice in choices:
@@ -279,6 +286,9 @@ class _PlanBuilder:
     def _l1_host(self) -> str:
         return self.placement.proxies[0] if self.is_placed else LOOPBACK
 
+    def _has_external_client(self, group: int) -> bool:
+        return any(spec_for_group(self.options.seats.get(each, []), group) for each in ("builder", "fallback-el"))
+
     def _execution_urls(self, *, without_group: int | None = None) -> list[str]:
         return [
             http_url(self.placement.groups[index], port)
@@ -355,6 +365,9 @@ class _PlanBuilder:
                 if index != group
             ],
             **self._rewind_settings(),
+            **({"skip_gap_before": self.options.skip_gap_before} if self.options.skip_gap_before else {}),
+            # External execution clients have no peers, and get their blocks only from op-node.
+            **({"execution_layer_sync": False} if self._has_external_client(group) else {}),
             "gossip": self._has_external_conductors,
             "sequencer_stopped": True,
             "conductor_enabled": True,

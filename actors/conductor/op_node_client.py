@@ -195,6 +195,7 @@ def _parse_status(responses: list[Any], clock_offset_s: float, fork_schedule_of:
             peers=None if peers is None else int(peers["connected"]),
             active=bool(active),
             fork_schedule=fork_schedule_of(rollup),
+            engine_syncing="engine_sync_target" in status,
         )
     except (TypeError, KeyError, ValueError) as error:
         raise WireError(f"invalid op-node status: {error!r}") from error

@@ -59,7 +59,6 @@ class EthRpc:
             **RpcDebugRaw(self._view).methods(),
             "web3_clientVersion": _constant_method(f"flashblocks/v{package_version()}/python"),
             "net_peerCount": _constant_method(quantity(len(self._backfill.peers.urls))),
-            "eth_syncing": self.syncing,
             "eth_sendRawTransaction": self.send_raw_transaction,
             "txpool_status": self.pool_status,
             "txpool_content": self.pool_content,
@@ -75,14 +74,6 @@ class EthRpc:
 
     async def _pooled_transaction(self, tx_hash: bytes) -> Transaction | None:
         return self._live.pool.get(tx_hash)
-
-    async def syncing(self) -> Any:
-        """eth_syncing: return False, or the progress of a running backfill."""
-        target = self._backfill.target_number
-        if target is None:
-            return False
-        current = quantity(self._live.chain.head.number)
-        return {"startingBlock": current, "currentBlock": current, "highestBlock": quantity(target)}
 
     async def send_raw_transaction(self, raw: Any) -> str:
         """eth_sendRawTransaction: add a transaction to the pool. Rejections use geth's messages."""

@@ -89,7 +89,6 @@ class RpcReads:
             "net_peerCount": self.peer_count,
             "eth_chainId": self.chain_id,
             "eth_config": self.config,
-            "eth_syncing": self.syncing,
             "eth_accounts": self.accounts,
             "eth_blockNumber": self.block_number,
             "eth_capabilities": self.capabilities,
@@ -154,10 +153,6 @@ class RpcReads:
         genesis = chain.by_number(chain.genesis_number)
         assert genesis is not None, "every chain keeps its first block"
         return chain_config(chain.spec, genesis.header, chain.head.header.timestamp)
-
-    async def syncing(self) -> bool:
-        """eth_syncing: always false. `/readyz` reports how closely the node follows the chain."""
-        return False
 
     async def accounts(self) -> list[str]:
         """eth_accounts: always empty, because an execution client holds no keys."""

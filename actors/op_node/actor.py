@@ -21,6 +21,7 @@ from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.actors.op_node.deposits import DepositRegistry
 from flashblocks.actors.op_node.driver import OpNodeDriver
 from flashblocks.actors.op_node.gossip import Gossip
+from flashblocks.actors.op_node.l1_checkpoints import CHECKPOINTS_METHOD, L1Checkpoints
 from flashblocks.actors.op_node.rpc import OpNodeRpc
 from flashblocks.actors.op_node.settings import Settings
 from flashblocks.actors.op_node.switches import OpNodeSwitches
@@ -38,6 +39,8 @@ from flashblocks.op_node.rollup import (
 from flashblocks.tracing.logs import Logger, set_level
 from flashblocks.wire.genesis_outline import read_json_outline
 from flashblocks.wire.hexadecimal import to_int
+
+MAINTENANCE_INTERVAL_S = 60.0
 
 
 class OpNode:
@@ -59,6 +62,8 @@ class OpNode:
         auto_start = not stopped and not settings.conductor_enabled
         self.core = OpNodeCore(config, l1, settings.sealing_duration_ms / 1000, auto_start)
         self.core.driver.skips_missed_slots = settings.rewindable
+        self.core.driver.skip_gap_before = settings.skip_gap_before
+        self.core.engine_sync.enabled = settings.execution_layer_sync and bool(settings.peer_urls)
         secret = read_jwt_secret(settings.jwt_secret_path)
         self._engine = EngineClient(platform.rpc_client(settings.engine_url, jwt_secret=secret))
         self._conductor = platform.rpc_client(
@@ -77,15 +82,17 @@ class OpNode:
         self._deposits = DepositRegistry(
             l1, peers, settings.data_dir, platform.schedule_time, self._driver.dispatch, log
         )
+        self._checkpoints = L1Checkpoints(l1, peers, settings.data_dir, platform.schedule_time, log)
         self._engine_lifeline = platform.lifeline(settings.engine_url, self._on_engine_connection)
         self._peer_lifelines = [platform.lifeline(url, lambda up: None) for url in settings.peer_op_node_urls]
         self._rpc = OpNodeRpc(
             settings, self._driver, self._engine, self._deposits, self.switches, platform.schedule_time, self.status
         )
+        methods = {**self._rpc.methods(), CHECKPOINTS_METHOD: self._checkpoints.serve}
         self.server = platform.rpc_server(
             settings.host,
             settings.rpc_port,
-            guard_operator_methods(self._rpc.methods(), secret, settings.operator_addresses),
+            guard_operator_methods(methods, secret, settings.operator_addresses),
             name="op-node",
             log=log,
             probes=self._probes,
@@ -93,7 +100,7 @@ class OpNode:
         )
 
     async def start(self) -> None:
-        """Apply the stored switches, load stored deposits and bind the RPC port."""
+        """Apply the stored switches, load the stored L1 checkpoints and deposits, and bind the RPC port."""
         switches = self.switches.current
         if switches.recover_mode:
             self._driver.dispatch(RecoverModeSetEvent(True))
@@ -101,6 +108,7 @@ class OpNode:
             self._driver.dispatch(MaxSafeLagSetEvent(switches.max_safe_lag))
         if switches.log_level is not None:
             set_level(self.log, switches.log_level)
+        self._checkpoints.load()
         self._deposits.load()
         await self.server.start()
         self.log.info("op-node listening", url=self.server.url, engine=self.settings.engine_url)
@@ -114,6 +122,13 @@ class OpNode:
         async with asyncio.TaskGroup() as group:
             group.create_task(self._driver.tasks.wait())
             group.create_task(self._deposits.catch_up())
+            group.create_task(self._maintain_l1())
+
+    async def _maintain_l1(self) -> None:
+        while True:
+            await self._checkpoints.update()
+            await asyncio.sleep(MAINTENANCE_INTERVAL_S)
+            self._deposits.prune(self.core.labels.finalized.l1_origin.number, rewindable=self.settings.rewindable)
 
     async def close(self) -> None:
         """Close all connections and the server. Idempotent."""
@@ -133,6 +148,7 @@ class OpNode:
         """Return the role, the head and the sequencer phase, for `flashblocks status`."""
         core = self.core
         head = self.core.head
+        target = core.engine_sync.target
         return {
             "component": "op-node",
             "name": self.settings.name,
@@ -146,6 +162,7 @@ class OpNode:
             "phase": core.driver.phase.value if core.driver.active else None,
             "peers": sum(lifeline.up for lifeline in self._peer_lifelines),
             "waiting_payloads": len(core.queue),
+            "highest_block": None if target is None else target.payload.block_number,
             "switches": self.switches.describe() | ({"leader_overridden": True} if core.leader_overridden else {}),
         }
 

@@ -21,6 +21,7 @@ import orjson
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.server import Method
+from flashblocks.actors.op_node.files import replace_file
 from flashblocks.op_node.deposits import DepositRejected, UserDeposit
 from flashblocks.op_node.events import DepositAddedEvent, DepositsDroppedEvent
 from flashblocks.op_node.l1 import SimulatedL1
@@ -35,6 +36,7 @@ PEER_CALL_S_MAX = 1.0
 CATCH_UP_TRIES_MAX = 20
 CATCH_UP_RETRY_S = 0.5
 LOOK_BACK_L1_BLOCKS = 8
+REWINDABLE_USAGE_MAX = 0.5
 
 
 class DepositRegistry:
@@ -80,8 +82,21 @@ class DepositRegistry:
         self._dispatch(DepositsDroppedEvent(deposit_ids))
         self._dropped = dict.fromkeys([*self._dropped, *deposit_ids][-DROPPED_IDS_MAX:])
         if deposit_ids and self._path is not None:
-            _replace_file(self._path.with_name(DROPPED_FILE), b"".join(self._dropped))
-            _replace_file(self._path, b"".join(orjson.dumps(each) + b"\n" for each in self.list_from_block(0)))
+            replace_file(self._path.with_name(DROPPED_FILE), b"".join(self._dropped))
+            self._rewrite(self._path)
+
+    def prune(self, finalized_origin: int, *, rewindable: bool) -> None:
+        """Free the deposits that finalized L2 blocks contain. A rewindable chain keeps them while it has room."""
+        if rewindable and self._l1.deposit_usage < REWINDABLE_USAGE_MAX:
+            return
+        if self._l1.prune_deposits(finalized_origin) and self._path is not None:
+            try:
+                self._rewrite(self._path)
+            except OSError as error:
+                self._log.warning("failed to prune the deposits file", error=str(error))
+
+    def _rewrite(self, path: Path) -> None:
+        replace_file(path, b"".join(orjson.dumps(each) + b"\n" for each in self.list_from_block(0)))
 
     def load(self) -> None:
         """Load the deposits file, skipping any line that a crash truncated."""
@@ -101,7 +116,7 @@ class DepositRegistry:
     async def catch_up(self) -> None:
         """Fetch the deposits that were injected while this op-node was down, retrying until a peer responds."""
         for _ in range(CATCH_UP_TRIES_MAX if self._peers else 0):
-            since = max(0, self._l1.head(self._beat_time()).number - LOOK_BACK_L1_BLOCKS)
+            since = max(0, self._l1.head_number(self._beat_time()) - LOOK_BACK_L1_BLOCKS)
             if any(await asyncio.gather(*(self._fetch_from_peer(peer, since) for peer in self._peers))):
                 if self._l1.deposits_from(0):
                     await asyncio.gather(*(self._fetch_dropped_ids(peer) for peer in self._peers))
@@ -214,10 +229,3 @@ def _parse_ids(values: Any) -> tuple[bytes, ...]:
     if not isinstance(values, list):
         raise WireError("expected an array of deposit ids")
     return tuple(to_bytes(value, DEPOSIT_ID_BYTES, "id") for value in values)
-
-
-def _replace_file(path: Path, content: bytes) -> None:
-    path.parent.mkdir(parents=True, exist_ok=True)
-    temporary = path.with_suffix(".tmp")
-    temporary.write_bytes(content)
-    temporary.replace(path)

@@ -38,9 +38,11 @@ from flashblocks.op_node.actions import (
     SealBlockAction,
     SequencerStep,
     StartBuildAction,
+    SyncEngineAction,
 )
 from flashblocks.op_node.core import OpNodeCore
 from flashblocks.op_node.driver import NoOpenBlock, OpenBlock
+from flashblocks.op_node.engine_sync import EngineSyncPhase
 from flashblocks.op_node.events import (
     DepositsForcedEvent,
     Event,
@@ -68,6 +70,7 @@ STEP_LABELS: dict[type[SequencerStep], str] = {
     InsertPayloadAction: "Insert",
 }
 """Values of the `step` label of `op_node_sequencer_steps`. Dashboards depend on them."""
+PAYLOAD_REQUESTS = (LookUpBlockHashAction, ImportPayloadAction, SyncEngineAction)
 Headers = dict[str, str] | None
 
 
@@ -206,7 +209,7 @@ class OpNodeDriver:
         self.dispatch(event)
 
     async def _run_request(self, request: Request) -> None:
-        token = request.received.token if isinstance(request, LookUpBlockHashAction | ImportPayloadAction) else 0
+        token = request.received.token if isinstance(request, PAYLOAD_REQUESTS) else 0
         self.dispatch(await self._try_request(request, self._pending_calls[token][1] if token else None))
 
     async def _try_request(self, request: Request, headers: Headers) -> RequestSucceededEvent | RequestFailedEvent:
@@ -246,6 +249,8 @@ class OpNodeDriver:
                 return head
             case ImportPayloadAction(received):
                 return await self._insert(received.envelope, headers)
+            case SyncEngineAction(received):
+                return await self._sync_engine(received.envelope, headers)
             case ReadRewindTargetAction(number):
                 return await self._read_block_ref(quantity(number))
             case RewindAction(head):
@@ -293,6 +298,15 @@ class OpNodeDriver:
         await self.engine.new_payload(envelope, headers)
         await self.engine.set_head(self.core.forkchoice(head), headers)
         return head
+
+    async def _sync_engine(self, envelope: Envelope, headers: Headers) -> L2BlockRef | str:
+        head = block_ref_from_payload(envelope.payload)
+        if self.core.engine_sync.phase is EngineSyncPhase.IDLE:
+            self.log.info("far behind the chain; starting execution-layer sync", target=head.number)
+        if await self.engine.sync_to(envelope, self.core.forkchoice(head), headers):
+            self.log.info("finished execution-layer sync", block=head.number, hash=head.hash)
+            return head
+        return await self.engine.sync_progress()
 
     async def _read_latest(self) -> L2BlockRef:
         head = await self._read_block_ref("latest")

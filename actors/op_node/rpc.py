@@ -25,7 +25,7 @@ from flashblocks.op_node.events import (
 )
 from flashblocks.op_node.l1 import L1Block
 from flashblocks.op_node.payload_queue import QUEUE_PAYLOADS_MAX
-from flashblocks.op_node.references import block_ref_from_json
+from flashblocks.op_node.references import block_ref_from_json, block_ref_from_payload
 from flashblocks.tracing.logs import set_level
 from flashblocks.tracing.upstream_metrics import package_version
 from flashblocks.wire.engine import Envelope
@@ -177,21 +177,26 @@ class OpNodeRpc:
         await self._switches.update(log_level=None if name == parse_log_level(self._settings.log_level) else name)
 
     async def sync_status(self) -> dict[str, Any]:
-        """Return the L1 and L2 heads in upstream op-node's format."""
+        """Return the L1 and L2 heads in upstream op-node's format, and the target of an execution-layer sync."""
         head = self._core.head
         labels = self._core.labels
         chain = self._core.l1
         if head is None:
             raise RpcError(SERVER_ERROR, "the engine's head is not known yet")
-        l1 = _l1_ref(chain.head(self._beat_time()))
+        target = self._core.engine_sync.target
+
+        def l1_ref(number: int) -> dict[str, Any]:
+            return _l1_ref(chain.block(min(number, chain.hashed_number)))  # later blocks are still being hashed
+
+        l1 = l1_ref(chain.head_number(self._beat_time()))
         unsafe = head.to_json()
         safe = labels.safe.to_json()
-        finalized_l1 = _l1_ref(chain.block(labels.finalized.l1_origin.number))
+        finalized_l1 = l1_ref(labels.finalized.l1_origin.number)
         return {
             "current_l1": l1,
             "current_l1_finalized": finalized_l1,
             "head_l1": l1,
-            "safe_l1": _l1_ref(chain.block(labels.safe.l1_origin.number)),
+            "safe_l1": l1_ref(labels.safe.l1_origin.number),
             "finalized_l1": finalized_l1,
             "unsafe_l2": unsafe,
             "safe_l2": safe,
@@ -199,6 +204,7 @@ class OpNodeRpc:
             "pending_safe_l2": safe,
             "cross_unsafe_l2": unsafe,
             "local_safe_l2": safe,
+            **({} if target is None else {"engine_sync_target": block_ref_from_payload(target.payload).to_json()}),
         }
 
     async def rollup_config(self) -> dict[str, Any]:

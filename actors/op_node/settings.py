@@ -73,6 +73,22 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
             "building the missed blocks"
         ),
     ] = False
+    skip_gap_before: Annotated[
+        int,
+        Meta(
+            ge=0,
+            description="Unix time; if the next block is due before it, continue at the current time instead of "
+            "building the missed blocks. Upstream's components reject such a chain, and 200 ms blocks need "
+            "skipsLostTime in the genesis config",
+        ),
+    ] = 0
+    execution_layer_sync: Annotated[
+        bool,
+        Meta(
+            description="When far behind, let the execution clients fetch the missing blocks from their peers instead "
+            "of importing them one by one; needs --peer-urls"
+        ),
+    ] = True
     sequencer_stopped: Annotated[
         bool, Meta(description="Wait for admin_startSequencer before building blocks; always the case with a conductor")
     ] = True

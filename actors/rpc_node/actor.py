@@ -314,6 +314,7 @@ class RpcNode:
                 **self._rewinding.methods(),
                 **restrict_to_operators(commands, secret, operator_addresses),
                 **self._subscriber.methods(),
+                "eth_syncing": follower.sync.eth_syncing,
                 "web3_clientVersion": self._client_version,
                 "op_supportedCapabilities": self._capabilities,
                 "flashblocks_status": self._status,
@@ -379,6 +380,7 @@ class RpcNode:
             "stream_age_ms": None if age is None else round(age * 1000),
             "streams_up": follower.streams_up(),
             "unconfirmed_blocks": follower.machine.unconfirmed_blocks,
+            **follower.sync.describe(),
         }
 
     def _probes(self) -> Probes:

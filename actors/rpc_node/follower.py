@@ -16,6 +16,7 @@ import msgspec
 from prometheus_client import CollectorRegistry
 
 from flashblocks.actors.component.tasks import Tasks
+from flashblocks.actors.execution.sync_status import SyncStatus
 from flashblocks.actors.links.jsonrpc.execution_peers import ExecutionPeers
 from flashblocks.actors.links.platform import Platform
 from flashblocks.actors.rpc_node.client_sync import ClientHeads, ClientSync
@@ -103,6 +104,7 @@ class PreconfFollower:
             stored_hash=self.chain.canonical_hash,
         )
         self.peers = ExecutionPeers(execution_urls, platform.rpc_client, platform.monotonic)
+        self.sync = SyncStatus(lambda: self.chain.head.number, platform.monotonic)
         self.rewind_epoch = 0
         self._now = platform.monotonic
         self._log = log
@@ -212,6 +214,8 @@ class PreconfFollower:
             self._on_malformed_flashblock(error)
             return
         self._trace.on_received(frame.digest, time.time())
+        if frame.epoch >= self.machine.epoch:
+            self.sync.announce(frame.number - 1)
         self._enqueue(self.machine.on_flashblock(now, arrival))
 
     def _on_foreign_message(self, message: str | bytes) -> None:
@@ -223,6 +227,7 @@ class PreconfFollower:
         except WireError as error:
             self._on_malformed_flashblock(error)
             return
+        self.sync.announce(arrival.number - 1)
         self._enqueue(self.machine.on_flashblock(self._now(), arrival))
 
     def _on_malformed_flashblock(self, error: WireError) -> None:
@@ -232,6 +237,7 @@ class PreconfFollower:
     # Inputs from the execution clients
 
     def _on_client_heads(self, heads: ClientHeads) -> None:
+        self.sync.on_peer_head(heads.latest.number)
         for block in (heads.latest, heads.at_number):
             if block is not None:
                 self._enqueue(self.machine.on_client_block(self._now(), heads.url, block))
@@ -294,6 +300,7 @@ class PreconfFollower:
             case RewindAction(block):
                 self._log.error("chain rewound", block=block.number, hash=block.hash)
                 self._local.rewind_labels(block)
+                self.sync.announce(block.number)
                 await self._set_head(block.hash)
             case _CompleteRewind(epoch):
                 self.rewind_epoch = epoch

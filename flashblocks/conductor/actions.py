@@ -75,11 +75,13 @@ class PushBlockAction(BaseAction, frozen=True):
         batch_size: The number of blocks in the batch that this block starts; 0 for later blocks of a batch.
         ancestors: The blocks directly below `block`, sent in the same call. The engine has already executed them and
             only needs to be notified of the last block.
+        offered: Whether the block is far above the op-node's head, so that accepting it does not mean importing it.
     """
 
     block: SealedBlock
     batch_size: int
     ancestors: tuple[SealedBlock, ...] = ()
+    offered: bool = False
 
 
 class BackfillOpNodeAction(BaseAction, frozen=True):

@@ -328,7 +328,7 @@ class ConductorCore:
             case StopSequencerResultEvent():
                 self._operations.on_stop_result(event, op_node_up=self.op_node_up)
             case PushBlockResultEvent(request, ok):
-                if ok:
+                if ok and not request.offered:
                     self.health.on_block_imported(request.block.number, now)
                 self._on_sync_result(self._sync.on_push_result(event))
             case BackfillFinishedEvent():

@@ -70,6 +70,8 @@ class OpNodeStatus(msgspec.Struct, frozen=True, kw_only=True):
     active: bool
     fork_schedule: str = ""
     """The fork activation times of its configuration; see `candidates.format_fork_schedule`."""
+    engine_syncing: bool = False
+    """Whether its execution clients are fetching a large gap from their peers."""
 
 
 class TickEvent(BaseEvent, frozen=True):

@@ -5,6 +5,7 @@ request that this head calls for, and queries again:
 
     IDLE -> QUERYING -> IDLE                        the op-node is in sync, or the pass failed
             QUERYING -> PUSHING     -> QUERYING     the op-node lacks committed blocks
+            QUERYING -> OFFERING    -> QUERYING     the op-node is far behind, so its engine may sync to the head
             QUERYING -> BACKFILLING -> QUERYING     the op-node does not import the pushed blocks
             QUERYING -> REWINDING   -> QUERYING     the op-node is on a chain that was rewound
             QUERYING -> ADOPTING    -> QUERYING     the op-node has blocks that the quorum lacks
@@ -37,6 +38,7 @@ from flashblocks.conductor.events import (
 )
 from flashblocks.conductor.lag import FOLLOWER_BATCH_INTERVAL_S
 from flashblocks.replicated_state.state import ReplicatedState
+from flashblocks.wire.engine import ENGINE_SYNC_GAP_BLOCKS
 
 CATCH_UP_BLOCKS_PER_PASS_MAX: Final = 4096
 SYNC_RETRY_S_FIRST: Final = 0.1
@@ -60,6 +62,7 @@ class SyncPhase(Enum):
     QUERYING = auto()
     PUSHING = auto()
     FAST_PUSHING = auto()
+    OFFERING = auto()
     BACKFILLING = auto()
     REWINDING = auto()
     ADOPTING = auto()
@@ -145,6 +148,7 @@ class _PassProgress:
     reorg_depth: int = 0
     """How far below the op-node's head a batch starts if that head is not the committed block."""
     failed_rewinds: int = 0
+    offered_head: bool = False
 
 
 class _StallTimer:
@@ -239,7 +243,7 @@ class OpNodeSync:
         self._progress = _PassProgress()
         if self._cached_head is not None and _has_sub_second_blocks(self._state) and not self.rewind_pending:
             plan = plan_catch_up(*self._cached_head, self._state)
-            if isinstance(plan, PushBlocks) and _can_push_at_once(plan):
+            if isinstance(plan, PushBlocks) and _can_push_at_once(plan) and not self._is_far(self._cached_head[0]):
                 return self._enter(SyncPhase.FAST_PUSHING, _first_push(plan))
         return self._query()
 
@@ -268,8 +272,16 @@ class OpNodeSync:
                 return self._succeed()
             case AheadOfLog():
                 return self._adopt(status, adoption_epoch)
+            case PushBlocks() if self._is_far(status.head_number) and not self._progress.offered_head:
+                self._progress.offered_head = True
+                return self._enter(SyncPhase.OFFERING, PushBlockAction(self._state.sealed_blocks[-1], 1, offered=True))
+            case PushBlocks() if self._is_far(status.head_number) and status.engine_syncing:
+                return self._fail()  # pushed blocks would move the head of the syncing engine back
             case PushBlocks() as plan:
                 return self._push(plan, status.head_hash)
+
+    def _is_far(self, head_number: int) -> bool:
+        return self._state.head_number - head_number > ENGINE_SYNC_GAP_BLOCKS
 
     def _on_polled_status(self, status: OpNodeStatus | None) -> None:
         if status is None:
@@ -305,6 +317,8 @@ class OpNodeSync:
             return SyncResult.UNDECIDED
         if self.phase is SyncPhase.FAST_PUSHING:
             return self._on_fast_push_result(event)
+        if self.phase is SyncPhase.OFFERING:
+            return self._query()
         batch = self._progress.batch
         assert batch is not None
         if event.ok:

@@ -82,6 +82,15 @@ class ImportPayloadAction(BaseAction, frozen=True):
     disposition: PayloadDisposition
 
 
+class SyncEngineAction(BaseAction, frozen=True):
+    """Offer the engine a payload far above the head as its new head, so that it fetches the gap from its peers.
+
+    The result is the payload's block reference if it is now the head, or else a string that changes with the progress.
+    """
+
+    received: PayloadReceivedEvent
+
+
 class ReadRewindTargetAction(BaseAction, frozen=True):
     """Read the engine's block at the height to rewind to. The result is its reference, or None."""
 
@@ -135,6 +144,7 @@ Request = (
     | RefreshHeadAction
     | LookUpBlockHashAction
     | ImportPayloadAction
+    | SyncEngineAction
     | ReadRewindTargetAction
     | RewindAction
     | PollHeadAction

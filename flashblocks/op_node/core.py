@@ -1,8 +1,9 @@
 """The op-node state machine: `step` takes an event and returns actions.
 
 While the group leads, the sequencer's steps are issued one at a time (`driver`). Payloads committed by other groups are
-imported in chain order (`payload_queue`), and missing ones are fetched. Both use the same engine, so only one request
-that moves the engine's head is in flight at a time. A rewind (`rewinds`) suspends both until it is done.
+imported in chain order (`payload_queue`), and missing ones are fetched, by the engine if they are many
+(`engine_sync`). Both use the same engine, so only one request that moves the engine's head is in flight at a time. A
+rewind (`rewinds`) suspends both until it is done.
 
 Every event ends in `_advance`, which emits the actions that have become possible (level-triggered).
 """
@@ -34,9 +35,11 @@ from flashblocks.op_node.actions import (
     SealBlockAction,
     SequencerStep,
     StartBuildAction,
+    SyncEngineAction,
 )
 from flashblocks.op_node.deposits import DepositRejected
 from flashblocks.op_node.driver import PREFIX_MISMATCH, Phase, SequencerDriver, StartRejected
+from flashblocks.op_node.engine_sync import EngineSync, EngineSyncPhase
 from flashblocks.op_node.events import (
     DepositAddedEvent,
     DepositsDroppedEvent,
@@ -62,7 +65,7 @@ from flashblocks.op_node.rollup import RollupConfig
 from flashblocks.op_node.safety_labels import SafetyLabels
 from flashblocks.op_node.schedule import SEALING_DURATION_S
 from flashblocks.story import Story
-from flashblocks.wire.engine import Envelope, ForkchoiceState
+from flashblocks.wire.engine import ENGINE_SYNC_GAP_BLOCKS, INVALID_FORKCHOICE_STATE, Envelope, ForkchoiceState
 
 STOP_S_MAX: Final = 0.5
 """How long admin_stopSequencer waits for a commit or insert that is in flight."""
@@ -86,6 +89,7 @@ class OpNodeCore:
         self.l1 = l1
         self.driver = SequencerDriver(config, l1, sealing_duration_s)
         self.queue = PayloadQueue()
+        self.engine_sync = EngineSync()
         self.labels = SafetyLabels(config.genesis)
         self.leader_overridden = False
         self._auto_start = auto_start
@@ -239,6 +243,11 @@ class OpNodeCore:
             case ImportPayloadAction(received, disposition):
                 self._set_head(result)
                 self._respond(received.token, disposition=disposition)
+            case SyncEngineAction(received) if isinstance(result, L2BlockRef):
+                self._set_head(result)
+                self._respond(received.token, disposition=PayloadDisposition.SYNC_TARGET)
+            case SyncEngineAction(received):
+                self._on_engine_behind(received, result)
             case ReadRewindTargetAction(number):
                 if not self._rewinds.on_target_read(result):
                     self._on_rewind_failed(f"the engine has a different block at height {number}")
@@ -264,6 +273,10 @@ class OpNodeCore:
         now = self._now
         if failed.syncing:
             self._refresh_head_at_s = now
+        if f"({INVALID_FORKCHOICE_STATE})" in failed.error:
+            # The engine may lack our safe and finalized blocks, after a state sync or pruning. Start from its own.
+            self.labels = SafetyLabels(self.config.genesis)
+            self._refresh_head_at_s = now
         match request:
             case CheckLeaderAction(token):
                 self._respond(token, f"sequencer leader check failed: {failed.error}")
@@ -282,6 +295,8 @@ class OpNodeCore:
                 )
             case LookUpBlockHashAction(received) | ImportPayloadAction(received):
                 self._reject_payload(received, failed.error)
+            case SyncEngineAction(received):
+                self._on_engine_behind(received, None, failed.error)
             case ReadRewindTargetAction() | RewindAction() | PollHeadAction():
                 if not self._rewinds.on_request_failed(now, failed):
                     self._on_rewind_failed(failed.error)
@@ -296,9 +311,22 @@ class OpNodeCore:
         self._respond(received.token, text)
         self._refresh_head_at_s = self._now  # the engine may be behind the head that we have recorded
 
+    def _on_engine_behind(self, received: PayloadReceivedEvent, progress: str | None, error: str = "") -> None:
+        """Follow the head of an engine that has not reached a far payload. After a stall, queue the payload."""
+        assert self.head is not None
+        self.engine_sync.on_not_imported(self._now, received.envelope, progress)
+        self._refresh_head_at_s = self._now
+        disposition = PayloadDisposition.SYNC_TARGET
+        if self.engine_sync.phase is EngineSyncPhase.STALLED:
+            disposition = self.queue.add(received.envelope, self.head)
+        self._respond(received.token, error, None if error else disposition)
+
     def _set_head(self, head: L2BlockRef) -> None:
+        if self.head is not None and head.number - self.head.number > ENGINE_SYNC_GAP_BLOCKS:
+            self.driver.forced.clear()  # blocks that this op-node never saw may contain them
         self.queue.on_head(head)
-        self.labels.on_head(head, self.l1.head(self._now).number)
+        self.engine_sync.on_head(head.number)
+        self.labels.on_head(head, self.l1.head_number(self._now))
         self.driver.safe_number = self.labels.safe.number
         self.driver.on_head(self._now, head)
         self._should_check_gaps = True
@@ -315,6 +343,7 @@ class OpNodeCore:
         self.driver.forced.clear()  # otherwise the deposits of a discarded open block would return
         # A payload of the discarded chain would be queued as a future block, and all its ancestors would be fetched.
         self.queue.clear()
+        self.engine_sync.stop()
         while self._received_payloads:
             self._respond(self._received_payloads.popleft().token, "the chain was rewound")
         self.driver.head = None  # forces a restart of the next block even if the head is unchanged
@@ -339,6 +368,8 @@ class OpNodeCore:
             )
         elif self.head is None:
             self._reject_payload(received, "the engine's head is not known yet")
+        elif self.engine_sync.covers(number - self.head.number):
+            self._issue_engine_request(SyncEngineAction(received))
         elif number < self.head.number and not self.queue.has_hash(number):
             # The block predates this process, so its hash is not recorded.
             self._issue_engine_request(LookUpBlockHashAction(received))
@@ -364,7 +395,9 @@ class OpNodeCore:
         if self._rewinds:
             wake.append(self._rewinds.due_s if self._engine_request is None else None)
         else:
-            wake += [self._next_step(), self._refresh_head_at_s if self._engine_request is None else None]
+            wake.append(self._next_step())
+            if self._engine_request is None:
+                wake += [self._refresh_head_at_s, self.engine_sync.retry_at_s if self.engine_sync.target else None]
             self._fill_gaps()
         times = [at_s for at_s in wake if at_s is not None]
         if times:
@@ -391,6 +424,7 @@ class OpNodeCore:
             last = request.received.envelope if isinstance(request, ImportPayloadAction) else request.envelope
             for envelope in (*before, last):
                 self.driver.forced.mark_included(envelope.payload.transactions)
+            self.engine_sync.on_import()
         self._engine_request = request
         self._actions.append(request)
 
@@ -408,6 +442,8 @@ class OpNodeCore:
                 self._issue_engine_request(ImportPayloadAction(PayloadReceivedEvent(waiting), PayloadDisposition.NEXT))
             elif self._received_payloads:
                 self._process_payload(self._received_payloads.popleft())
+            elif self.engine_sync.target is not None and self._now >= self.engine_sync.retry_at_s:
+                self._issue_engine_request(SyncEngineAction(PayloadReceivedEvent(self.engine_sync.target)))
             else:
                 return
 
@@ -430,7 +466,10 @@ class OpNodeCore:
         if self._should_check_gaps and not self._fetching and self._engine_request is None and self.head is not None:
             self._should_check_gaps = False
             missing = self.queue.missing_numbers(self.head)
-            if missing:
+            is_left_to_engine = (
+                self.engine_sync.covers(len(missing)) and self.engine_sync.phase is not EngineSyncPhase.STALLED
+            )
+            if missing and not is_left_to_engine:
                 self._fetching = True
                 self._actions.append(FetchPayloadAction(missing[0]))
 

@@ -25,9 +25,9 @@ from flashblocks.op_node.actions import (
 from flashblocks.op_node.attributes import next_attributes
 from flashblocks.op_node.forced_deposits import ForcedDeposits
 from flashblocks.op_node.l1 import SimulatedL1
-from flashblocks.op_node.origin import NextOriginRequired, select_origin
+from flashblocks.op_node.origin import NextOriginRequired, catch_up_origin, select_origin
 from flashblocks.op_node.references import L2BlockRef
-from flashblocks.op_node.rollup import RollupConfig
+from flashblocks.op_node.rollup import MAX_SEQUENCER_DRIFT_S, RollupConfig
 from flashblocks.op_node.schedule import SEALING_DURATION_S, build_start_time, seal_start_time
 from flashblocks.wire.engine import Envelope, PayloadAttributes
 
@@ -43,6 +43,11 @@ PREFIX_RESEALS_MAX: Final = 5
 """Consecutive reseals after a prefix mismatch before the block is restarted."""
 COMMIT_REJECTIONS_MAX: Final = 3
 """Rejections of one payload after which it is abandoned and the block is restarted."""
+SKIPPED_ORIGIN_LAG_S_MAX: Final = 60
+"""How far the L1 origin may lag while slots may be skipped.
+
+After a restart without that option, the origin jumps only beyond the sequencer drift, where upstream's never is.
+"""
 
 
 class StartRejected(Exception):
@@ -91,6 +96,8 @@ class SequencerDriver:
         self.recover_mode = False
         self.skips_missed_slots = False
         """Give the next block the current time, however old the head is. Used on rewindable development chains."""
+        self.skip_gap_before = 0
+        """Do the same only while the next block is due before this Unix time, so that a gap is skipped once."""
         self.forced = ForcedDeposits(is_forked=config.genesis_number > 0)
         self._era = 0
         self._job = 0
@@ -180,7 +187,7 @@ class SequencerDriver:
         resumed = self._open_block
         time_ms = config.next_time_ms(head)
         step_s = config.block_interval_ms(head) / 1000
-        if self.skips_missed_slots:
+        if self.skips_missed_slots or time_ms < self.skip_gap_before * 1000:
             step_ms = config.block_interval_ms(head)
             time_ms += max(0, int((now * 1000 + step_ms - time_ms) // step_ms)) * step_ms
         if resumed is None and 0 < self.max_safe_lag <= head.number - self.safe_number:
@@ -196,8 +203,10 @@ class SequencerDriver:
             except NextOriginRequired:
                 self._due = now + TEMPORARY_ERROR_S
                 return None
-            if self.skips_missed_slots:  # the L1 origin is far behind and advances by only one L1 block at a time
-                origin = msgspec.structs.replace(origin, no_tx_pool=False)
+            may_skip = self.skips_missed_slots or self.skip_gap_before
+            lag_s = time_ms // 1000 - origin.block.timestamp
+            if lag_s > (SKIPPED_ORIGIN_LAG_S_MAX if may_skip else MAX_SEQUENCER_DRIFT_S):
+                origin = catch_up_origin(self._l1, origin, now, time_ms // 1000)
             attributes = next_attributes(config, self._l1, head, origin, time_ms)
             transactions = attributes.transactions + self.forced.for_next_block(attributes.gas_limit)
             self._attributes = msgspec.structs.replace(attributes, transactions=transactions, era=self._era)

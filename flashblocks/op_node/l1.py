@@ -26,6 +26,9 @@ from flashblocks.wire.hexadecimal import to_bytes
 
 L1_BLOB_BASE_FEE_WEI: Final = 1
 BLOCK_CACHE_SIZE: Final = 16
+CHECKPOINT_INTERVAL_BLOCKS: Final = 256
+"""Each hash depends on the previous one. Every this many blocks it is kept, so that any block takes at most 5 ms."""
+HASH_BYTES: Final = 32
 DEPOSIT_LEAD_TIME_S: Final = 4.0
 """A deposit goes into a block at least this far in the future, so that it can reach every op-node first."""
 DEPOSITS_PER_BLOCK_MAX: Final = 256
@@ -87,14 +90,14 @@ class SimulatedL1:
         self.genesis_time = genesis_time
         self._origin = origin
         self._first_number = origin.number if origin else 0
-        self._hashes: list[bytes] = [to_bytes(origin.hash, 32, "l1.hash")] if origin else []
+        self._checkpoints = [to_bytes(origin.hash, 32, "l1.hash") if origin else self._child_hash(bytes(32), 0)]
         self._block_cache: dict[int, L1Block] = {}
         self._deposits: dict[int, dict[bytes, UserDeposit]] = {}
         self._deposits_bytes = 0
 
     def __getstate__(self) -> dict[str, Any]:
         """Return the state to serialize, without the caches that are recomputed on demand."""
-        return {**self.__dict__, "_hashes": self._hashes[:1], "_block_cache": {}}
+        return {**self.__dict__, "_checkpoints": self._checkpoints[:1], "_block_cache": {}}
 
     @property
     def first_block(self) -> L1Block:
@@ -126,9 +129,36 @@ class SimulatedL1:
 
     def head(self, now: float) -> L1Block:
         """Return the newest block at `now`, or the first block if `now` is earlier."""
-        return self.block(
-            self._first_number + max(0, int(now - self._delay_s - self.genesis_time) // self._block_time_s)
-        )
+        return self.block(self.head_number(now))
+
+    def head_number(self, now: float) -> int:
+        """Return the number of `head(now)`, without hashing anything."""
+        return self.number_at(now - self._delay_s)
+
+    def number_at(self, timestamp: float) -> int:
+        """Return the number of the last block whose timestamp is at most `timestamp`, or of the first block."""
+        return self._first_number + max(0, int(timestamp - self.genesis_time) // self._block_time_s)
+
+    @property
+    def hashed_number(self) -> int:
+        """The highest block that the checkpoints cover. A later one takes time in proportion to its distance."""
+        return self._first_number + len(self._checkpoints) * CHECKPOINT_INTERVAL_BLOCKS - 1
+
+    def add_checkpoint(self) -> None:
+        """Hash the blocks up to the next checkpoint."""
+        self._hash(self.hashed_number + 1)
+
+    def checkpoints(self) -> bytes:
+        """Return the concatenated hashes of all checkpoints."""
+        return b"".join(self._checkpoints)
+
+    def restore_checkpoints(self, hashes: bytes) -> None:
+        """Adopt an earlier result of `checkpoints`, unless it is shorter than ours or belongs to another L1."""
+        if len(hashes) % HASH_BYTES or len(hashes) <= len(self._checkpoints) * HASH_BYTES:
+            return
+        self._hash(self._first_number + CHECKPOINT_INTERVAL_BLOCKS)  # a fork's first hash does not identify its L1
+        if hashes.startswith(self.checkpoints()):
+            self._checkpoints = [hashes[at : at + HASH_BYTES] for at in range(0, len(hashes), HASH_BYTES)]
 
     def deposits(self, number: int) -> tuple[UserDeposit, ...]:
         """Return the user deposits of block `number` in log index order, which is the order of their ids."""
@@ -146,7 +176,18 @@ class SimulatedL1:
 
     def next_deposit_block(self, now: float) -> int:
         """Return the number of the first block that is at least `DEPOSIT_LEAD_TIME_S` after `now`."""
-        return self.head(now + DEPOSIT_LEAD_TIME_S).number + 1
+        return self.head_number(now + DEPOSIT_LEAD_TIME_S) + 1
+
+    def first_with_deposits(self, first: int, last: int) -> int | None:
+        """Return the lowest block number from `first` to `last` that has deposits, or None."""
+        return min(
+            (number for number, each in self._deposits.items() if each and first <= number <= last), default=None
+        )
+
+    @property
+    def deposit_usage(self) -> float:
+        """The used share of the memory for deposits, from 0 to 1."""
+        return self._deposits_bytes / DEPOSITS_TOTAL_BYTES_MAX
 
     def add_deposit(self, number: int, deposit_id: bytes, deposit: UserDeposit) -> bool:
         """Add a deposit to block `number`. Return False if it is already there, so that forwarding is idempotent.
@@ -181,12 +222,26 @@ class SimulatedL1:
             for deposit_id in existing.keys() & unwanted:
                 self._deposits_bytes -= DEPOSIT_OVERHEAD_BYTES + len(existing.pop(deposit_id).data)
 
+    def prune_deposits(self, last: int) -> bool:
+        """Free the deposits of the blocks up to `last`. Return whether there were any."""
+        pruned = [self._deposits.pop(number) for number in list(self._deposits) if number <= last]
+        self._deposits_bytes -= sum(DEPOSIT_OVERHEAD_BYTES + len(one.data) for each in pruned for one in each.values())
+        return any(pruned)
+
     def _timestamp(self, number: int) -> int:
         return self.genesis_time + (number - self._first_number) * self._block_time_s
 
     def _hash(self, number: int) -> bytes:
-        while number - self._first_number >= len(self._hashes):
-            height = self._first_number + len(self._hashes)
-            parent_hash = self._hashes[-1] if self._hashes else bytes(32)
-            self._hashes.append(build_header(parent_hash, height, self._timestamp(height), self._seed).hash)
-        return self._hashes[number - self._first_number]
+        """Return a block's hash, starting from the nearest checkpoint or cached block."""
+        index = (min(number, self.hashed_number) - self._first_number) // CHECKPOINT_INTERVAL_BLOCKS
+        start = self._first_number + index * CHECKPOINT_INTERVAL_BLOCKS
+        cached = [(each.number, each.hash) for each in self._block_cache.values() if start < each.number <= number]
+        start, block_hash = max(cached, default=(start, self._checkpoints[index]))
+        for height in range(start + 1, number + 1):
+            block_hash = self._child_hash(block_hash, height)
+            if height > self.hashed_number:
+                self._checkpoints.append(block_hash)
+        return block_hash
+
+    def _child_hash(self, parent_hash: bytes, number: int) -> bytes:
+        return build_header(parent_hash, number, self._timestamp(number), self._seed).hash

@@ -12,6 +12,8 @@ from flashblocks.op_node.rollup import RollupConfig
 
 L1_CONFIRMATIONS: Final = 0
 """The simulated L1 has no reorgs, so its newest block is used immediately. Upstream op-node's default is 4."""
+JUMP_L1_BLOCKS_MAX: Final = 4_096
+"""How far the origin moves in one L2 block after skipped slots. Hashing that many L1 blocks takes about 80 ms."""
 
 
 class NextOriginRequired(Exception):
@@ -42,12 +44,26 @@ def select_origin(
     timestamp = (config.next_time_ms(head) if time_ms is None else time_ms) // 1000
     current = l1.block(head.l1_origin.number)
     following = l1.block(current.number + 1)
-    is_available = following.number <= l1.head(now).number - L1_CONFIRMATIONS
+    is_available = following.number <= l1.head_number(now) - L1_CONFIRMATIONS
     if is_available and timestamp >= following.timestamp and timestamp != head.timestamp:
         return _origin(config, following, 0, timestamp)
     if timestamp > current.timestamp + config.max_drift_s(timestamp) and timestamp != head.timestamp:
         raise NextOriginRequired(f"block at {timestamp} needs L1 block {following.number}")
     return _origin(config, current, head.sequence_number + 1, timestamp)
+
+
+def catch_up_origin(l1: SimulatedL1, selected: Origin, now: float, timestamp: int) -> Origin:
+    """Move an origin that skipped slots have left far behind toward `timestamp`, passing only empty L1 blocks.
+
+    At one L1 block per L2 block, a night's gap would hold back new deposits, and exclude the pool, for over an hour.
+    """
+    first = selected.block.number
+    last = min(l1.number_at(timestamp), l1.head_number(now) - L1_CONFIRMATIONS, first + JUMP_L1_BLOCKS_MAX)
+    if last <= first:
+        return selected
+    if selected.sequence_number:  # blocks within the same second share an origin
+        return msgspec.structs.replace(selected, no_tx_pool=False)
+    return Origin(l1.block(l1.first_with_deposits(first, last) or last), 0, no_tx_pool=False)
 
 
 def _origin(config: RollupConfig, block: L1Block, sequence_number: int, timestamp: int) -> Origin:

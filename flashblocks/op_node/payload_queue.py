@@ -26,6 +26,8 @@ class PayloadDisposition(Enum):
     """Earlier blocks are missing, so the payload is queued."""
     DROPPED = "dropped"
     """The payload is too far ahead to queue. It will be fetched when it is needed."""
+    SYNC_TARGET = "sync_target"
+    """The payload is far ahead, and the engine has reached it or is syncing to it."""
 
 
 class PayloadQueue:

@@ -2,7 +2,7 @@ import pytest
 
 import flashblocks.op_node.l1 as l1_module
 from flashblocks.op_node.deposits import DepositRejected, UserDeposit
-from flashblocks.op_node.l1 import L1_BLOCK_TIME_S, SimulatedL1
+from flashblocks.op_node.l1 import L1_BLOCK_TIME_S, L1Origin, SimulatedL1
 
 GENESIS_TIME = 1_700_000_000
 DEPOSIT = UserDeposit(sender=b"\1" * 20, to=b"\2" * 20, mint=7)
@@ -80,3 +80,20 @@ def test_removed_deposits_free_their_capacity(monkeypatch: pytest.MonkeyPatch) -
     l1.remove_deposits([b"a", b"unknown"])
     assert l1.add_deposit(6, b"b", DEPOSIT)
     assert l1.deposits_from(0) == [(6, b"b", DEPOSIT)]
+
+
+def test_hashes_are_those_of_earlier_releases_in_any_order_of_access() -> None:
+    expected = bytes.fromhex("787c478144a066f241ce87aedf0d4ab53cf64ba0eb951460f8f7a9a5e54e1c93")
+    l1 = SimulatedL1(b"seed", GENESIS_TIME)
+    for number in (256, 255, 1024, 3, 999, 768):
+        assert l1.block(number).parent_hash == l1.block(number - 1).hash
+    assert l1.block(1000).hash == expected
+
+
+def test_checkpoints_of_another_l1_are_ignored() -> None:
+    origin = L1Origin(7, "0x" + "ab" * 32, 1, 1)
+    other = SimulatedL1(b"seed", GENESIS_TIME + 1, origin=origin)
+    l1 = SimulatedL1(b"seed", GENESIS_TIME, origin=origin)
+    hash_of_other = other.block(600).hash
+    l1.restore_checkpoints(other.checkpoints())
+    assert l1.block(600).hash != hash_of_other

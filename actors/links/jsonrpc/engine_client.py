@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
@@ -72,6 +74,20 @@ class EngineClient:
         response = await self._call("engine_newPayloadV4", *params, timeout_s=NEW_PAYLOAD_S_MAX, headers=headers)
         self._expect_valid("newPayload", response)
 
+    async def sync_to(self, envelope: Envelope, state: ForkchoiceState, headers: dict[str, str] | None = None) -> bool:
+        """Make a payload the head although the engine may lack its ancestors. Return False if it is fetching them."""
+        with _unless_syncing():
+            await self.new_payload(envelope, headers)
+        with _unless_syncing():
+            await self.set_head(state, headers)
+            return True
+        return False
+
+    async def sync_progress(self) -> str:
+        """Call eth_syncing, and return a string that changes whenever the engine makes progress."""
+        response = await self._call("eth_syncing")
+        return repr({**response, "highestBlock": None}) if isinstance(response, dict) else ""
+
     async def block(self, tag: str) -> dict[str, Any] | None:
         """Call eth_getBlockByNumber with full transactions; return None if the block does not exist."""
         response = await self._call("eth_getBlockByNumber", tag, True)
@@ -101,6 +117,15 @@ class EngineClient:
         if status.status != VALID:
             text = f"{method}: {status.status} {status.validation_error or ''}".rstrip()
             raise EngineRejected(text, syncing=status.status in ("SYNCING", "ACCEPTED"))
+
+
+@contextmanager
+def _unless_syncing() -> Iterator[None]:
+    try:
+        yield
+    except EngineRejected as error:
+        if not error.syncing:
+            raise
 
 
 def _get_field(response: Any, name: str) -> Any:

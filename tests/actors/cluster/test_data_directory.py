@@ -144,3 +144,18 @@ def test_written_genesis_loads_with_matching_rewind_config(tmp_path: Path, optio
     prepare_data_directory(tmp_path, options, 1_800_000_000)
     spec, _, _ = load_genesis(read_genesis(tmp_path / "genesis.json"))
     assert spec.skips_lost_time is options.rewindable
+
+
+@pytest.mark.parametrize("block_time_s", [2, 0.2])
+def test_chain_of_200_ms_blocks_accepts_a_skipped_gap_in_later_runs(tmp_path: Path, block_time_s: float) -> None:
+    chain = prepare_data_directory(tmp_path, ClusterOptions(block_time_s=block_time_s), 1_800_000_000)
+    for skip_gap_before in (1_800_030_000, 0):
+        options = ClusterOptions(block_time_s=block_time_s, skip_gap_before=skip_gap_before)
+        assert prepare_data_directory(tmp_path, options, 1_800_030_000) == chain
+        config = orjson.loads((tmp_path / "genesis.json").read_bytes())["config"]
+        assert config.get("skipsLostTime", False) is (block_time_s == 0.2)
+
+
+def test_gap_cannot_be_skipped_with_an_external_component() -> None:
+    with pytest.raises(OptionsError, match="--skip-gap cannot be used with --builder: upstream's"):
+        ClusterOptions(skip_gap_before=1, seats={"builder": ["1=op-rbuilder"]}).check()

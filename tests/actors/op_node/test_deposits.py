@@ -1,5 +1,6 @@
 """Tests that dropped deposits stay dropped, across restarts and at an op-node that was down when they were dropped."""
 
+import asyncio
 from pathlib import Path
 
 import pytest
@@ -7,6 +8,7 @@ import structlog
 
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from flashblocks.actors.op_node.deposits import DepositRegistry
+from flashblocks.op_node import l1 as l1_module
 from flashblocks.op_node.deposits import UserDeposit
 from flashblocks.op_node.l1 import SimulatedL1
 from tests.virtual_clock import START_UNIX_S, World, on_virtual_clock
@@ -54,3 +56,19 @@ async def test_dropped_deposit_does_not_return(world: World, tmp_path: Path) -> 
     assert ids(up) == [kept], "a peer that missed the drop does not bring the deposit back"
     await restart(world, tmp_path / "down", await serve(world, up)).catch_up()
     assert ids(restart(world, tmp_path / "down")) == [kept]
+
+
+@pytest.mark.parametrize("rewindable", [False, True])
+@on_virtual_clock
+async def test_finalized_deposits_make_room_for_new_ones(
+    world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, rewindable: bool
+) -> None:
+    monkeypatch.setattr(l1_module, "DEPOSITS_TOTAL_BYTES_MAX", 6 * l1_module.DEPOSIT_OVERHEAD_BYTES)
+    registry = restart(world, tmp_path)
+    for count in range(20):
+        newest = await registry.inject(DEPOSIT)
+        registry.prune(int(newest["l1BlockNumber"], 16) - 1, rewindable=rewindable)
+        assert len(ids(registry)) == (1 + count % 2 if rewindable else 1)
+        assert ids(restart(world, tmp_path))[-1] == newest["id"]
+        await asyncio.sleep(l1_module.L1_BLOCK_TIME_S)
+    assert ids(restart(world, tmp_path)) == ids(registry)
