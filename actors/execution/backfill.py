@@ -120,7 +120,9 @@ class ChainBackfill:
         return True
 
     def _can_import(self, block: Block) -> bool:
-        return self._live.follower.header_and_state(block.header.parent_hash) is not None
+        """Return whether the chain has the parent's state. A followed parent may have lost its own ancestors."""
+        parent_hash = block.header.parent_hash
+        return self._live.follower.insert_into_chain(parent_hash) and self._live.chain.state(parent_hash) is not None
 
     async def _import_by_number(self, end: int) -> None:
         """Import the peers' canonical blocks after the common ancestor, up to but not including `end`."""

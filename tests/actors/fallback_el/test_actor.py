@@ -16,6 +16,7 @@ from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.payloads import block_from_envelope, envelope_from_block
 from flashblocks.execution.chain import chain as chain_module
+from flashblocks.execution.chain import follower as follower_module
 from flashblocks.execution.chain.execution_result import ExecutionResult
 from flashblocks.execution.errors import InvalidBlock
 from flashblocks.execution.primitives.signing import address_of, sign_transaction
@@ -486,3 +487,31 @@ async def test_an_uncommitted_branch_does_not_stop_a_backfill(world: World, tmp_
         await behind.forkchoice_updated(envelope.payload.block_hash)
         await until(lambda: second.client.live.chain.head.hash == envelope.payload.block_hash, "backfill")
         assert len(second.client.live.pool) == 1, "the transaction of the lost branch is back in the pool"
+
+
+@on_virtual_clock
+async def test_backfill_passes_followed_blocks_whose_parent_was_evicted(
+    world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """After a sync, a client may follow more blocks as flashblocks than it keeps, before its head moves."""
+    monkeypatch.setattr(follower_module, "FOLLOWED_BLOCKS_MAX", 2)
+    directories = [tmp_path / "a", tmp_path / "b"]
+    for directory in directories:
+        directory.mkdir()
+    async with (
+        running_fallback_el(directories[0], FORGE, platform=world.platform) as (first, ahead),
+        running_fallback_el(directories[1], FORGE, peers=[first.client.rpc_server.url], platform=world.platform) as (
+            second,
+            behind,
+        ),
+    ):
+        for _ in range(5):
+            head, attributes = await ahead.next_attributes()
+            identifier = (await ahead.forkchoice_updated(head, attributes))["payloadId"]
+            raw = await ahead.engine.post_binary(PAYLOAD_PATH, to_bytes(identifier))
+            await behind.apply_all([decode_body(decode_frame(each).body) for each in msgpack.unpackb(raw)], head, 1)
+            envelope = await ahead.get_payload(identifier)
+            await ahead.new_payload(envelope)
+            await ahead.forkchoice_updated(envelope.payload.block_hash)
+        await behind.forkchoice_updated(envelope.payload.block_hash)
+        await until(lambda: second.client.live.chain.head.hash == envelope.payload.block_hash, "backfill")
