@@ -1,11 +1,13 @@
 """Tests of the rpc-node observer against a small fake rpc-node."""
 
 import asyncio
+from dataclasses import replace
 
 import orjson
 import pytest
 from aiohttp import web
 
+from flashblocks.actors.links.platform import REAL_PLATFORM
 from flashblocks.chaos.history import ConnectionChanged, PendingRead, PreconfirmationInvalidated
 from flashblocks.chaos.rpc_observer import RpcObserver
 from tests.ports import CLOSED_ADDRESS
@@ -57,10 +59,10 @@ async def node():
     await runner.cleanup()
 
 
-async def observe_until(node, predicate):
+async def observe_until(node, predicate, platform=REAL_PLATFORM):
     """Run an observer until its events satisfy `predicate`, and return them."""
     events = []
-    task = asyncio.create_task(RpcObserver("rpc-0", node[0], node[1], events.append).run())
+    task = asyncio.create_task(RpcObserver("rpc-0", node[0], node[1], events.append, platform).run())
     try:
         async with asyncio.timeout(WAIT_S_MAX):
             while not predicate(events):  # noqa: ASYNC110 – events is filled by a task
@@ -69,6 +71,18 @@ async def observe_until(node, predicate):
         task.cancel()
         await asyncio.gather(task, return_exceptions=True)
     return events
+
+
+async def test_observer_takes_its_connections_and_time_from_the_platform(node):
+    opened = []
+
+    def open_websocket(url, **options):
+        opened.append(url)
+        return REAL_PLATFORM.websocket_client(url, **options)
+
+    platform = replace(REAL_PLATFORM, websocket_client=open_websocket, schedule_time=lambda: 12.5)
+    events = await observe_until(node, lambda events: events_of_type(PreconfirmationInvalidated, events), platform)
+    assert (set(opened), {event.at for event in events}) == ({node[1]}, {12.5})
 
 
 def events_of_type(kind, events):

@@ -30,6 +30,7 @@ async def test_a_click_kills_the_leader_and_the_next_one_is_shown(cluster: Clust
         await tab.wait_for(f"{EPOCH} > {epoch}")
         killed = await tab.wait_for(f"{EVENT_LOG_TEXT}.match(/(sequencer-[0-9])\\/conductor is down/)?.[1]")
         await tab.wait_for(f"{EVENT_LOG_TEXT}.includes('became leader in epoch')")
+        await tab.wait_for(f"{EVENT_LOG_TEXT}.includes('Cause: ')")
         assert await tab.wait_for(LEADER) in {group["name"] for group in cluster.endpoints["groups"]}
         await tab.wait_for(f"{EVENT_LOG_TEXT}.includes('{killed}/conductor is healthy again')")
         assert await tab.evaluate("[...document.querySelectorAll('.guarantee.violated')].map(e => e.textContent)") == []

@@ -1,10 +1,14 @@
 """Tests that a real Jaeger accepts our spans over both protocols and that `flashblocks trace --jaeger` reads them."""
 
 import json
+import os
+import subprocess
+import sys
 import time
 import urllib.request
 from collections.abc import Callable, Iterator
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -31,6 +35,7 @@ ARRIVAL_S_MAX = 30.0
 PAYLOAD = b"\3" * 8
 BLOCK_HASH = b"\5" * 32
 NUMBER = 7
+FLASHBLOCKS = Path(sys.executable).with_name("flashblocks")
 
 
 @pytest.fixture(scope="module")
@@ -158,3 +163,24 @@ def test_jaeger_upload_accepts_trace_files(server, tmp_path):
         spans = list(reader.spans_from_jaeger(body))
         assert {span.stage for span in spans} == {names.BLOCK, names.SEAL}
         assert {span.trace_id for span in spans} == {f"{block_root(901, PAYLOAD).trace_id:032x}"}
+
+
+@pytest.mark.cluster
+def test_up_runs_jaeger_until_the_cluster_stops(monkeypatch):
+    monkeypatch.setenv(ROOT_VARIABLE, f"/tmp/flashblocks-jaeger-{os.getpid()}")  # short enough for Ray's socket paths
+
+    def run(*words: str) -> Any:
+        result = subprocess.run([FLASHBLOCKS, *words, "--json"], capture_output=True, check=False)
+        return json.loads(result.stdout) if result.returncode == 0 else None
+
+    try:
+        url = run("up", "--name", "jaeger", "--groups", "3", "--jaeger", "--detach")["jaeger"]
+        run("leader", "transfer")
+        from_files = wait_for_result(lambda: run("trace", "last-failover"), "the failover")
+        assert from_files["jaeger"] == f"{url}/trace/{from_files['trace_id']}"
+        wait_for_result(lambda: jaeger.get_json(f"{url}/api/v3/traces/{from_files['trace_id']}"), "the linked trace")
+        assert wait_for_result(lambda: run("trace", "last-failover", "--jaeger"), "the failover")["cluster"] == "jaeger"
+    finally:
+        subprocess.run([FLASHBLOCKS, "down", "--name", "jaeger"], capture_output=True, check=True)
+    with pytest.raises(OSError, match="refused"):
+        jaeger.get_json(url)
