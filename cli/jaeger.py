@@ -15,6 +15,7 @@ from flashblocks.cli.output import CommandError
 from flashblocks.tracing import names
 from flashblocks.tracing.context import run_name
 from flashblocks.tracing.reader import Span, newest_root, spans_from_jaeger, spans_from_otlp
+from flashblocks.wire.forwarded_for import is_loopback
 
 RESPONSE_S_MAX = 5.0
 TRACES_MAX = 50
@@ -31,6 +32,8 @@ class Jaeger:
     def __init__(self, url: str, cluster: str | None = None) -> None:
         self._cluster = cluster
         self.url = url.rstrip("/")
+        is_local = is_loopback(urllib.parse.urlsplit(url).hostname or "")
+        self._opener = urllib.request.build_opener(urllib.request.ProxyHandler({} if is_local else None))
         self.location = f"at {url}"
 
     def by_id(self, trace_id: str) -> Sequence[Span]:
@@ -84,7 +87,7 @@ class Jaeger:
 
     def _get_spans(self, path: str, read: Callable[[Any], Iterator[Span]]) -> Sequence[Span]:
         try:
-            with urllib.request.urlopen(self.url + path, timeout=RESPONSE_S_MAX) as response:
+            with self._opener.open(self.url + path, timeout=RESPONSE_S_MAX) as response:
                 body = response.read()
             if not body.lstrip().startswith(b"{"):
                 raise _NoSuchPath

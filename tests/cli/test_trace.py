@@ -169,6 +169,7 @@ class _FakeJaeger(BaseHTTPRequestHandler):
 @pytest.mark.parametrize("version", ["old", "new"])
 def test_queries_jaeger_instead_of_files(capsys, monkeypatch, tmp_path, version):
     monkeypatch.setenv(ROOT_VARIABLE, str(tmp_path))  # no cluster is running, so traces of any run match
+    monkeypatch.setenv("http_proxy", f"http://{CLOSED_ADDRESS}")  # must not be used for loopback
     _FakeJaeger.version = version
     root = failover_root(901, 4)
     span = {"traceID": f"{root.trace_id:x}".zfill(32), "processID": "p", "references": []}

@@ -119,6 +119,10 @@ def test_http_endpoint_selection(tmp_path, variables, url):
     exporter.shutdown()
 
 
+def test_the_clusters_own_collector_is_exempt_from_the_proxy():
+    assert cluster_variables({"NO_PROXY": "example.org"}, "a", COLLECTOR)["no_proxy"] == "example.org,127.0.0.1"
+
+
 def test_without_collector_spans_go_to_file_or_are_dropped(tmp_path):
     (exporter,) = create_exporters(tmp_path / "spans.jsonl", {})
     assert isinstance(exporter, FileExporter)
