@@ -84,7 +84,7 @@ def spans_from_request(request: ExportTraceServiceRequest) -> Iterator[Span]:
                     trace_id=span.trace_id.hex(),
                     span_id=span.span_id.hex(),
                     parent_id=span.parent_span_id.hex(),
-                    name=span.stage,
+                    name=span.name,
                     service=resource_attributes["service.name"],
                     instance=resource_attributes["service.instance.id"],
                     start=span.start_time_unix_nano / 1e9,
