@@ -8,7 +8,7 @@ import sys
 import threading
 import time
 import urllib.request
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -17,8 +17,9 @@ from typing import Any
 import pytest
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 
+from flashblocks.actors.component.chain_files import read_cluster_run_id
 from flashblocks.tracing import names
-from flashblocks.tracing.context import transaction_root
+from flashblocks.tracing.context import set_run_name, transaction_root
 from flashblocks.tracing.exposition import sample_names
 from flashblocks.tracing.reader import Span, orphan_spans, root_span
 from tests.tracing import jaeger
@@ -134,9 +135,11 @@ def cluster(receiver: Receiver) -> Iterator[Cluster]:
     directory.mkdir(mode=0o700)
     instance = Cluster(directory)
     try:
-        instance.run("up", "--groups", "3", "--otlp", receiver.url, "--detach", "--json")
+        endpoints = json.loads(instance.run("up", "--groups", "3", "--otlp", receiver.url, "--detach", "--json"))
+        set_run_name(read_cluster_run_id(Path(endpoints["data_dir"])))  # trace ids are derived from it
         yield instance
     finally:
+        set_run_name(b"")
         instance.run("down")
         if directory.exists():  # `down` removes it along with the last cluster
             directory.rmdir()
@@ -226,10 +229,14 @@ def test_block_trace_spans_seven_services_on_every_group(cluster: Cluster, recei
             if {span.service for span in spans} >= services
             and groups(spans, names.IMPORT, "op-node") == 3
             and groups(spans, names.APPLY, "fallback-el") == 3
-            and groups(spans, names.NEW_PAYLOAD, "fallback-el") == 3
+            and groups(spans, names.NEW_PAYLOAD, "rollup-boost") == 3  # the ELs already have the flashblocks
         ]
 
-    for spans in wait_for_traces(receiver, complete, "a complete block trace"):
+    def why(traces: dict[str, list[Span]]) -> str:
+        seen = Counter((span.stage, span.service) for spans in roots_named(traces, names.BLOCK)[-1:] for span in spans)
+        return "\n".join(f"{stage} ({service}): {count}" for (stage, service), count in seen.items())
+
+    for spans in wait_for_traces(receiver, complete, "a complete block trace", why):
         assert not orphan_spans(spans)
         assert {names.FORKCHOICE_UPDATED, names.GET_PAYLOAD, names.SEAL} <= stage_names(spans)
         built = {span.attributes[names.FLASHBLOCK_INDEX] for span in spans if span.stage == names.BUILD}
@@ -290,7 +297,7 @@ def test_jaeger_returns_the_same_spans(cluster: Cluster, receiver: Receiver, jae
 def metrics_in_query(expression: str) -> set[str]:
     """Return the metric names in a PromQL expression: words outside selectors that are not functions or labels."""
     bare = re.sub(r"\{[^}]*\}|\[[^\]]*\]|\bby \([^)]*\)", "", expression)
-    return set(re.findall(r"[a-z_]+(?![a-z_]*\()\b", bare)) - {"sum", "max", "by", "and", "or", "up"}
+    return set(re.findall(r"[a-z_]+(?![a-z_]*\()\b", bare)) - {"sum", "min", "max", "by", "and", "or"}
 
 
 def stage_names(spans: list[Span]) -> set[str]:
@@ -298,7 +305,7 @@ def stage_names(spans: list[Span]) -> set[str]:
 
 
 def test_dashboard_and_alerts_query_only_exported_metrics(cluster: Cluster) -> None:
-    exported = sample_names(cluster.run("metrics"))
+    exported = sample_names(cluster.run("metrics")) | {"up"}  # Prometheus adds it for every target
     dashboard = json.loads((GRAFANA / "dashboard.json").read_text())
     expressions = [target["expr"] for panel in dashboard["panels"] for target in panel["targets"]]
     expressions += re.findall(r"^ +expr: (.+)$", (GRAFANA / "alerts.yml").read_text(), re.MULTILINE)
