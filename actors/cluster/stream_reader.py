@@ -5,8 +5,6 @@ from __future__ import annotations
 import asyncio
 import itertools
 from collections.abc import AsyncGenerator, Callable, Sequence
-from ipaddress import ip_address
-from urllib.parse import urlsplit
 
 import orjson
 from websockets.exceptions import ConnectionClosed, InvalidHandshake
@@ -53,7 +51,6 @@ async def stream_messages(
                 subprotocols=[Subprotocol(SUBPROTOCOL)] if frames else None,
                 max_size=4 * FRAME_SIZE_BYTES_MAX,
                 open_timeout=CONNECT_S_MAX,
-                proxy=None if _is_on_own_network(url) else True,
             ) as connection:
                 on_link(True)
                 foreign = None if connection.subprotocol == SUBPROTOCOL else ExternalStreamDecoder()
@@ -88,12 +85,3 @@ def _parse_announcement(message: str | bytes) -> AnnounceGapFrame | RewindFrame 
     rewind = announcement["rewind"]
     block_hash = to_bytes(rewind["block_hash"], 32, "block_hash")
     return RewindFrame(rewind["epoch"], rewind["block_number"], block_hash, 0, rewind["reason"])
-
-
-def _is_on_own_network(url: str) -> bool:
-    """Return whether the URL has a loopback or private address, which the proxy in HTTP_PROXY could not reach."""
-    host = urlsplit(url).hostname or ""
-    try:
-        return ip_address(host).is_private
-    except ValueError:
-        return host == "localhost"

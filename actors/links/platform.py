@@ -11,7 +11,6 @@ import random
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
-from functools import partial
 from typing import Final
 
 from prometheus_client import CollectorRegistry
@@ -22,14 +21,12 @@ from flashblocks.actors.component.clock import schedule_time
 from flashblocks.actors.links.jsonrpc.client import RpcClient
 from flashblocks.actors.links.jsonrpc.execution_peers import PayloadBackfill
 from flashblocks.actors.links.jsonrpc.server import RpcServer
-from flashblocks.actors.links.websocket.connections import LinkClientConnection
+from flashblocks.actors.links.websocket.dial import connect_websocket
 from flashblocks.actors.links.websocket.frame_client import FrameClient
 from flashblocks.actors.links.websocket.frame_server import FrameServer
 from flashblocks.actors.links.websocket.lifeline import Lifeline
 from flashblocks.actors.links.websocket.transaction_link import ForwardingClient, ForwardingEndpoint
 from flashblocks.tracing.stages import StageRecorder, create_stage_recorder
-
-connect_websocket: Final = partial(connect, compression=None, create_connection=LinkClientConnection)
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,7 +21,7 @@ from websockets.asyncio.client import ClientConnection, connect
 from websockets.exceptions import ConnectionClosed, InvalidHandshake, InvalidStatus
 
 from flashblocks.actors.links.backoff import Backoff
-from flashblocks.actors.links.websocket.connections import LinkClientConnection
+from flashblocks.actors.links.websocket.dial import connect_websocket
 from flashblocks.actors.links.websocket.frame_client import RETRY_FIRST_S
 from flashblocks.actors.links.websocket.frame_server import FRAME_SUBPROTOCOL
 from flashblocks.websocket_proxy.actions import Action, AnnounceGapAction, DeliverAction
@@ -142,16 +142,14 @@ def _connect(url: str, ordering: StreamMerger) -> connect:
             parameters["rewind_epoch"] = str(ordering.rewind_epoch)
         separator = "&" if urlsplit(url).query else "?"
         url = f"{url}{separator}{urlencode(parameters)}"
-    return connect(
+    return connect_websocket(
         url,
         subprotocols=[FRAME_SUBPROTOCOL],
-        compression=None,
         open_timeout=OPEN_TIMEOUT_S,
         ping_interval=PING_INTERVAL_S,
         ping_timeout=PONG_TIMEOUT_S,
         close_timeout=CLOSE_TIMEOUT_S,
         max_size=FRAME_SIZE_BYTES_MAX,
-        create_connection=LinkClientConnection,
     )
 
 
