@@ -13,6 +13,7 @@ import signal
 import subprocess
 import sys
 import threading
+import uuid
 from collections.abc import Mapping
 from types import TracebackType
 from typing import Any
@@ -25,7 +26,6 @@ from flashblocks.actors.hosts.controller_client import fetch_first
 from flashblocks.actors.hosts.start import checked_driver_environment
 
 REMOTE_PIDS_PER_HOST = 10_000_000  # above Linux's pid limit of 4,194,304
-MIRROR_FILE = "far-endpoints.json"
 MIRROR_PERIOD_S = 0.1
 FETCH_S_MAX = 2.0
 SIGNAL_S_MAX = 10.0
@@ -39,7 +39,7 @@ class RemoteHosts:
         state = directory.read_state()
         if state is None or not state.ray_address:
             raise ValueError(f"{directory.name} is not a multi-host cluster")
-        self.endpoints = directory.path / MIRROR_FILE
+        self.endpoints = directory.path / f"far-endpoints-{uuid.uuid4().hex}.json"  # commands may run side by side
         self._urls = [f"{url}/endpoints.json" for url in state.keeper_urls]
         self._hosts: list[str] = []
         self._command = [

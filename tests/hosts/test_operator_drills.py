@@ -28,4 +28,4 @@ def test_drills_run_from_a_cluster_host(deployment: Deployment, where: str, dril
     assert all(result["verdict"] == "pass" and result["kills"] == 2 for result in results.values()), results
     skipped = "skipped partition-leader: the drill needs local access to files or sockets"
     assert ("partition-leader" in drills) == (skipped in done.stderr)
-    assert not (host.file("/tmp/flashblocks-0") / NAME / "far-endpoints.json").exists()
+    assert list((host.file("/tmp/flashblocks-0") / NAME).glob("far-endpoints*")) == []
