@@ -37,6 +37,7 @@ idle_timeout_minutes: 5
 file_mounts:
   ~/.ray/auth_token: ~/.ray/auth_token
   ~/flashblocks/pyproject.toml: pyproject.toml
+  ~/flashblocks/setup.py: setup.py
   ~/flashblocks/requirements.lock: requirements.lock
   ~/flashblocks/README.md: README.md
   ~/flashblocks/flashblocks: flashblocks

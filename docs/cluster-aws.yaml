@@ -81,6 +81,7 @@ available_node_types:
 file_mounts:
   ~/.ray/auth_token: ~/.ray/auth_token
   ~/flashblocks/pyproject.toml: pyproject.toml
+  ~/flashblocks/setup.py: setup.py
   ~/flashblocks/requirements.lock: requirements.lock
   ~/flashblocks/README.md: README.md
   ~/flashblocks/flashblocks: flashblocks

@@ -65,7 +65,13 @@ def test_the_package_is_installed_from_the_lock_file(name: str) -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())
     packages = {"flashblocks", *(path.name for path in (ROOT / "flashblocks").iterdir() if path.is_symlink())}
     # Mounted individually, because Ray hashes every file under a mount and the full tree includes a virtualenv.
-    assert set(mounts.values()) == {"pyproject.toml", "requirements.lock", project["project"]["readme"], *packages}
+    assert set(mounts.values()) == {
+        "pyproject.toml",
+        "setup.py",
+        "requirements.lock",
+        project["project"]["readme"],
+        *packages,
+    }
 
 
 def test_the_edge_hosts_are_among_the_workers() -> None:
