@@ -5,7 +5,8 @@ between, so no second on the endpoint's clock sees more calls than the limit, wh
 within the limit never waits.
 
 An endpoint has no limit until it rejects a call. The limit is then what it answered in the last second, and grows again
-in doubling steps while all of it is used and answered.
+in doubling steps while all of it is used and answered. If it answered only a few calls, it may limit bursts more
+strictly than its rate, as nginx does, so its calls are then spread evenly over the second.
 """
 
 from __future__ import annotations
@@ -28,6 +29,7 @@ WAIT_S_MIN: Final = 0.001
 FIRST_LIMIT: Final = 25
 """The calls per second to try if an endpoint rejects calls before it has answered that many."""
 LIMITED_BATCH_MIN: Final = 5
+SMALL_BURST_CALLS_MAX: Final = 12
 BATCHES_PER_WINDOW: Final = 5
 """Some endpoints reject a whole batch if one call is over the limit, so a second's calls go in several."""
 PROBE_DELAY_S: Final = 2.0
@@ -65,6 +67,9 @@ class EndpointPace(msgspec.Struct):
     paused_until_s: float = 0.0
     round_trip_s: float = float("inf")
     """The shortest so far."""
+    burst: int | None = None
+    """The few calls that the endpoint answered before its first rejection; None if it allows larger bursts."""
+    next_batch_s: float = 0.0
 
 
 class Pacer(msgspec.Struct):
@@ -94,6 +99,10 @@ class Pacer(msgspec.Struct):
         since = now - YIELD_S_MAX * own / max(1, sum(lease.calls for lease in self.leases))
         pace = self.paces[endpoint]
         limits = [(max(1, int(cap_per_s)), self.leases, since)] if cap_per_s else []
+        if pace.limit is not None and pace.burst is not None:
+            if now < pace.next_batch_s:
+                return max(WAIT_S_MIN, pace.next_batch_s - now)
+            calls = min(calls, max(1, pace.burst // 2))  # half, to allow for jitter
         if pace.limit is not None:
             # The next call also needs time to arrive. Only the cap, which must never be exceeded, does not rely on it.
             head_start_s = min(HEAD_START_SHARE * pace.round_trip_s, HEAD_START_S_MAX)
@@ -107,6 +116,8 @@ class Pacer(msgspec.Struct):
                 return max(WAIT_S_MIN, min(now + WINDOW_S, *(lease.until_s for lease in held)) - expired_s)
             calls = min(calls, free)
         fills_limit = pace.limit is not None and calls == free
+        if pace.limit is not None:
+            pace.next_batch_s = now + calls / pace.limit
         until_s = now + ARRIVAL_S_MAX + _window_s(cap_per_s)
         self.issued += 1
         self.leases.append(Lease(self.issued, reader, endpoint, calls, now, until_s, fills_limit))
@@ -137,6 +148,9 @@ class Pacer(msgspec.Struct):
         if lease.sent_s >= pace.changed_s:  # batches that were sent together lower the limit once
             served = self._served(lease.endpoint, now)
             guess = FIRST_LIMIT if pace.limit is None else max(1, pace.limit // 2)
+            if pace.burst is None and 0 < served <= SMALL_BURST_CALLS_MAX:
+                pace.burst = served
+                guess = pace.limit or guess  # the burst, not the rate, may have been the cause
             pace.limit = max(served, guess)
             pace.step = 1
             pace.changed_s = now

@@ -136,6 +136,15 @@ async def test_start_takes_little_longer_than_the_limit_allows(window, whole, ca
     assert len({done for done, _, limit in observer.progress if limit}) > 5
 
 
+@pytest.mark.parametrize("whole", [False, True])
+@pytest.mark.parametrize("burst", [5, 10])
+@on_virtual_clock
+async def test_start_keeps_pace_with_a_limit_on_bursts(burst, whole, tmp_path):
+    started_at = now()
+    await start(provider_with(**limited(TokenBucket, whole, burst, burst / 25)), tmp_path)
+    assert now() - started_at <= 1.5 * START_CALLS / 25
+
+
 @on_virtual_clock
 async def test_distant_endpoint_is_read_near_its_limit(open_reader):
     provider = MockProvider(on_call=rejecting_calls(SlidingWindow(25)), latency_s=lambda: 0.2)
