@@ -13,6 +13,7 @@ import socket
 import subprocess
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import IO
 
@@ -50,6 +51,9 @@ Subsystem sftp internal-sftp
 MaxStartups 100
 MaxSessions 100
 """
+
+# A host is killed when the thread that started it exits, so all are started by one that lives as long as the tests.
+_BOOT_THREAD = ThreadPoolExecutor(max_workers=1)
 
 
 class MachineError(RuntimeError):
@@ -93,7 +97,8 @@ class Machine:
             _clear_directory(self._private_path(directory))
         self._write_boot_files()
         with (self.private / "console.log").open("a") as console:
-            self._unshare_process = subprocess.Popen(
+            self._unshare_process = _BOOT_THREAD.submit(
+                subprocess.Popen,
                 [
                     *("setpriv", "--pdeathsig", "KILL"),
                     *("unshare", "--net", "--pid", "--mount", "--uts", "--ipc", "--fork", "--kill-child=SIGKILL"),
@@ -105,7 +110,7 @@ class Machine:
                 text=True,
                 env={"PATH": SEARCH_PATH},
                 start_new_session=True,
-            )
+            ).result()
         assert self._unshare_process.stdin is not None and self._unshare_process.stdout is not None
         pid_line = self._unshare_process.stdout.readline()
         if not pid_line:
