@@ -1,5 +1,7 @@
 """The ports that a cluster, Ray included, opens on a machine with a default route."""
 
+import re
+
 import pytest
 
 from tests.system.command_line import FLASHBLOCKS
@@ -7,7 +9,7 @@ from tests.system.namespaces import machine_and_neighbour
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
-RPC_STREAM_AND_INGRESS = {9545, 9550, 9080}
+RPC_STREAM_AND_INGRESS = {8545, 8550, 8080}
 
 
 @pytest.mark.parametrize(("options", "exposed"), [((), set()), (("--host", "0.0.0.0"), RPC_STREAM_AND_INGRESS)])
@@ -17,7 +19,7 @@ def test_only_documented_ports_listen_beyond_loopback(options: tuple[str, ...], 
             found = machine.run(
                 FLASHBLOCKS, "up", "--name", "listens", "--groups", "1", "--proxies", "1", "--detach", *options
             )
-            assert ":9545" in found
-            assert machine.exposed_ports() == exposed
+            offset = int(re.search(r":(\d+545)\b", found)[1]) - 8545  # depends on the other clusters on this machine
+            assert machine.exposed_ports() == {port + offset for port in exposed}
         finally:
             machine.run(FLASHBLOCKS, "down", "--name", "listens", check=False)
