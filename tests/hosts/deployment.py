@@ -40,6 +40,7 @@ SOURCE_PATHS = (
     "chaos",
     "cli",
     "pyproject.toml",
+    "setup.py",
     "requirements.lock",
     "README.md",
 )
