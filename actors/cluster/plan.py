@@ -85,7 +85,7 @@ class ClusterOptions(msgspec.Struct, frozen=True, kw_only=True):
     operator_addresses: tuple[str, ...] = ()
     idle_timeout_s: int = int(ServerLimits().idle_s_max)
     dev_access: Literal["off", "local", "open"] = "local"
-    """Who gets the unlocked accounts and development methods: nobody, local programs if `host` is loopback, or all."""
+    """Access to unlocked accounts and development methods: off, local clients if `host` is loopback, or all clients."""
     chain_id: int = 901
     log_level: str = "info"
     rewindable: bool = False

@@ -15,7 +15,7 @@ STATUS_LINE_PREFIX = b"HTTP/1."
 
 
 def is_client_gone(transport: asyncio.Transport | None) -> bool:
-    """Return whether nobody will read the response to the running request, of which nothing may be written yet.
+    """Return whether the client of the running request has disconnected. Call it before writing any response.
 
     The transport's protocol must have the attributes `at_eof` and `transport`.
     """
