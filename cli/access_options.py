@@ -74,7 +74,7 @@ def format_development_access(options: argparse.Namespace) -> list[str]:
     if not options.rpc_nodes or not (can_change_state or options.rewindable):
         return []
     example = "anvil_setBalance" if can_change_state else "evm_revert"
-    switch = "without --rewindable, " if options.rewindable else ""
+    switch = "without --dev, " if options.rewindable else ""
     if options.trusted_proxy_addresses:
         proxies = f"{', '.join(options.trusted_proxy_addresses)} needs a JWT"
     else:

@@ -21,7 +21,7 @@ import pytest
 if TYPE_CHECKING:
     from flashblocks.chaos.chain import Chain
 
-UP_DEFAULT = "--groups 3 --rewindable --no-page"
+UP_DEFAULT = "--groups 3 --dev --no-page"
 STOP_S_MAX = 40.0
 
 _COMMAND = (str(Path(sys.executable).with_name("flashblocks")),)

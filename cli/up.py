@@ -175,9 +175,11 @@ def _add_chain_options(group: argparse._ArgumentGroup, defaults: ClusterOptions)
         "such as 1m30s; can be repeated (default: none)",
     )
     group.add_argument(
+        "--dev",
         "--rewindable",
+        dest="rewindable",
         action="store_true",
-        help="enable evm_snapshot, evm_revert and anvil_reset, which rewind the chain; for development only",
+        help="run a development chain, with anvil's test methods for snapshots, mining, time and state",
     )
     group.add_argument(
         "--keep-blocks",

@@ -129,11 +129,11 @@ class ClusterOptions(msgspec.Struct, frozen=True, kw_only=True):
             if not low <= value <= high:
                 raise OptionsError(f"{flag} {value}: must be between {low} and {high}")
         if self.rewindable and self.dev_access == "off":
-            raise OptionsError("--rewindable enables development methods; it cannot be used with --no-dev-methods")
+            raise OptionsError("--dev (--rewindable) enables test methods; it cannot be used with --no-dev-methods")
         if self.keep_blocks < 0:
             raise OptionsError(f"--keep-blocks {self.keep_blocks}: must be positive, or 0 to keep all")
         if self.keep_blocks and self.rewindable:
-            raise OptionsError("--keep-blocks cannot be used with --rewindable, which can return to any block")
+            raise OptionsError("--keep-blocks cannot be used with --dev (--rewindable), which needs every block")
         if self.rpc_nodes and not self.ingresses:
             raise OptionsError(
                 "--ingresses 0: an rpc-node needs an ingress to send transactions to; use --rpc-nodes 0 too"

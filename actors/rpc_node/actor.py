@@ -30,7 +30,7 @@ from flashblocks.actors.execution.genesis_import import load_genesis_file
 from flashblocks.actors.execution.historical_states import HistoricalStateReader
 from flashblocks.actors.execution.pre_fork_proxy import PreForkProxy
 from flashblocks.actors.execution.reads import RpcReads
-from flashblocks.actors.fork.reader import open_reader
+from flashblocks.actors.fork.reader import ForkFile, open_reader
 from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.limits import CallLimits
@@ -40,7 +40,10 @@ from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.actors.rpc_node.admin import RpcAdmin
 from flashblocks.actors.rpc_node.cluster_queues import ClusterQueues
 from flashblocks.actors.rpc_node.deposit_injector import DepositInjector
-from flashblocks.actors.rpc_node.development import RpcDevelopment
+from flashblocks.actors.rpc_node.dev.accounts import RpcAccounts
+from flashblocks.actors.rpc_node.dev.method_table import rejecting_methods, with_aliases
+from flashblocks.actors.rpc_node.dev.mining import RpcMining
+from flashblocks.actors.rpc_node.dev.node_info import RpcNodeInfo
 from flashblocks.actors.rpc_node.follower import PreconfFollower
 from flashblocks.actors.rpc_node.fork_deposits import ForkDeposits
 from flashblocks.actors.rpc_node.keys import RpcKeys, UnlockAccounts, unlocked_accounts
@@ -55,7 +58,7 @@ from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.ingress.rate_limit import RateLimiter
 from flashblocks.rpc_node.chain_updates import ChainUpdate
 from flashblocks.rpc_node.sent_transactions import SentTransactions
-from flashblocks.rpc_node.unsupported_methods import DEVELOPMENT_PREFIXES, FORK_HINT
+from flashblocks.rpc_node.unsupported_methods import not_found_hint
 from flashblocks.tracing import names
 from flashblocks.tracing.logs import Logger
 from flashblocks.tracing.rpc_node_spans import PendingTrace
@@ -266,8 +269,7 @@ class RpcNode:
         operator_addresses = [*settings.operator_addresses, *excluded(named_proxies(settings.trusted_proxy_addresses))]
         development = None
         if settings.op_node_urls:
-            operators = Operators(secret, operator_addresses)
-            development = RpcDevelopment(follower, reads, self._deposit_injector, operators, fork)
+            development = RpcAccounts(reads, self._deposit_injector, Operators(secret, operator_addresses))
         accounts = unlocked_accounts(settings.host, genesis[2], settings.unlock_accounts)
         keys = RpcKeys(accounts, filler, self._sender, run, development)
         read_methods = {
@@ -300,9 +302,7 @@ class RpcNode:
             platform=platform,
         )
         self._rewinding = RpcRewind(follower, queues, first, settings.conductor_urls, secret, platform, fork)
-        commands = self._rewinding.methods() if settings.conductor_urls else {}
-        if development is not None:
-            commands |= development.operator_methods()
+        test_methods, commands = self._test_methods(development, reads, fork)
         self.server = platform.rpc_server(
             settings.host,
             settings.port,
@@ -311,14 +311,13 @@ class RpcNode:
                 **filler.methods(),
                 **keys.methods(),
                 **self._admin.methods(),
-                **self._rewinding.methods(),
-                **restrict_to_operators(commands, secret, operator_addresses),
                 **self._subscriber.methods(),
                 "eth_syncing": follower.sync.eth_syncing,
                 "web3_clientVersion": self._client_version,
                 "op_supportedCapabilities": self._capabilities,
                 "flashblocks_status": self._status,
-                **({} if development is None else development.methods()),
+                **with_aliases(test_methods),
+                **restrict_to_operators(with_aliases(commands), secret, operator_addresses),
             },
             name="rpc-node",
             log=log,
@@ -331,6 +330,19 @@ class RpcNode:
             fallback=self._forward_to_client,
             admit=self._count_and_rate_limit,
         )
+
+    def _test_methods(
+        self, accounts: RpcAccounts | None, reads: RpcReads, fork: ForkFile | None
+    ) -> tuple[dict[str, Method], dict[str, Method]]:
+        """Return the test methods for any client, and those for operators, which take precedence."""
+        public = self._rewinding.methods()
+        commands = self._rewinding.methods() if self.settings.conductor_urls else {}
+        if accounts is not None:
+            public |= rejecting_methods()
+            public |= RpcNodeInfo(self.follower, reads, fork).methods()
+            public |= RpcMining(self.follower).methods()
+            commands |= accounts.operator_methods()
+        return public, commands
 
     async def start(self) -> None:
         """Bind the port and start serving. Proxies, execution clients and ingresses may come up later, in any order."""
@@ -404,7 +416,7 @@ class RpcNode:
     async def _forward_to_client(self, method: str, params: list[Any]) -> Any:
         """Forward a method that needs a full execution client to one. Raise RpcError for any other unknown method."""
         if method not in FORWARDED_METHODS:
-            hint = FORK_HINT if method.startswith(DEVELOPMENT_PREFIXES) else ""
+            hint = not_found_hint(method)
             raise RpcError(METHOD_NOT_FOUND, f"the method {method} does not exist/is not available{hint}")
         try:
             return await self.follower.peers.call(method, *params)

@@ -11,7 +11,7 @@ import orjson
 from flashblocks.actors.execution.time_slicing import StepRunner, as_single_step
 from flashblocks.actors.links.jsonrpc.parsing import encode_bounded
 from flashblocks.actors.links.jsonrpc.server import Method
-from flashblocks.actors.rpc_node.development import RpcDevelopment
+from flashblocks.actors.rpc_node.dev.accounts import RpcAccounts
 from flashblocks.actors.rpc_node.sender import RpcSender
 from flashblocks.actors.rpc_node.transaction_filler import (
     FilledTransaction,
@@ -50,7 +50,7 @@ class RpcKeys:
         filler: TransactionFiller,
         sender: RpcSender,
         run: StepRunner,
-        development: RpcDevelopment | None = None,
+        development: RpcAccounts | None = None,
     ) -> None:
         self._keys = {account.address: account.private_key for account in accounts}
         self._filler = filler

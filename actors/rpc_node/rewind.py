@@ -1,4 +1,4 @@
-"""`evm_snapshot`, `evm_revert` and `anvil_reset` for a chain started with `--rewindable`.
+"""`evm_snapshot`, `evm_revert` and `anvil_reset` for a chain started with `--dev`.
 
 A revert is an ordinary rewind: a quorum of conductors commits it, and every component follows, including this node. The
 call returns once the local chain is back at the snapshot and the next block has started on it. On any other chain these
@@ -20,7 +20,7 @@ from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, Rp
 from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.actors.links.platform import Platform
 from flashblocks.actors.rpc_node.cluster_queues import ClusterQueues
-from flashblocks.actors.rpc_node.development import parse_quantity
+from flashblocks.actors.rpc_node.dev.arguments import parse_quantity
 from flashblocks.actors.rpc_node.follower import PreconfFollower
 from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.rpc_node.chain_updates import (
@@ -41,7 +41,7 @@ REWIND_S_MAX = 30.0
 PROPAGATION_S_MAX = 10.0
 POLL_INTERVAL_S = 0.05
 FORCED_DEPOSIT_BLOCKS_MAX = 3  # a deposit that takes longer is queued only at an op-node that is not the leader
-NOT_REWINDABLE = "this chain cannot be rewound; to use snapshots, start it with: flashblocks up --rewindable"
+NOT_REWINDABLE = "this chain cannot be rewound; to use snapshots, start it with: flashblocks up --dev"
 
 
 class RpcRewind:

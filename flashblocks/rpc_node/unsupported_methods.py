@@ -1,79 +1,84 @@
-"""Development-node methods (anvil, Hardhat) that a real chain cannot support, each with an alternative."""
+"""The names of anvil's and Hardhat's test methods, and why a chain rejects those that it does not serve."""
 
 from typing import Final
 
-DEVELOPMENT_PREFIXES: Final = ("anvil_", "hardhat_", "evm_")
-FORK_HINT: Final = "; a fork of this chain may support it: anvil --fork-url"
-"""Appended to the "method not found" error of an unlisted method with one of the development prefixes."""
+NEEDS_DEV_CHAIN: Final = "needs a development chain: flashblocks up --dev"
+NONCE_TOO_LOW: Final = "a nonce cannot be lowered, or a transaction could be included twice; use evm_revert"
 
-_TIME_HINT = (
-    "a block's timestamp is fixed by its parent's; for calls, use block overrides (time) of eth_call or "
-    "eth_simulateV1; for transactions, use a fork of this chain: anvil --fork-url"
-)
-_STATE_HINT = (
-    "no transaction can make this change on a running chain; set it in the genesis (flashblocks up --alloc "
-    "FILE), use state overrides in calls, or use a fork of this chain: anvil --fork-url"
-)
-_MINING_HINT = (
-    "blocks are produced at a fixed interval (flashblocks up --block-time) and include transactions automatically"
-)
-_FEES_HINT = "fees and limits are set in the genesis: flashblocks up --genesis FILE"
-_DROP_HINT = "drop a queued transaction with: flashblocks drop HASH"
-_REWIND_HINT = "use evm_snapshot and evm_revert on a chain started with: flashblocks up --rewindable"
+_TEST_PREFIXES = ("anvil_", "hardhat_", "evm_", "tenderly_")
+_HARDHAT_NAMES = (
+    "addBalance", "autoImpersonateAccount", "dealERC20", "dropAllTransactions", "dropTransaction", "dumpState",
+    "getAutomine", "impersonateAccount", "loadState", "metadata", "mine", "reset", "setBalance", "setCode",
+    "setCoinbase", "setLoggingEnabled", "setMinGasPrice", "setNextBlockBaseFeePerGas", "setNonce", "setStorageAt",
+    "stopImpersonatingAccount",
+)  # fmt: skip
+_EVM_NAMES = (
+    "increaseTime", "mine_detailed", "revert", "setAutomine", "setBlockGasLimit", "setIntervalMining",
+    "setNextBlockTimestamp", "setTime", "snapshot",
+)  # fmt: skip
+ALIASES: Final[dict[str, str]] = {
+    **{f"hardhat_{name}": f"anvil_{name}" for name in _HARDHAT_NAMES},
+    **{f"anvil_{name}": f"evm_{name}" for name in _EVM_NAMES},
+    "anvil_setERC20Balance": "anvil_dealERC20",
+    "evm_setAccountNonce": "anvil_setNonce",
+    "tenderly_addBalance": "anvil_addBalance",
+    "tenderly_setBalance": "anvil_setBalance",
+}
+"""Maps each other name of a method to the name under which it is registered."""
 
-_METERING_HINT = (
-    "metering is not supported; use eth_simulateV1 for a transaction's gas, eth_maxPriorityFeePerGas for the "
-    "tip it needs, and flashblocks replay for a block's execution time"
+DEV_ONLY_METHODS: Final = (
+    "anvil_dealERC20",
+    "anvil_dropAllTransactions",
+    "anvil_dropTransaction",
+    "anvil_dumpState",
+    "anvil_removePoolTransactions",
+    "anvil_setCode",
+    "anvil_setERC20Allowance",
+    "anvil_setStorageAt",
+    "eth_sendUnsignedTransaction",
+    "evm_increaseTime",
+    "evm_setNextBlockTimestamp",
+    "evm_setTime",
 )
 
 UNSUPPORTED_METHODS: Final[dict[str, str]] = {
     **dict.fromkeys(
-        (
-            "evm_increaseTime",
-            "evm_setNextBlockTimestamp",
-            "evm_setTime",
-            "anvil_increaseTime",
-            "anvil_setNextBlockTimestamp",
-            "anvil_setTime",
-            "anvil_setBlockTimestampInterval",
-            "anvil_removeBlockTimestampInterval",
-        ),
-        _TIME_HINT,
+        ("evm_setIntervalMining", "anvil_getIntervalMining"),
+        "blocks are produced at a fixed interval (flashblocks up --block-time) and include transactions automatically",
     ),
     **dict.fromkeys(
-        (
-            "anvil_setCode",
-            "hardhat_setCode",
-            "anvil_setStorageAt",
-            "hardhat_setStorageAt",
-            "anvil_dealERC20",
-            "anvil_setERC20Allowance",
-            "anvil_loadState",
-            "hardhat_loadState",
-        ),
-        _STATE_HINT,
+        ("anvil_setBlockTimestampInterval", "anvil_removeBlockTimestampInterval"),
+        "timestamps follow the clock; use evm_setNextBlockTimestamp, or anvil_mine with an interval",
     ),
-    **dict.fromkeys(("evm_setIntervalMining", "anvil_setIntervalMining"), _MINING_HINT),
+    "evm_mine_detailed": "use evm_mine, then eth_getBlockByNumber",
     **dict.fromkeys(
-        (
-            "anvil_setNextBlockBaseFeePerGas",
-            "hardhat_setNextBlockBaseFeePerGas",
-            "anvil_setMinGasPrice",
-            "hardhat_setMinGasPrice",
-            "evm_setBlockGasLimit",
-            "anvil_setBlockGasLimit",
-            "anvil_setCoinbase",
-            "hardhat_setCoinbase",
-            "hardhat_setPrevRandao",
-            "anvil_setChainId",
-        ),
-        _FEES_HINT,
+        ("anvil_setNextBlockBaseFeePerGas", "anvil_setMinGasPrice", "evm_setBlockGasLimit"),
+        "fees and limits follow from the genesis: flashblocks up --genesis FILE",
     ),
-    **dict.fromkeys(("anvil_dropTransaction", "hardhat_dropTransaction", "anvil_dropAllTransactions"), _DROP_HINT),
-    **dict.fromkeys(("anvil_rollback", "anvil_reorg"), _REWIND_HINT),
+    **dict.fromkeys(
+        ("anvil_setCoinbase", "hardhat_setPrevRandao"),
+        "the OP Stack fixes this header field; for calls, use the block overrides of eth_call",
+    ),
+    "anvil_setChainId": "the chain id is set at the start: flashblocks up --chain-id ID",
+    "anvil_setRpcUrl": "a fork's endpoint is set at the start: flashblocks up --fork URL",
+    "anvil_loadState": "a chain cannot replace its history; start a new one: flashblocks up --alloc FILE",
+    "anvil_impersonateSignature": "signatures are always verified; use anvil_impersonateAccount",
+    **dict.fromkeys(("anvil_rollback", "anvil_reorg"), f"use evm_revert, which {NEEDS_DEV_CHAIN}"),
     **dict.fromkeys(
         ("base_meterBundle", "base_meterBlockByHash", "base_meterBlockByNumber", "base_meteredPriorityFeePerGas"),
-        _METERING_HINT,
+        "metering is not supported; use eth_simulateV1 for a transaction's gas, eth_maxPriorityFeePerGas for the "
+        "tip it needs, and flashblocks replay for a block's execution time",
     ),
 }
-"""Maps each unsupported method to a one-sentence explanation with an alternative."""
+"""Maps each method that no chain supports to a one-sentence explanation with an alternative."""
+
+_REASONS = dict.fromkeys(DEV_ONLY_METHODS, f"this method {NEEDS_DEV_CHAIN}") | UNSUPPORTED_METHODS
+REJECTIONS: Final = _REASONS | {alias: _REASONS[name] for alias, name in ALIASES.items() if name in _REASONS}
+"""Maps a method, under each of its names, to the reason that a node without a handler for it gives."""
+
+
+def not_found_hint(method: str) -> str:
+    """Return the text that follows "method not found" for a test method, and an empty string for any other."""
+    if method in REJECTIONS:
+        return f"; {REJECTIONS[method]}"
+    return "; a fork of this chain may support it: anvil --fork-url" if method.startswith(_TEST_PREFIXES) else ""

@@ -60,7 +60,7 @@ class DeveloperSuite:
         assert eth.block_number > head
         assert self.rpc("anvil_nodeInfo")["network"] == "optimism"
         assert self.web3.client_version.startswith("anvil")
-        with pytest.raises(Web3RPCError, match="block overrides"):
+        with pytest.raises(Web3RPCError, match="flashblocks up --dev"):
             self.rpc("evm_increaseTime", 3600)
 
 
@@ -75,5 +75,5 @@ async def test_development_methods_on_a_running_group(tmp_path: Path) -> None:
 
 def test_every_unsupported_method_names_an_alternative() -> None:
     for method, reason in UNSUPPORTED_METHODS.items():
-        assert method.startswith(("evm_", "anvil_", "hardhat_", "base_meter"))
-        assert any(way in reason for way in ("flashblocks ", "anvil --fork-url", "eth_call", "eth_simulateV1")), method
+        assert method.startswith(("evm_", "anvil_", "hardhat_", "eth_send", "base_meter"))
+        assert any(way in reason for way in ("flashblocks ", "anvil", "evm_", "eth_")), method

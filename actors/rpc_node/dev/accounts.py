@@ -1,0 +1,126 @@
+"""Impersonation, and changes to balances and nonces by ordinary deposits, which every execution client accepts."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from flashblocks.actors.execution.reads import RpcReads
+from flashblocks.actors.links.jsonrpc.operator_methods import Operators
+from flashblocks.actors.links.jsonrpc.server import Method
+from flashblocks.actors.rpc_node.deposit_injector import Deposit, DepositInjector
+from flashblocks.actors.rpc_node.dev.arguments import parse_quantity
+from flashblocks.actors.rpc_node.transaction_filler import FilledTransaction
+from flashblocks.execution.rpc.arguments import parse_address
+from flashblocks.rpc_node.unsupported_methods import NONCE_TOO_LOW
+from flashblocks.wire.hexadecimal import data, to_int
+from flashblocks.wire.jsonrpc import INVALID_PARAMS, SERVER_ERROR, RpcError
+
+IMPERSONATED_MAX = 10_000
+NONCES_MAX = 1_000
+MINTER_ADDRESS = bytes.fromhex("de70000000000000000000000000000000000000")
+"""The sender of deposits that mint ether, so that they raise no other account's nonce."""
+BURN_ADDRESS = bytes.fromhex("000000000000000000000000000000000000dead")
+MINTED_MAX_WEI = (1 << 128) - 1  # the largest `mint` that every client's deposit field can hold
+PAY_GAS = 100_000
+TRANSFER_GAS = 100_000
+
+
+def _payout_init_code(account: bytes) -> bytes:
+    """Return init code that sends its whole balance to the account without calling it: PUSH20, SELFDESTRUCT."""
+    return b"\x73" + account + b"\xff"
+
+
+class RpcAccounts:
+    """The account methods. As in anvil, amounts may be hexadecimal quantities or numbers."""
+
+    def __init__(self, reads: RpcReads, injector: DepositInjector, operators: Operators) -> None:
+        self._reads = reads
+        self._injector = injector
+        self._operators = operators
+        self._impersonated: dict[bytes, None] = {}
+        self._auto_impersonate = False
+
+    def operator_methods(self) -> dict[str, Method]:
+        """Return the RPC handlers by method name."""
+        return {
+            "anvil_impersonateAccount": self.impersonate,
+            "anvil_stopImpersonatingAccount": self.stop_impersonating,
+            "anvil_autoImpersonateAccount": self.set_auto_impersonate,
+            "anvil_setBalance": self.set_balance,
+            "anvil_addBalance": self.add_balance,
+            "anvil_setNonce": self.set_nonce,
+        }
+
+    # Impersonation
+
+    def impersonated_accounts(self) -> list[str]:
+        """Return the accounts that can send transactions without a key."""
+        return [data(account) for account in self._impersonated]
+
+    def can_impersonate(self, account: bytes) -> bool:
+        """Return whether the caller is an operator and may send unsigned transactions from the account."""
+        return (self._auto_impersonate or account in self._impersonated) and self._operators.include_caller()
+
+    async def send_impersonated(self, filled: FilledTransaction) -> str:
+        """Send an impersonated account's transaction as a deposit, and return its hash once it has a receipt."""
+        fields = filled.fields
+        (tx_hash,) = await self._injector.inject(
+            Deposit(
+                sender=filled.sender,
+                to=fields.get("to"),
+                value=fields.get("value", 0),
+                gas=fields["gas_limit"],
+                data=fields.get("data", b""),
+            )
+        )
+        return tx_hash
+
+    async def impersonate(self, account: Any) -> None:
+        """Allow `eth_sendTransaction` to send from this account without its key."""
+        self._impersonated[parse_address(account)] = None
+        if len(self._impersonated) > IMPERSONATED_MAX:
+            del self._impersonated[next(iter(self._impersonated))]
+
+    async def stop_impersonating(self, account: Any) -> None:
+        """Stop impersonating this account."""
+        self._impersonated.pop(parse_address(account), None)
+
+    async def set_auto_impersonate(self, on: Any) -> None:
+        """Enable or disable impersonation of every account. Individually impersonated accounts are unaffected."""
+        self._auto_impersonate = on is True
+
+    # Balances and nonces
+
+    async def set_balance(self, account: Any, wei: Any) -> None:
+        """Set a balance by minting the shortfall, or by burning the excess with a deposit from the account itself."""
+        wanted = parse_quantity(wei, "balance")
+        current = to_int(await self._reads.balance(account, "pending"))
+        if wanted > current:
+            await self._mint(parse_address(account), wanted - current)
+        elif wanted < current:
+            await self._injector.inject(
+                Deposit(sender=parse_address(account), to=BURN_ADDRESS, value=current - wanted, gas=TRANSFER_GAS)
+            )
+
+    async def add_balance(self, account: Any, wei: Any) -> None:
+        """Mint `wei` and add it to the account's balance."""
+        await self._mint(parse_address(account), parse_quantity(wei, "balance"))
+
+    async def _mint(self, account: bytes, wei: int) -> None:
+        if wei > MINTED_MAX_WEI:
+            raise RpcError(INVALID_PARAMS, "a deposit cannot mint 2^128 wei or more")
+        await self._injector.inject(
+            Deposit(sender=MINTER_ADDRESS, to=None, mint=wei, value=wei, gas=PAY_GAS, data=_payout_init_code(account))
+        )
+
+    async def set_nonce(self, account: Any, nonce: Any) -> None:
+        """Raise the account's nonce by injecting no-op deposits from it."""
+        missing = parse_quantity(nonce, "nonce") - to_int(await self._reads.nonce(account, "pending"))
+        if missing < 0:
+            raise RpcError(SERVER_ERROR, NONCE_TOO_LOW)
+        if missing > NONCES_MAX:
+            raise RpcError(
+                SERVER_ERROR, f"a nonce can be raised by at most {NONCES_MAX} per call: each step is a transaction"
+            )
+        if missing:
+            await self._injector.inject(*[Deposit(sender=parse_address(account), to=BURN_ADDRESS)] * missing)

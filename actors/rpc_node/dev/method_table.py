@@ -1,0 +1,27 @@
+"""The table of test methods that a node serves: its handlers, their aliases, and a rejection for every other one."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, NoReturn
+
+from flashblocks.actors.links.jsonrpc.server import Method
+from flashblocks.rpc_node.unsupported_methods import ALIASES, REJECTIONS
+from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
+
+
+def with_aliases(methods: Mapping[str, Method]) -> dict[str, Method]:
+    """Return the handlers under their own names and under the other names that anvil accepts."""
+    return {**methods, **{alias: methods[name] for alias, name in ALIASES.items() if name in methods}}
+
+
+def rejecting_methods() -> dict[str, Method]:
+    """Return handlers that say why a method is not available, to be overridden by those that are."""
+
+    def rejecting(name: str, reason: str) -> Method:
+        async def reject(*_: Any) -> NoReturn:
+            raise RpcError(SERVER_ERROR, f"{name}: {reason}")
+
+        return reject
+
+    return {name: rejecting(name, reason) for name, reason in REJECTIONS.items()}

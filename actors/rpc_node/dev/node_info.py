@@ -1,0 +1,90 @@
+"""The methods with which test tools identify the node."""
+
+from __future__ import annotations
+
+from secrets import token_hex
+from typing import Any
+
+from flashblocks.actors.execution.reads import RpcReads
+from flashblocks.actors.fork.endpoints import display_names
+from flashblocks.actors.fork.reader import ForkFile
+from flashblocks.actors.links.jsonrpc.server import Method
+from flashblocks.actors.rpc_node.follower import PreconfFollower
+from flashblocks.tracing.upstream_metrics import package_version
+from flashblocks.wire.hexadecimal import data, quantity
+
+
+class RpcNodeInfo:
+    """The node's name and metadata, in anvil's format. `fork` is None on a chain that is not forked."""
+
+    def __init__(self, follower: PreconfFollower, reads: RpcReads, fork: ForkFile | None) -> None:
+        self._follower = follower
+        self._reads = reads
+        self._fork = fork
+        self._instance_id = "0x" + token_hex(32)
+
+    def methods(self) -> dict[str, Method]:
+        """Return the RPC handlers by method name."""
+        return {
+            "anvil_metadata": self.metadata,
+            "anvil_nodeInfo": self.node_info,
+            "anvil_setLoggingEnabled": self.set_logging_enabled,
+            "web3_clientVersion": self.client_version,
+        }
+
+    async def set_logging_enabled(self, *_: Any) -> None:
+        """Accept the call: it controls anvil's console output, which this node does not have."""
+
+    async def client_version(self) -> str:
+        """web3_clientVersion. Hardhat's helpers require a name that starts with `anvil` or `hardhat`."""
+        return f"anvil-compatible/flashblocks/v{package_version()}"
+
+    async def metadata(self) -> dict[str, Any]:
+        """anvil_metadata, hardhat_metadata."""
+        head = self._follower.chain.head
+        return {
+            "clientVersion": await self.client_version(),
+            "chainId": self._follower.chain.spec.chain_id,
+            "instanceId": self._instance_id,
+            "latestBlockNumber": head.number,
+            "latestBlockHash": data(head.hash),
+            "snapshots": {},
+            **self._forked_network(),
+        }
+
+    def _forked_network(self) -> dict[str, Any]:
+        fork = self._fork
+        if fork is None:
+            return {}
+        return {
+            "forkedNetwork": {
+                "chainId": fork.chain_id,
+                "forkBlockNumber": fork.number,
+                "forkBlockHash": data(fork.hash),
+            }
+        }
+
+    async def node_info(self) -> dict[str, Any]:
+        """anvil_nodeInfo. Foundry reads `network` to enable support for deposit transactions."""
+        chain = self._follower.chain
+        fork = self._fork
+        head = chain.head
+        return {
+            "currentBlockNumber": head.number,
+            "currentBlockTimestamp": head.header.timestamp,
+            "currentBlockHash": data(head.hash),
+            "hardFork": chain.spec.rules(head.header.timestamp).name,
+            "transactionOrder": "fees",
+            "environment": {
+                "baseFee": quantity(head.header.base_fee_per_gas),
+                "chainId": chain.spec.chain_id,
+                "gasLimit": quantity(head.header.gas_limit),
+                "gasPrice": await self._reads.gas_price(),
+            },
+            "forkConfig": {
+                "forkUrl": next(iter(display_names(fork.urls)), None) if fork else None,
+                "forkBlockNumber": fork.number if fork else None,
+                "forkRetryBackoff": None,
+            },
+            "network": "optimism",
+        }
