@@ -18,6 +18,7 @@ from flashblocks.rpc_node.sent_transactions import SentTransactions
 from flashblocks.wire.hexadecimal import data, to_bytes
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 from flashblocks.wire.keccak import keccak256
+from flashblocks.wire.keys import Secret
 
 RESPONSE_S_MAX = 3.0
 NEW_ERA_S_MAX = 10.0
@@ -35,7 +36,7 @@ class ClusterQueues:
         ingress_urls: Sequence[str],
         execution_urls: Sequence[str],
         op_node_urls: Sequence[str],
-        jwt_secret: bytes | None,
+        jwt_secret: Secret | None,
         platform: Platform,
     ) -> None:
         def connect(urls: Sequence[str]) -> list[RpcClient]:

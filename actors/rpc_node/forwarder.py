@@ -19,6 +19,7 @@ from flashblocks.tracing.context import transaction_root
 from flashblocks.tracing.logs import Logger
 from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED, SERVER_ERROR, RpcError
+from flashblocks.wire.keys import Secret
 from flashblocks.wire.transactions import CODE_ACCEPTED
 
 LINK_RESPONSE_S_MAX = 6.0
@@ -52,7 +53,7 @@ class TransactionForwarder:
         peers: ExecutionPeers,
         sent: SentTransactions,
         on_dropped: Callable[[bytes, str], None],
-        secret: bytes | None,
+        secret: Secret | None,
         log: Logger,
         platform: Platform,
     ) -> None:

@@ -31,6 +31,7 @@ from flashblocks.tracing.logs import Logger
 from flashblocks.tracing.transaction_spans import SendTrace
 from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes, to_int
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
+from flashblocks.wire.keys import Secret
 
 INGRESS_RESPONSE_S_MAX = 3.0
 SYNC_TIMEOUT_MS_DEFAULT = 6_000
@@ -69,7 +70,7 @@ class RpcSender:
         *,
         receipt_s_max: float,
         trusted_proxies: Container[str] = (),
-        secret: bytes | None = None,
+        secret: Secret | None = None,
         fork_reader: ForkReader | None = None,
         platform: Platform = REAL_PLATFORM,
     ) -> None:

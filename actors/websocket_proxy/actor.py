@@ -54,6 +54,7 @@ from flashblocks.wire.external_stream import ExternalStreamDecoder
 from flashblocks.wire.frames import AnnounceGapFrame, FlashblockFrame, Frame, RewindFrame, merge_rewind
 from flashblocks.wire.hexadecimal import WireError
 from flashblocks.wire.jwt import derive_stream_secret, has_valid_token
+from flashblocks.wire.keys import Secret
 
 RESUME_POLL_S = 0.01
 
@@ -493,7 +494,7 @@ def _public_name(number: int) -> str:
     return f"upstream-{number}"
 
 
-def _serving_options(settings: Settings, own_secret: bytes | None, log: Logger) -> ServingOptions:
+def _serving_options(settings: Settings, own_secret: Secret | None, log: Logger) -> ServingOptions:
     plain: Format = "binary" if settings.binary_messages else "text"
     pings = settings.client_ping_enabled
     return ServingOptions(

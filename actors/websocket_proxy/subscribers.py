@@ -47,7 +47,8 @@ from flashblocks.wire.flashblock_json import encode_json
 from flashblocks.wire.forwarded_for import client_address, join_forwarded_for
 from flashblocks.wire.frames import AnnounceGapFrame, FlashblockFrame, RewindFrame, encode_frame
 from flashblocks.wire.hexadecimal import WireError, data
-from flashblocks.wire.jwt import has_valid_token
+from flashblocks.wire.jwt import authenticate
+from flashblocks.wire.keys import Secret
 
 BROTLI_QUALITY = 5  # as in deployed proxies; the library's default of 11 costs 50 times as much
 BROTLI_WINDOW_LOG2 = 22
@@ -185,7 +186,7 @@ class ServingOptions(msgspec.Struct, frozen=True, kw_only=True):
     public: bool
     ip_header: str
     trusted_proxies: Container[str]
-    own_secret: bytes | None
+    own_secret: Secret | None
     """The secret that verifies tokens from the cluster's own components."""
     queue_messages_max: int
     send_timeout_s: float
@@ -318,7 +319,8 @@ class SubscriberServer:
         route = self._routes.get(query.path)
         if route is not None:
             return call_route(route, request)
-        internal = has_valid_token(self._options.own_secret, get_header(request, "Authorization"), time.time())
+        authorization = authenticate(self._options.own_secret, get_header(request, "Authorization"), time.time())
+        internal = authorization is not None
         stream_request = parse_stream_request(
             query.path, dict(query.parameters), self.limits, public=internal or self._options.public
         )
@@ -337,6 +339,7 @@ class SubscriberServer:
                 self.counters.per_ip_rate_limited_requests += slot.message == PER_IP_LIMIT
                 self.counters.global_rate_limited_requests += slot.message == INSTANCE_LIMIT
             return _rejection_response(slot)
+        connection.close_when_revoked(authorization)
         connection.slot = slot
         connection.stream_request = stream_request
         connection.on_lost = self._on_connection_lost

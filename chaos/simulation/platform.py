@@ -33,6 +33,7 @@ from flashblocks.wire.frames import Frame
 from flashblocks.wire.hexadecimal import WireError
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, METHOD_NOT_FOUND, RpcError, error_response, result_response
 from flashblocks.wire.jwt import bearer_header
+from flashblocks.wire.keys import Secret
 
 PEER_CALL_S_MAX = 0.5
 CALLER_HEADERS = ("x-forwarded-for", "traceparent", "authorization", "user-agent")
@@ -79,7 +80,7 @@ class RpcClient:
         unknown: frozenset[str],
         url: str,
         *,
-        jwt_secret: bytes | None = None,
+        jwt_secret: Secret | None = None,
         timeout_s: float = 10.0,
         **ignored: Any,
     ) -> None:

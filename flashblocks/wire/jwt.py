@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from functools import lru_cache
 from hashlib import sha256
 from typing import Any
@@ -9,6 +10,10 @@ from typing import Any
 import jwt as pyjwt
 from jwt.types import Options
 
+from flashblocks.wire.keys import Secret, keys_of
+
+BEARER_PREFIX = "Bearer "
+REVOKED_MESSAGE = "the JWT secret has been rotated"
 SECRET_BYTES = 32
 IAT_TOLERANCE_S = 60
 TOKEN_REUSE_S = 5  # a token is reused for this long, so that frequent calls sign and verify it only once
@@ -45,30 +50,73 @@ def derive_stream_secret(secret: bytes | None) -> bytes | None:
     return None if secret is None else sha256(b"a place at a stream of flashblocks" + secret).digest()
 
 
-def has_valid_token(secret: bytes | None, header: str | None, now: float) -> bool:
+def has_valid_token(secret: Secret | None, header: str | None, now: float) -> bool:
     """Return whether an Authorization header has a valid token for `secret`. Always False without a secret."""
-    try:
-        if secret is not None:
-            check_token(secret, header, now)
-    except TokenError:
-        return False
-    return secret is not None
+    return authenticate(secret, header, now) is not None
 
 
-def bearer_header(secret: bytes | None, now: float) -> dict[str, str]:
+def bearer_header(secret: Secret | None, now: float) -> dict[str, str]:
     """Return an Authorization header with a token issued at or shortly before `now`; empty without a secret."""
-    return (
-        {}
-        if secret is None
-        else {"Authorization": f"Bearer {create_token(secret, now // TOKEN_REUSE_S * TOKEN_REUSE_S)}"}
-    )
+    return {} if secret is None else {"Authorization": _bearer(keys_of(secret).current, now)}
 
 
-def check_token(secret: bytes, header: str | None, now: float) -> None:
-    """Verify an Authorization header, including `exp` if present. Raises TokenError with geth's message."""
-    if not header or not header.startswith("Bearer "):
+def _bearer(key: bytes, now: float) -> str:
+    return BEARER_PREFIX + create_token(key, now // TOKEN_REUSE_S * TOKEN_REUSE_S)
+
+
+class TokenRenewal:
+    """The client's end of a long-lived connection, which presents a new token once the secret has been rotated.
+
+    Create it before the token with which the connection is opened.
+    """
+
+    def __init__(self, secret: Secret | None) -> None:
+        self._secret = secret
+        self._key = None if secret is None else keys_of(secret).current
+
+    def take(self, now: float) -> str | None:
+        """Return the Authorization header to send on the connection if the key has changed since the last call."""
+        if self._secret is None or (key := keys_of(self._secret).current) == self._key:
+            return None
+        self._key = key
+        return _bearer(key, now)
+
+
+class Authorization:
+    """The server's end of a long-lived connection, which is authorized while the key of its last token is accepted."""
+
+    def __init__(self, secret: Secret, key: bytes) -> None:
+        self._secret = secret
+        self._key = key
+
+    @property
+    def revoked(self) -> bool:
+        """Whether the key has been rotated out, so that the connection must be closed."""
+        return self._key not in keys_of(self._secret).accepted
+
+    def renew(self, header: str, now: float) -> None:
+        """Take a header from the client's `TokenRenewal`. An invalid one changes nothing."""
+        with contextlib.suppress(TokenError):
+            self._key = check_token(self._secret, header, now)
+
+
+def authenticate(secret: Secret | None, header: str | None, now: float) -> Authorization | None:
+    """Return the authorization of a connection opened with this header, or None without a secret or a valid token."""
+    try:
+        return None if secret is None else Authorization(secret, check_token(secret, header, now))
+    except TokenError:
+        return None
+
+
+def check_token(secret: Secret, header: str | None, now: float) -> bytes:
+    """Verify an Authorization header, including `exp` if present, and return the key that signed its token.
+
+    Raises:
+        TokenError: With geth's message.
+    """
+    if not header or not header.startswith(BEARER_PREFIX):
         raise TokenError("missing token")
-    claims = _decode_claims(secret, header.removeprefix("Bearer ").strip())
+    key, claims = _decode_claims(keys_of(secret).accepted, header.removeprefix(BEARER_PREFIX).strip())
     issued_at = claims.get("iat")
     if not isinstance(issued_at, int | float):
         raise TokenError("missing issued-at")
@@ -79,14 +127,18 @@ def check_token(secret: bytes, header: str | None, now: float) -> None:
     expires_at = claims.get("exp")
     if isinstance(expires_at, int | float) and expires_at < now:
         raise TokenError("token is expired")
+    return key
 
 
 @lru_cache(TOKEN_CACHE_SIZE)
-def _decode_claims(secret: bytes, token: str) -> dict[str, Any]:
-    """Verify a token's signature and return its claims, without checking times. Raises TokenError."""
+def _decode_claims(keys: tuple[bytes, ...], token: str) -> tuple[bytes, dict[str, Any]]:
+    """Return the key that signed a token, and the token's claims, without checking times. Raises TokenError."""
     # Times are checked against the caller's clock, not the library's.
     options: Options = {"verify_iat": False, "verify_exp": False, "verify_nbf": False, "verify_aud": False}
-    try:
-        return pyjwt.decode(token, secret, algorithms=["HS256"], options=options)
-    except (pyjwt.InvalidTokenError, UnicodeError) as error:
-        raise TokenError(f"invalid token: {error}") from None
+    reason = ""
+    for key in keys:
+        try:
+            return key, pyjwt.decode(token, key, algorithms=["HS256"], options=options)
+        except (pyjwt.InvalidTokenError, UnicodeError) as error:
+            reason = str(error)
+    raise TokenError(f"invalid token: {reason}")

@@ -16,6 +16,7 @@ import orjson
 from flashblocks.actors.links.http.client import IDLE_S_MAX, ConnectionPool, ResponseTooLarge, direct_address
 from flashblocks.actors.links.memory_budget import strip_exception
 from flashblocks.wire.jwt import bearer_header
+from flashblocks.wire.keys import Secret
 
 CONNECTIONS_MAX = 32
 RESPONSE_SIZE_BYTES_MAX = 256 * 1024 * 1024  # eight full blocks in hex, which a syncing node requests in one batch
@@ -46,7 +47,7 @@ class RpcClient:
         self,
         url: str,
         *,
-        jwt_secret: bytes | None = None,
+        jwt_secret: Secret | None = None,
         timeout_s: float = 10.0,
         connections_max: int = CONNECTIONS_MAX,
     ) -> None:

@@ -17,6 +17,7 @@ from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.wire.forwarded_for import EXCLUDED_PREFIX, AddressAllowlist
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 from flashblocks.wire.jwt import TokenError, check_token
+from flashblocks.wire.keys import Secret
 
 OPERATOR_NAMESPACES = ("admin_", "conductor_", "debug_", "flashblocks_", "miner_")
 READ_ONLY_METHODS = frozenset(
@@ -59,7 +60,7 @@ class Operators:
     An entry such as `!127.0.0.1` overrides the last two. It is for a reverse proxy, whose requests are anybody's.
     """
 
-    def __init__(self, secret: bytes | None, addresses: Iterable[str]) -> None:
+    def __init__(self, secret: Secret | None, addresses: Iterable[str]) -> None:
         entries = tuple(addresses)
         self._secret = secret
         self._allowed = AddressAllowlist(each for each in entries if not each.startswith(EXCLUDED_PREFIX))
@@ -85,7 +86,7 @@ class Operators:
 
 
 def guard_operator_methods(
-    methods: Mapping[str, Method], secret: bytes | None, operator_addresses: Iterable[str]
+    methods: Mapping[str, Method], secret: Secret | None, operator_addresses: Iterable[str]
 ) -> dict[str, Method]:
     """Return `methods` with the state-changing operator methods wrapped by `restrict_to_operators`."""
     commands = {
@@ -97,7 +98,7 @@ def guard_operator_methods(
 
 
 def restrict_to_operators(
-    methods: Mapping[str, Method], secret: bytes | None, operator_addresses: Iterable[str]
+    methods: Mapping[str, Method], secret: Secret | None, operator_addresses: Iterable[str]
 ) -> dict[str, Method]:
     """Restrict `methods` to the callers that `Operators` accepts."""
     operators = Operators(secret, operator_addresses)
@@ -114,14 +115,14 @@ def _wrap_operator_check(operators: Operators, name: str, method: Method) -> Met
     return call
 
 
-def require_token(secret: bytes | None, methods: Mapping[str, Method]) -> dict[str, Method]:
+def require_token(secret: Secret | None, methods: Mapping[str, Method]) -> dict[str, Method]:
     """Wrap `methods` to require a fresh JWT signed with `secret`; return no methods if there is no secret."""
     if secret is None:
         return {}
     return {name: _wrap_token_check(secret, name, method) for name, method in methods.items()}
 
 
-def _wrap_token_check(secret: bytes, name: str, method: Method) -> Method:
+def _wrap_token_check(secret: Secret, name: str, method: Method) -> Method:
     @wraps(method)
     async def call(*params: Any) -> Any:
         try:

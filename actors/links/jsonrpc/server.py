@@ -49,7 +49,8 @@ from flashblocks.wire.jsonrpc import (
     read_request,
     result_response,
 )
-from flashblocks.wire.jwt import TokenError, check_token
+from flashblocks.wire.jwt import TokenError, authenticate, check_token
+from flashblocks.wire.keys import Secret
 
 WEBSOCKET_HEARTBEAT_S = 20.0
 LIFELINE_BYTES_MAX = 1024
@@ -116,7 +117,7 @@ class RpcServer:
         name: str,
         log: Logger,
         session_methods: Mapping[str, Method] | None = None,
-        jwt_secret: bytes | None = None,
+        jwt_secret: Secret | None = None,
         open_methods: frozenset[str] = frozenset(),
         routes: Iterable[tuple[str, str, Callable[[web.Request], Awaitable[web.StreamResponse]]]] = (),
         posts: Mapping[str, Post] | None = None,
@@ -458,8 +459,11 @@ class RpcServer:
         session = RpcSession(websocket, request, self._limits, self._response_budget)
         writer = asyncio.create_task(session.write_loop())
         calls: set[asyncio.Task[None]] = set()
+        authorization = authenticate(self._secret, request.headers.get("Authorization"), time.time())
         try:
             async for message in websocket:
+                if self._secret is not None and (authorization is None or authorization.revoked):
+                    return  # the secret has been rotated since the upgrade
                 if message.type in (WSMsgType.TEXT, WSMsgType.BINARY):
                     call = asyncio.create_task(self._handle_session_message(session, message.data))
                     calls.add(call)

@@ -7,6 +7,7 @@ a full queue is disconnected with close code 1013 (try again later).
 """
 
 import asyncio
+import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextvars import ContextVar
@@ -25,6 +26,7 @@ from websockets.protocol import Event, State
 from websockets.typing import DataLike
 
 from flashblocks.actors.links.memory_budget import ClosedConnections, strip_exception
+from flashblocks.wire.jwt import BEARER_PREFIX, REVOKED_MESSAGE, Authorization, TokenRenewal
 
 QUEUE_MESSAGES_DEFAULT = 256
 SEND_TIMEOUT_S_DEFAULT = 5.0
@@ -34,6 +36,8 @@ HANDSHAKES_MAX = 256
 READ_BYTES_MAX = 96 * 1024  # with asyncio's default of 256 KiB, libc maps fresh memory for every read
 ACCEPT_LOOP_ITERATIONS = 3
 """Event loop iterations between accepting a socket and its `connection_made`, plus one as a margin."""
+REVOCATION_CHECK_S = 1.0
+"""Interval at which a connection that was opened with a JWT checks that the token's key is still accepted."""
 
 
 class HttpReply(NamedTuple):
@@ -261,6 +265,16 @@ class LinkClientConnection(IdlePingConnection, ClientConnection):
     on_message: Callable[[str | bytes], None] | None = None
     """Fast-path callback for unfragmented messages when none is queued; `recv` returns the others one iteration later.
     """
+    renewal = TokenRenewal(None)
+    """Its tokens are sent in unsolicited pongs, which other servers ignore (RFC 6455 §5.5.3)."""
+
+    def data_received(self, data: bytes) -> None:
+        """Process incoming data, and renew the token if that is due. Keepalives cause this on an idle connection."""
+        super().data_received(data)
+        header = self.renewal.take(time.time())
+        if header is not None and self.protocol.state is State.OPEN:
+            self.protocol.send_pong(header.encode())
+            self.send_data()
 
     def process_event(self, event: Event) -> None:
         """Pass a complete message to `on_message` if possible; otherwise let the library queue the frame."""
@@ -366,6 +380,31 @@ class SubscriberConnection(IdlePingConnection, ServerConnection):
         self._backlog_queued = 0
         self._paused_since: float | None = None
         self._serving = False
+        self._authorization: Authorization | None = None
+        self._revocation_timer: asyncio.TimerHandle | None = None
+
+    def close_when_revoked(self, authorization: Authorization | None) -> None:
+        """Close the connection once the key of its token is rotated out, unless the client renews the token."""
+        self._authorization = authorization
+        if authorization is not None and not self.transport.is_closing():
+            self._revocation_timer = self.loop.call_later(REVOCATION_CHECK_S, self._check_revocation, authorization)
+
+    def _check_revocation(self, authorization: Authorization) -> None:
+        if not authorization.revoked:
+            self.close_when_revoked(authorization)
+            return
+        # Without the closing handshake, during which the peer could go on sending.
+        self.protocol.fail(CloseCode.POLICY_VIOLATION, REVOKED_MESSAGE)
+        self.send_data()
+        self.transport.abort()
+
+    def process_event(self, event: Event) -> None:
+        """Handle an event, and take a renewed token from a pong (`LinkClientConnection.renewal`)."""
+        if self._authorization is not None and isinstance(event, Frame) and event.opcode is Opcode.PONG:
+            header = str(event.data, "latin-1")
+            if header.startswith(BEARER_PREFIX):
+                self._authorization.renew(header, time.time())
+        super().process_event(event)
 
     async def serve(self, handler: Callable[[ServerConnection], Awaitable[None]]) -> None:
         """Run `handler`, then free the connection's buffers if it is closed."""
@@ -444,6 +483,8 @@ class SubscriberConnection(IdlePingConnection, ServerConnection):
         """Unregister the connection and drop its queue."""
         if self.tracker is not None:
             self.tracker.remove(self)
+        if self._revocation_timer is not None:
+            self._revocation_timer.cancel()
         self.mark_busy()
         self._queued.clear()
         super().connection_lost(exc)

@@ -22,7 +22,8 @@ from flashblocks.actors.links.backoff import Backoff
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse
 from flashblocks.wire.hexadecimal import WireError
 from flashblocks.wire.jsonrpc import SERVER_ERROR
-from flashblocks.wire.jwt import TokenError, bearer_header, check_token
+from flashblocks.wire.jwt import REVOKED_MESSAGE, TokenError, TokenRenewal, authenticate, bearer_header, check_token
+from flashblocks.wire.keys import Secret
 from flashblocks.wire.transactions import (
     CODE_ACTIVE_BUILDER,
     MESSAGE_BYTES_MAX,
@@ -95,7 +96,7 @@ class ForwardingClient:
         url: str,
         on_change: Callable[[bool], None],
         *,
-        secret: bytes | None = None,
+        secret: Secret | None = None,
         on_dropped: Callable[[bytes, str], None] = lambda tx_hash, reason: None,
         on_building: Callable[[], None] = lambda: None,
         is_paced: bool = False,
@@ -106,6 +107,7 @@ class ForwardingClient:
         self._on_dropped = on_dropped
         self._on_building = on_building
         self._secret = secret
+        self._renewal = TokenRenewal(secret)
         self._numbers = itertools.count(1)
         self._in_flight: dict[int, tuple[_PendingBatch, int]] = {}
         self._queued: list[ForwardedTransaction] = []
@@ -160,6 +162,9 @@ class ForwardingClient:
     async def _write(self) -> None:
         try:
             while self._queued and self._websocket is not None:
+                if (header := self._renewal.take(time.time())) is not None:
+                    await self._websocket.send_str(header)
+                    continue
                 count = next_batch_size(self._queued)
                 batch = self._queued[:count]
                 self._queued = self._queued[count:]
@@ -183,6 +188,7 @@ class ForwardingClient:
                 await asyncio.sleep(backoff.next_delay_s(time.monotonic() - started_at))
 
     async def _run_connection(self, session: aiohttp.ClientSession) -> None:
+        self._renewal = TokenRenewal(self._secret)
         headers = bearer_header(self._secret, time.time())
         limit = asyncio.timeout(CONNECT_S_MAX)
         async with (
@@ -230,13 +236,14 @@ class ForwardingEndpoint:
     """The receiving end of transaction links, served at `PATH` by an `RpcServer`.
 
     Any client may connect, just as any client may call `eth_sendRawTransaction`. Claimed transaction senders are
-    trusted only on a link with a valid JWT. An invalid JWT gets HTTP 401.
+    trusted only on a link with a valid JWT. An invalid JWT gets HTTP 401. After a rotation of the secret, a client
+    sends a new token as a text message before its next batch; otherwise that batch closes the link.
     """
 
     def __init__(
         self,
         on_batch: BatchHandler,
-        secret: bytes | None = None,
+        secret: Secret | None = None,
         *,
         dropped: Callable[[], Mapping[bytes, str]] = dict,
     ) -> None:
@@ -257,15 +264,20 @@ class ForwardingEndpoint:
 
     async def serve(self, websocket: web.WebSocketResponse, request: web.Request) -> None:
         """Receive transactions until the client disconnects."""
-        trusted = self._secret is not None and "Authorization" in request.headers
+        authorization = authenticate(self._secret, request.headers.get("Authorization"), time.time())
         outcome_writer = _OutcomeWriter(websocket)
         self._links.add(outcome_writer)
         outcome_writer.add_dropped(self._dropped())
         writer = asyncio.create_task(outcome_writer.write())
         try:
             async for message in websocket:
+                if message.type is WSMsgType.TEXT and authorization is not None:
+                    authorization.renew(message.data, time.time())
                 if message.type is not WSMsgType.BINARY:
                     continue
+                if authorization is not None and authorization.revoked:
+                    await websocket.close(code=WSCloseCode.POLICY_VIOLATION, message=REVOKED_MESSAGE.encode())
+                    return
                 try:
                     batch = decode_forwarded(message.data)
                 except WireError as error:
@@ -274,7 +286,7 @@ class ForwardingEndpoint:
                 if not outcome_writer.reserve(len(batch)):
                     await websocket.close(code=WSCloseCode.TRY_AGAIN_LATER, message=BUSY_MESSAGE.encode())
                     return
-                await self._on_batch(batch, trusted, outcome_writer.add)
+                await self._on_batch(batch, authorization is not None, outcome_writer.add)
         finally:
             self._links.discard(outcome_writer)
             writer.cancel()
