@@ -7,32 +7,30 @@ memory, then rates. CPU time covers all its processes, including Ray. The cost o
 minus idle CPU time, excluding the load generator.
 
 A rate is sustained if half of its transactions (alternating ERC-20 and plain transfers) are preconfirmed within 300 ms
-of their scheduled send time, and 99 % within a second. Shared CPUs vary in speed from minute to minute, so the time for
-one signature recovery is printed as a reference.
+of their scheduled send time, and 99 % within a second. Shared CPUs vary in speed from minute to minute, so costs are
+also printed in signatures: multiples of the CPU time of one signature recovery during the same measurement.
 """
 
 from __future__ import annotations
 
 import argparse
 import json
+import math
 import os
 import re
-import statistics
 import subprocess
 import sys
 import tempfile
-import threading
 import time
 from collections import Counter
 from pathlib import Path
 from typing import Any
 
-from helpers import cpu_s
+from helpers import CpuSpeedProbe, cpu_s
 
 from flashblocks.actors.cluster.progress import ProgressReader
 from flashblocks.actors.cluster.reaper import marked_processes
 from flashblocks.actors.cluster.run_directory import MARKER_VARIABLE
-from flashblocks.execution.primitives.secp256k1 import recover, sign
 
 FLASHBLOCKS = Path(sys.executable).with_name("flashblocks")
 NAME = "cost"
@@ -52,10 +50,11 @@ RAY = "Ray and other processes"
 class Cluster:
     """Context manager that runs a temporary cluster."""
 
-    def __init__(self, groups: int) -> None:
+    def __init__(self, groups: int, command: Path) -> None:
         # short, because Ray's socket paths have a length limit
         self._directory = tempfile.TemporaryDirectory(prefix="fb-", dir="/tmp")
         self._groups = groups
+        self._command = command
         self.kinds: dict[int, str] = {}
 
     def __enter__(self) -> Cluster:
@@ -79,7 +78,7 @@ class Cluster:
 
     def _run(self, *arguments: str) -> subprocess.CompletedProcess[str]:
         environment = {**os.environ, "FLASHBLOCKS_RUN_ROOT": self._directory.name}
-        command = [FLASHBLOCKS, *arguments, "--name", NAME]
+        command = [self._command, *arguments, "--name", NAME]
         return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
 
     def _json(self, *arguments: str) -> dict[str, Any]:
@@ -117,34 +116,6 @@ class Cluster:
         return sizes
 
 
-class CpuSpeedProbe:
-    """Measures CPU speed by timing a few signature recoveries every half second in a thread."""
-
-    def __init__(self) -> None:
-        self._took_s: list[float] = []
-        threading.Thread(target=self._run, daemon=True).start()
-
-    def read(self) -> str:
-        """Describe the mean time of one recovery since the last call."""
-        took_s = self._took_s
-        self._took_s = []
-        return f"signature recovery took {1e6 * statistics.mean(took_s or [self._time_recovery()]):.0f} µs"
-
-    def _run(self) -> None:
-        while True:
-            time.sleep(0.5)
-            self._took_s.append(self._time_recovery())
-
-    @staticmethod
-    def _time_recovery() -> float:
-        digest = os.urandom(32)
-        signature = sign(digest, b"\1" * 32)
-        started_at = time.thread_time()
-        for _ in range(20):
-            recover(digest, signature)
-        return (time.thread_time() - started_at) / 20
-
-
 def _components(endpoints: dict[str, Any]) -> dict[int, str]:
     found = {actor["pid"]: kind for group in endpoints["groups"] for kind, actor in group["actors"].items()}
     for kind in ("proxies", "rpc_nodes", "ingress"):
@@ -166,6 +137,12 @@ def format_breakdown(amounts: Counter[str], unit: str, digits: int = 2) -> str:
     return f"{sum(amounts.values()):.{digits}f} {unit} ({parts})"
 
 
+def format_signatures(seconds: Counter[str], unit: str, recovery_s: float, digits: int) -> str:
+    """Format CPU times as multiples of one signature recovery, on a line of their own."""
+    signatures = Counter({kind: used / recovery_s for kind, used in seconds.items()})
+    return f"\n  {format_breakdown(signatures, unit, digits)}; {_format_speed(recovery_s)}"
+
+
 def measure_idle(cluster: Cluster, seconds: float) -> Counter[str]:
     """Return the CPU cores used by each kind of process while the cluster is idle."""
     before = cluster.cpu_seconds()
@@ -180,47 +157,56 @@ def measure(cluster: Cluster, speed: CpuSpeedProbe, tps: float, seconds: float, 
     """Print the startup time, and the CPU and memory use when idle and under load."""
     print("start: " + ", ".join(f"{phase} {after_s:.1f} s" for after_s, phase in cluster.startup_phases()), flush=True)
     time.sleep(STARTUP_SETTLE_S)
+    speed.reset()
     rest = measure_idle(cluster, seconds)
-    print(f"idle: {format_breakdown(rest, 'of a core')}; {speed.read()}", flush=True)
+    signatures = format_signatures(rest, "signatures a second", speed.recovery_s(), 0)
+    print(f"idle: {format_breakdown(rest, 'of a core')}{signatures}", flush=True)
     cluster.load(tps, SETTLE_S)
     for turn in range(turns):
         if turn:
             rest = measure_idle(cluster, seconds)
+        speed.reset()
         before = cluster.cpu_seconds()
         started_at = time.monotonic()
         report = cluster.load(tps, seconds)
         took_s = time.monotonic() - started_at
         used = cluster.cpu_seconds() - before
-        each = Counter({kind: 1000 * (used[kind] - rest[kind] * took_s) / report["sealed"] for kind in used})
+        if not report["sealed"]:
+            print(f"per transaction at {tps:g} tx/s: unknown, because none was sealed", flush=True)
+            continue
+        each_s = Counter({kind: (used[kind] - rest[kind] * took_s) / report["sealed"] for kind in used})
+        each_ms = Counter({kind: 1000 * spent for kind, spent in each_s.items()})
         print(
-            f"per transaction at {tps:g} tx/s: {format_breakdown(each, 'ms')}, "
-            f"{_format_latency(report)}; {speed.read()}",
+            f"per transaction at {tps:g} tx/s: {format_breakdown(each_ms, 'ms')}, {_format_latency(report)}"
+            f"{format_signatures(each_s, 'signatures', speed.recovery_s(), 1)}",
             flush=True,
         )
     print("memory: " + format_breakdown(cluster.memory_mb(), "MB", 0), flush=True)
 
 
 def highest_rate(cluster: Cluster, speed: CpuSpeedProbe, rates: list[float], seconds: float) -> None:
-    """Try increasing transaction rates, printing each result, until one is not sustained."""
+    """Try every transaction rate in increasing order, and print each result and the highest sustained rate."""
     highest = "none"
     for tps in sorted(rates):
         epoch = cluster.epoch()
+        speed.reset()
         before = cluster.cpu_seconds()
         started_at = time.monotonic()
         report = cluster.load(tps, seconds, "transfer,erc20")
         cores = (cluster.cpu_seconds() - before).total() / (time.monotonic() - started_at)
         seen = report["preconfirmed_ms"]
         all_seen = report["sealed"] == report["due"]
-        holds = all_seen and all(seen[rank] <= most for rank, most in LATENCY_LIMITS_MS.items())
+        holds = all_seen and all(seen.get(rank, math.inf) <= most for rank, most in LATENCY_LIMITS_MS.items())
         print(
-            f"{tps:g} tx/s {'sustained' if holds else 'not sustained'}: {report['sealed']} of {report['due']} sealed, "
-            f"{report['refused']} rejected, {_format_latency(report)}, {cores:.2f} cores, "
-            f"leader {'unchanged' if cluster.epoch() == epoch else 'changed'}; {speed.read()}",
+            f"{tps:g} tx/s {'sustained' if holds else 'not sustained'}: {report['sealed']} of {report['due']} sealed "
+            f"({report['tps_sealed']:.0f}/s), {report['refused']} rejected, "
+            f"{report['sent'] - report['sealed']} accepted but not sealed, {_format_latency(report)}, "
+            f"{cores:.2f} cores, leader {'unchanged' if cluster.epoch() == epoch else 'changed'}; "
+            f"{_format_speed(speed.recovery_s())}",
             flush=True,
         )
-        if not holds:
-            break
-        highest = f"{tps:g} tx/s"
+        if holds:
+            highest = f"{tps:g} tx/s"
     print(f"highest sustained rate: {highest}\nmemory afterwards: {format_breakdown(cluster.memory_mb(), 'MB', 0)}")
 
 
@@ -237,7 +223,11 @@ def measure_memory(cluster: Cluster, tps: float, minutes: float) -> None:
 
 def _format_latency(report: dict[str, Any]) -> str:
     seen = report["preconfirmed_ms"]
-    return f"preconfirmed after p50 {seen['p50']:.0f}, p99 {seen['p99']:.0f} ms"
+    return f"preconfirmed after p50 {seen['p50']:.0f}, p99 {seen['p99']:.0f} ms" if seen else "none preconfirmed"
+
+
+def _format_speed(recovery_s: float) -> str:
+    return f"signature recovery took {1e6 * recovery_s:.0f} µs"
 
 
 def main() -> None:
@@ -264,7 +254,7 @@ def main() -> None:
     )
     parser.add_argument(
         "--rates",
-        default="300,400,500,600,700",
+        default="200,300,400,500,700,1000",
         help="comma-separated transactions per second to try; empty to skip (default: %(default)s)",
     )
     parser.add_argument(
@@ -276,10 +266,16 @@ def main() -> None:
         default=0,
         help="also follow the memory for this many minutes of load at --tps (default: %(default)s)",
     )
+    parser.add_argument(
+        "--command",
+        type=Path,
+        default=FLASHBLOCKS,
+        help="the flashblocks command to measure, for comparing releases (default: the one of this installation)",
+    )
     options = parser.parse_args()
     rates = [float(each) for each in options.rates.split(",") if each]
     speed = CpuSpeedProbe()
-    with Cluster(options.groups) as cluster:
+    with Cluster(options.groups, options.command) as cluster:
         measure(cluster, speed, options.tps, options.seconds, options.turns)
         if options.memory_minutes:
             measure_memory(cluster, options.tps, options.memory_minutes)

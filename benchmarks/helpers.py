@@ -1,8 +1,11 @@
-"""Shared benchmark helpers: a load generator, a control clock that measures scheduling noise, and statistics."""
+"""Shared benchmark helpers: a load generator, probes of scheduling noise and CPU speed, and statistics."""
 
 import asyncio
 import multiprocessing
+import os
 import secrets
+import statistics
+import threading
 import time
 from collections import deque
 from multiprocessing.connection import Connection
@@ -10,6 +13,7 @@ from multiprocessing.connection import Connection
 from flashblocks.actors.ingress.targets import PoolTarget
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.execution.accounts import TEST_ACCOUNTS
+from flashblocks.execution.primitives.secp256k1 import recover, sign
 from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction
 from flashblocks.ingress.target_queues import BATCH_INTERVAL_S, BATCH_TRANSACTIONS_MAX
@@ -111,6 +115,36 @@ async def _forward(url: str, secret: bytes, queue: deque[Transaction]) -> None:
                 await target.forward(batch)
             except (RpcNoResponse, RpcRejected):
                 pass  # the benchmark killed this pool on purpose
+
+
+class CpuSpeedProbe:
+    """Measures CPU speed by timing a few signature recoveries every half second in a thread."""
+
+    def __init__(self) -> None:
+        self._took_s: list[float] = []
+        threading.Thread(target=self._run, daemon=True).start()
+
+    def reset(self) -> None:
+        """Start a new measurement."""
+        self._took_s = []
+
+    def recovery_s(self) -> float:
+        """Return the mean CPU time of one recovery since the last reset."""
+        return statistics.mean(self._took_s[:] or [self._time_recovery()])
+
+    def _run(self) -> None:
+        while True:
+            time.sleep(0.5)
+            self._took_s.append(self._time_recovery())
+
+    @staticmethod
+    def _time_recovery() -> float:
+        digest = os.urandom(32)
+        signature = sign(digest, b"\1" * 32)
+        started_at = time.thread_time()
+        for _ in range(20):
+            recover(digest, signature)
+        return (time.thread_time() - started_at) / 20
 
 
 def cpu_s(pid: int) -> float:

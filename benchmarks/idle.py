@@ -21,7 +21,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from helpers import cpu_s
+from helpers import CpuSpeedProbe, cpu_s
 
 from flashblocks.tracing.logs import LOG_FILE_BYTES_MAX
 from flashblocks.tracing.otlp_json import FILE_SIZE_BYTES_MAX, FILES_KEPT_MAX
@@ -91,8 +91,8 @@ def extrapolate_to_day(
     return days
 
 
-def measure(block_time: str, groups: int, seconds: int) -> float:
-    """Print the cost of one idle cluster, and return the number of cores that it uses."""
+def measure(block_time: str, groups: int, seconds: int, speed: CpuSpeedProbe) -> float:
+    """Print the cost of one idle cluster, and return it in signature recoveries per second."""
     # short, because Ray's socket paths have a length limit
     with tempfile.TemporaryDirectory(prefix="fb-", dir="/tmp") as directory:
         data_dir = Path(directory) / "data"
@@ -102,10 +102,12 @@ def measure(block_time: str, groups: int, seconds: int) -> float:
             time.sleep(WARM_UP_S)
             kinds = processes(endpoints)
             sizes = file_sizes(data_dir)
+            speed.reset()
             started_at = time.monotonic()
             used = {pid: -cpu_s(pid) for pid in kinds}
             time.sleep(seconds)
             took = time.monotonic() - started_at
+            recovery_s = speed.recovery_s()
             for pid in kinds:
                 used[pid] += cpu_s(pid)
             days = extrapolate_to_day(sizes, file_sizes(data_dir), took)
@@ -117,10 +119,11 @@ def measure(block_time: str, groups: int, seconds: int) -> float:
     cores = sum(used.values()) / took
     shares = ", ".join(f"{kind} {spent / took * 100:.1f}" for kind, spent in by_kind.most_common())
     print(f"blocks every {block_time} s: {cores * 100:.1f} % of a core ({shares})")
+    print(f"  {cores / recovery_s:.0f} signatures a second; signature recovery took {1e6 * recovery_s:.0f} µs")
     largest = max(days.values(), key=Counter.total)
     by_file = ", ".join(f"{kind} {size / 1e6:.0f}" for kind, size in largest.most_common())
     print(f"  after a day a group has {largest.total() / 1e6:.0f} MB on disk ({by_file})")
-    return cores
+    return cores / recovery_s
 
 
 def main() -> None:
@@ -134,9 +137,10 @@ def main() -> None:
         "--seconds", type=int, default=30, help="duration of each measurement, in seconds (default: %(default)s)"
     )
     options = parser.parse_args()
-    cores = [measure(each, options.groups, options.seconds) for each in options.block_times.split(",")]
-    if len(cores) > 1:
-        print("ratio " + ", ".join(f"{each / cores[0]:.2f}" for each in cores))
+    speed = CpuSpeedProbe()
+    costs = [measure(each, options.groups, options.seconds, speed) for each in options.block_times.split(",")]
+    if len(costs) > 1:
+        print("ratio " + ", ".join(f"{each / costs[0]:.2f}" for each in costs))
 
 
 if __name__ == "__main__":
