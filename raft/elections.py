@@ -101,7 +101,7 @@ class ElectionMixin:
         self.leader_watch.on_connection_closed(node.id, self._SyncObj__raftCurrentTerm)
         if self._SyncObj__raftState != FOLLOWER or node != self._SyncObj__raftLeader:
             return
-        names = {peer.id for peer in self._SyncObj__connectedNodes}
+        names = {peer.id for peer in self._SyncObj__connectedNodes & self._SyncObj__otherNodes}
         rank = election_rank(self._settings.node_id, node.id, names)
         soon = self.clock() + rank * self._settings.election_stagger_s
         self._SyncObj__raftElectionDeadline = min(self._deadline, soon)
@@ -118,7 +118,7 @@ class ElectionMixin:
         if self.rejoining:
             self._request_log_statuses(now)
             return False
-        if self._settings.node_id not in self.membership.addresses:
+        if self._settings.node_id not in self.membership.voters:
             self._SyncObj__raftElectionDeadline = now + self._settings.raft_max_timeout_s
             return False
         if self._SyncObj__transferInProgress or self._pre_votes.consume_win() or not self._SyncObj__otherNodes:
@@ -127,11 +127,14 @@ class ElectionMixin:
             self._deferred_for_contact_at = self._leader_contact_at
             self._SyncObj__raftElectionDeadline = now + LOW_PRIORITY_DELAY_S
             return False
-        if (len(self._SyncObj__connectedNodes) + 1) * 2 > len(self.membership.addresses):
+        if self._is_quorum_connected():
             self._request_pre_votes(now)
         else:  # no quorum is connected: do not count a round, so that the backoff is still short when one connects
             self._SyncObj__raftElectionDeadline = now + random.uniform(*PREVOTE_RETRY_S)
         return False
+
+    def _is_quorum_connected(self) -> bool:
+        return self.membership.is_quorum([self._settings.node_id, *(node.id for node in self._SyncObj__connectedNodes)])
 
     def _request_pre_votes(self, now: float) -> None:
         round_number = self._pre_votes.start_round(now, self._settings.node_id)

@@ -1,13 +1,16 @@
 """Raft cluster membership: the configured peers, overlaid with the membership changes in the log.
 
-One member is added or removed at a time. A change takes effect as soon as its entry is in a node's log, even before it
-is committed (Raft dissertation, section 4.1), and is undone if the entry is truncated. PySyncObj has its own membership
+One member changes at a time. A change takes effect as soon as its entry is in a node's log, even before it is
+committed (Raft dissertation, section 4.1), and is undone if the entry is truncated. PySyncObj has its own membership
 changes but rolls them back whenever two messages overlap; here, membership is always derived from the current log.
+
+A non-voter receives the log, but counts toward no quorum, never campaigns and is never asked for its vote. It does
+respond to a candidate that asks: that candidate's log holds its promotion, and the election may need the vote.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Final
 
 import msgspec
@@ -23,10 +26,13 @@ NON_MEMBER_MESSAGE_TYPES: Final = ("append_entries", "pre_vote", "request_vote")
 
 
 class MemberChange(msgspec.Struct, frozen=True, array_like=True):
-    """Set the "host:port" address of member `node`, or remove the member if `address` is None."""
+    """Add member `node` at "host:port" or change its suffrage, or remove the member if `address` is None."""
 
     node: str
     address: str | None
+    voter: bool = True
+    configured: bool = False
+    """Whether `address` came from the configuration, so that a later configuration may move the member."""
 
 
 class MembershipOverlay(msgspec.Struct, frozen=True, array_like=True):
@@ -34,10 +40,18 @@ class MembershipOverlay(msgspec.Struct, frozen=True, array_like=True):
 
     changed: dict[str, str | None] = {}
     count: int = 0
+    non_voters: frozenset[str] = frozenset()
+    configured: frozenset[str] = frozenset()
 
     def with_change(self, change: MemberChange) -> MembershipOverlay:
         """Return a copy with one more change applied."""
-        return MembershipOverlay({**self.changed, change.node: change.address}, self.count + 1)
+        node = {change.node}
+        return MembershipOverlay(
+            {**self.changed, change.node: change.address},
+            self.count + 1,
+            self.non_voters - node if change.voter else self.non_voters | node,
+            self.configured | node if change.configured else self.configured - node,
+        )
 
 
 class MemberChangeRejected(Exception):
@@ -54,14 +68,21 @@ def encode_change(change: MemberChange) -> bytes:
 
 
 class Membership:
-    """The cluster members according to one node's log. `base` maps the configured peers to "host:port"."""
+    """The cluster members according to one node's log.
 
-    def __init__(self, base: Mapping[str, str]) -> None:
+    Args:
+        base: The "host:port" of each configured peer. These are voters unless the log says otherwise.
+        joining: The configured "host:port" of nodes that are members only if the log says so.
+    """
+
+    def __init__(self, base: Mapping[str, str], joining: Mapping[str, str] | None = None) -> None:
         self._base = dict(base)
+        self._configured = {**(joining or {}), **base}
         self._snapshot_overlay = MembershipOverlay()
         self._entries: list[tuple[int, MemberChange]] = []
         self.addresses: Mapping[str, str] = {}
         """The address of every member, by name."""
+        self.voters: frozenset[str] = frozenset()
         self.version = 1
         """Increases with every change. Within one log, equal versions mean equal members."""
         self._refresh()
@@ -99,6 +120,14 @@ class Membership:
                 found = found.with_change(change)
         return found
 
+    def uncommitted_change(self, commit_index: int) -> MemberChange | None:
+        """Return the latest change if it is not committed yet. All earlier ones are."""
+        return self._entries[-1][1] if self._entries and self._entries[-1][0] > commit_index else None
+
+    def is_quorum(self, names: Iterable[str]) -> bool:
+        """Return whether these nodes include a majority of the voters."""
+        return _is_majority(names, self.voters)
+
     def validate_change(self, change: MemberChange, leader_id: str, connected: set[str], commit_index: int) -> None:
         """Check that the leader may propose this change now.
 
@@ -108,23 +137,32 @@ class Membership:
         Raises:
             MemberChangeRejected: If the change is not allowed.
         """
-        if self._entries and self._entries[-1][0] > commit_index:
+        if self.uncommitted_change(commit_index) is not None:
             raise MemberChangeRejected("the previous membership change is not committed yet: try again")
-        if change.address is None:
-            self._check_removal(change.node, leader_id, connected)
-        else:
-            self._check_addition(change.node, change.address)
-
-    def _check_removal(self, node: str, leader_id: str, connected: set[str]) -> None:
-        if node not in self.addresses:
+        node = change.node
+        available = connected | {leader_id}
+        if change.address is None and node not in self.addresses:
             raise MemberChangeRejected(f"{node} is not a member")
+        if change.address is None or (change.address == self.addresses.get(node) and not change.voter):
+            self._check_loss_of_vote(node, leader_id, available)
+        elif change.address == self.addresses.get(node) and node not in self.voters:
+            self._check_promotion(node, available)
+        else:
+            self._check_addition(node, change.address)
+
+    def _check_loss_of_vote(self, node: str, leader_id: str, available: set[str]) -> None:
         if node == leader_id:
             raise MemberChangeRejected(f"{node} is the leader: transfer leadership first")
-        remaining = set(self.addresses) - {node}
-        if len((connected | {leader_id}) & remaining) * 2 <= len(remaining):
+        remaining = self.voters - {node}
+        if not _is_majority(available, remaining):
             raise MemberChangeRejected(
                 f"without {node} no majority of the remaining {len(remaining)} members is connected"
             )
+
+    def _check_promotion(self, node: str, available: set[str]) -> None:
+        voters = self.voters | {node}
+        if not _is_majority(available, voters):
+            raise MemberChangeRejected(f"with {node} as a voter no majority of the {len(voters)} voters is connected")
 
     def _check_addition(self, node: str, address: str) -> None:
         if node in self.addresses:
@@ -142,11 +180,19 @@ class Membership:
         overlay = self._snapshot_overlay
         for _, change in self._entries:
             overlay = overlay.with_change(change)
-        addresses = {**self._base, **{name: at for name, at in overlay.changed.items() if at is not None}}
+        addresses = dict(self._base)
         for name, address in overlay.changed.items():
             if address is None:
                 addresses.pop(name, None)
-        changed = addresses != self.addresses
+            else:
+                addresses[name] = self._configured.get(name, address) if name in overlay.configured else address
+        voters = frozenset(addresses) - overlay.non_voters
+        changed = (addresses, voters) != (self.addresses, self.voters)
         self.addresses = addresses
+        self.voters = voters
         self.version = 1 + overlay.count
         return changed
+
+
+def _is_majority(names: Iterable[str], voters: frozenset[str]) -> bool:
+    return len(voters.intersection(names)) * 2 > len(voters)

@@ -12,7 +12,7 @@ import logging
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
@@ -21,7 +21,7 @@ import msgspec
 from flashblocks.raft.elections import LEADER
 from flashblocks.raft.journal import Journal, StorageError, is_disk_full
 from flashblocks.raft.leader_loss import DISK_FULL, LeaderLoss, LeaderLossCallback
-from flashblocks.raft.membership import MemberChange, MemberChangeRejected
+from flashblocks.raft.membership import MemberChange, MemberChangeRejected, Membership
 from flashblocks.raft.settings import RaftSettings
 from flashblocks.raft.syncobj import (
     COMMAND_ENTRY_PREFIX,
@@ -89,7 +89,7 @@ FaultCallback = Callable[[str], None]
 
 
 class RaftNode:
-    """A voting Raft member. Register callbacks, then `await start()`; `await close()` releases all resources."""
+    """A Raft member. Register callbacks, then `await start()`; `await close()` releases all resources."""
 
     def __init__(self, settings: RaftSettings) -> None:
         self._settings = settings
@@ -276,7 +276,7 @@ class RaftNode:
     async def transfer_leadership(
         self, target: str | None, timeout_s: float
     ) -> LeadershipTransferred | Rejected | UnknownOutcome:
-        """Transfer leadership to `target` (None: the most caught-up connected member) and wait until it has moved.
+        """Transfer leadership to `target` (None: the most caught-up connected voter) and wait until it has moved.
 
         Pending proposals finish first. New ones are rejected with `transferring`, so that the target can catch up.
 
@@ -286,8 +286,8 @@ class RaftNode:
         """
         if not self.is_leader:
             return Rejected(RejectionReason.NOT_LEADER, f"leader is {self.leader()}")
-        if target is not None and (target == self.node_id or target not in self._addresses()):
-            return Rejected(RejectionReason.UNKNOWN_TARGET, f"{target!r} is not another member")
+        if target is not None and (target == self.node_id or target not in self._membership.voters):
+            return Rejected(RejectionReason.UNKNOWN_TARGET, f"{target!r} is not another voter")
         if self._transferring:
             return Rejected(RejectionReason.TRANSFERRING, "a leadership transfer is already in progress")
         self._transferring = True
@@ -321,7 +321,7 @@ class RaftNode:
         return LeadershipTransferred(leader, self.term)
 
     def _best_successor(self) -> str | None:
-        candidates = [member for member in self.members() if member.connected and member.id != self.node_id]
+        candidates = [each for each in self.members() if each.voter and each.connected and each.id != self.node_id]
         return max(candidates, key=lambda member: (member.match_index or 0, member.id)).id if candidates else None
 
     async def _request_takeover(self, target: str) -> bool:
@@ -339,18 +339,19 @@ class RaftNode:
 
     def members(self) -> list[Member]:
         """Return all members, sorted by name."""
-        return [self._member(name, address) for name, address in sorted(self._addresses().items())]
+        return [self._member(name, address) for name, address in sorted(self._membership.addresses.items())]
 
-    def _addresses(self) -> Mapping[str, str]:
-        return self._consensus.membership.addresses if self._consensus is not None else self._settings.peers
+    @property
+    def _membership(self) -> Membership:
+        return self._consensus.membership if self._consensus is not None else Membership(self._settings.peers)
 
     @property
     def membership_version(self) -> int:
         """The membership version: 1 for the configured members, increased by each change in this node's log."""
-        return self._consensus.membership.version if self._consensus is not None else 1
+        return self._membership.version
 
     async def change_member(self, change: MemberChange, timeout_s: float) -> Rejected | UnknownOutcome | None:
-        """Add or remove a member and return None once the change is committed.
+        """Add, promote, demote or remove a member and return None once the change is committed.
 
         A new member may start before or after it is added. The change is rejected on a follower (not_leader) and while
         an earlier change is pending (membership). A removed member is not notified: it keeps running as an ignored
@@ -379,8 +380,9 @@ class RaftNode:
 
     def _member(self, name: str, address: str) -> Member:
         consensus = self._consensus
+        voter = name in self._membership.voters
         if consensus is None or not self._running:
-            return Member(name, address, True, False, None, None)
+            return Member(name, address, voter, False, None, None)
         last = int(consensus.stats()["last_index"])
         if name == self.node_id:
             match: int | None = last if self.is_leader else None
@@ -388,7 +390,7 @@ class RaftNode:
         else:
             match = consensus.match_index(name)
             connected = name in consensus.transport.connected()
-        return Member(name, address, True, connected, match, None if match is None else max(0, last - match))
+        return Member(name, address, voter, connected, match, None if match is None else max(0, last - match))
 
     def status(self) -> dict[str, Any]:
         """Return a JSON-serializable status: role, leader, term, log positions and size, connected peers and fault."""
@@ -398,6 +400,7 @@ class RaftNode:
             "node": self.node_id,
             "role": ROLES[consensus.role()] if consensus is not None and self._running else "stopped",
             "leader": self.leader(),
+            "voter": self.node_id in self._membership.voters,
             "caught_up": self.caught_up,
             "fault": self._fault,
             "epoch": state.epoch,

@@ -118,8 +118,8 @@ class RejoinMixin:
         self._log_status_rounds = 0
         self.rejoining = needs_rejoin(self._settings.data_dir, self._journal)
 
-    def _other_members(self) -> set[str]:
-        return set(self.membership.addresses) - {self._settings.node_id}
+    def _other_voters(self) -> set[str]:
+        return set(self.membership.voters) - {self._settings.node_id}
 
     def _request_log_statuses(self, now: float) -> None:
         """Request the log status of all peers and schedule the next round."""
@@ -127,7 +127,7 @@ class RejoinMixin:
         self._SyncObj__raftElectionDeadline = now + random.uniform(*prevote_retry_s(self._log_status_rounds))
         for node in self._SyncObj__otherNodes:
             self.transport.send(node, {"type": "ask_memory"})
-        unreported = self._peer_log_statuses.unreported(self._other_members())
+        unreported = self._peer_log_statuses.unreported(self._other_voters())
         if self._log_status_rounds % WAIT_LOG_INTERVAL_ROUNDS == 0:
             _log.warning(
                 "%s has an empty or damaged disk and cannot vote yet; waiting for: %s",
@@ -155,7 +155,7 @@ class RejoinMixin:
             self._evaluate_log_statuses()
 
     def _evaluate_log_statuses(self) -> None:
-        others = self._other_members()
+        others = self._other_voters()
         term = self._peer_log_statuses.safe_term(others)
         if term is not None and not self._journal.has_stored_vote:
             self._forfeit_votes_up_to(term)

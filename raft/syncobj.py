@@ -13,6 +13,7 @@ Differences from PySyncObj:
 - A position report from an earlier term is ignored, because it could count entries overwritten since.
 - Elections start with a pre-vote, and immediately when the leader's connection breaks (`elections.py`).
 - Membership follows the log across overlapping messages, truncations and snapshots (`membership.py`).
+- Non-voters are the library's read-only nodes: a leader replicates to them and does not count them.
 - A node with an empty or damaged disk does not vote until it has caught up (`rejoin.py`).
 
 Methods run on the Raft thread unless they are documented as thread-safe.
@@ -100,6 +101,7 @@ _REQUIRED_PRIVATE_NAMES: Final = (
     "transferInProgress",
     "connectedNodes",
     "otherNodes",
+    "readonlyNodes",
     "raftNextIndex",
     "noopIDx",
     "lastResponseTime",
@@ -154,6 +156,7 @@ class Consensus(RejoinMixin, ElectionMixin, RestoreMixin, SyncObj):  # type: ign
 
     _SyncObj__raftCommitIndex: int
     _SyncObj__pipeNotifier: Any
+    _SyncObj__readonlyNodes: set[Any]
 
     def __init__(
         self,
@@ -180,7 +183,7 @@ class Consensus(RejoinMixin, ElectionMixin, RestoreMixin, SyncObj):  # type: ign
         """
         self._pre_votes = PreVotes(len(settings.peers), PREVOTE_HOLD_S)
         self.malformed_messages = 0
-        self.membership = Membership(settings.peers)
+        self.membership = Membership(settings.peers, settings.joining_peers)
         self._member_change_pending = False
         self._nodes = {name: MemberNode(name, address) for name, address in settings.peers.items()}
         snapshot_path = settings.data_dir / SNAPSHOT_FILE
@@ -269,8 +272,7 @@ class Consensus(RejoinMixin, ElectionMixin, RestoreMixin, SyncObj):  # type: ign
 
     def _discount_own_stall(self, stalled_s: float) -> None:
         """Exclude this thread's own stall from the followers' response times, if this leader still has a quorum."""
-        linked = len(self._SyncObj__connectedNodes) + 1
-        if self._SyncObj__raftState == LEADER and linked * 2 > len(self.membership.addresses):
+        if self._SyncObj__raftState == LEADER and self._is_quorum_connected():
             last_response_at = self._SyncObj__lastResponseTime
             for node in last_response_at:
                 last_response_at[node] += stalled_s
@@ -282,7 +284,7 @@ class Consensus(RejoinMixin, ElectionMixin, RestoreMixin, SyncObj):  # type: ign
         self._waker.close()
 
     def transfer_leadership(self, target: str, callback: ProposalCallback) -> None:
-        """Ask a connected, fully caught-up member to start an election now. SUCCESS means that the request was sent."""
+        """Ask a connected, fully caught-up voter to start an election now. SUCCESS means that the request was sent."""
         node = self._nodes.get(target)
         if node is not None and node in self._SyncObj__connectedNodes:
             self.transferLeadership(node, callback)
@@ -295,7 +297,7 @@ class Consensus(RejoinMixin, ElectionMixin, RestoreMixin, SyncObj):  # type: ign
             return
         term = self._SyncObj__raftCurrentTerm
         self.leader_watch.on_notice(term, loss)
-        for node in self._SyncObj__otherNodes:
+        for node in self._SyncObj__otherNodes | self._SyncObj__readonlyNodes:
             self.transport.send(node, {"type": "leader_notice", "term": term, "loss": loss})
 
     def clock(self) -> float:
@@ -303,7 +305,7 @@ class Consensus(RejoinMixin, ElectionMixin, RestoreMixin, SyncObj):  # type: ign
         return float(monotonic())
 
     def propose_change(self, change: MemberChange, callback: ProposalCallback) -> None:
-        """Propose adding or removing one member. The callback is called as for `submit`.
+        """Propose a change of one member. The callback is called as for `submit`.
 
         Raises:
             MemberChangeRejected: If the change is not allowed now.
@@ -370,6 +372,8 @@ class Consensus(RejoinMixin, ElectionMixin, RestoreMixin, SyncObj):  # type: ign
 
     def _SyncObj__doApplyCommand(self, entry: bytes) -> CommandResult | None:
         if entry[:1] != COMMAND_ENTRY_PREFIX:
+            if entry[:1] == MEMBERSHIP_ENTRY_PREFIX:
+                self._assign_suffrage()
             return None
         result, changes = self.state_machine.apply(decode_command(entry[1:]))
         replayed = self._SyncObj__raftLastApplied + 1 <= self._replayed_to
@@ -408,22 +412,38 @@ class Consensus(RejoinMixin, ElectionMixin, RestoreMixin, SyncObj):  # type: ign
         for name, node in list(self._nodes.items()):
             if addresses.get(name) != node.address and name != own:
                 del self._nodes[name]
-                self._SyncObj__otherNodes.discard(node)
                 self._SyncObj__connectedNodes.discard(node)
                 self._SyncObj__raftNextIndex.pop(node, None)
                 self._SyncObj__raftMatchIndex.pop(node, None)
                 self.transport.dropNode(node)
         for name, address in addresses.items():
             if name not in self._nodes:
-                node = self._nodes[name] = MemberNode(name, address)
-                self._SyncObj__otherNodes.add(node)
+                self._nodes[name] = MemberNode(name, address)
+                self.transport.addNode(self._nodes[name])
+        self._assign_suffrage()
+        self.transport.set_membership(sorted(addresses), self.membership.version)
+        voters = sorted(self.membership.voters)
+        _log.warning("members are now %s, voters %s (version %d)", dict(addresses), voters, self.membership.version)
+
+    def _assign_suffrage(self) -> None:
+        """Tell PySyncObj which members vote, and which only receive the log.
+
+        A non-voter receives nothing until its own change is committed. A demoted member with the longest log would
+        otherwise neither campaign nor vote for the members that still count it, and no leader could be elected.
+        """
+        others = {node for name, node in self._nodes.items() if name != self._settings.node_id}
+        voters = {node for node in others if node.id in self.membership.voters}
+        pending = self.membership.uncommitted_change(self._SyncObj__raftCommitIndex)
+        non_voters = {node for node in others - voters if pending is None or node.id != pending.node}
+        for node in voters | non_voters:
+            is_known = node in self._SyncObj__otherNodes or node in self._SyncObj__readonlyNodes
+            if not is_known or node not in self._SyncObj__raftNextIndex:
                 self._SyncObj__raftNextIndex[node] = self._journal.last_index + 1
                 self._SyncObj__raftMatchIndex[node] = 0
                 self._SyncObj__lastResponseTime[node] = monotonic()
-                self.transport.addNode(node)
-        self.transport.set_membership(sorted(addresses), self.membership.version)
-        self._pre_votes.members = len(addresses)
-        _log.warning("members are now %s (version %d)", dict(addresses), self.membership.version)
+        self._SyncObj__otherNodes = voters
+        self._SyncObj__readonlyNodes = non_voters
+        self._pre_votes.members = len(self.membership.voters)
 
     # Messages.
 
@@ -464,7 +484,7 @@ class Consensus(RejoinMixin, ElectionMixin, RestoreMixin, SyncObj):  # type: ign
         if kind == "append_entries":
             self._on_append(deliver, node, message)
         elif kind == "next_node_idx":
-            if message["term"] == term:
+            if message["term"] == term and node in self._SyncObj__raftMatchIndex:
                 deliver(node, message)
         elif kind == "leader_notice":
             self._on_leader_notice(message)

@@ -282,6 +282,7 @@ def create_raft_supervisor(settings: Settings, log: Logger) -> RaftSupervisor:
     base_settings = RaftSettings(
         node_id=settings.name,
         peers=settings.raft_peers,
+        joining_peers=settings.raft_joining_peers,
         data_dir=Path(settings.data_dir) / RAFT_DIRECTORY,
         password=read_password(Path(settings.raft_password_path)),
         genesis_number=read_genesis_number(settings.genesis_path),

@@ -80,8 +80,8 @@ class LeaderOverride:
         now = asyncio.get_running_loop().time
         deadline = now() + ACTIVATION_WAIT_S_MAX
         while self._raft.leader() is not None:
-            members = self._raft.members()
-            if 2 * sum(member.connected for member in members) > len(members) or now() > deadline:
+            voters = [member for member in self._raft.members() if member.voter]
+            if 2 * sum(voter.connected for voter in voters) > len(voters) or now() > deadline:
                 return True
             await asyncio.sleep(ACTIVATION_POLL_S)
         return False

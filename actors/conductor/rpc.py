@@ -37,6 +37,7 @@ from flashblocks.conductor.proposals import (
     seal_command,
 )
 from flashblocks.raft.membership import MemberChange
+from flashblocks.raft.node import Member
 from flashblocks.replicated_state.commands import Rejected, RejectionReason, SealWithPayload
 from flashblocks.tracing.logs import Logger
 from flashblocks.wire.assembly import attributes_from_flashblock
@@ -49,7 +50,8 @@ PROXY_S_MAX = 5.0
 DIAL_S_MAX = 5.0
 PAUSE_S_MAX = 5.0
 MEMBERSHIP_S_MAX = 5.0
-NO_NONVOTERS = "this cluster has no members without a vote: PySyncObj replicates to voters only"
+VOTER = 0
+NON_VOTER = 1
 NO_ELIGIBLE_TARGET = (
     "all other members are paused or unhealthy; use conductor_transferLeaderToServer to force a transfer"
 )
@@ -73,7 +75,7 @@ class ConductorRpc:
         trace: ConductorTrace,
         log: Logger,
     ) -> None:
-        self._settings = settings
+        self.settings = settings
         self._log = log
         self._trace = trace
         self._state_selector = state_selector
@@ -112,7 +114,7 @@ class ConductorRpc:
         }
         return {
             **{f"conductor_{name}": method for name, method in own.items()},
-            **(self._proxies() if self._settings.rpc_enable_proxy else {}),
+            **(self._proxies() if self.settings.rpc_enable_proxy else {}),
             "flashblocks_openBlock": self.open_block,
             "flashblocks_readiness": self.readiness,
             "flashblocks_story": self.story,
@@ -204,10 +206,9 @@ class ConductorRpc:
         """Return the id and address of the leader as known to this node."""
         if self._override.requested:
             return {"id": "N/A (Leader overridden)", "addr": "N/A", "suffrage": 0}
-        leader = self._raft.leader()
-        if leader is None:
-            return {"id": "", "addr": "", "suffrage": 0}
-        return {"id": leader, "addr": self._addresses().get(leader, ""), "suffrage": 0}
+        leader = self._raft.leader() or ""
+        member = self._member(leader)
+        return {"id": leader, "addr": "" if member is None else member.address, "suffrage": VOTER}
 
     async def transfer_leader(self) -> None:
         """Transfer leadership to the best candidate; a no-op on a follower."""
@@ -216,11 +217,11 @@ class ConductorRpc:
         await self._transfer(None)
 
     async def transfer_leader_to_server(self, server_id: str, addr: str) -> None:
-        """Transfer leadership to the named member."""
-        peers = self._addresses()
+        """Transfer leadership to the named voter."""
+        member = self._member(server_id)
         if not self._raft.is_leader:
             raise RpcError(SERVER_ERROR, NOT_LEADER)
-        if peers.get(str(server_id)) is None or (addr and peers[server_id] != addr):
+        if member is None or not member.voter or (addr and member.address != addr):
             raise RpcError(SERVER_ERROR, f"server {server_id} at {addr} is not a voter of this cluster")
         await self._transfer(server_id)
 
@@ -230,34 +231,49 @@ class ConductorRpc:
 
     # Membership
 
-    def _addresses(self) -> dict[str, str]:
-        return {member.id: member.address for member in self._raft.members()}
+    def _member(self, server_id: str) -> Member | None:
+        return next((member for member in self._raft.members() if member.id == str(server_id)), None)
 
     async def cluster_membership(self) -> dict[str, Any]:
-        """Return all members, which are all voters, and a version that increases with every membership change."""
-        servers = [{"id": name, "addr": addr, "suffrage": 0} for name, addr in self._addresses().items()]
+        """Return all members, and a version that increases with every membership change."""
+        servers = [
+            {"id": member.id, "addr": member.address, "suffrage": VOTER if member.voter else NON_VOTER}
+            for member in self._raft.members()
+        ]
         return {"servers": servers, "version": self._raft.membership_version}
 
     async def add_server(self, server_id: str, addr: str, version: int = 0) -> None:
-        """Add a voter. Its conductor must be reachable, as in op-conductor. Adding an existing member succeeds."""
+        """Add a voter or promote a non-voter. It must be reachable, as in op-conductor. A voter stays as it is."""
         await self._dial(addr)
         self._validate_membership_change(version)
-        if self._addresses().get(str(server_id)) != addr:
-            await self._change_membership(MemberChange(str(server_id), str(addr)))
+        member = self._member(server_id)
+        if member is None or member.address != addr or not member.voter:
+            await self._set_member(str(server_id), str(addr), voter=True)
+
+    async def add_nonvoter(self, server_id: str, addr: str, version: int = 0) -> None:
+        """Add a member that receives the log without voting. It must be reachable. A member keeps its suffrage."""
+        await self._dial(addr)
+        self._validate_membership_change(version)
+        member = self._member(server_id)
+        if member is None or member.address != addr:
+            await self._set_member(str(server_id), str(addr), voter=False)
+
+    async def demote_voter(self, server_id: str, version: int = 0) -> None:
+        """Make a voter other than the leader a non-voter. Demoting any other server succeeds and changes nothing."""
+        self._validate_membership_change(version)
+        member = self._member(server_id)
+        if member is not None and member.voter:
+            await self._set_member(member.id, member.address, voter=False)
 
     async def remove_server(self, server_id: str, version: int = 0) -> None:
         """Remove a member other than the leader. Removing a non-member succeeds."""
         self._validate_membership_change(version)
-        if str(server_id) in self._addresses():
-            await self._change_membership(MemberChange(server_id, None))
+        if self._member(server_id) is not None:
+            await self._change_membership(MemberChange(str(server_id), None))
 
-    async def add_nonvoter(self, server_id: str, addr: str, version: int = 0) -> None:
-        """Always fail, because non-voting members are not supported."""
-        raise RpcError(SERVER_ERROR, f"cannot add {server_id} at {addr}: {NO_NONVOTERS}")
-
-    async def demote_voter(self, server_id: str, version: int = 0) -> None:
-        """Always fail, because non-voting members are not supported."""
-        raise RpcError(SERVER_ERROR, f"cannot demote {server_id}: {NO_NONVOTERS}")
+    async def _set_member(self, server_id: str, addr: str, *, voter: bool) -> None:
+        configured = {**self.settings.raft_joining_peers, **self.settings.raft_peers}.get(server_id) == addr
+        await self._change_membership(MemberChange(server_id, addr, voter, configured))
 
     def _validate_membership_change(self, version: int) -> None:
         if not self._raft.is_leader:
@@ -268,7 +284,9 @@ class ConductorRpc:
 
     async def _change_membership(self, change: MemberChange) -> None:
         outcome = await self._raft.change_member(change, MEMBERSHIP_S_MAX)
-        self._log.warning("membership", node=change.node, address=change.address, outcome=str(outcome))
+        self._log.warning(
+            "membership", node=change.node, address=change.address, voter=change.voter, outcome=str(outcome)
+        )
         if isinstance(outcome, Rejected):
             text = NOT_LEADER if outcome.reason is RejectionReason.NOT_LEADER else outcome.detail
             raise RpcError(SERVER_ERROR, text)
@@ -297,7 +315,7 @@ class ConductorRpc:
             raise RpcError(SERVER_ERROR, NOT_LEADER)
         if is_sealed(state, envelope):
             return
-        command = seal_command(state, epoch, self._settings.name, envelope)
+        command = seal_command(state, epoch, self.settings.name, envelope)
         if command is None:
             assert state.open_block is not None
             committed = f"block {state.open_block.number} must consist of flashblocks 0..{state.open_block.last_index}"
@@ -306,7 +324,7 @@ class ConductorRpc:
         payload = envelope.payload
         if isinstance(command, SealWithPayload):
             await self._validate_payload(envelope)
-        self._trace.on_seal_requested(payload.block_number, payload.timestamp - self._settings.block_time_s)
+        self._trace.on_seal_requested(payload.block_number, payload.timestamp - self.settings.block_time_s)
         outcome = await self._state_selector.propose(command, COMMIT_S_MAX)
         error_message = commit_error_message(outcome)
         if isinstance(outcome, Rejected):
@@ -354,7 +372,7 @@ class ConductorRpc:
         """Return this group's readiness to lead."""
         core = self._control.core
         return {
-            "node": self._settings.name,
+            "node": self.settings.name,
             "readiness": core.control.readiness.value,
             "headNumber": core.health.head_number,
             "paused": core.control.paused or core.control.stopped,

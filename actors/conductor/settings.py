@@ -46,6 +46,13 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
             description="Raft addresses of all conductors, including this one, as comma-separated NAME=HOST:PORT pairs"
         ),
     ]
+    raft_joining_peers: Annotated[
+        dict[str, str],
+        Meta(
+            description="Raft addresses of conductors that are members only once the leader has added them, as "
+            "comma-separated NAME=HOST:PORT pairs"
+        ),
+    ] = {}
     raft_password_path: Annotated[
         str,
         Meta(

@@ -76,7 +76,7 @@ class StateSelector:
         return tuple(
             Voter(node=member.id, connected=member.connected, lag_entries=member.lag_entries)
             for member in self.raft.members()
-            if member.id != self.raft.node_id
+            if member.voter and member.id != self.raft.node_id
         )
 
     async def propose(self, command: Command, timeout_s: float) -> ProposalOutcome:

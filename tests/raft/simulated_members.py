@@ -43,6 +43,7 @@ FAULTS = (
     "transfer",
     "member",
     "member",
+    "member",
 )
 MEMBERS_MIN = 3
 LOST_JOURNALS_MAX = 2
@@ -67,6 +68,7 @@ class World:
         self.applied: dict[int, bytes] = {}
         self.acknowledged: dict[tuple[int, int], bytes] = {}
         self.proposes = True
+        self.non_voters: set[str] = set()  # not promoted when the faults end
         self.disks = {directory / name: SimulatedDisk(directory / name) for name in NAMES}
 
     def sync(self, descriptor: int) -> None:
@@ -243,6 +245,7 @@ class SimulatedNode:
 
     def on_role_changed(self, leading: bool, term: int) -> None:
         if leading:
+            assert self.name in self.consensus.membership.voters, f"the non-voter {self.name} leads"
             assert self.world.leaders.setdefault(term, self.name) == self.name, f"two leaders in term {term}"
 
     def step(self) -> None:
@@ -250,7 +253,7 @@ class SimulatedNode:
             return
         self.transport.receive()
         self.consensus.tick()
-        self.members = len(self.consensus.membership.addresses)
+        self.members = len(self.consensus.membership.voters)
         if self.consensus._snapshots._writer is not None:
             self.consensus._snapshots._writer.join()
         if self.consensus.role() == LEADER and self.world.proposes and self.world.random.random() < 0.3:
@@ -351,19 +354,19 @@ def inject_fault(world: World) -> None:
         for node in world.nodes.values():
             node.paused = False
     elif fault == "member" and leaders and not count_lost_journals(world):
-        change_members(leaders[0].consensus, world.random.choice(NAMES))
+        change_members(leaders[0].consensus, world.random.choice(NAMES), as_non_voter=chance() < 0.5)
     elif fault == "transfer" and leaders:
         target = world.random.choice(NAMES)
         if target != leaders[0].name:
             leaders[0].consensus.transfer_leadership(target, lambda result, reason: None)
 
 
-def change_members(leader: CheckedConsensus, name: str) -> None:
-    """Remove a member or re-add a removed one, keeping at least three."""
-    gone = name not in leader.membership.addresses
-    if not gone and len(leader.membership.addresses) <= MEMBERS_MIN:
+def change_members(leader: CheckedConsensus, name: str, as_non_voter: bool = False) -> None:
+    """Make a node a non-voter, or else remove a voter or make any other node one. At least three voters remain."""
+    votes = name in leader.membership.voters
+    if votes and len(leader.membership.voters) <= MEMBERS_MIN:
         return
-    change = MemberChange(name, address_of(name) if gone else None)
+    change = MemberChange(name, None if votes and not as_non_voter else address_of(name), voter=not as_non_voter)
     with contextlib.suppress(MemberChangeRejected):
         leader.propose_change(change, lambda result, reason: None)
 
@@ -371,7 +374,7 @@ def change_members(leader: CheckedConsensus, name: str) -> None:
 def restore_all_members(world: World) -> None:
     for node in world.nodes.values():
         if node.consensus is not None and node.consensus.role() == LEADER:
-            for name in set(NAMES) - set(node.consensus.membership.addresses):
+            for name in set(NAMES) - node.consensus.membership.voters - world.non_voters:
                 change_members(node.consensus, name)
 
 
@@ -390,7 +393,7 @@ def run(world: World, seconds: float, with_faults: bool, until=lambda: False) ->
 
 def has_converged(world: World) -> bool:
     consensuses = [node.consensus for node in world.nodes.values()]
-    if any(consensus is not None and len(consensus.membership.addresses) < len(NAMES) for consensus in consensuses):
+    if any(consensus is not None and len(consensus.membership.voters) < len(NAMES) for consensus in consensuses):
         return False
     if any(consensus is None or not consensus.is_caught_up() or consensus.rejoining for consensus in consensuses):
         return False

@@ -1,5 +1,6 @@
 """Tests of membership: overlays, truncation and snapshots, then clusters of three and four real nodes."""
 
+import msgspec
 import pytest
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
@@ -54,6 +55,8 @@ class TestRules:
             (removed("n0"), "transfer leadership first"),
             (removed("n1"), "no majority"),
             (added("n1"), "member already"),
+            (MemberChange("n0", "h:1", voter=False), "transfer leadership first"),
+            (MemberChange("n1", "h:2", voter=False), "no majority"),
             (added("n3", "h:2"), "has the address"),
             (added("n3", "nowhere"), "host:port"),
         ],
@@ -71,10 +74,44 @@ class TestRules:
             members.validate_change(removed("n1"), "n0", {"n1", "n2"}, 4)
         members.validate_change(removed("n1"), "n0", {"n1", "n2", "n3"}, 5)
 
+    def test_non_voter_is_a_member_outside_the_quorum_until_promoted(self):
+        members = Membership(BASE)
+        assert members.on_entry(encode_change(MemberChange("n3", "h:9", voter=False)), 5)
+        assert (set(members.addresses), members.voters) == ({*BASE, "n3"}, set(BASE))
+        assert not members.is_quorum({"n0", "n3"})
+        assert members.is_quorum({"n0", "n1"})
+        with pytest.raises(MemberChangeRejected, match="no majority of the 4 voters"):
+            members.validate_change(added("n3"), "n0", {"n1"}, 5)
+        members.validate_change(added("n3"), "n0", {"n1", "n3"}, 5)
+        assert members.on_entry(encode_change(added("n3")), 6)
+        assert not members.is_quorum({"n0", "n1"})
+        assert members.on_truncate(6)
+        assert members.voters == set(BASE)
+
+    def test_only_a_configured_address_follows_the_configuration(self):
+        log = [
+            (encode_change(MemberChange("n1", "by-hand:2")), 1, 1),
+            (encode_change(MemberChange("n2", "old:3", configured=True)), 2, 1),
+            (encode_change(MemberChange("n3", "old:4", voter=False, configured=True)), 3, 1),
+        ]
+        members = Membership(BASE, joining={"n3": "h:4", "n4": "h:5"})
+        members.restore(MembershipOverlay(), 0, log)
+        assert members.addresses == {"n0": "h:1", "n1": "by-hand:2", "n2": "h:3", "n3": "h:4"}
+
+    def test_entries_and_snapshots_without_suffrage_describe_voters(self):
+        members = Membership(BASE)
+        overlay = msgspec.msgpack.decode(msgspec.msgpack.encode([{"n3": "h:4"}, 1]), type=MembershipOverlay)
+        members.restore(overlay, 4, [(b"\x02" + msgspec.msgpack.encode(["n4", "h:5"]), 5, 1)])
+        assert members.voters == {*BASE, "n3", "n4"}
+
     def test_limits_member_count(self):
         members = Membership({f"n{number}": f"h:{number + 1}" for number in range(MEMBERS_MAX)})
         with pytest.raises(MemberChangeRejected, match="at most"):
             members.validate_change(added("more", "h:99"), "n0", set(), 0)
+
+
+def describe(members: Membership) -> tuple:
+    return members.addresses, members.voters, members.version
 
 
 class MembershipOverAnyLog(RuleBasedStateMachine):
@@ -85,9 +122,9 @@ class MembershipOverAnyLog(RuleBasedStateMachine):
         self.members = Membership(BASE)
         self.log: list[tuple[bytes, int, int]] = []
 
-    @rule(name=st.sampled_from(["n1", "n2", "n3"]), address=st.sampled_from([None, "h:7", "h:8"]))
-    def change(self, name: str, address: str | None) -> None:
-        entry = (encode_change(MemberChange(name, address)), len(self.log) + 1, 1)
+    @rule(name=st.sampled_from(["n1", "n2", "n3"]), address=st.sampled_from([None, "h:7", "h:8"]), voter=st.booleans())
+    def change(self, name: str, address: str | None, voter: bool) -> None:
+        entry = (encode_change(MemberChange(name, address, voter)), len(self.log) + 1, 1)
         self.log.append(entry)
         self.members.on_entry(entry[0], entry[1])
 
@@ -109,7 +146,7 @@ class MembershipOverAnyLog(RuleBasedStateMachine):
         kept = data.draw(st.integers(0, index))
         again = Membership(BASE)
         again.restore(self.members.overlay(index), index, self.log[kept:])
-        assert (again.addresses, again.version) == (self.members.addresses, self.members.version)
+        assert describe(again) == describe(self.members)
 
     @invariant()
     def matches_full_replay(self) -> None:
@@ -117,7 +154,7 @@ class MembershipOverAnyLog(RuleBasedStateMachine):
             return
         whole = Membership(BASE)
         whole.restore(MembershipOverlay(), 0, self.log)
-        assert (whole.addresses, whole.version) == (self.members.addresses, self.members.version)
+        assert describe(whole) == describe(self.members)
 
 
 TestMembershipOverAnyLog = MembershipOverAnyLog.TestCase

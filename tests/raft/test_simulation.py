@@ -3,8 +3,8 @@
 Only sockets and time are simulated; PySyncObj with its corrections, the journal, snapshots and the state machine are
 production code. The network delays, stalls and breaks each direction of a connection separately. Nodes crash, restart,
 hang, lose power and unsynced writes (singly or all at once), and occasionally lose their journal or disk. Members are
-removed and re-added. Every step checks one leader per term and one entry per log index. At the end, all nodes must
-agree and have everything that was acknowledged.
+removed, demoted, re-added and promoted. Every step checks one leader per term and one entry per log index. At the end,
+all nodes must agree and have everything that was acknowledged.
 
 `pytest -m slow` runs hundreds of additional seeds. PySyncObj iterates over sets of names, so set PYTHONHASHSEED=0 to
 replay a seed exactly.

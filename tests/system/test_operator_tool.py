@@ -141,7 +141,7 @@ def test_update_cluster_membership_and_remove_server(network: Network) -> None:
     assert leader.conductor("clusterMembership")["version"] == 1
     with pytest.raises(Rejected, match="transfer leadership first"):
         leader.conductor("removeServer", leader.name, 0)
-    with pytest.raises(Rejected, match="no members without a vote"):
+    with pytest.raises(Rejected, match="another member has the address"):
         leader.conductor("addServerAsNonvoter", "newcomer", network.sequencers[0].raft_addr, 0)
 
     removed = wait_for_healthy_follower(network, leader)
@@ -150,6 +150,9 @@ def test_update_cluster_membership_and_remove_server(network: Network) -> None:
     assert (len(left["servers"]), left["version"]) == (len(network.sequencers) - 1, 2)
     with pytest.raises(Rejected, match="configuration changed since 1"):
         leader.conductor("addServerAsVoter", removed.name, removed.raft_addr, 1)
-    leader.conductor("addServerAsVoter", removed.name, removed.raft_addr, 2)
+    leader.conductor("addServerAsNonvoter", removed.name, removed.raft_addr, 2)
+    servers = leader.conductor("clusterMembership")["servers"]
+    assert [each["id"] for each in servers if each["suffrage"] == 1] == [removed.name]
+    leader.conductor("addServerAsVoter", removed.name, removed.raft_addr, 3)
     wait_for_new_blocks(network)  # includes the re-added member
     assert len(removed.conductor("clusterMembership")["servers"]) == len(network.sequencers)

@@ -178,9 +178,15 @@ async def test_invalid_membership_changes_are_rejected(tmp_path: Path) -> None:
             with pytest.raises(RpcRejected, match="is not a voter"):
                 await rpc.call("conductor_transferLeaderToServer", name, "")
             await rpc.call("conductor_removeServer", name, 0)  # removing a non-member succeeds
-        for port in (99999, CLOSED_PORT):
+            await rpc.call("conductor_demoteVoter", name, 0)
+        for method, port in (("Voter", 99999), ("Voter", CLOSED_PORT), ("Nonvoter", CLOSED_PORT)):
             with pytest.raises(RpcRejected, match="failed to dial server"):
-                await rpc.call("conductor_addServerAsVoter", "sequencer-9", f"127.0.0.1:{port}", 0)
+                await rpc.call(f"conductor_addServerAs{method}", "sequencer-9", f"127.0.0.1:{port}", 0)
+        (own,) = (await rpc.call("conductor_clusterMembership"))["servers"]
+        await rpc.call("conductor_addServerAsNonvoter", own["id"], own["addr"], 0)  # a voter stays a voter
+        assert await rpc.call("conductor_clusterMembership") == {"servers": [{**own, "suffrage": 0}], "version": 1}
+        with pytest.raises(RpcRejected, match="transfer leadership first"):
+            await rpc.call("conductor_demoteVoter", leader.name, 0)
         with pytest.raises(RpcRejected, match="transfer leadership first"):
             await rpc.call("conductor_removeServer", leader.name, 0)
         with pytest.raises(RpcRejected, match="configuration changed since"):
