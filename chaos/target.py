@@ -7,19 +7,15 @@ import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from flashblocks.actors.cluster.client import POLL_S, STATUS_S_MAX, ClusterClient, ClusterError, Group
+from flashblocks.actors.cluster.client import EDGE_COMPONENTS, POLL_S, ClusterClient, ClusterError, Group
 from flashblocks.actors.hosts.signals import is_remote_pid
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.chaos.history import SealedBlock, parse_sealed_block
-from flashblocks.conductor.health import UnhealthyReason
-from flashblocks.conductor.lag import is_in_sync
 
 CONCURRENT_BLOCK_READS = 8
 HEALTHY_S_MIN = 1.0
 """How long a cluster must stay healthy to count as such, because `ray.kill` returns before the actor has died."""
 HEALTH_POLL_S = 0.25
-EDGE_COMPONENTS = {"proxies": "websocket-proxy", "rpc_nodes": "rpc-node", "ingress": "ingress"}
-EXECUTION_CLIENTS = ("fallback-el", "builder")
 
 DrillError = ClusterError
 """A drill could not be run or completed, because of the cluster or of the drill's own options."""
@@ -34,7 +30,7 @@ class DrillTarget(ClusterClient):
         while time.monotonic() < deadline:
             found = next(one for one in self.groups() if one["name"] == group)
             pid = int(found["actors"][actor]["pid"] or 0)
-            if pid not in (0, old_pid) and await self._is_in_sync(found):
+            if pid not in (0, old_pid) and await self.is_in_sync(found):
                 return pid
             await asyncio.sleep(2 * POLL_S)
         raise DrillError(f"{group}/{actor} (pid {old_pid}) is not running and in sync after {timeout_s:.0f} s")
@@ -54,7 +50,7 @@ class DrillTarget(ClusterClient):
     async def wait_for_groups(self, timeout_s: float) -> None:
         """Wait until every group is running and in sync. Raises DrillError after `timeout_s`."""
         deadline = time.monotonic() + timeout_s
-        while behind := [group["name"] for group in self.groups() if not await self._is_in_sync(group)]:
+        while behind := [group["name"] for group in self.groups() if not await self.is_in_sync(group)]:
             if time.monotonic() > deadline:
                 raise DrillError(f"{', '.join(behind)}: not in sync after {timeout_s:.0f} s; see `flashblocks status`")
             await asyncio.sleep(POLL_S)
@@ -81,7 +77,7 @@ class DrillTarget(ClusterClient):
         endpoints = self.endpoints()
         for group in endpoints["groups"]:
             conductor = await self.status(group["actors"]["conductor"]["rpc"], "conductor") or {}
-            if not await self._is_in_sync(group):
+            if not await self.is_in_sync(group):
                 problems.append(f"{group['name']} is not in sync")
             elif conductor.get("health", "healthy") != "healthy":  # an external conductor gives no reason
                 problems.append(f"{group['name']} is unhealthy ({conductor['health']})")
@@ -90,27 +86,6 @@ class DrillTarget(ClusterClient):
                 if await self.status(entry["http"], component) is None:
                     problems.append(f"{entry['name']} is not responding")
         return problems
-
-    async def _is_in_sync(self, group: Group) -> bool:
-        """Return whether a group's conductor reports no lag, and its execution clients are in sync with the newest."""
-        conductor = await self.status(group["actors"]["conductor"]["rpc"], "conductor")
-        if conductor is None or conductor.get("health") == UnhealthyReason.LAGGING.name.lower():
-            return False
-        clients = [(one["name"], one["actors"][actor]["rpc"]) for one in self.groups() for actor in EXECUTION_CLIENTS]
-        timestamps = await asyncio.gather(*(self._head_timestamp(url) for _, url in clients))
-        newest = max((timestamp for timestamp in timestamps if timestamp is not None), default=0)
-        return all(
-            timestamp is not None and is_in_sync(newest - timestamp)
-            for (name, _), timestamp in zip(clients, timestamps, strict=True)
-            if name == group["name"]
-        )
-
-    async def _head_timestamp(self, url: str) -> int | None:
-        try:
-            block = await self.client(url).call("eth_getBlockByNumber", "latest", False, timeout_s=STATUS_S_MAX)
-        except (RpcRejected, RpcNoResponse):
-            return None
-        return None if block is None else int(block["timestamp"], 16)
 
     async def read_blocks(self, source: str, url: str, first: int, last: int) -> list[SealedBlock]:
         """Read blocks `first` to `last`, inclusive, from one node. Raises DrillError if a block is unavailable."""

@@ -16,9 +16,8 @@ from collections.abc import Sequence
 
 from flashblocks.actors.component.help import HelpFormatter
 from flashblocks.cli.init_process import exit_on_sigterm
-from flashblocks.cli.output import CommandError, discard_stdout
+from flashblocks.cli.output import INTERRUPTED_STATUS, CommandError, discard_stdout
 
-INTERRUPTED_STATUS = 130
 OPTION_FILE_DEPTH_MAX = 8
 LINUX_COMMANDS = ("up", "ray")
 SERVER_COMMANDS = ("up", "run")

@@ -6,6 +6,8 @@ import os
 import sys
 from typing import Any
 
+INTERRUPTED_STATUS = 130
+
 
 class CommandError(Exception):
     """A command failed. The message gives the reason and a remedy; `status` is the exit status."""

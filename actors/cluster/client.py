@@ -11,9 +11,12 @@ from typing import Any
 
 import orjson
 
+from flashblocks.actors.cluster.errors import ClusterError as ClusterError  # noqa: PLC0414 – re-exported
 from flashblocks.actors.cluster.plan import JWT_FILE
 from flashblocks.actors.component.chain_files import read_jwt_secret
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
+from flashblocks.conductor.health import UnhealthyReason
+from flashblocks.conductor.lag import is_in_sync
 from flashblocks.wire.jsonrpc import METHOD_NOT_FOUND
 from flashblocks.wire.jwt import TokenError
 
@@ -21,13 +24,11 @@ POLL_S = 0.05
 STATUS_S_MAX = 1.0
 TRANSFER_S_MAX = 10.0
 HTTP_OK = 200
+EDGE_COMPONENTS = {"proxies": "websocket-proxy", "rpc_nodes": "rpc-node", "ingress": "ingress"}
+EXECUTION_CLIENTS = ("fallback-el", "builder")
 
 Group = dict[str, Any]
 """A sequencer group's entry in ``endpoints.json``."""
-
-
-class ClusterError(RuntimeError):
-    """An operation on a running cluster failed. The message gives the cause and, where possible, a remedy."""
 
 
 class ClusterClient:
@@ -135,6 +136,27 @@ class ClusterClient:
             await conductor.call("conductor_transferLeaderToServer", successor, address, timeout_s=TRANSFER_S_MAX)
         except (RpcRejected, RpcNoResponse) as error:
             raise ClusterError(f"{leader['name']} did not transfer leadership: {error}") from None
+
+    async def is_in_sync(self, group: Group) -> bool:
+        """Return whether a group's conductor reports no lag, and its execution clients are in sync with the newest."""
+        conductor = await self.status(group["actors"]["conductor"]["rpc"], "conductor")
+        if conductor is None or conductor.get("health") == UnhealthyReason.LAGGING.name.lower():
+            return False
+        clients = [(one["name"], one["actors"][actor]["rpc"]) for one in self.groups() for actor in EXECUTION_CLIENTS]
+        timestamps = await asyncio.gather(*(self._head_timestamp(url) for _, url in clients))
+        newest = max((timestamp for timestamp in timestamps if timestamp is not None), default=0)
+        return all(
+            timestamp is not None and is_in_sync(newest - timestamp)
+            for (name, _), timestamp in zip(clients, timestamps, strict=True)
+            if name == group["name"]
+        )
+
+    async def _head_timestamp(self, url: str) -> int | None:
+        try:
+            block = await self.client(url).call("eth_getBlockByNumber", "latest", False, timeout_s=STATUS_S_MAX)
+        except (RpcRejected, RpcNoResponse):
+            return None
+        return None if block is None else int(block["timestamp"], 16)
 
     async def head(self, url: str) -> int | None:
         """Return a node's block number, or None if it does not respond."""

@@ -84,6 +84,12 @@ class ComponentActor:
         except (TimeoutError, RuntimeError):
             return None
 
+    def request(self, name: str, arguments: dict[str, Any]) -> tuple[Any, str]:
+        """Run one of the component's `requests`, which only the controller has, and return (result, error)."""
+        if not self._started.is_set() or self._loop is None:
+            return None, "the cluster controller is starting; try again in a moment"
+        return asyncio.run_coroutine_threadsafe(_respond(self._component, name, arguments), self._loop).result()
+
     def stop(self) -> bool:
         """Stop the component gracefully and return whether it stopped within `STOP_S_MAX`."""
         if self._loop is not None and self._stopping is not None:
@@ -173,6 +179,12 @@ async def _host_component(create: Callable[[], tuple[Any, asyncio.Event]], on_st
 async def _status_of(component: Any) -> dict[str, Any]:
     found: dict[str, Any] = component.status()
     return found
+
+
+async def _respond(component: Any, name: str, arguments: dict[str, Any]) -> tuple[Any, str]:
+    from flashblocks.actors.cluster.requests import dispatch, respond
+
+    return await respond(dispatch(component.requests(), name, arguments))
 
 
 def actor_class(component: str) -> type[ComponentActor]:

@@ -65,6 +65,8 @@ class RunDirectory:
         self.endpoints = self.path / ENDPOINTS_FILE
         self.supervisor_log = self.path / "supervisor.log"
         self.pid_dir = self.path / PID_FILES_DIRECTORY
+        self.requests = self.path / "requests"
+        self.operation_lock = self.path / "operation"
         self.ray = self.path / "r"
         self.temporary_data = self.path / "data"
 

@@ -35,6 +35,8 @@ from flashblocks.actors.cluster.progress import ProgressWriter
 from flashblocks.actors.cluster.ray_actor import create_wake_pipe, read_pid_file, start_error_path
 from flashblocks.actors.cluster.ray_environment import GCS, RAY_PROCESSES
 from flashblocks.actors.cluster.reaper import descendants, find_descendants_by_name
+from flashblocks.actors.cluster.request_server import RequestServer
+from flashblocks.actors.cluster.requests import Handler
 from flashblocks.actors.cluster.run_directory import ENDPOINTS_FILE, RunDirectory, clean_after_crash
 from flashblocks.actors.cluster.start import DETACH_MESSAGE, LaunchSpec
 from flashblocks.actors.component.host_health import describe_host_problems, with_host_problems
@@ -81,6 +83,11 @@ class Supervisor:
         self._without_process: set[str] = set()  # actor names
         self._actor_exited = asyncio.Event()
         self._watchers: set[asyncio.Task[None]] = set()
+        self._request_server = RequestServer(directory, self._data_dir, self.requests())
+
+    def requests(self) -> dict[str, Handler]:
+        """Return the handlers of the requests that operations send, by name."""
+        return {}
 
     async def run(self) -> int:
         """Run the cluster until it is stopped or fails, and return the exit status."""
@@ -150,6 +157,7 @@ class Supervisor:
             await asyncio.gather(first_batch, await self._create_actors(plan[first:]))
         if self._forked is not None:
             self._forked.mark_started()
+        await self._request_server.start()
         self._progress.emit("ready")
 
     async def _create_actors(self, plan: Sequence[ComponentPlan]) -> asyncio.Future[Any]:
@@ -329,6 +337,7 @@ class Supervisor:
     async def _shut_down(self) -> None:
         """Stop the components, then Ray. The reaper cleans up the rest after this process exits."""
         self._progress.emit("stopping", reason=self._stop_reason)
+        await self._request_server.close()
         for task in list(self._watchers):
             task.cancel()
         if self._cluster is not None:

@@ -18,15 +18,18 @@ import time
 import traceback
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
+from typing import Any
 
 import msgspec
 
 from flashblocks.actors.cluster.data_directory import write_private
+from flashblocks.actors.cluster.host_requests import HostPaths, handle_host_request
 from flashblocks.actors.cluster.plan import GENESIS_FILE, JWT_FILE, LOG_DIRECTORY
 from flashblocks.actors.cluster.ports import can_listen
 from flashblocks.actors.cluster.preparation import read_preparations
 from flashblocks.actors.cluster.ray_actor import read_pid_file
 from flashblocks.actors.cluster.reaper import remove_path
+from flashblocks.actors.cluster.requests import respond
 from flashblocks.actors.cluster.run_directory import ENDPOINTS_FILE, PID_FILES_DIRECTORY, STATE_FILE, RunState
 from flashblocks.actors.component.chain_files import CHAIN_FILE
 from flashblocks.actors.hosts.registry import HostReport
@@ -131,6 +134,10 @@ class HostAgent:
             if digest != known or time.monotonic() >= deadline:
                 return digest, msgspec.json.encode(report)
             await asyncio.sleep(PID_FILES_POLL_S)
+
+    async def request(self, name: str, arguments: dict[str, Any]) -> tuple[Any, str]:
+        """Run an operation's request on this host, and return (result, error)."""
+        return await respond(handle_host_request(HostPaths(self._data_dir, self._run_dir), name, arguments))
 
     def send_signal(self, pid: int, number: int) -> bool:
         """Send signal *number* to *pid*. Return False, sending nothing, if *pid* is not a live actor's process."""

@@ -24,12 +24,15 @@ from aiohttp import web
 from msgspec import Meta
 
 from flashblocks.actors.cluster import data_directory
-from flashblocks.actors.cluster.plan import GENESIS_FILE, RAFT_PASSWORD_FILE, ComponentPlan
+from flashblocks.actors.cluster.errors import ClusterError
+from flashblocks.actors.cluster.plan import GENESIS_FILE, JWT_FILE, RAFT_PASSWORD_FILE, ComponentPlan
 from flashblocks.actors.cluster.ports import CONTROLLER_PORT
 from flashblocks.actors.cluster.ray_actor import settings_digest
+from flashblocks.actors.cluster.requests import Handler
 from flashblocks.actors.cluster.run_directory import STATE_FILE
 from flashblocks.actors.component.options import DataDir, Group, LogLevel, Name
 from flashblocks.actors.hosts.endpoints import describe_hosts, listen_addresses
+from flashblocks.actors.hosts.lease import OperationLease
 from flashblocks.actors.hosts.registry import HostReport, ProcessRegistry, ProgressEvent
 from flashblocks.actors.hosts.spec import (
     CONTROLLER_NAME,
@@ -42,6 +45,7 @@ from flashblocks.actors.hosts.spec import (
 )
 from flashblocks.actors.links.jsonrpc.server import RpcServer
 from flashblocks.tracing.logs import Logger
+from flashblocks.wire.jwt import read_secret
 
 ENDPOINTS_PATH = "/endpoints.json"
 START_S_MAX = 240.0
@@ -116,6 +120,7 @@ class Controller:
         self._recreating = asyncio.Lock()  # a rollout removes actors on purpose
         self._is_ready = False
         self._rolled_out = False
+        self._lease = OperationLease()
 
     async def start(self) -> None:
         """Start the HTTP server. The cluster may not be deployed yet."""
@@ -157,6 +162,25 @@ class Controller:
             "event_count": self._event_count,
             "endpoints": self._endpoints.decode(),
         }
+
+    # Requests of operations
+
+    def requests(self) -> dict[str, Handler]:
+        """Return the handlers of the requests that operations send, by name."""
+        return {
+            "renew-lease": self._lease.renew,
+            "release-lease": self._lease.release,
+            "endpoints": self._current_endpoints,
+            "secret": self._current_secret,
+        }
+
+    async def _current_endpoints(self) -> bytes:
+        if not self._endpoints:
+            raise ClusterError("the cluster controller is starting; try again in a moment")
+        return self._endpoints
+
+    async def _current_secret(self) -> bytes:
+        return read_secret(self._files[JWT_FILE].decode())
 
     # Bootstrap
 

@@ -7,6 +7,7 @@ share a placement group (STRICT_PACK).
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import os
 import time
@@ -21,6 +22,7 @@ from ray.util.placement_group import PlacementGroup, get_placement_group, placem
 from ray.util.scheduling_strategies import PlacementGroupSchedulingStrategy
 
 from flashblocks.actors.cluster.endpoints import GROUP_COMPONENTS
+from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.actors.cluster.placement import NODE_PREFIX, SEQUENCER
 from flashblocks.actors.cluster.plan import LOG_DIRECTORY, ComponentPlan
 from flashblocks.actors.cluster.ray_actor import actor_class
@@ -32,6 +34,7 @@ from flashblocks.tracing.cluster_variables import cluster_variables
 
 PIN_AMOUNT = 0.001  # resource amount that pins an actor to a node, small enough never to run out
 ACTOR_CONCURRENCY = 2  # lets an actor respond to `info` while `stop` is waiting
+CONTROLLER_CONCURRENCY = 8  # also for the requests of an operation
 AGENT_PREFIX = "host/"
 CONTROLLER_COMPONENT = "flashblocks.actors.hosts.controller:Keeper"
 STATUS_POLL_S = 0.2
@@ -180,7 +183,7 @@ class ClusterActors:
                 lifetime="detached",
                 get_if_exists=True,
                 max_restarts=-1,
-                max_concurrency=ACTOR_CONCURRENCY,
+                max_concurrency=CONTROLLER_CONCURRENCY if name == CONTROLLER_NAME else ACTOR_CONCURRENCY,
                 num_cpus=0,
                 **scheduling,
             )
@@ -282,6 +285,23 @@ def call_all(actors: Mapping[str, Any], method: str, *arguments: Any, timeout_s:
         except Exception:  # the actor or its host is gone
             continue
     return found
+
+
+async def send_request(name: str, actor: str, request: str, arguments: Mapping[str, Any]) -> Any:
+    """Send an operation's request to the controller or an agent of cluster *name*. Raise `ClusterError` if it fails."""
+    try:
+        handle = await asyncio.to_thread(ray.get_actor, actor, namespace=namespace_of(name))
+    except ValueError:
+        raise ClusterError(f"this Ray cluster has no actor {actor!r} of a cluster named {name!r}") from None
+    if not hasattr(handle, "request"):
+        raise ClusterError(f"an earlier release started the cluster {name!r}; restart it with `down` and `up`")
+    try:
+        result, error = await asyncio.wrap_future(handle.request.remote(request, arguments).future())
+    except ray.exceptions.RayError as failure:
+        raise ClusterError(f"{actor} did not respond to {request!r}: {type(failure).__name__}") from None
+    if error:
+        raise ClusterError(error)
+    return result
 
 
 def kill_actor(handle: Any) -> None:

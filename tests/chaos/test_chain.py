@@ -46,7 +46,7 @@ class ScriptedCluster(DrillTarget):
     async def active_leader(self):
         return self.groups()[0], {"epoch": 1}
 
-    async def _is_in_sync(self, group):
+    async def is_in_sync(self, group):
         return True
 
     async def _problems(self):

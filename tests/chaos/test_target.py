@@ -49,7 +49,7 @@ class ScriptedTarget(DrillTarget):
 )
 async def test_in_sync_is_measured_in_time(target, block_time_s, behind_s, health, in_sync):
     scripted = ScriptedTarget(target.endpoints_path, block_time_s, behind_s, health)
-    assert await scripted._is_in_sync(scripted.groups()[1]) is in_sync
+    assert await scripted.is_in_sync(scripted.groups()[1]) is in_sync
 
 
 @pytest.mark.parametrize(
@@ -74,7 +74,7 @@ class StartingCluster(DrillTarget):
     def groups(self):
         return [{"name": "sequencer-0"}, {"name": "sequencer-1"}]
 
-    async def _is_in_sync(self, group):
+    async def is_in_sync(self, group):
         self.polls -= group["name"] == "sequencer-1"
         return group["name"] == "sequencer-0" or self.polls <= 0
 

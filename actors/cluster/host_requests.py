@@ -1,0 +1,26 @@
+"""Requests that run on one host: in its agent, or in the supervisor of a single-machine cluster."""
+
+from __future__ import annotations
+
+import asyncio
+import pkgutil
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from flashblocks.actors.cluster.requests import find_handler
+
+HOST_HANDLERS: dict[str, str] = {}
+"""``module:function`` by request name. The function takes a `HostPaths` and the request's arguments, and may block."""
+
+
+class HostPaths(NamedTuple):
+    """The cluster's directories on this host."""
+
+    data_dir: Path
+    run_dir: Path
+
+
+async def handle_host_request(host: HostPaths, name: str, arguments: dict[str, Any]) -> Any:
+    """Import the handler of the request *name* and run it in a thread."""
+    location = find_handler(HOST_HANDLERS, name)
+    return await asyncio.to_thread(lambda: pkgutil.resolve_name(location)(host, **arguments))

@@ -1,0 +1,100 @@
+"""The checks between the steps of an operation: whether a step would cost the quorum, and whether a group is back."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Collection, Set
+from functools import partial
+from typing import Any
+
+from flashblocks.actors.cluster.client import ClusterClient, ClusterError, Group
+from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
+from flashblocks.actors.operations.cluster import ManagedCluster
+
+IN_SYNC_S_MAX = 120.0
+POLL_S = 0.25
+PROGRESS_PERIOD_S = 5.0
+VOTER = 0  # op-conductor's `suffrage`
+
+
+def quorum_risk(voters: Set[str], available: Set[str], stopping: Set[str]) -> str:
+    """Return why too few *voters* would be *available* without those in *stopping*, or "" if a quorum remains."""
+    quorum = len(voters) // 2 + 1
+    remaining = len((voters & available) - stopping)
+    if remaining >= quorum:
+        return ""
+    step = f"stopping {', '.join(sorted(stopping))} would cost the quorum" if stopping else "there is no quorum"
+    counts = f"the chain needs {quorum} of its {len(voters)} voters, and would have {remaining}"
+    if len(voters - stopping) < quorum:
+        return f"{step}: {counts}; run at least {2 * len(stopping) + 1} groups"
+    return f"{step}: {counts}; first bring back {', '.join(sorted(voters - available - stopping))}"
+
+
+async def check_quorum(cluster: ClusterClient, stopping: Collection[str] = ()) -> None:
+    """Raise `ClusterError` with the reason unless a quorum remains without the groups named in *stopping*."""
+    groups = cluster.groups()
+    statuses = await asyncio.gather(*(_conductor_status(cluster, group) for group in groups))
+    available = [group for group, status in zip(groups, statuses, strict=True) if not _raft_problem(status)]
+    voters = await _read_voters(cluster, available) or {group["name"] for group in groups}
+    if reason := quorum_risk(voters, {group["name"] for group in available}, set(stopping)):
+        raise ClusterError(reason)
+
+
+async def group_problem(cluster: ClusterClient, name: str) -> str:
+    """Return what keeps the group *name* from being healthy and in sync, or "" if nothing does."""
+    group = next((group for group in cluster.groups() if group["name"] == name), None)
+    if group is None:
+        return "it is not running"
+    status = await _conductor_status(cluster, group)
+    if status is None or _raft_problem(status):
+        return _raft_problem(status)
+    if status.get("health", "healthy") != "healthy":
+        return f"its conductor reports {status['health']}"
+    return "" if await cluster.is_in_sync(group) else "its execution clients are not in sync"
+
+
+async def wait_for_group(cluster: ManagedCluster, name: str, timeout_s: float = IN_SYNC_S_MAX) -> None:
+    """Wait until the group *name* is healthy and in sync. Raise `ClusterError` after *timeout_s*."""
+    await wait_until(cluster, name, partial(group_problem, cluster, name), timeout_s)
+
+
+async def wait_until(
+    cluster: ManagedCluster, what: str, problem: Callable[[], Awaitable[str]], timeout_s: float = IN_SYNC_S_MAX
+) -> None:
+    """Wait until *problem* returns "", reporting progress. Raise `ClusterError` if *what* still has one at the end."""
+    now = asyncio.get_running_loop().time
+    started_at = reported_at = now()
+    while found := await problem():
+        if now() - started_at >= timeout_s:
+            raise ClusterError(f"{what} is not healthy after {timeout_s:.0f} s: {found}")
+        if now() - reported_at >= PROGRESS_PERIOD_S:
+            reported_at = now()
+            cluster.progress(f"{what}: waiting, because {found}")
+        await asyncio.sleep(POLL_S)
+
+
+async def _conductor_status(cluster: ClusterClient, group: Group) -> dict[str, Any] | None:
+    return await cluster.status(group["actors"]["conductor"]["rpc"], "conductor")
+
+
+def _raft_problem(status: dict[str, Any] | None) -> str:
+    """Return why a conductor does not count towards the quorum, or "" if it does."""
+    if status is None:
+        return "its conductor does not respond"
+    raft = status.get("raft", {})  # op-conductor reports none
+    if raft.get("fault"):
+        return f"its Raft member has stopped: {raft['fault']}"
+    if raft.get("rejoining") or raft.get("leader", "") is None:
+        return "its Raft member has not joined a leader"
+    return ""
+
+
+async def _read_voters(cluster: ClusterClient, groups: Collection[Group]) -> set[str]:
+    """Return the voters according to the first of *groups* that responds, or nothing if none does."""
+    for group in groups:
+        try:
+            membership = await cluster.client(group["actors"]["conductor"]["rpc"]).call("conductor_clusterMembership")
+        except (RpcRejected, RpcNoResponse):
+            continue
+        return {server["id"] for server in membership["servers"] if server["suffrage"] == VOTER}
+    return set()

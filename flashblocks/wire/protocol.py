@@ -1,0 +1,50 @@
+"""The protocol version, which covers everything that our processes send each other: Raft messages and frames.
+
+A release that changes either raises `PROTOCOL.highest` and keeps speaking the previous version, so that adjacent
+releases can run in one cluster. It may use what is new only where the negotiated version allows it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+import msgspec
+
+from flashblocks.wire.hexadecimal import WireError
+
+
+class VersionRange(msgspec.Struct, frozen=True, array_like=True):
+    """The protocol versions that a process speaks, both ends inclusive."""
+
+    lowest: int
+    highest: int
+
+    def __str__(self) -> str:
+        return str(self.lowest) if self.lowest == self.highest else f"{self.lowest} to {self.highest}"
+
+
+PROTOCOL = VersionRange(1, 1)
+"""The versions that this release speaks."""
+
+
+class IncompatibleProtocol(WireError):
+    """A peer speaks none of this process's protocol versions."""
+
+    def __init__(self, peer: VersionRange, peer_name: str, own: VersionRange) -> None:
+        super().__init__(
+            f"{peer_name} speaks protocol version {peer}, but this process speaks version {own}; "
+            "upgrade one release at a time, or stop the cluster to upgrade it"
+        )
+
+
+def negotiate(peer: VersionRange, peer_name: str, own: VersionRange = PROTOCOL) -> int:
+    """Return the highest version that both sides speak. Raise `IncompatibleProtocol` if there is none."""
+    version = cluster_version((own, peer))
+    if version < max(own.lowest, peer.lowest):
+        raise IncompatibleProtocol(peer, peer_name, own)
+    return version
+
+
+def cluster_version(members: Iterable[VersionRange]) -> int:
+    """Return the version that mutually compatible *members* use: that of the oldest."""
+    return min(member.highest for member in members)
