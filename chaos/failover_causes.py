@@ -41,7 +41,7 @@ EXPECTED_CAUSES: Final[dict[str, Causes]] = {
     **dict.fromkeys(("partition-leader", "leader-*", "everybody-alone"), LOST),
     "two-sick-leaders": _failure_of("op-node"),
     "builder-*": _failure_of("builder"),
-    "*-chain": _failure_of("builder", "fallback-el"),
+    **dict.fromkeys(("*-chain", "*-database", "store-dies-*"), _failure_of("builder", "fallback-el")),
     # Every process of the group writes to the disk, and any of them may notice first.
     "slow-disk-leader": _failure_of("builder", "fallback-el") | {(Cause.UNHEALTHY, CONDUCTOR)},
     "full-disk-leader": _failure_of(CONDUCTOR, *MEMBERS),

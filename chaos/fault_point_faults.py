@@ -28,15 +28,18 @@ class CrashAtFaultPoint(Fault):
     async def prepare(self) -> None:
         """Arm the fault point and wait for the crash. Raises DrillError if the process never reaches it."""
         (victim,) = self.victims
-        directory = fault_point_directory(victim.pid)
-        if directory is None:
-            raise DrillError(f"{victim.group}/{victim.actor} has no fault points")
-        self._armed = arm(directory, victim.pid, self.kind)
+        self._armed = self._arm(victim)
         try:
             async with asyncio.timeout(TRIGGER_S_MAX):
                 await wait_for_exit(victim.pid)
         except TimeoutError:
             raise DrillError(f"{victim.group}/{victim.actor} did not reach the fault point {self.kind}") from None
+
+    def _arm(self, victim: Victim) -> Path:
+        directory = fault_point_directory(victim.pid)
+        if directory is None:
+            raise DrillError(f"{victim.group}/{victim.actor} has no fault points")
+        return arm(directory, victim.pid, self.kind)
 
     async def recovered(self, run: int) -> list[HistoryEvent]:
         """Wait until the process has restarted and its group is in sync."""

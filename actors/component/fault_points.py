@@ -8,6 +8,8 @@ DIRECTORY:
 - ``<pid>.clock`` holds seconds to add to the wall clock.
 - ``<pid>.slow-disk`` holds seconds to add to every journal or store write.
 - ``<pid>.diverges`` makes a builder's state differ from that of other nodes while the file exists.
+
+The chain store's fault points are in `actors/execution/store_faults.py`.
 """
 
 from __future__ import annotations
@@ -51,13 +53,22 @@ the builder, committed to the Raft log, and not yet inserted.
 _directory = os.environ.get(FAULT_POINTS_VARIABLE, "")
 
 
+def has_fault_points() -> bool:
+    """Return whether this process was started with fault points."""
+    return bool(_directory)
+
+
 def crash_if_armed(point: str) -> None:
     """Kill this process with SIGKILL if a drill has armed the fault point `point`."""
     if _directory:
-        armed = Path(_directory) / f"{os.getpid()}.{point}"
-        if armed.exists():
-            armed.unlink()
-            os.kill(os.getpid(), signal.SIGKILL)
+        crash_if_exists(Path(_directory) / f"{os.getpid()}.{point}")
+
+
+def crash_if_exists(marker: Path) -> None:
+    """Remove a marker file and kill this process with SIGKILL, if the file exists."""
+    if marker.exists():
+        marker.unlink()
+        os.kill(os.getpid(), signal.SIGKILL)
 
 
 def diverge_if_armed(mint: Callable[[bytes, int], None]) -> None:

@@ -15,6 +15,7 @@ import msgspec
 
 from flashblocks.actors.component import settings as settings_loader
 from flashblocks.actors.component.chain_files import read_run_id
+from flashblocks.actors.component.crash_report import record_crashes
 from flashblocks.actors.component.log_levels import parse_log_level
 from flashblocks.actors.component.registry import EXTERNAL_COMPONENT, PROGRAM_KEY, locate_component
 from flashblocks.tracing.context import set_run_name
@@ -117,6 +118,7 @@ def run_component(component: str, values: Mapping[str, Any]) -> int:
         level=level,
         stderr=True,
     )
+    record_crashes(values, log)
     instance = create_component(component, values, log)
     forward_standard_library(log)
     return asyncio.run(_run_until_signal(instance, log))

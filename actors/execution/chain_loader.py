@@ -13,6 +13,7 @@ from functools import partial
 from pathlib import Path
 
 from flashblocks.actors.component.startup_progress import component_progress
+from flashblocks.actors.execution.store_faults import attach_fault_points
 from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.execution.chain.chain import Chain
 from flashblocks.execution.chain.database import DATABASE_FILE
@@ -75,7 +76,7 @@ def open_chain(
             elif (directory / DAMAGE_FILE).exists():
                 raise StoreCorrupt((directory / DAMAGE_FILE).read_text(errors="replace").strip())
             with component_progress(data_dir, log) as progress:
-                return persistence, persistence.open(*genesis, progress)
+                return persistence, persistence.open(*genesis, attach_fault_points(persistence, progress))
         except BaseException:
             persistence.close()
             raise

@@ -1,7 +1,8 @@
 """The LMDB file of a chain: one ordered key space, in which the first byte of a key names its table.
 
-LMDB has no checksums, so every value ends with a CRC-32 of its key and itself. Any thread may read; one at a time
-writes. A write is atomic, and cannot corrupt the file even on a power loss, which may only undo the last write.
+LMDB has no checksums, so every value ends with a CRC-32 of its key and itself. A damaged key would make its row look
+absent, so a search that finds nothing checks the rows around it. Any thread may read; one at a time writes. A write is
+atomic, and cannot corrupt the file even on a power loss, which may only undo the last write.
 """
 
 import errno
@@ -10,6 +11,7 @@ import os
 import shutil
 import threading
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import islice, pairwise
 from pathlib import Path
 from typing import Final
 from zlib import crc32
@@ -24,6 +26,9 @@ SCAN_PAGE_ROWS = 256
 WRITE_ROWS_MAX = 512  # each row may dirty a page, and LMDB never frees the memory of its largest transaction
 RELEASE_AFTER_READS = 64
 LOW_DISK_BYTES = 1 << 20
+NEIGHBOR_ROWS = 2  # on each side: a damaged pointer can repeat a valid row, which only its order gives away
+LOCK_FILE_BYTES = 8 << 10
+OPENING_HEADROOM_BYTES = 64 << 20  # far more than LMDB allocates besides the map
 
 Row = tuple[bytes, bytes]
 
@@ -48,6 +53,10 @@ _CORRUPTION = (
 )  # fmt: skip
 
 
+class OutOfAddressSpace(StoreError):
+    """The process may not map the whole database."""
+
+
 def number_key(number: int) -> bytes:
     """Encode a block number or a version for use in a key."""
     return number.to_bytes(8)
@@ -66,6 +75,8 @@ class Database:
         size = path.stat().st_size if path.exists() else 0
         self._map_bytes = _with_headroom(size)
         try:
+            if not read_only:
+                _allocate_lock_file(path)
             self._environment = lmdb.Environment(
                 str(path),
                 self._map_bytes,
@@ -77,7 +88,11 @@ class Database:
                 max_spare_txns=1,
                 lib_version=0,
             )
+        except OSError as error:
+            raise store_error(path, error) from error
         except lmdb.Error as error:
+            if isinstance(error, lmdb.MemoryError) and _can_map(self._map_bytes + OPENING_HEADROOM_BYTES):
+                raise self.corrupt("its header names an impossible size") from error
             raise self._convert(error) from error
         if size and size < self._used_bytes():  # reading past the end of the file would kill the process
             self.close()
@@ -101,6 +116,8 @@ class Database:
             with self._map_lock, self._environment.begin() as transaction:
                 self._reads += 1
                 value = transaction.get(key)
+                if value is None:
+                    self._verify_neighbors(transaction, key)
         except lmdb.Error as error:
             raise self._convert(error) from error
         return None if value is None else self._verify(key, value)
@@ -128,6 +145,9 @@ class Database:
                     while found and len(rows) < page_rows and cursor.key().startswith(prefix):
                         rows.append(cursor.item())
                         found = cursor.next()
+                    self._verify_neighbors(transaction, position)
+                    if 0 < len(rows) < page_rows:
+                        self._verify_neighbors(transaction, rows[-1][0] + b"\0")
             except lmdb.Error as error:
                 raise self._convert(error) from error
             for key, value in rows:
@@ -143,6 +163,7 @@ class Database:
             return
         try:
             with self._write_lock:
+                self._environment.reader_check()  # a backup that was killed would keep old pages from being reused
                 while not self._try_write(checked, deleted):
                     self._grow_map()
                 self._reads += len(checked) + len(deleted)
@@ -179,10 +200,8 @@ class Database:
 
     def _grow_map(self) -> None:
         size = _with_headroom(self._map_bytes)
-        try:  # if LMDB itself fails to map the file, it cannot even be read any more
-            mmap.mmap(-1, size - self._map_bytes, flags=mmap.MAP_PRIVATE, prot=0).close()
-        except OSError as error:
-            raise self._out_of_address_space() from error
+        if not _can_map(size - self._map_bytes):  # if LMDB itself fails to map the file, it cannot even read any more
+            raise self._out_of_address_space()
         with self._map_lock:
             self._environment.set_mapsize(size)
             self._map_bytes = size
@@ -196,8 +215,21 @@ class Database:
             raise self.corrupt(f"row {key.hex()} does not match its checksum")
         return value
 
+    def _verify_neighbors(self, transaction: lmdb.Transaction, key: bytes) -> None:
+        """Check the rows around the place where a search for `key` ends. One of them is damaged if it misled it."""
+        cursor = transaction.cursor()
+        after = list(islice(cursor.iternext(), NEIGHBOR_ROWS)) if cursor.set_range(key) else []
+        has_before = (cursor.set_range(key) and cursor.prev()) if after else cursor.last()
+        before = list(islice(cursor.iterprev(), NEIGHBOR_ROWS))[::-1] if has_before else []
+        rows = [(bytes(found), bytes(value)) for found, value in before + after]
+        for row in rows:
+            self._verify(*row)
+        is_sorted = all(earlier[0] < later[0] for earlier, later in pairwise(rows))
+        if not is_sorted or sum(found < key for found, _ in rows) != len(before):
+            raise self.corrupt(f"the rows around {key.hex()} are out of order")
+
     def _out_of_address_space(self) -> StoreError:
-        return StoreError(f"{self.path}: not enough address space to map the database; raise the limit (ulimit -v)")
+        return OutOfAddressSpace(f"{self.path}: not enough address space to map it; raise the limit (ulimit -v)")
 
     def _convert(self, error: lmdb.Error) -> StoreError:
         if isinstance(error, _CORRUPTION):
@@ -207,7 +239,32 @@ class Database:
         # LMDB reports a short write as an I/O error.
         if isinstance(error, lmdb.DiskError) or shutil.disk_usage(self.path.parent).free < LOW_DISK_BYTES:
             return store_error(self.path, OSError(errno.ENOSPC, ""))
-        return StoreError(f"{self.path}: {error}")
+        return StoreError(f"{self.path}: {error}; check the disk")
+
+
+def delete_database(path: Path) -> None:
+    """Delete a database with its lock file, which a backup that is still reading it must not share with a new one."""
+    for each in (path, _lock_path(path)):
+        each.unlink(missing_ok=True)
+
+
+def _lock_path(path: Path) -> Path:
+    return path.with_name(f"{path.name}-lock")
+
+
+def _allocate_lock_file(path: Path) -> None:
+    """Allocate LMDB's lock file. LMDB would map a sparse one, which kills the process if the disk is full."""
+    lock = _lock_path(path)
+    if not lock.exists() or lock.stat().st_size < LOCK_FILE_BYTES:
+        lock.write_bytes(bytes(LOCK_FILE_BYTES))
+
+
+def _can_map(size_bytes: int) -> bool:
+    try:
+        mmap.mmap(-1, size_bytes, flags=mmap.MAP_PRIVATE, prot=0).close()
+    except OSError:
+        return False
+    return True
 
 
 def _with_headroom(size_bytes: int) -> int:

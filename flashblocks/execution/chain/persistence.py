@@ -16,11 +16,19 @@ from msgspec.structs import replace
 from flashblocks.execution.chain.block import ChainBlock, EncodedBody
 from flashblocks.execution.chain.chain import BLOCKS_IN_MEMORY_MAX, Chain
 from flashblocks.execution.chain.checkpoints import ChainFiles, Retention
+from flashblocks.execution.chain.database import OutOfAddressSpace
 from flashblocks.execution.chain.follower import run_to_completion
 from flashblocks.execution.chain.historical_states import HistoricalStates
 from flashblocks.execution.chain.pruning import prune
 from flashblocks.execution.chain.recovery import open_files, recover_head
-from flashblocks.execution.chain.store import ChainStore, Progress, StoreCorrupt, StoredForkchoice, StoreError
+from flashblocks.execution.chain.store import (
+    ChainStore,
+    Progress,
+    StoreCorrupt,
+    StoredForkchoice,
+    StoreError,
+    StoreFull,
+)
 from flashblocks.execution.chain_spec import ChainSpec
 from flashblocks.execution.errors import MissingState
 from flashblocks.execution.primitives.header import Block
@@ -32,6 +40,9 @@ CHECKPOINT_EVERY_CHANGES = 2_048
 INDEX_ENTRIES_PER_CHANGE = 2  # cost about as much to repeat
 PRUNE_EVERY_BLOCKS_MIN = 16
 BYTES_PER_CHANGE = 700  # the trie nodes that one changed account or slot adds to a state in memory
+FAILED_CHECKPOINTS_MAX = 3  # in a row, on a disk that is not full; the database then counts as damaged
+DURING_CHECKPOINT = "during-checkpoint"
+DURING_PRUNING = "during-pruning"
 DAMAGE_FILE = "DAMAGED"
 """Asks the next opening to check the whole log and to rebuild the database."""
 
@@ -71,6 +82,9 @@ class ChainPersistence:
         self.store = store
         self.on_error: Callable[[StoreError], None] = lambda error: None
         """Called when a checkpoint fails. The chain continues from its log, and the next checkpoint tries again."""
+        self.on_step: Callable[[str], None] = lambda step: None
+        """Called in the middle of a checkpoint and of pruning, where drills crash the process."""
+        self.is_checkpoint_requested: Callable[[], bool] = lambda: False
         self.has_peers = False
         """Whether blocks can be fetched from peers. If not, a damaged log stays, and only reads of the damage fail."""
         self._retention = Retention(archive, keep_blocks)
@@ -84,6 +98,7 @@ class ChainPersistence:
         self._changes_max = CHECKPOINT_EVERY_CHANGES * share
         self._blocks = self._changes = 0  # since the last checkpoint began
         self._restored_states = 0
+        self._failed_checkpoints = 0
         self._writing: Future[None] | None = None
         self._is_open = False
 
@@ -188,18 +203,21 @@ class ChainPersistence:
 
         Raises:
             StoreCorrupt: If a read has found damage. Opening the store again repairs it.
+            StoreError: If the log could not be flushed, or the address space is exhausted.
         """
         damage = self.files.database.damage or (self.store.damage if self.has_peers else None)
         if damage is not None:
             with suppress(OSError):  # the damage will be found again
                 (self.store.directory / DAMAGE_FILE).write_text(damage + "\n")
             raise StoreCorrupt(f"{damage}; the next start repairs the store")
+        if self.store.sync_error is not None:
+            raise self.store.sync_error
         self.files.database.release_pages()
         if self._writing is not None and self._writing.done():
             written = self._writing
             self._writing = None
             self._complete_checkpoint(chain, written.result)
-        if self._writing is not None or not self._is_checkpoint_due():
+        if self._writing is not None or not (self._is_checkpoint_due() or self.is_checkpoint_requested()):
             return False
         write = self._begin_checkpoint(chain)
         if self._background is None:
@@ -226,8 +244,9 @@ class ChainPersistence:
         forkchoice = StoredForkchoice(chain.head.hash, chain.safe_hash, chain.finalized_hash)
         manifest = replace(files.manifest, log_indexed=self.store.mark(), forkchoice=forkchoice)
         assert chain.head.state is not None, "the head always has its state"
+        pause = partial(self._pause, DURING_CHECKPOINT)
         write_checkpoint = partial(
-            files.write_checkpoint, manifest, dict(chain.recent_hashes), chain.head.state, self._changes, self._pause
+            files.write_checkpoint, manifest, dict(chain.recent_hashes), chain.head.state, self._changes, pause
         )
         needed_from = self._needed_from(chain) if self._retention.keep_blocks else None
         batches = files.index.seal()
@@ -238,7 +257,7 @@ class ChainPersistence:
             files.index.write(batches, self._pause)
             write_checkpoint()
             if needed_from is not None:
-                prune(files, needed_from, self._genesis.number, self._pause)
+                prune(files, needed_from, self._genesis.number, partial(self._pause, DURING_PRUNING))
 
         return write
 
@@ -249,7 +268,8 @@ class ChainPersistence:
             finalized = chain.genesis_number if self.has_peers else chain.head.number
         return min(chain.head.number - self._retention.keep_blocks, finalized)
 
-    def _pause(self) -> None:
+    def _pause(self, step: str = "") -> None:
+        self.on_step(step)
         if not self._is_open:
             raise _Closing
         if self._background is not None and not self._is_checkpoint_due():  # otherwise there is no time to lose
@@ -258,9 +278,15 @@ class ChainPersistence:
     def _complete_checkpoint(self, chain: Chain, result: Callable[[], None]) -> None:
         try:
             result()
+        except OutOfAddressSpace:
+            raise
         except StoreError as error:
             self.on_error(error)
+            self._failed_checkpoints += not isinstance(error, StoreFull)
+            if self._failed_checkpoints >= FAILED_CHECKPOINTS_MAX:
+                self.files.database.corrupt(f"writes keep failing ({error})")
             return
+        self._failed_checkpoints = 0
         self.files.index.release()
         newest = self.files.manifest.recent[-1]
         if chain.canonical_hash(newest.number) == newest.hash:

@@ -29,6 +29,7 @@ def prune(files: ChainFiles, needed_from: int, genesis_number: int, pause: Calla
     size = log.size_before(log.end) // SEGMENTS_MIN
     log.segment_size_bytes_max = min(SEGMENT_SIZE_BYTES_MAX, max(SEGMENT_SIZE_BYTES_MIN, size))
     _move_earliest(files, min(needed_from, *(each.number for each in files.manifest.recent)))
+    pause()
     _delete_blocks(files, pause)
     end = CANONICAL + number_key(max(0, files.manifest.earliest - BLOCK_HASH_WINDOW_BLOCKS))
     hashes = (key for key, _ in files.database.scan(CANONICAL, number_key(genesis_number + 1)))

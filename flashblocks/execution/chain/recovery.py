@@ -21,7 +21,14 @@ from flashblocks.execution.chain.checkpoints import (
     Retention,
     read_manifest,
 )
-from flashblocks.execution.chain.database import CANONICAL, DATABASE_FILE, MANIFEST, Database, number_key
+from flashblocks.execution.chain.database import (
+    CANONICAL,
+    DATABASE_FILE,
+    MANIFEST,
+    Database,
+    delete_database,
+    number_key,
+)
 from flashblocks.execution.chain.follower import run_to_completion
 from flashblocks.execution.chain.genesis_state import ImportedState
 from flashblocks.execution.chain.historical_states import apply_diffs
@@ -75,7 +82,10 @@ def open_files(
             _check_genesis(log, Block.from_rlp(manifest.genesis).hash, genesis)
             if manifest.log_start < log.start:
                 raise StoreCorrupt(f"{log.directory}: the first segments of the block log are missing")
-            log.truncate_torn_tail(manifest.log_indexed)
+            if manifest.log_indexed:
+                log.truncate_torn_tail(manifest.log_indexed)
+            else:  # even the genesis record may be lost
+                _start_log(log, genesis)
         return ChainFiles(log, database, manifest, retention)
     except BaseException as error:
         if database is not None:
@@ -140,10 +150,10 @@ def _start_log(log: ChainStore, genesis: Block) -> None:
 
 
 def _create_database(path: Path, state: WorldState, progress: Progress) -> Database:
+    delete_database(path)
     if isinstance(state, ImportedState):
         state.copy_to(path, progress)
         return Database(path)
-    path.unlink(missing_ok=True)
     database = Database(path)
     try:
         StateStore(database).write(state, 0)

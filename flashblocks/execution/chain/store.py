@@ -108,6 +108,7 @@ class ChainStore:
         self.directory = directory
         self.dropped_bytes = 0  # torn or corrupt bytes truncated from the end of the log at opening
         self.damage: str | None = None  # the last corrupt record that was read
+        self.sync_error: StoreError | None = None  # once it is set, the log must be opened again
         self.segment_size_bytes_max = segment_size_bytes_max
         self._files: dict[int, int] = {}  # segment number → file descriptor
         self._segment = -1  # the last segment
@@ -238,10 +239,13 @@ class ChainStore:
             offset = 0
 
     def sync(self) -> None:
-        """Flush the log to disk so that it survives a power loss. Raises StoreFull or StoreError.
+        """Flush the log to disk so that it survives a power loss. Raises StoreError.
 
-        Written data survives a killed process without this.
+        Written data survives a killed process without this. A failure is final: Linux discards the writes, and would
+        report success the next time.
         """
+        if self.sync_error is not None:
+            raise self.sync_error
         last = self._segment
         try:
             for segment, file in list(self._files.items()):
@@ -250,7 +254,14 @@ class ChainStore:
             if last != self._synced_segment:
                 sync_path(self.directory)
         except OSError as error:
-            raise store_error(self.directory, error) from error
+            self.sync_error = StoreError(
+                f"{self.directory}: failed to flush the block log: {error.strerror}; check the disk. "
+                "The next start keeps the blocks that reached it"
+            )
+            for file in list(self._files.values()):
+                with suppress(OSError):  # so that the next opening reads the disk, not the cache
+                    os.posix_fadvise(file, 0, 0, os.POSIX_FADV_DONTNEED)
+            raise self.sync_error from error
         self._synced_segment = last
 
     def truncate_torn_tail(self, position: int = 0) -> None:
