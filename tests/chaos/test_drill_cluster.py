@@ -10,7 +10,8 @@ from flashblocks.chaos import cli, drill_cluster
 
 
 @pytest.mark.parametrize("command", [["soak"], ["run", "kill-conductor"], ["kill-leader"]], ids=" ".join)
-def test_sigterm_stops_the_temporary_cluster(command, monkeypatch):
+@pytest.mark.parametrize("on_sigint", [signal.default_int_handler, signal.SIG_IGN], ids=["foreground", "background"])
+def test_sigterm_stops_the_temporary_cluster(command, on_sigint, monkeypatch):
     stopped = []
 
     @contextlib.contextmanager
@@ -23,7 +24,7 @@ def test_sigterm_stops_the_temporary_cluster(command, monkeypatch):
 
     monkeypatch.setattr(drill_cluster, "running_clusters", dict)
     monkeypatch.setattr(drill_cluster, "_temporary_cluster", terminated_while_running)
-    handlers = {signal.SIGINT: signal.default_int_handler, signal.SIGTERM: lambda *_: pytest.fail("unhandled SIGTERM")}
+    handlers = {signal.SIGINT: on_sigint, signal.SIGTERM: lambda *_: pytest.fail("unhandled SIGTERM")}
     before = {number: signal.signal(number, handler) for number, handler in handlers.items()}
     try:
         assert cli.app(command) == cli.EXIT_INTERRUPTED
