@@ -9,7 +9,7 @@ TESTS_STAMP := $(VENV)/.installed-for-tests
 PIP := $(BIN)/pip install --quiet --disable-pip-version-check
 
 # What `make test` runs; the markers are explained in pyproject.toml.
-QUICK := not long and not hosts and not slow and not soak
+QUICK := not extended and not long and not hosts and not slow and not soak
 # Three workers per core, because component tests mostly wait.
 PARALLEL = -n $(shell expr 3 \* $$(nproc)) --dist worksteal
 
@@ -25,19 +25,23 @@ CORE_TESTS := $(addprefix tests/,wire execution replicated_state conductor op_no
 # The Rust crate from which engine.wasm.gz is built.
 ENGINE := flashblocks/execution/evm/engine
 
-.PHONY: up test test-all stalls pythons setup tools check compiled bench drill picture lock engine clean
+.PHONY: up test test-extended test-all stalls pythons setup tools check compiled bench drill picture lock engine clean
 
 up: setup  ## start five sequencers on this machine and watch them
 	$(BIN)/flashblocks up
 
 test: tools  ## format, lint, types, import contracts; unit and component tests, then cluster tests
 	@$(MAKE) --no-print-directory --jobs 2 --output-sync check compiled
-	@$(BIN)/python -m tests.summary '$(PARALLEL) -m "$(QUICK) and not cluster"' '$(CLUSTERS) -m "$(QUICK) and cluster"'
+	@$(BIN)/python -m tests.summary '$(PARALLEL) -m "$(QUICK) and not cluster"' '$(CLUSTERS) --files-with cluster -m "$(QUICK) and cluster"'
 
-test-all: test stalls pythons  ## also the long tests: event loop stalls, other Pythons, more seeds, differential runs, Jaeger, drills, many hosts (as root)
-	$(BIN)/pytest $(PARALLEL) -m "long and not cluster and not hosts and not slow and not soak"
+test-extended: tools  ## costly variants of those tests, and short runs of the benchmarks; CI runs them after `make test`
+	@$(BIN)/python -m tests.summary '$(PARALLEL) --files-with extended -m "extended and not cluster"' '$(CLUSTERS) --files-with extended -m "extended and cluster"'
+	$(BIN)/pytest -m long tests/benchmarks
+
+test-all: test test-extended stalls pythons  ## also the long tests: event loop stalls, other Pythons, more seeds, differential runs, Jaeger, drills, many hosts (as root)
+	$(BIN)/pytest $(PARALLEL) -m "long and not cluster and not hosts and not slow and not soak" --ignore tests/benchmarks
 	$(BIN)/pytest -m "hosts and not slow" tests/hosts
-	$(BIN)/pytest -m "long and cluster and not slow and not soak"
+	$(BIN)/pytest -m "long and cluster and not slow and not soak" --ignore tests/benchmarks
 
 stalls: tools  ## the unit and component tests with random event loop stalls; choose others with SEED=2
 	$(BIN)/pytest $(PARALLEL) --stalls $(SEED) -m "$(QUICK) and not cluster"

@@ -8,6 +8,7 @@ import signal
 import sys
 import time
 from collections.abc import AsyncIterator, Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -40,6 +41,15 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--stalls", metavar="SEED", help="stall the real event loop for up to 500 ms at random points chosen by SEED"
     )
+    parser.addoption("--files-with", metavar="MARKER", help="import only the test files that mention this marker")
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """With `--files-with`, spare each worker the seconds that importing all other tests would take."""
+    marker = config.getoption("files_with")
+    if marker and collection_path.match("test_*.py") and f"mark.{marker}" not in collection_path.read_text():
+        return True
+    return None
 
 
 @pytest.hookimpl(wrapper=True)

@@ -104,7 +104,10 @@ def project(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Project:
     return Project(path, environment / "bin")
 
 
-@pytest.fixture(scope="module", params=["lowest-direct", pytest.param("highest", marks=pytest.mark.long)])
+@pytest.fixture(
+    scope="module",
+    params=[pytest.param("lowest-direct", marks=pytest.mark.extended), pytest.param("highest", marks=pytest.mark.long)],
+)
 def resolved_project(request: pytest.FixtureRequest, wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Project:
     """A user's project with the lowest or newest versions that pyproject.toml allows, from the package index."""
     environment = tmp_path_factory.mktemp("resolved")
@@ -134,10 +137,12 @@ def test_checkout_without_symlinks_builds_the_same_wheel(wheel: Path, tmp_path: 
         assert sorted(built.namelist()) == sorted(whole.namelist())
 
 
+@pytest.mark.extended
 def test_command_runs_despite_same_named_user_packages(project: Project) -> None:
     assert "start a cluster" in project.run("flashblocks", "--help", PYTHONPATH=str(project.path))
 
 
+@pytest.mark.extended
 def test_user_suite_imports_its_own_packages(project: Project) -> None:
     output = project.run("python", "-P", "-m", "pytest", "-q", "-k", "has_its_own")  # -P matches the `pytest` command
     assert "5 passed" in output

@@ -82,6 +82,7 @@ async def test_subscriptions_over_a_websocket(stack: RpcStack) -> None:
     await asyncio.sleep(0)
 
 
+@pytest.mark.extended
 def test_client_reads_are_consistent_across_failovers(stack: RpcStack) -> None:
     """Random reads between transfers stay consistent during repeated failovers: each number maps to one block."""
     web3 = Web3(Web3.HTTPProvider(stack.url))

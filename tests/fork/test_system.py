@@ -139,6 +139,7 @@ async def test_swap_on_a_forked_exchange(tmp_path: Path):
             await assert_clients_agree(user, int(receipt["blockNumber"], 16))
 
 
+@pytest.mark.extended
 async def test_swap_with_single_flashblock_blocks(tmp_path: Path):
     """With five blocks a second, fetched state still enters the block before the transaction that needs it."""
     exchange = live_exchange()
@@ -157,6 +158,7 @@ async def test_swap_with_single_flashblock_blocks(tmp_path: Path):
         assert live.requests == requests_before
 
 
+@pytest.mark.extended
 async def test_fork_of_single_flashblock_chain_keeps_gas_per_second(tmp_path: Path):
     """A fork of a chain like Base has the same gas per second with either block time."""
     exchange = live_exchange()
@@ -189,6 +191,7 @@ async def test_offline_fork_uses_only_the_cache(tmp_path: Path):
         assert live.requests == requests_before
 
 
+@pytest.mark.extended
 async def test_swap_example_runs(tmp_path: Path):
     exchange = live_exchange()
     async with exchange.live as live, forked_cluster(live, tmp_path) as user:
@@ -272,6 +275,7 @@ async def test_pre_fork_queries_are_forwarded_and_unimported_state_has_no_proof(
         assert (await user.call("eth_getProof", alice, [], "latest"))["accountProof"]
 
 
+@pytest.mark.extended
 async def test_failed_endpoint_does_not_block_other_transactions(tmp_path: Path):
     exchange = live_exchange()
     async with (
@@ -285,6 +289,7 @@ async def test_failed_endpoint_does_not_block_other_transactions(tmp_path: Path)
         assert (await user.send_and_wait(ALICE, RECIPIENT, value=1))["status"] == "0x1"
 
 
+@pytest.mark.extended
 async def test_forks_a_flashblocks_chain(tmp_path: Path):
     """An rpc-node works as a fork endpoint. The fork sees the source's state, and the source is unaffected."""
     exchange = live_exchange()

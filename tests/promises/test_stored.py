@@ -21,6 +21,8 @@ from tests.system.command_line import flashblocks
 from tests.waiting import wait_until
 
 STORED = Path(__file__).with_name("stored")
+SAMPLES = sorted(path.name.removesuffix(".tar.xz") for path in STORED.glob("*.tar.xz"))
+QUICK_SAMPLES = ("data-224e1ef", "data-6bcfbdb")
 NAME = f"old-{os.getpid()}"
 OPTIONS = ("--rewindable", "--log-level", "warn", "--trusted-proxy-addresses", "10.0.0.9")
 EXTRA_OPTIONS = {
@@ -57,7 +59,10 @@ class StoredCluster(NamedTuple):
             return [json.loads(line) for line in text.splitlines()]
 
 
-@pytest.fixture(scope="module", params=sorted(path.name.removesuffix(".tar.xz") for path in STORED.glob("*.tar.xz")))
+@pytest.fixture(
+    scope="module",
+    params=[pytest.param(name, marks=() if name in QUICK_SAMPLES else pytest.mark.extended) for name in SAMPLES],
+)
 def cluster(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[StoredCluster]:
     data_dir = tmp_path_factory.mktemp("stored")
     with tarfile.open(STORED / f"{request.param}.tar.xz") as archive:

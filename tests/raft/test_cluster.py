@@ -97,6 +97,7 @@ async def kill_all(cluster: LocalCluster) -> None:
     await asyncio.gather(*(cluster.start(name) for name in cluster.peers))
 
 
+@pytest.mark.extended
 async def test_acknowledged_flashblocks_survive_kills_and_hangs(tmp_path):
     """Use real processes, sockets and disks. `test_simulation` covers other faults and orderings."""
     async with LocalCluster(tmp_path, interval_s=LOAD.interval_s) as cluster:

@@ -2,7 +2,6 @@
 
 import json
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 
@@ -12,7 +11,7 @@ from tests.system.command_line import NAME, Cluster, flashblocks
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Run the system tests last: their cluster lives until the session ends, so tests that start their own go first."""
-    items.sort(key=lambda item: Path(__file__).parent in item.path.parents)
+    items.sort(key=lambda item: item.nodeid.startswith("tests/system/"))
 
 
 @pytest.fixture(scope="session")

@@ -79,6 +79,7 @@ def test_default_limits_match_geth() -> None:
     assert (CallLimits().call_gas_max, CallLimits().call_s_max) == (50_000_000, 5.0)
 
 
+@pytest.mark.extended
 def test_memory_is_not_allocated_before_gas_is_charged() -> None:
     """Runs in a subprocess limited to one gigabyte of memory."""
     subprocess.run([sys.executable, "-P", "-c", LOW_MEMORY_SCRIPT], check=True, timeout=60)

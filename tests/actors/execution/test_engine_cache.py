@@ -1,5 +1,6 @@
 """The compiled EVM engine is cached once for all processes, and trusted only if no other user can write it."""
 
+import functools
 import os
 from pathlib import Path
 
@@ -13,15 +14,22 @@ from flashblocks.execution.evm import backend
 from flashblocks.execution.evm.wasm import Module
 
 
+@pytest.fixture(scope="module")
+def compile_once():
+    """Return a cached `Module.compile`, because compiling takes half a second."""
+    cached = functools.cache(Module.compile)
+    yield cached
+    cached.cache_clear()  # wasmtime cannot free a module once the interpreter is exiting
+
+
 @pytest.fixture(autouse=True)
-def compiled(monkeypatch: pytest.MonkeyPatch) -> list[int]:
+def compiled(monkeypatch: pytest.MonkeyPatch, compile_once) -> list[int]:
     """Reset the engine as in a new process, and return a list with one entry per compilation."""
     times: list[int] = []
-    compile_it = Module.compile
 
     def counted(raw: bytes) -> Module:
         times.append(len(raw))
-        return compile_it(raw)
+        return compile_once(raw)
 
     monkeypatch.setattr(Module, "compile", staticmethod(counted))
     monkeypatch.setattr(backend, "_idle_instances", [])

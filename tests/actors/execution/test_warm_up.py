@@ -23,12 +23,13 @@ def test_warm_up_tolerates_a_head_that_cannot_be_built_on() -> None:
     warm_up(Chain(spec, ChainBlock(block.header, (), (), state)))
 
 
-@pytest.mark.parametrize("component", ["builder", "fallback_el", "rpc_node"])
-def test_a_client_starts_without_py_evm(component: str) -> None:
+def test_clients_start_without_py_evm() -> None:
     """Importing py-evm costs a second of CPU and 15 MB, and only the interpreter needs it."""
     pytest.importorskip("wasmtime")
     code = (
-        f"import sys, flashblocks.actors.{component}.actor, flashblocks.actors.execution.warm_up as it\n"
+        "import sys, flashblocks.actors.execution.warm_up as it\n"
+        "import flashblocks.actors.builder.actor, flashblocks.actors.fallback_el.actor\n"
+        "import flashblocks.actors.rpc_node.actor\n"
         "it.warm_up_process()\n"
         "print('eth' in sys.modules)"
     )

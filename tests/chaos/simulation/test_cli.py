@@ -70,6 +70,7 @@ def test_rejects_real_execution_for_a_mutant_of_the_modelled_builder(capsys):
     assert "changes the modelled builder" in capsys.readouterr().err
 
 
+@pytest.mark.extended
 def test_parallel_and_serial_runs_give_same_summary():
     words = ["drill", "simulate", "--seed", "20", "--seeds", "3", "--jobs", "2", "--json"]
     command = [Path(sys.executable).with_name("flashblocks"), *words]

@@ -79,6 +79,7 @@ def test_same_seed_replays_exactly_and_other_seed_differs():
     assert encode(simulate(1).history) != encode(first.history)
 
 
+@pytest.mark.extended
 def test_seed_replays_exactly_with_different_python_hash_seed():
     code = (
         "import msgspec; from flashblocks.chaos.simulation.cluster import simulate; "

@@ -75,6 +75,7 @@ def test_subscriber_that_missed_a_rewind_receives_the_rebuilt_block():
     assert Selection(kinds=kinds, execution=REAL).create_cluster(37).run().report.violations == ()
 
 
+@pytest.mark.extended
 def test_seed_replays_exactly_in_another_process_and_leaves_no_file(tmp_path, monkeypatch):
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     open_files = len(os.listdir("/proc/self/fd"))

@@ -154,6 +154,7 @@ for number, data in json.load(sys.stdin):
 """
 
 
+@pytest.mark.extended
 def test_results_are_identical_without_native_wheels() -> None:
     rng = random.Random(11)
     cases = []
