@@ -155,12 +155,12 @@ def _existing_chain(
         return None
     if check_chain(data_dir, options) and custom is None and is_large_file(data_dir / GENESIS_FILE):
         outline = _read_stored_genesis(data_dir, with_state=False)
-        if not options.upgrades and _with_skipped_time(outline, options) == outline:
+        if not options.upgrades and _with_relaxed_rules(outline, options) == outline:
             return read_json(data_dir / CHAIN_FILE), {}, None
     genesis = _read_stored_genesis(data_dir)
     if custom is not None:
         _check_same_genesis(data_dir, genesis, _requested_genesis(custom, options, int(genesis["timestamp"], 0)))
-    changed = _with_skipped_time(_with_rescheduled_upgrades(data_dir, genesis, options.upgrades, now), options)
+    changed = _with_relaxed_rules(_with_rescheduled_upgrades(data_dir, genesis, options.upgrades, now), options)
     block_time_s = options.slow_block_time_s
     files = (
         {GENESIS_FILE: changed, ROLLUP_FILE: build_rollup_config(changed, block_time_s)} if changed != genesis else {}
@@ -183,7 +183,7 @@ def _new_chain(
             _check_same_genesis(data_dir, existing, _requested_genesis(custom, options, int(existing["timestamp"], 0)))
     if options.single_flashblock_blocks:
         genesis = _with_upgrades(genesis, {"denim": 0})
-    genesis = _with_skipped_time(_with_upgrades(genesis, options.upgrades), options)
+    genesis = _with_relaxed_rules(_with_upgrades(genesis, options.upgrades), options)
     first = plan_chain_start(genesis, now, options.slow_block_time_s)
     spec, block, state = _load_genesis(first.genesis, progress)
     if spec.chain_id != options.chain_id:
@@ -287,14 +287,15 @@ def _with_upgrades(genesis: dict[str, Any], upgrades: Mapping[str, int]) -> dict
         raise ChainMismatch(f"--upgrade: {error}") from None
 
 
-def _with_skipped_time(genesis: dict[str, Any], options: ClusterOptions) -> dict[str, Any]:
-    """Set `skipsLostTime` in the genesis of a rewindable chain, or of one with 200 ms blocks that skips a gap.
+def _with_relaxed_rules(genesis: dict[str, Any], options: ClusterOptions) -> dict[str, Any]:
+    """Set `devChain` and `skipsLostTime` for a development chain, and the latter for 200 ms blocks that skip a gap.
 
-    The chain then resumes at the current time. When several blocks share a second, every node must know that, also in
-    later runs, so the key is never removed.
+    With `devChain`, blocks may contain state edits; with `skipsLostTime`, the chain resumes at the current time. Every
+    node needs the keys to validate those blocks, also in later runs, so they are never removed.
     """
     skips = options.rewindable or (options.skip_gap_before and activation_time(genesis, "denim") is not None)
-    return {**genesis, "config": {**genesis["config"], "skipsLostTime": True}} if skips else genesis
+    keys = {"skipsLostTime": True, **({"devChain": True} if options.rewindable else {})}
+    return {**genesis, "config": genesis["config"] | keys} if skips else genesis
 
 
 def _requested_genesis(custom: CustomGenesis, options: ClusterOptions, timestamp: int) -> dict[str, Any]:

@@ -527,6 +527,7 @@ class _PlanBuilder:
             settings |= {
                 "conductor_urls": [http_url(at, own.conductor_rpc) for at, own in groups],
                 "rewind_op_node_urls": [http_url(at, own.op_node_rpc) for at, own in groups],
+                "state_edits": not any(map(self._has_external_client, range(len(groups)))),
             }
         addresses = {"http": http_url(host, port), "ws": ws_url(host, port)}
         return self._plan("rpc-node", f"rpc-{index}", index, host, addresses, settings)

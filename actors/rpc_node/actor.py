@@ -44,6 +44,7 @@ from flashblocks.actors.rpc_node.dev.accounts import RpcAccounts
 from flashblocks.actors.rpc_node.dev.method_table import rejecting_methods, with_aliases
 from flashblocks.actors.rpc_node.dev.mining import RpcMining
 from flashblocks.actors.rpc_node.dev.node_info import RpcNodeInfo
+from flashblocks.actors.rpc_node.dev.state import RpcState
 from flashblocks.actors.rpc_node.follower import PreconfFollower
 from flashblocks.actors.rpc_node.fork_deposits import ForkDeposits
 from flashblocks.actors.rpc_node.keys import RpcKeys, UnlockAccounts, unlocked_accounts
@@ -130,6 +131,13 @@ class Settings(CallLimits, frozen=True, kw_only=True, forbid_unknown_fields=True
             "after the snapshot; if empty, --op-node-urls is used"
         ),
     ] = ()
+    state_edits: Annotated[
+        bool,
+        Meta(
+            description="Serve anvil_setCode and similar methods if the genesis sets devChain; external execution "
+            "clients cannot execute their deposits"
+        ),
+    ] = True
     jwt_secret_path: Annotated[
         str,
         Meta(
@@ -258,8 +266,9 @@ class RpcNode:
         )
         calls = forked.wrap_methods(RpcCalls(view, self._background, settings))
         filler = TransactionFiller(view.spec.chain_id, reads, calls)
+        op_node_urls = settings.op_node_urls or settings.rewind_op_node_urls
         self._deposit_injector = DepositInjector(
-            settings.op_node_urls,
+            op_node_urls,
             secret,
             self._sender,
             platform,
@@ -268,7 +277,7 @@ class RpcNode:
         fork = None if self._reader is None else self._reader.file
         operator_addresses = [*settings.operator_addresses, *excluded(named_proxies(settings.trusted_proxy_addresses))]
         development = None
-        if settings.op_node_urls:
+        if op_node_urls:
             development = RpcAccounts(reads, self._deposit_injector, Operators(secret, operator_addresses))
         accounts = unlocked_accounts(settings.host, genesis[2], settings.unlock_accounts)
         keys = RpcKeys(accounts, filler, self._sender, run, development)
@@ -302,7 +311,7 @@ class RpcNode:
             platform=platform,
         )
         self._rewinding = RpcRewind(follower, queues, first, settings.conductor_urls, secret, platform, fork)
-        test_methods, commands = self._test_methods(development, reads, fork)
+        test_methods, commands = self._test_methods(development, reads, calls, fork)
         self.server = platform.rpc_server(
             settings.host,
             settings.port,
@@ -332,7 +341,7 @@ class RpcNode:
         )
 
     def _test_methods(
-        self, accounts: RpcAccounts | None, reads: RpcReads, fork: ForkFile | None
+        self, accounts: RpcAccounts | None, reads: RpcReads, calls: RpcCalls, fork: ForkFile | None
     ) -> tuple[dict[str, Method], dict[str, Method]]:
         """Return the test methods for any client, and those for operators, which take precedence."""
         public = self._rewinding.methods()
@@ -342,6 +351,8 @@ class RpcNode:
             public |= RpcNodeInfo(self.follower, reads, fork).methods()
             public |= RpcMining(self.follower).methods()
             commands |= accounts.operator_methods()
+        if self.settings.conductor_urls and self.settings.state_edits and self.follower.chain.spec.is_dev_chain:
+            commands |= RpcState(reads, calls, self._deposit_injector).operator_methods()
         return public, commands
 
     async def start(self) -> None:

@@ -13,6 +13,7 @@ from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, Rp
 from flashblocks.actors.links.platform import Platform
 from flashblocks.actors.rpc_node.fork_deposits import ForkDeposits
 from flashblocks.actors.rpc_node.sender import RpcSender
+from flashblocks.execution.block.state_edits import StateEdit
 from flashblocks.execution.pool.validation import FORK_STATE_UNAVAILABLE
 from flashblocks.execution.primitives.transaction import decode_transaction, encode_deposit
 from flashblocks.wire.hexadecimal import data
@@ -72,6 +73,15 @@ class DepositInjector:
                     continue
             return [data(keccak256(raw)) for raw in raws]
         raise RpcError(SERVER_ERROR, FORK_STATE_UNAVAILABLE + UNPREDICTABLE_STATE)
+
+    async def inject_edit(self, edit: StateEdit) -> None:
+        """Inject a state edit and wait for it; a fork imports the account first. Raise RpcError on failure."""
+        raw = edit.to_deposit(token_bytes(32))
+        imports = [] if self._fork is None else await self._fork.imports_for_account(edit.address)
+        await self._force([*imports, raw])
+        receipt = await self._sender.receipt(data(keccak256(raw)))
+        if receipt is None or receipt["status"] != "0x1":
+            raise RpcError(SERVER_ERROR, "the account was changed or reverted at the same time; try again")
 
     async def _force(self, raws: list[bytes]) -> None:
         """Send the deposits to every op-node, and wait for the last one's flashblock."""

@@ -15,6 +15,7 @@ from flashblocks.execution.errors import MissingState
 from flashblocks.execution.pool.validation import FORK_STATE_UNAVAILABLE
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.execution.rpc.arguments import PENDING
+from flashblocks.execution.state.world import WorldState
 from flashblocks.fork.dry_run import BLOCK_TIME_S_DEFAULT, DryRunBlock
 from flashblocks.fork.requests import StateKey
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
@@ -46,6 +47,17 @@ class ForkDeposits:
             raise ForkFetchError("the endpoint is too slow")
         except ForkFetchError as error:
             raise RpcError(SERVER_ERROR, FORK_STATE_UNAVAILABLE + str(error)) from None
+
+    async def imports_for_account(self, account: bytes) -> list[bytes]:
+        """Return the deposit that imports an account without its slots, unless the chain has it. Raises RpcError."""
+        _, state = await self._view.state_of(PENDING)
+        if state.stored_account(account) is not None:
+            return []
+        try:
+            await self._reader.read([StateKey(account)])
+        except ForkFetchError as error:
+            raise RpcError(SERVER_ERROR, FORK_STATE_UNAVAILABLE + str(error)) from None
+        return self._discovery.deposits([StateKey(account)], WorldState())
 
     async def nonce(self, account: bytes) -> int:
         """Return the pending nonce of the sender of a deposit that `imports_for` has prepared."""

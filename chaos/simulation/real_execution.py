@@ -70,7 +70,7 @@ class RealExecution:
         genesis = default_genesis(
             timestamp=GENESIS_TIME_S, jovian_time=0, karst_time=fork_at, denim_time=single_flashblock_from
         )
-        genesis["config"]["skipsLostTime"] = rewindable
+        genesis["config"] |= {"skipsLostTime": rewindable, "devChain": rewindable}
         self._genesis_path = str(self._root / GENESIS_FILE)
         self._secret_path = str(self._root / JWT_FILE)
         Path(self._genesis_path).write_text(json.dumps(genesis))

@@ -78,6 +78,8 @@ class ChainSpec(msgspec.Struct, frozen=True, kw_only=True):
     """Activation of Base's upgrade to single-flashblock blocks every 200 ms. The EVM rules do not change."""
     skips_lost_time: bool = False
     """Whether a rewound development chain resumes at the current time. Other chains never skip a 200 ms slot."""
+    is_dev_chain: bool = False
+    """Whether blocks may contain state edits (see `block.state_edits`)."""
     eip1559_denominator: int = DEFAULT_EIP1559_DENOMINATOR
     eip1559_elasticity: int = DEFAULT_EIP1559_ELASTICITY
 
@@ -171,6 +173,7 @@ class ChainSpec(msgspec.Struct, frozen=True, kw_only=True):
             lagoon_time=lagoon,
             denim_time=denim,
             skips_lost_time=bool(config.get("skipsLostTime")),
+            is_dev_chain=config.get("devChain") is True,
             eip1559_denominator=optimism.get("eip1559DenominatorCanyon", DEFAULT_EIP1559_DENOMINATOR),
             eip1559_elasticity=optimism.get("eip1559Elasticity", DEFAULT_EIP1559_ELASTICITY),
         )

@@ -29,10 +29,10 @@ from tests.waiting import until
 
 RECIPIENT = data(b"\x77" * 20)
 NAMES_NO_BLOCK = re.compile(
-    r"""(admin|anvil|evm|flashblocks|hardhat|net|op|personal|web3)_.*
+    r"""(admin|anvil|evm|flashblocks|hardhat|net|op|personal|tenderly|txpool|web3)_.*
     | base_(meter.*|transactionStatus)
     | eth_(accounts|baseFee|blobBaseFee|blockNumber|capabilities|chainId|coinbase|config|gasPrice|maxPriorityFeePerGas)
-    | eth_(fillTransaction|requestAccounts|sendRawTransaction|sendRawTransactionSync|sendTransaction|sign.*|syncing)
+    | eth_(fillTransaction|requestAccounts|sendRawTransactionSync|send.*Transaction|sign.*|syncing)
     | eth_(getFilterChanges|getFilterLogs|newBlockFilter|newFilter|newPendingTransactionFilter|uninstallFilter)""",
     re.VERBOSE,
 )

@@ -33,7 +33,7 @@ _CONFIG_NUMBER = re.compile("(terminalTotalDifficulty|.*Block)|chainId|eip1559.*
 """Matches the numeric fields of a chain config. Those in the group may exceed 64 bits."""
 _CONFIG_KEYS = (
     "chainId", "terminalTotalDifficulty", "holoceneTime", "isthmusTime", "jovianTime", "osakaTime", "karstTime",
-    "lagoonTime", "skipsLostTime", "base", "optimism", "eip1559Elasticity", "eip1559Denominator",
+    "lagoonTime", "skipsLostTime", "devChain", "base", "optimism", "eip1559Elasticity", "eip1559Denominator",
     "eip1559DenominatorCanyon",
 )  # fmt: skip
 _HEADER_BITS = {

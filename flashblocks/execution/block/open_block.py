@@ -21,6 +21,7 @@ from flashblocks.execution.block.fees import (
     next_base_fee,
     read_l1_parameters,
 )
+from flashblocks.execution.block.state_edits import StateEdit, apply_state_edit, read_state_edit
 from flashblocks.execution.block.system_calls import run_system_calls
 from flashblocks.execution.block.transact import TransactionOutcome, apply_transaction, precompile_addresses
 from flashblocks.execution.chain_spec import ChainSpec
@@ -281,6 +282,8 @@ class OpenBlock:
         sets_base_time = (tx.is_deposit or self._expected_time is not None) and self._check_base_time_deposit(tx)
         if state.base.is_forked and is_import_deposit(tx):
             return self._import_fork_state(tx)
+        if tx.is_deposit and self.spec.is_dev_chain and (edit := read_state_edit(tx)) is not None:
+            return self._edit_state(tx, edit)
         l1 = totals.l1
         if l1 is None and not tx.is_deposit:
             l1 = read_l1_parameters(state, state.environment.rules)
@@ -322,6 +325,15 @@ class OpenBlock:
         fetched = decode_import_deposit(tx)
         self._state = self._state.fork(lambda state: with_fetched_state(state, fetched))
         return self._record_receipt(tx, TransactionOutcome(True, 0, (), b"", None, None, 0, 0, 0), None, 0)
+
+    def _edit_state(self, tx: Transaction, edit: StateEdit) -> Receipt:
+        """Apply a development chain's state edit. Like any deposit, it is included even if it fails."""
+        error = None
+        try:
+            self._state = self._state.fork(lambda state: apply_state_edit(state, edit, tx.source_hash), [edit.address])
+        except (InvalidTransaction, StateNotFetched) as failure:
+            error = str(failure)
+        return self._record_receipt(tx, TransactionOutcome(not error, 0, (), b"", error, None, 0, 0, 0), None, 0)
 
     def _check_base_time_deposit(self, tx: Transaction) -> bool:
         """Return whether `tx` is the block's BaseTime deposit, which under Denim must be exactly the second

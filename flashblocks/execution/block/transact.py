@@ -260,8 +260,7 @@ def _execute(state: BlockState, tx: Transaction, sender: bytes, nonce: int, pric
         warm.add(code_at)
         code = state.code_of(code_at)
     if code is NO_CODE and state.frame_classes is None and (code_at != to or to not in PRECOMPILE_ADDRESSES):
-        _transfer(state, sender, to, tx.value)
-        return EvmResult(gas)
+        return _transfer(state, sender, to, tx.value, gas)
     return backend.run(state, EvmCall(gas, price, sender, to, tx.value, tx.data, code_at))
 
 
@@ -278,15 +277,18 @@ def precompile_addresses(rules: Rules) -> frozenset[bytes]:
     return PRECOMPILE_ADDRESSES - _ISTHMUS_PRECOMPILES - (frozenset() if rules.fjord else _FJORD_PRECOMPILES)
 
 
-def _transfer(state: BlockState, sender: bytes, to: bytes, value: int) -> None:
+def _transfer(state: BlockState, sender: bytes, to: bytes, value: int, gas: int) -> EvmResult:
     if not value:
         state.touch_account(to)
-        return
+        return EvmResult(gas)
     available = state.get_balance(sender)
     if available < value:  # only a deposit gets here: a signed transaction's balance was checked
         raise CallCannotStart(f"{available} < {value}")
+    if state.overflows(sender, to, value):
+        return EvmResult(0, error="out of gas")
     state.delta_balance(sender, -value)
     state.delta_balance(to, value)
+    return EvmResult(gas)
 
 
 def _create(state: BlockState, tx: Transaction, nonce: int, price: int, gas: int) -> EvmResult:

@@ -216,6 +216,10 @@ class Frame(PragueComputation):  # type: ignore[misc]
             available = state.get_balance(message.sender)
             if available < value:
                 raise InsufficientFunds(f"{available} < {value}")
+            if state.overflows(message.sender, message.storage_address, value):
+                frame = cls(state, message, context)
+                frame.fail(OutOfGas("balance overflow"))
+                return frame
             if message.sender != message.storage_address:
                 state.set_balance(message.sender, available - value)
                 state.delta_balance(message.storage_address, value)
@@ -339,6 +343,9 @@ def call(
     if code is NO_CODE and (delegate is not None or address not in frame._precompiles):
         # The target has no code, so no frame is needed: transfer the value and return all gas.
         if kind == CALL and value:  # never a self-transfer, because the caller has code
+            if state.overflows(contract, address, value):
+                frame.return_data = b""
+                return 0, gas
             state.set_balance(contract, state.get_balance(contract) - value)
             state.delta_balance(address, value)
             if state.logs_transfers:

@@ -104,5 +104,6 @@ class BlockState(Journal):
         The accounts in `touched` also count as written in the copy.
         """
         other = BlockState(change(self.world_state()), self.environment)
+        other.force_interpreter = self.force_interpreter
         other._touched_before = frozenset(self.touched_addresses().union(touched))
         return other

@@ -16,6 +16,9 @@ from flashblocks.execution.state.world import Account, WorldState
 AccountRecord = tuple[int, int, Code]  # nonce, balance in wei, code
 
 EMPTY_RECORD: AccountRecord = (0, 0, NO_CODE)
+BALANCE_END = 1 << 256
+EDITOR_ADDRESS = bytes.fromhex("ed17") + bytes(18)
+"""The sender of a development chain's state edits (see `block.state_edits`). It has no private key."""
 _UNREAD: Any = object()
 
 # A transaction that writes one slot in a loop leaves an undo entry per write; from this length on, only the oldest
@@ -91,8 +94,16 @@ class Journal:
         """Remove the accounts that the current transaction has written and left empty (EIP-161)."""
         if self._may_have_empty_accounts:
             for address in self.written_accounts():
-                if self.accounts[address] == EMPTY_RECORD:
+                if self.accounts[address] == EMPTY_RECORD and not self._keeps_storage(address):
                     self.delete_account(address)
+
+    def _keeps_storage(self, address: bytes) -> bool:
+        """Return whether an empty account stays: as in anvil, it does if a state edit may have given it storage."""
+        account = self._base_account(address)
+        if account is None or account.storage is None:
+            return False
+        editor = self.base.stored_account(EDITOR_ADDRESS)
+        return editor is not None and editor.storage is not None
 
     def snapshot(self) -> int:
         """Return a checkpoint for `revert`, either inside a transaction or between two."""
@@ -163,16 +174,21 @@ class Journal:
         self.write(address, (nonce, balance, code))
 
     def delta_balance(self, address: bytes, delta: int) -> None:
-        """Add `delta` wei, which may be negative, to an account's balance."""
+        """Add `delta` wei, which may be negative, to an account's balance. The sum wraps at 2^256, as in geth."""
         accounts = self.accounts  # `write` inlined, because a plain transfer calls this six times
         old = accounts.get(address) or self.record(address)
         nonce, balance, code = old or EMPTY_RECORD
         balance += delta
-        if not balance:
+        if not 0 < balance < BALANCE_END:
+            balance %= BALANCE_END
             self._may_have_empty_accounts = True
         self.undo.append((accounts, address, old))
         accounts[address] = nonce, balance, code
         self._dirty_accounts.add(address)
+
+    def overflows(self, sender: bytes, to: bytes, value: int) -> bool:
+        """Return whether a transfer would take a balance beyond 256 bits. As in revm, the call then runs out of gas."""
+        return self.get_balance(to) + value >= BALANCE_END and sender != to
 
     def credit(self, address: bytes, amount: int) -> None:
         """Add wei to an account's balance. A zero amount only touches the account (EIP-161)."""

@@ -1,0 +1,122 @@
+"""The methods that set balances, nonces, code, storage and token amounts on a development chain."""
+
+from __future__ import annotations
+
+from secrets import token_bytes
+from typing import Any
+
+from flashblocks.actors.execution.calls import RpcCalls
+from flashblocks.actors.execution.reads import RpcReads
+from flashblocks.actors.links.jsonrpc.server import Method
+from flashblocks.actors.rpc_node.deposit_injector import DepositInjector
+from flashblocks.actors.rpc_node.dev.arguments import parse_quantity
+from flashblocks.execution.block.state_edits import NONCE_MAX, StateEdit
+from flashblocks.execution.errors import InvalidTransaction
+from flashblocks.execution.primitives.keccak import keccak256
+from flashblocks.execution.rpc.arguments import parse_address
+from flashblocks.rpc_node.unsupported_methods import NONCE_TOO_LOW
+from flashblocks.wire.hexadecimal import data, to_bytes, to_int
+from flashblocks.wire.jsonrpc import INVALID_PARAMS, SERVER_ERROR, RpcError
+
+CODE_BYTES_MAX = 250_000  # with the rest of its deposit, it fits an op-node's limit for one block
+TOKEN_SLOTS_MAX = 256
+"""How many of the slots that a token's getter reads are tried."""
+
+
+class RpcState:
+    """The state methods. Each returns once its edit is in a sealed block."""
+
+    def __init__(self, reads: RpcReads, calls: RpcCalls, injector: DepositInjector) -> None:
+        self._reads = reads
+        self._calls = calls
+        self._injector = injector
+
+    def operator_methods(self) -> dict[str, Method]:
+        """Return the RPC handlers by method name."""
+        return {
+            "anvil_setBalance": self.set_balance,
+            "anvil_addBalance": self.add_balance,
+            "anvil_setNonce": self.set_nonce,
+            "anvil_setCode": self.set_code,
+            "anvil_setStorageAt": self.set_storage,
+            "anvil_dealERC20": self.set_token_balance,
+            "anvil_setERC20Allowance": self.set_token_allowance,
+        }
+
+    async def set_balance(self, account: Any, wei: Any) -> None:
+        """Set a balance."""
+        await self._apply(StateEdit(parse_address(account), balance=_parse_word(wei, "balance")))
+
+    async def add_balance(self, account: Any, wei: Any) -> None:
+        """Add to a balance, up to 2^256 - 1 wei."""
+        await self._apply(StateEdit(parse_address(account), added_balance=_parse_word(wei, "balance")))
+
+    async def set_nonce(self, account: Any, nonce: Any) -> None:
+        """Raise a nonce."""
+        wanted = parse_quantity(nonce, "nonce")
+        if not 0 <= wanted <= NONCE_MAX:
+            raise RpcError(INVALID_PARAMS, "nonce: expected a quantity below 2^63")
+        if wanted < to_int(await self._reads.nonce(account, "pending")):
+            raise RpcError(SERVER_ERROR, NONCE_TOO_LOW)
+        await self._apply(StateEdit(parse_address(account), nonce=wanted))
+
+    async def set_code(self, account: Any, code: Any) -> None:
+        """Replace an account's code, and keep its nonce and storage."""
+        raw = to_bytes(code, None, "code")
+        if len(raw) > CODE_BYTES_MAX:
+            raise RpcError(INVALID_PARAMS, f"code: at most {CODE_BYTES_MAX} bytes")
+        await self._apply(StateEdit(parse_address(account), code=raw))
+
+    async def set_storage(self, account: Any, slot: Any, value: Any) -> bool:
+        """Set a storage slot. The value must be 32 bytes, as in anvil and Hardhat."""
+        slots = {_parse_word(slot, "slot"): to_bytes(value, 32, "value")}
+        await self._apply(StateEdit(parse_address(account), slots=slots))
+        return True
+
+    async def set_token_balance(self, holder: Any, token: Any, amount: Any) -> None:
+        """Set an ERC-20 balance, without a log or a change of the total supply."""
+        await self._set_getter_result(token, "balanceOf(address)", [holder], amount)
+
+    async def set_token_allowance(self, owner: Any, spender: Any, token: Any, amount: Any) -> None:
+        """Set an ERC-20 allowance, without a log."""
+        await self._set_getter_result(token, "allowance(address,address)", [owner, spender], amount)
+
+    async def _set_getter_result(self, token: Any, getter: str, accounts: list[Any], amount: Any) -> None:
+        """Find the slot whose value the getter returns, by overriding each slot that it reads, and set that slot."""
+        wanted = _parse_word(amount, "amount")
+        arguments = b"".join(parse_address(each).rjust(32, b"\0") for each in accounts)
+        message = {"to": data(parse_address(token)), "data": data(keccak256(getter.encode())[:4] + arguments)}
+        # The wanted amount alone proves nothing: the getter may return it already, or return 0 when it is paused.
+        probe = bytes(24) + token_bytes(8)
+        accessed = (await self._calls.create_access_list(message, "pending"))["accessList"]
+        slots = [(entry["address"], slot) for entry in accessed for slot in entry["storageKeys"]]
+        for address, slot in slots[:TOKEN_SLOTS_MAX]:
+            if all([await self._returns(message, address, slot, value) for value in (probe, wanted)]):
+                return await self._apply(StateEdit(to_bytes(address), slots={to_bytes(slot): wanted}))
+        raise RpcError(
+            SERVER_ERROR,
+            f"no slot found that makes {getter} of {message['to']} return this amount; check the token's address, or "
+            "impersonate a holder",
+        )
+
+    async def _returns(self, message: dict[str, str], address: str, slot: str, value: bytes) -> bool:
+        """Return whether the call returns `value` if the slot holds it."""
+        try:
+            result = await self._calls.call(message, "pending", {address: {"stateDiff": {slot: data(value)}}})
+        except RpcError:  # the slot holds something else, such as a proxy's implementation
+            return False
+        return to_bytes(result)[:32] == value
+
+    async def _apply(self, edit: StateEdit) -> None:
+        try:
+            edit.check_address()
+        except InvalidTransaction as error:
+            raise RpcError(INVALID_PARAMS, str(error)) from None
+        await self._injector.inject_edit(edit)
+
+
+def _parse_word(value: Any, name: str) -> bytes:
+    try:
+        return parse_quantity(value, name).to_bytes(32)
+    except OverflowError:
+        raise RpcError(INVALID_PARAMS, f"{name}: expected a quantity below 2^256") from None
