@@ -112,6 +112,11 @@ class Membership:
         ]
         return self._refresh()
 
+    def set_configured(self, addresses: Mapping[str, str]) -> bool:
+        """Replace the addresses for changes that follow the configuration; return whether the members changed."""
+        self._configured = dict(addresses)
+        return self._refresh()
+
     def overlay(self, index: int) -> MembershipOverlay:
         """Return the changes up to `index`, for a snapshot that ends there."""
         found = self._snapshot_overlay

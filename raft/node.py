@@ -162,6 +162,12 @@ class RaftNode:
         if self._consensus is not None:
             self._consensus.low_priority = low_priority
 
+    def set_peers(self, peers: dict[str, str], joining_peers: dict[str, str]) -> None:
+        """Replace the configured peers. Only `change_member` changes who is a member of a running node's cluster."""
+        self._settings = msgspec.structs.replace(self._settings, peers=peers, joining_peers=joining_peers)
+        if self._consensus is not None and self._running:
+            self._requests.append(lambda consensus: consensus.set_configured_addresses({**joining_peers, **peers}))
+
     async def propose(self, command: Command, timeout_s: float) -> ProposalOutcome:
         """Propose a command and wait until it is committed and applied, then return the state machine's result.
 

@@ -25,7 +25,7 @@ import logging
 import os
 import queue
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 import msgspec
@@ -326,6 +326,11 @@ class Consensus(RejoinMixin, ElectionMixin, RestoreMixin, SyncObj):  # type: ign
             callback(result, reason)
 
         self._applyCommand(encode_change(change), on_result)
+
+    def set_configured_addresses(self, addresses: Mapping[str, str]) -> None:
+        """Move the members that were added at their configured address to these addresses."""
+        if self.membership.set_configured(addresses):
+            self._apply_membership()
 
     def role(self) -> int:
         """Return FOLLOWER, CANDIDATE or LEADER. Thread-safe."""

@@ -226,6 +226,10 @@ class Builder:
             tasks.create_task(self.client.run())
             tasks.create_task(self._tasks.wait())
 
+    async def update_addresses(self, settings: Settings) -> None:
+        """Use the peers of `settings` from now on."""
+        await self.client.backfill.peers.set_urls(settings.peer_urls)
+
     async def close(self) -> None:
         """Close the client and the flashblock stream."""
         await self.client.close()

@@ -151,10 +151,11 @@ class ComponentActor:
         self._stopped.set()
 
     def _create_component(self, log: Logger) -> tuple[Any, asyncio.Event]:
-        from flashblocks.actors.component.process import create_component
+        from flashblocks.actors.component.address_updates import SETTINGS_FILE, AddressWatcher
 
         self._loop, self._stopping = asyncio.get_running_loop(), asyncio.Event()
-        self._component = create_component(self._component_name, self._settings, log)
+        current_settings = self._pid_file.parent.with_name(SETTINGS_FILE)
+        self._component = AddressWatcher(self._component_name, self._settings, current_settings, log)
         return self._component, self._stopping
 
     def _on_started(self, log: Logger) -> None:
@@ -181,10 +182,10 @@ async def _status_of(component: Any) -> dict[str, Any]:
     return found
 
 
-async def _respond(component: Any, name: str, arguments: dict[str, Any]) -> tuple[Any, str]:
+async def _respond(watcher: Any, name: str, arguments: dict[str, Any]) -> tuple[Any, str]:
     from flashblocks.actors.cluster.requests import dispatch, respond
 
-    return await respond(dispatch(component.requests(), name, arguments))
+    return await respond(dispatch(watcher.component.requests(), name, arguments))
 
 
 def actor_class(component: str) -> type[ComponentActor]:

@@ -16,7 +16,7 @@ from prometheus_client import CollectorRegistry
 from flashblocks.actors.component.chain_files import read_genesis_hash, read_genesis_number, read_jwt_secret
 from flashblocks.actors.component.switches import SwitchStore
 from flashblocks.actors.conductor.adoption import BlockAdopter
-from flashblocks.actors.conductor.control import ControlLoop
+from flashblocks.actors.conductor.control import ControlLoop, health_limits
 from flashblocks.actors.conductor.metrics import ConductorMetrics
 from flashblocks.actors.conductor.miner_relay import MinerRelay
 from flashblocks.actors.conductor.op_node_client import QUERY_S_MAX, OpNodeClient
@@ -32,11 +32,17 @@ from flashblocks.actors.conductor.state_selector import StateSelector
 from flashblocks.actors.conductor.stream import StreamOutput
 from flashblocks.actors.conductor.switches import ConductorSwitches
 from flashblocks.actors.conductor.trace import ConductorTrace
+from flashblocks.actors.links.jsonrpc.client import RpcClient
 from flashblocks.actors.links.jsonrpc.engine_client import EngineClient
 from flashblocks.actors.links.jsonrpc.operator_methods import guard_operator_methods, require_token
 from flashblocks.actors.links.jsonrpc.server import Probes
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
-from flashblocks.conductor.events import ConductorPausedEvent, ConductorStoppedEvent, RunningChangedEvent
+from flashblocks.conductor.events import (
+    ConductorPausedEvent,
+    ConductorStoppedEvent,
+    PeersChangedEvent,
+    RunningChangedEvent,
+)
 from flashblocks.raft.node import RaftNode
 from flashblocks.raft.settings import RaftSettings, read_password, scale_for_round_trip
 from flashblocks.tracing.logs import Logger
@@ -56,6 +62,7 @@ class Conductor:
     ) -> None:
         self.settings = settings
         self.log = log
+        self._platform = platform
         self.switches = SwitchStore(ConductorSwitches, settings.data_dir, "conductor", log)
         self.journal = journal or create_raft_supervisor(settings, log)
         self.raft = self.journal.raft
@@ -65,7 +72,7 @@ class Conductor:
         self.trace = ConductorTrace(
             self.raft, stages, settings.name, settings.genesis_path, settings.block_time_s, platform.monotonic
         )
-        secret = read_jwt_secret(settings.jwt_secret_path)
+        self._secret = secret = read_jwt_secret(settings.jwt_secret_path)
         self.rollup_boost = platform.frame_client(
             settings.rollup_boost_ws_url,
             self._on_rollup_boost_frame,
@@ -97,8 +104,8 @@ class Conductor:
         self.engine = EngineClient(platform.rpc_client(settings.rollup_boost_url, jwt_secret=secret))
         self.execution = platform.rpc_client(settings.execution_url, jwt_secret=secret, timeout_s=EXECUTION_S_MAX)
         own_blocks = platform.backfill([settings.execution_url] if settings.execution_url else [], log)
-        peer_blocks = platform.backfill(settings.peer_execution_urls, log)
-        self.op_node_repair = OpNodeRepair(self.op_node, self.engine, self.execution, peer_blocks, log)
+        self._peer_blocks = platform.backfill(settings.peer_execution_urls, log)
+        self.op_node_repair = OpNodeRepair(self.op_node, self.engine, self.execution, self._peer_blocks, log)
         self.control = ControlLoop(
             settings,
             self.state_selector,
@@ -114,9 +121,8 @@ class Conductor:
             log,
         )
         self.override = LeaderOverride(self.state_selector, self.control, self.trace, log)
-        others = {node: url for node, url in settings.peer_urls.items() if node != settings.name}
         self.peers = PeerPoller(
-            {node: platform.rpc_client(url, timeout_s=PEER_S_MAX) for node, url in others.items()},
+            self._polling_clients(),
             self.control.dispatch,
             log,
             self.trace.blocks.on_imported,
@@ -126,10 +132,11 @@ class Conductor:
             settings.name,
             self.switches,
             platform.rpc_client(settings.rollup_boost_url, jwt_secret=secret),
-            [platform.rpc_client(url, jwt_secret=secret) for url in others.values()],
+            self._relay_clients(),
             platform.schedule_time,
             log,
         )
+        self._peer_tasks: list[asyncio.Task[None]] = []
         self._lifeline = platform.lifeline(settings.op_node_url, self.control.on_op_node_connection)
         for callback in (self.trace.on_state_change, self.control.on_state_change):
             self.state_selector.on_state_change(callback)
@@ -178,14 +185,13 @@ class Conductor:
         """Run until cancelled. A bug in the Raft node raises here, so that the process exits and is restarted."""
         self._lifeline.start()
         await self.rollup_boost.start()
+        self._start_peer_tasks()
         for name, loop in {
-            "poll peers": self.peers.run(),
             "tick": self.control.run_ticker(),
             "override reminder": self.override.run_reminder(),
             "supervise raft": self.journal.supervise(),
             "rollup-boost connection": self.rollup_boost.run(),
             "public stream": self.stream_server.run(),
-            "relay miner settings": self.miner_relay.run(),
         }.items():
             self.control.tasks.spawn(loop, name)
         self.control.dispatch(RunningChangedEvent(True))
@@ -209,6 +215,36 @@ class Conductor:
         await asyncio.gather(*(client.close() for client in clients))
         await self.raft.close()
         await asyncio.to_thread(self.trace.stages.close)
+
+    # Peers
+
+    async def update_addresses(self, settings: Settings) -> None:
+        """Use the address lists of `settings` from now on. This does not change the Raft membership."""
+        for task in self._peer_tasks:
+            task.cancel()
+        await asyncio.gather(*self._peer_tasks, return_exceptions=True)
+        self.settings = self.rpc.settings = settings
+        self.raft.set_peers(settings.raft_peers, settings.raft_joining_peers)
+        self.control.dispatch(PeersChangedEvent(tuple(self._peer_urls), health_limits(settings).min_peer_count))
+        await self._peer_blocks.set_urls(settings.peer_execution_urls)
+        await self.peers.set_clients(self._polling_clients())
+        await self.miner_relay.set_peers(self._relay_clients())
+        self._start_peer_tasks()
+
+    @property
+    def _peer_urls(self) -> dict[str, str]:
+        return {node: url for node, url in self.settings.peer_urls.items() if node != self.settings.name}
+
+    def _polling_clients(self) -> dict[str, RpcClient]:
+        return {node: self._platform.rpc_client(url, timeout_s=PEER_S_MAX) for node, url in self._peer_urls.items()}
+
+    def _relay_clients(self) -> list[RpcClient]:
+        return [self._platform.rpc_client(url, jwt_secret=self._secret) for url in self._peer_urls.values()]
+
+    def _start_peer_tasks(self) -> None:
+        spawn = self.control.tasks.spawn
+        tasks = (spawn(self.peers.run(), "poll peers"), spawn(self.miner_relay.run(), "relay miner settings"))
+        self._peer_tasks = [task for task in tasks if task is not None]
 
     # Callbacks
 
@@ -264,6 +300,8 @@ class Conductor:
             "subscribers": len(self.stream_server.peers),
             "last_failover": self.trace.failover.last_summary,
             "raft": self.raft.status(),
+            "raft_peers": sorted(self.settings.raft_peers),
+            "raft_joining_peers": sorted(self.settings.raft_joining_peers),
         }
 
     def check(self) -> None:

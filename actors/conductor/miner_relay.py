@@ -68,6 +68,11 @@ class MinerRelay:
         if later := {method: call for method, call in calls.items() if call.supersedes(known.get(method))}:
             await self._store(later)
 
+    async def set_peers(self, peers: list[RpcClient]) -> None:
+        """Replace the peers, while `run` is not running."""
+        await asyncio.gather(*(client.close() for client in self._peers))
+        self._peers = {peer: asyncio.Event() for peer in peers}
+
     async def run(self) -> None:
         """Deliver the calls to rollup-boost and the peers until cancelled."""
         if self._switches.current.miner:

@@ -44,6 +44,11 @@ class PeerPoller:
         else:
             self._is_leader.clear()
 
+    async def set_clients(self, clients: Mapping[str, RpcClient]) -> None:
+        """Replace the peers, while `run` is not running."""
+        await self.close()
+        self._clients = clients
+
     async def run(self) -> None:
         """Poll all peers until cancelled."""
         async with asyncio.TaskGroup() as group:

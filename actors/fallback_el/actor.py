@@ -108,6 +108,10 @@ class FallbackEl:
         """Run the execution client until cancelled."""
         await self.client.run()
 
+    async def update_addresses(self, settings: Settings) -> None:
+        """Use the peers of `settings` from now on."""
+        await self.client.backfill.peers.set_urls(settings.peer_urls)
+
     async def close(self) -> None:
         """Close the ports and files. Idempotent."""
         await self.client.close()

@@ -22,6 +22,7 @@ from prometheus_client import CollectorRegistry, Counter, Gauge
 
 from flashblocks.actors.component.chain_files import read_jwt_secret
 from flashblocks.actors.component.tasks import Tasks
+from flashblocks.actors.component.trusted_proxies import trusted_proxies
 from flashblocks.actors.ingress.admin import IngressAdmin
 from flashblocks.actors.ingress.admission import AdmissionController
 from flashblocks.actors.ingress.chain_tracker import ChainTracker
@@ -29,6 +30,7 @@ from flashblocks.actors.ingress.drop_notifier import DropNotifier
 from flashblocks.actors.ingress.journal import OutboxJournal
 from flashblocks.actors.ingress.settings import Settings
 from flashblocks.actors.ingress.targets import PoolTarget
+from flashblocks.actors.links.client_list import ClientList
 from flashblocks.actors.links.jsonrpc.caller import CALLER, Caller
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.nonce_queries import highest_pending_nonce, next_pooled_nonce
@@ -80,24 +82,22 @@ class Ingress:
         clients = settings.execution_urls or settings.target_urls
         self._chain = ChainTracker(settings.stream_urls, clients, self, log, platform, derive_stream_secret(secret))
         self._overload = LoadShedder()
-        self._public_names = {url: f"target-{number}" for number, url in enumerate(settings.target_urls)}
-        """Target names for /metrics, which must not reveal the targets' URLs."""
-        urls = settings.target_urls
-        self._targets = {
-            url: PoolTarget(
+        self._public_names = _public_names(settings.target_urls)
+        self._targets = ClientList(
+            settings.target_urls,
+            lambda url: PoolTarget(
                 url,
                 self._link_change_handler(url),
                 secret,
                 self._on_unincludable,
                 self._building_handler(url),
                 platform,
-            )
-            for url in urls
-        }
-        admin = IngressAdmin(self._outbox, tuple(self._targets.values()), self._execute_actions, self._compact_journal)
+            ),
+        )
+        admin = IngressAdmin(self._outbox, self._targets, self._execute_actions, self._compact_journal)
         self._tasks = Tasks()
         endpoint = platform.forwarding_endpoint(self._on_forwarded, secret, dropped=lambda: self._outbox.drop_reasons)
-        self._drop_notifier = DropNotifier(tuple(self._targets.values()), endpoint.notify_dropped, self._tasks, log)
+        self._drop_notifier = DropNotifier(self._targets, endpoint.notify_dropped, self._tasks, log)
         self._flush_timer: asyncio.TimerHandle | None = None
         registry = CollectorRegistry()
         self._stages = platform.stages("ingress", settings.name, settings.data_dir, registry)
@@ -157,7 +157,7 @@ class Ingress:
     async def start(self) -> None:
         """Bind the port and start serving. Targets and streams may come up later."""
         await self.server.start()
-        for target in self._targets.values():
+        for target in self._targets:
             target.start()
         self._restore_from_journal()
         await self._chain.start()
@@ -169,6 +169,15 @@ class Ingress:
             tasks.create_task(self._chain.run())
             tasks.create_task(self._tasks.wait())
 
+    async def update_addresses(self, settings: Settings) -> None:
+        """Use the targets, streams and trusted rpc-nodes of `settings` from now on."""
+        self._admission.trusted_proxies = trusted_proxies(settings.trusted_proxy_addresses, self._log)
+        self._public_names = _public_names(settings.target_urls)
+        self._execute_actions(self._outbox.set_targets(self._now(), settings.target_urls))
+        for target in await self._targets.set_urls(settings.target_urls):
+            target.start()
+        await self._chain.set_urls(settings.stream_urls, settings.execution_urls or settings.target_urls)
+
     async def close(self) -> None:
         """Release all resources. Requests that are still waiting get no response."""
         await self._tasks.close()
@@ -176,7 +185,7 @@ class Ingress:
         await self.server.close()
         if self._flush_timer is not None:
             self._flush_timer.cancel()
-        await asyncio.gather(*(target.close() for target in self._targets.values()))
+        await self._targets.close()
         if self._journal is not None:
             self._journal.close()
         await asyncio.to_thread(self._stages.close)
@@ -195,7 +204,7 @@ class Ingress:
             "rewound": chain.rewind_epoch,
             "targets": {
                 url: {"up": target.is_up, "waiting": self._outbox.queues.length(url)}
-                for url, target in self._targets.items()
+                for url, target in self._targets.by_url.items()
             },
         }
 
@@ -259,9 +268,9 @@ class Ingress:
         next_nonce = self._outbox.table.next_nonce if self.settings.rewindable else self._outbox.next_unused_nonce
         nonce = next_nonce(sender, to_int(from_nonce))
         builder = self._outbox.router.active_builder
-        pooled = None if builder is None else await highest_pending_nonce([self._targets[builder].rpc], sender)
+        pooled = None if builder is None else await highest_pending_nonce([self._targets.by_url[builder].rpc], sender)
         if pooled is None:
-            others = [target.rpc for url, target in self._targets.items() if url != builder]
+            others = [target.rpc for url, target in self._targets.by_url.items() if url != builder]
             pooled = await next_pooled_nonce(others, sender, nonce)
         return quantity(next_nonce(sender, max(nonce, pooled or 0)))
 
@@ -276,7 +285,7 @@ class Ingress:
     def _probes(self) -> Probes:
         if self._chain.block_parameters is None:
             return Probes(ready=(503, "no execution client has responded yet"))
-        up = sum(target.is_up for target in self._targets.values())
+        up = sum(target.is_up for target in self._targets)
         if not up:
             return Probes(ready=(503, "no builder or execution client is up"))
         return Probes(ready=(200, f"{up} of {len(self._targets)} targets up"))
@@ -361,13 +370,16 @@ class Ingress:
 
     def _link_change_handler(self, url: str) -> Callable[[bool], None]:
         def on_change(up: bool) -> None:
-            handler = self._outbox.on_target_up if up else self._outbox.on_target_down
-            self._execute_actions(handler(self._now(), url))
+            self._report_target(self._outbox.on_target_up if up else self._outbox.on_target_down, url)
 
         return on_change
 
     def _building_handler(self, url: str) -> Callable[[], None]:
-        return lambda: self._execute_actions(self._outbox.on_target_building(self._now(), url))
+        return lambda: self._report_target(self._outbox.on_target_building, url)
+
+    def _report_target(self, handler: Callable[[float, str], list[Action]], url: str) -> None:
+        if url in self._targets.by_url:  # a removed target's link takes a moment to close
+            self._execute_actions(handler(self._now(), url))
 
     def _on_unincludable(self, tx_hash: bytes, rejection: str) -> None:
         """Drop a transaction that a pool reports it can never include."""
@@ -419,14 +431,21 @@ class Ingress:
 
     async def _forward_batch(self, action: ForwardAction) -> None:
         """Forward one batch to one target, in order, and report the outcome to the outbox."""
+        target = self._targets.by_url.get(action.target)
+        if target is None:
+            return
         queued = (self.get_queued(tx_hash) for tx_hash in action.hashes)
         transactions = [transaction for transaction in queued if transaction is not None]
         if not transactions:
             self._execute_actions(self._outbox.on_response(self._now(), action.target, {}))
             return
         try:
-            outcomes = await self._targets[action.target].forward(transactions)
+            outcomes = await target.forward(transactions)
         except (RpcNoResponse, RpcRejected):
+            outcomes = None
+        if self._targets.by_url.get(action.target) is not target:  # it was removed meanwhile
+            return
+        if outcomes is None:
             self._execute_actions(self._outbox.on_no_response(self._now(), action.target))
             return
         self._forwarded_counter.labels(self._public_names[action.target]).inc(len(transactions))
@@ -441,3 +460,8 @@ class Ingress:
             self._execute_actions(self._outbox.tick(self._now()))
             if self._journal is not None and self._journal.needs_compaction():
                 self._compact_journal()
+
+
+def _public_names(urls: Sequence[str]) -> dict[str, str]:
+    """Return target names for /metrics, which must not reveal the targets' URLs."""
+    return {url: f"target-{number}" for number, url in enumerate(urls)}

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Any
 
 from flashblocks.actors.ingress.targets import PoolTarget
@@ -30,7 +30,7 @@ class IngressAdmin(DropMethods):
     def __init__(
         self,
         outbox: Outbox,
-        targets: Sequence[PoolTarget],
+        targets: Collection[PoolTarget],
         execute_actions: Callable[[list[Action]], None],
         compact_journal: Callable[[], bool],
     ) -> None:

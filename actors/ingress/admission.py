@@ -72,7 +72,7 @@ class AdmissionController:
         self._enqueue = enqueue
         self._trace = trace
         self._tasks = tasks
-        self._trusted_proxies = trusted_proxies(settings.trusted_proxy_addresses, log)
+        self.trusted_proxies = trusted_proxies(settings.trusted_proxy_addresses, log)
         self._per_ip = RateLimiter(settings.per_ip_rate, settings.per_ip_burst)
         self._per_sender = RateLimiter(settings.per_sender_rate, settings.per_sender_burst)
         self.in_progress = self._size_bytes = 0
@@ -102,7 +102,7 @@ class AdmissionController:
         ):
             text = f"the ingress is busy: {self.in_progress} transactions are being admitted; try again"
             return reply(self._count_rejection(Rejection(LIMIT_EXCEEDED, text, "busy")))
-        if not _is_within_rate(self._per_ip, caller.client_ip(self._trusted_proxies), raw, self._now()):
+        if not _is_within_rate(self._per_ip, caller.client_ip(self.trusted_proxies), raw, self._now()):
             return reply(self._count_rejection(IP_RATE_EXCEEDED))
         try:
             transaction = validation.decode_with_sender(raw, sender)

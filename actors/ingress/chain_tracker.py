@@ -11,6 +11,8 @@ import contextlib
 from collections.abc import Sequence
 from typing import Any, Protocol
 
+from flashblocks.actors.component.tasks import Tasks
+from flashblocks.actors.links.client_list import ClientList
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import ExecutionPeers, expect_object
 from flashblocks.actors.links.platform import Platform
@@ -71,10 +73,13 @@ class ChainTracker:
         self._now = platform.monotonic
         self._accounts = AccountCache()
         self._peers = ExecutionPeers(execution_urls, platform.rpc_client, platform.monotonic)
-        self._streams = [
-            platform.frame_client(url, self._on_frame, on_foreign=self._on_foreign_message, secret=own_secret)
-            for url in stream_urls
-        ]
+        self._stream_tasks = Tasks()
+        self._streams = ClientList(
+            stream_urls,
+            lambda url: platform.frame_client(
+                url, self._on_frame, on_foreign=self._on_foreign_message, tasks=self._stream_tasks, secret=own_secret
+            ),
+        )
         self._new_block = asyncio.Event()
         self.rewind_epoch = 0  # leader epoch of the last rewind seen
         self._stream_epoch = 0  # highest leader epoch of a flashblock seen
@@ -91,13 +96,17 @@ class ChainTracker:
         """Follow streams and blocks until cancelled. An exception is a bug."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._follow_blocks())
-            for stream in self._streams:
-                tasks.create_task(stream.run())
+            tasks.create_task(self._stream_tasks.wait())
+
+    async def set_urls(self, stream_urls: Sequence[str], execution_urls: Sequence[str]) -> None:
+        """Replace the streams and the execution clients."""
+        await self._peers.set_urls(execution_urls)
+        for stream in await self._streams.set_urls(stream_urls):
+            await stream.start()
 
     async def close(self) -> None:
         """Close the connections and cancel pending account fetches."""
-        for stream in self._streams:
-            await stream.close()
+        await self._streams.close()
         fetches = list(self._account_fetches.values())
         for task in fetches:
             task.cancel()

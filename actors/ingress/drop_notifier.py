@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection
 
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.ingress.targets import PoolTarget
@@ -26,24 +26,24 @@ class DropNotifier:
     """
 
     def __init__(
-        self, targets: Sequence[PoolTarget], notify_rpc_nodes: Callable[[bytes, str], None], tasks: Tasks, log: Logger
+        self, targets: Collection[PoolTarget], notify_rpc_nodes: Callable[[bytes, str], None], tasks: Tasks, log: Logger
     ) -> None:
         self._notify_rpc_nodes = notify_rpc_nodes
         self._tasks = tasks
         self._log = log
-        self._drop_queues: dict[PoolTarget, deque[str]] = {target: deque(maxlen=DROP_QUEUE_MAX) for target in targets}
-        self._draining: set[PoolTarget] = set()
+        self._targets = targets
+        self._drop_queues: dict[PoolTarget, deque[str]] = {}  # of the pools that have pending requests
 
     def on_dropped(self, removal: ReportRemovalAction) -> None:
         """Notify the rpc-nodes and pools of a transaction that left the outbox and will not be included."""
         self._notify_rpc_nodes(removal.hash, removal.detail)
         if removal.reason in ("replaced", "dropped"):
             return  # the pools already know
-        for target, to_drop in self._drop_queues.items():
-            to_drop.append(data(removal.hash))
-            if target not in self._draining:
-                self._draining.add(target)
-                self._tasks.spawn(self._drain_drop_queue(target, to_drop), "drop")
+        for target in self._targets:
+            if target not in self._drop_queues:
+                self._drop_queues[target] = deque(maxlen=DROP_QUEUE_MAX)
+                self._tasks.spawn(self._drain_drop_queue(target, self._drop_queues[target]), "drop")
+            self._drop_queues[target].append(data(removal.hash))
 
     async def _drain_drop_queue(self, target: PoolTarget, to_drop: deque[str]) -> None:
         tries = 0
@@ -61,4 +61,4 @@ class DropNotifier:
                 break
             tries = 0
             to_drop.popleft()
-        self._draining.discard(target)
+        del self._drop_queues[target]

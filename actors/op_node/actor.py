@@ -14,6 +14,7 @@ from prometheus_client import CollectorRegistry
 
 from flashblocks.actors.component.chain_files import read_genesis_hash, read_jwt_secret, read_start_time
 from flashblocks.actors.component.switches import SwitchStore
+from flashblocks.actors.links.client_list import ClientList
 from flashblocks.actors.links.jsonrpc.engine_client import EngineClient
 from flashblocks.actors.links.jsonrpc.operator_methods import guard_operator_methods
 from flashblocks.actors.links.jsonrpc.server import Probes
@@ -69,7 +70,9 @@ class OpNode:
         self._conductor = platform.rpc_client(
             settings.conductor_url, jwt_secret=secret, timeout_s=settings.conductor_rpc_timeout_ms / 1000
         )
-        peers = [platform.rpc_client(url, jwt_secret=secret) for url in settings.peer_op_node_urls]
+        self._peers = peers = ClientList(
+            settings.peer_op_node_urls, lambda url: platform.rpc_client(url, jwt_secret=secret)
+        )
         self._backfill = platform.backfill(settings.peer_urls, log)
         self._gossip = Gossip(peers if settings.gossip else [], log)
         registry = CollectorRegistry()
@@ -84,7 +87,9 @@ class OpNode:
         )
         self._checkpoints = L1Checkpoints(l1, peers, settings.data_dir, platform.schedule_time, log)
         self._engine_lifeline = platform.lifeline(settings.engine_url, self._on_engine_connection)
-        self._peer_lifelines = [platform.lifeline(url, lambda up: None) for url in settings.peer_op_node_urls]
+        self._peer_lifelines = ClientList(
+            settings.peer_op_node_urls, lambda url: platform.lifeline(url, lambda up: None)
+        )
         self._rpc = OpNodeRpc(
             settings, self._driver, self._engine, self._deposits, self.switches, platform.schedule_time, self.status
         )
@@ -124,6 +129,14 @@ class OpNode:
             group.create_task(self._deposits.catch_up())
             group.create_task(self._maintain_l1())
 
+    async def update_addresses(self, settings: Settings) -> None:
+        """Use the peers of `settings` from now on."""
+        self.core.engine_sync.enabled = settings.execution_layer_sync and bool(settings.peer_urls)
+        await self._backfill.set_urls(settings.peer_urls)
+        await self._peers.set_urls(settings.peer_op_node_urls)
+        for lifeline in await self._peer_lifelines.set_urls(settings.peer_op_node_urls):
+            lifeline.start()
+
     async def _maintain_l1(self) -> None:
         while True:
             await self._checkpoints.update()
@@ -134,7 +147,7 @@ class OpNode:
         """Close all connections and the server. Idempotent."""
         await self._driver.close()
         await self._engine_lifeline.close()
-        await asyncio.gather(*(lifeline.close() for lifeline in self._peer_lifelines))
+        await self._peer_lifelines.close()
         await self.server.close()
         await asyncio.gather(
             self._engine.close(),
@@ -161,6 +174,7 @@ class OpNode:
             "timestamp": None if head is None else head.timestamp,
             "phase": core.driver.phase.value if core.driver.active else None,
             "peers": sum(lifeline.up for lifeline in self._peer_lifelines),
+            "known_peers": len(self._peers),
             "waiting_payloads": len(core.queue),
             "highest_block": None if target is None else target.payload.block_number,
             "switches": self.switches.describe() | ({"leader_overridden": True} if core.leader_overridden else {}),

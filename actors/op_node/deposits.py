@@ -11,7 +11,7 @@ the time drops them too, instead of spreading them again.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from pathlib import Path
 from secrets import token_bytes
@@ -45,7 +45,7 @@ class DepositRegistry:
     def __init__(
         self,
         l1: SimulatedL1,
-        peers: list[RpcClient],
+        peers: Collection[RpcClient],
         data_dir: str,
         beat_time: Callable[[], float],
         dispatch: Callable[[DepositAddedEvent | DepositsDroppedEvent], None],

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Collection
 from typing import Any
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
@@ -15,7 +16,7 @@ PEER_CALL_S_MAX = 5.0
 class Gossip:
     """Sends each block to each peer once. A peer that misses a block fetches it when the next one arrives."""
 
-    def __init__(self, peers: list[RpcClient], log: Logger) -> None:
+    def __init__(self, peers: Collection[RpcClient], log: Logger) -> None:
         self._peers = peers
         self._log = log
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import zlib
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -30,7 +30,7 @@ class L1Checkpoints:
     """Loads, extends and stores the checkpoints of `l1`. An empty `data_dir` stores nothing."""
 
     def __init__(
-        self, l1: SimulatedL1, peers: list[RpcClient], data_dir: str, clock: Callable[[], float], log: Logger
+        self, l1: SimulatedL1, peers: Collection[RpcClient], data_dir: str, clock: Callable[[], float], log: Logger
     ) -> None:
         self._l1 = l1
         self._peers = peers

@@ -257,7 +257,7 @@ class OpNodeRpc:
             "table": 0,
             **topics,
             "banned": 0,
-            "known": len(self._settings.peer_op_node_urls),
+            "known": self._status()["known_peers"],
         }
 
     async def inject_deposit(self, deposit: Any) -> dict[str, Any]:

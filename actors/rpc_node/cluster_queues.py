@@ -6,10 +6,12 @@ A component that is down is skipped. Pools restart empty, and an op-node asks it
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
+from flashblocks.actors.links.client_list import ClientList
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.actors.links.platform import Platform
 from flashblocks.actors.rpc_node.sender import RpcSender
@@ -39,14 +41,19 @@ class ClusterQueues:
         jwt_secret: Secret | None,
         platform: Platform,
     ) -> None:
-        def connect(urls: Sequence[str]) -> list[RpcClient]:
-            return [platform.rpc_client(url, jwt_secret=jwt_secret, timeout_s=RESPONSE_S_MAX) for url in urls]
+        def connect(urls: Sequence[str]) -> ClientList[RpcClient]:
+            return ClientList(urls, partial(platform.rpc_client, jwt_secret=jwt_secret, timeout_s=RESPONSE_S_MAX))
 
         self._sender = sender
         self._sent = sent
         self.ingresses = connect(ingress_urls)
         self._pools = connect(execution_urls)
         self._op_nodes = connect(op_node_urls)
+
+    async def set_urls(self, execution_urls: Sequence[str], op_node_urls: Sequence[str]) -> None:
+        """Replace the execution clients and the op-nodes."""
+        await self._pools.set_urls(execution_urls)
+        await self._op_nodes.set_urls(op_node_urls)
 
     async def close(self) -> None:
         """Close the connections."""
@@ -106,7 +113,7 @@ class ClusterQueues:
         return frozenset(deposit_id for ids in known.values() for deposit_id in ids)
 
 
-async def _call_all(clients: Sequence[RpcClient], method: str, *params: Any, if_rejected: Any = None) -> dict[str, Any]:
+async def _call_all(clients: Iterable[RpcClient], method: str, *params: Any, if_rejected: Any = None) -> dict[str, Any]:
     """Call all clients at once, and return the non-null results by URL. An external binary rejects these methods."""
 
     async def call(client: RpcClient) -> Any:

@@ -9,6 +9,7 @@ from secrets import token_bytes
 import msgspec
 
 from flashblocks.actors.execution.fork_discovery import UNPREDICTABLE_STATE
+from flashblocks.actors.links.client_list import ClientList
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.actors.links.platform import Platform
 from flashblocks.actors.rpc_node.fork_deposits import ForkDeposits
@@ -51,12 +52,14 @@ class DepositInjector:
         fork: ForkDeposits | None = None,
     ) -> None:
         self._fork = fork
-        self._op_nodes = [platform.rpc_client(url, jwt_secret=secret, timeout_s=RESPONSE_S_MAX) for url in op_node_urls]
+        self.op_nodes = ClientList(
+            op_node_urls, lambda url: platform.rpc_client(url, jwt_secret=secret, timeout_s=RESPONSE_S_MAX)
+        )
         self._sender = sender
 
     async def close(self) -> None:
         """Close the connections."""
-        await asyncio.gather(*(client.close() for client in self._op_nodes))
+        await self.op_nodes.close()
 
     async def inject(self, *deposits: Deposit) -> list[str]:
         """Inject the deposits, and return their hashes once all are in a flashblock. Raise RpcError on failure."""
@@ -86,7 +89,7 @@ class DepositInjector:
     async def _force(self, raws: list[bytes]) -> None:
         """Send the deposits to every op-node, and wait for the last one's flashblock."""
         for _ in range(TRIES_MAX):
-            responses = await asyncio.gather(*(self._send_to_op_node(op_node, raws) for op_node in self._op_nodes))
+            responses = await asyncio.gather(*(self._send_to_op_node(op_node, raws) for op_node in self.op_nodes))
             rejection = next((response for response in responses if response), None)
             if rejection is not None:
                 raise RpcError(SERVER_ERROR, rejection)

@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from flashblocks.actors.component.tasks import Tasks
+from flashblocks.actors.links.client_list import ClientList
 from flashblocks.actors.links.platform import Platform
 from flashblocks.wire.frames import Frame
 
@@ -38,13 +39,18 @@ class ProxyStreams:
         self._create_client = partial(
             platform.frame_client, on_frame=on_frame, on_foreign=on_foreign, tasks=tasks, secret=secret
         )
-        self._clients = [self._create_client(url, start=resume_position) for url in urls]
+        self._clients = ClientList(urls, partial(self._create_client, start=resume_position))
         self._resend_task: asyncio.Task[None] | None = None
         self._resends = 0
 
     async def start(self) -> None:
         """Start connecting to the proxies, which need not be up yet."""
         for client in self._clients:
+            await client.start()
+
+    async def set_urls(self, urls: Sequence[str]) -> None:
+        """Read from these proxies from now on."""
+        for client in await self._clients.set_urls(urls):
             await client.start()
 
     def connected_count(self) -> int:
@@ -60,7 +66,7 @@ class ProxyStreams:
         if not self._clients or (self._resend_task is not None and not self._resend_task.done()):
             return False
         self._resends += 1
-        url = self._clients[self._resends % len(self._clients)].url
+        url = list(self._clients.by_url)[self._resends % len(self._clients)]
         self._resend_task = self._tasks.spawn(self._listen_briefly(url, (number, index)), "resend")
         return True
 

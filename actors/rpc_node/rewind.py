@@ -16,6 +16,7 @@ import msgspec
 
 from flashblocks.actors.fork.endpoints import display_names
 from flashblocks.actors.fork.reader import ForkFile
+from flashblocks.actors.links.client_list import ClientList
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.actors.links.platform import Platform
@@ -62,9 +63,9 @@ class RpcRewind:
         self._follower = follower
         self._queues = queues
         self._genesis = BlockRef(genesis.number, genesis.hash)
-        self._conductors = [
-            platform.rpc_client(url, jwt_secret=jwt_secret, timeout_s=RESPONSE_S_MAX) for url in conductor_urls
-        ]
+        self.conductors = ClientList(
+            conductor_urls, lambda url: platform.rpc_client(url, jwt_secret=jwt_secret, timeout_s=RESPONSE_S_MAX)
+        )
         self._snapshots = EvmSnapshots()
         self._lock = asyncio.Lock()
         self._chain_changed = asyncio.Event()
@@ -72,7 +73,7 @@ class RpcRewind:
 
     def methods(self) -> dict[str, Method]:
         """Return the RPC handlers by method name."""
-        if not self._conductors:
+        if not self.conductors:
             return dict.fromkeys(("evm_snapshot", "evm_revert", "anvil_reset", "hardhat_reset"), self.reject)
         return {
             "evm_snapshot": self.snapshot,
@@ -83,7 +84,7 @@ class RpcRewind:
 
     async def close(self) -> None:
         """Close the connections."""
-        await asyncio.gather(*(client.close() for client in self._conductors), self._queues.close())
+        await asyncio.gather(self.conductors.close(), self._queues.close())
 
     async def reject(self, *_: Any) -> NoReturn:
         """Reject the call, because the chain is not rewindable."""
@@ -169,7 +170,7 @@ class RpcRewind:
         deadline = self._now() + REWIND_S_MAX
         problem = ""
         while self._now() < deadline:
-            for conductor in self._conductors:
+            for conductor in self.conductors:
                 try:
                     return to_int(
                         await conductor.call("conductor_rewind", quantity(block.number), data(block.hash), reason)

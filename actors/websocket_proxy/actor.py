@@ -162,9 +162,24 @@ class WebsocketProxy:
         await self._subscribers.start()
         if self._metrics_server is not None:
             await self._metrics_server.start()
+        await self._connect_upstreams()
+
+    async def update_addresses(self, settings: Settings) -> None:
+        """Merge the upstreams of `settings` from now on. An upstream that keeps its position keeps its link."""
+        urls = dict(enumerate(settings.upstream_ws))
+        kept = {number: up for number, up in enumerate(self._upstreams) if urls.get(number) == up.url}
         for number, upstream in enumerate(self._upstreams):
-            upstream.link = self._create_link(number, upstream)
-            await upstream.link.start()
+            if number not in kept and upstream.link is not None:
+                await upstream.link.close()
+                self._stop_replay(upstream)
+        self._upstreams = [kept.get(number) or _Upstream(url) for number, url in urls.items()]
+        await self._connect_upstreams()
+
+    async def _connect_upstreams(self) -> None:
+        for number, upstream in enumerate(self._upstreams):
+            if upstream.link is None:
+                upstream.link = self._create_link(number, upstream)
+                await upstream.link.start()
 
     async def run(self) -> None:
         """Run until cancelled. Re-raise any exception from a callback."""

@@ -35,6 +35,7 @@ from flashblocks.wire.jsonrpc import INVALID_PARAMS, METHOD_NOT_FOUND, SERVER_ER
 MONITOR_LINGER_S = 10.0
 """How long monitoring continues after the last browser disconnects, in case the page is only being reloaded."""
 
+SIZE_POLL_S = 1.0
 NODE_CALL_S_MAX = 10.0
 READ_ONLY_PREFIXES = ("eth_get", "eth_blockNumber", "eth_call", "debug_traceTransaction")
 LOOPBACK = ("127.0.0.1", "::1", "localhost")
@@ -174,12 +175,25 @@ class Page:
             raise RpcError(SERVER_ERROR, "the cluster is still starting, or has stopped") from None
 
     async def _monitor(self) -> None:
-        """Monitor the cluster until cancelled or until the cluster stops."""
+        """Monitor the cluster until cancelled or until the cluster stops. Start afresh when it has been scaled."""
         try:
-            await ClusterMonitor(self._target, self._event_log, self._publish, self._platform).run()
+            while True:
+                async with asyncio.TaskGroup() as tasks:
+                    monitor = ClusterMonitor(self._target, self._event_log, self._publish, self._platform)
+                    monitoring = tasks.create_task(monitor.run())
+                    await self._announce_next_size()
+                    monitoring.cancel()
         except* DrillError as errors:
             self._log.info("cluster stopped; monitoring ends", error=str(errors.exceptions[0]))
             self._monitor_task = None
+
+    async def _announce_next_size(self) -> None:
+        """Wait until the cluster's summary changes, and send the new one to the browsers."""
+        known = cluster_summary(self._target.endpoints())
+        while (summary := cluster_summary(self._target.endpoints())) == known:  # noqa: ASYNC110
+            await asyncio.sleep(SIZE_POLL_S)
+        for session in self._subscribers:
+            session.notify("page_cluster", summary)
 
     async def _inject_fault(self, kind: str, who: str) -> bool:
         """Inject a fault into a component, a group or the leader."""

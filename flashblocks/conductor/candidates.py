@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import Any, Final
 
 import msgspec
@@ -80,6 +80,13 @@ class PeerReports:
         self._reports: dict[str, PeerReport] = {}
         self._majority_fork_schedule = ""
         """The fork schedule reported by a majority of all members; empty if there is no such majority."""
+
+    def set_nodes(self, nodes: Collection[str]) -> None:
+        """Replace the peers' names, and forget the reports of those that left."""
+        self._member_count = len(nodes) + 1
+        self.unqueried.intersection_update(nodes)
+        for node in self._reports.keys() - nodes:
+            self.on_report(node, None)
 
     def on_report(self, node: str, report: PeerReport | None) -> bool:
         """Record a peer's report (None if it did not respond).

@@ -37,6 +37,7 @@ from flashblocks.conductor.events import (
     OverrideEndedEvent,
     OverrideStartedEvent,
     PeerReportEvent,
+    PeersChangedEvent,
     ProposalResultEvent,
     PushBlockResultEvent,
     RaftStatus,
@@ -223,6 +224,9 @@ class ConductorCore:
             case RunningChangedEvent(running):
                 self._running = running
                 self._sync.request_pass()
+            case PeersChangedEvent(nodes, min_peer_count):
+                self.context.peers.set_nodes(nodes)
+                self.health.set_min_peer_count(min_peer_count)
             case ConductorPausedEvent():
                 control.paused = True
             case ConductorResumedEvent(active):

@@ -198,6 +198,13 @@ class FlashblockSubmittedEvent(BaseEvent, frozen=True):
     frame: FlashblockFrame
 
 
+class PeersChangedEvent(BaseEvent, frozen=True):
+    """The cluster was scaled: `nodes` are the other conductors, and a healthy op-node has `min_peer_count` peers."""
+
+    nodes: tuple[str, ...]
+    min_peer_count: int
+
+
 class PeerReportEvent(BaseEvent, frozen=True):
     """Another conductor's health report; `report` is None if it did not respond."""
 
@@ -267,6 +274,7 @@ Event = (
     | RollupBoostConnectionEvent
     | RollupBoostHealthEvent
     | FlashblockSubmittedEvent
+    | PeersChangedEvent
     | PeerReportEvent
     | TransferRequestedEvent
     | TransferResultEvent

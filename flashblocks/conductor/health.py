@@ -124,6 +124,10 @@ class HealthMonitor:
         self._was_healthy = False
         self._last_health = Health(UnhealthyReason.STARTING, Readiness.UNKNOWN)
 
+    def set_min_peer_count(self, count: int) -> None:
+        """Set how many peers a healthy op-node has."""
+        self._limits = msgspec.structs.replace(self._limits, min_peer_count=count)
+
     def on_op_node_connection(self, now: float, up: bool) -> None:
         """Record that the liveness connection to the op-node opened or closed."""
         self._op_node_up = up

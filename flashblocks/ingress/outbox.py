@@ -107,6 +107,19 @@ class Outbox:
 
     # Targets
 
+    def set_targets(self, now: float, targets: Iterable[str]) -> list[Action]:
+        """Replace the targets, and broadcast what a removed one had. Report nothing more about a removed target."""
+        before = set(self.queues.targets)
+        self.queues.set_targets(targets)
+        removed = before.difference(self.queues.targets)
+        for target in removed:
+            self.router.on_down(target)
+        for entry in self.table if removed else ():
+            for target in removed:
+                entry.pool_results.pop(target, None)
+            self._queue_for_other_targets(entry)
+        return self.flush(now)
+
     def on_response(self, now: float, target: str, results: dict[bytes, PoolResult]) -> list[Action]:
         """Handle the target's response to its in-flight batch. Transactions without a result are forwarded again."""
         actions: list[Action] = []

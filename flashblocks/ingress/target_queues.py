@@ -51,6 +51,11 @@ class TargetQueues:
         self._batch_interval_s = batch_interval_s
         self.targets = tuple(self._queues)
 
+    def set_targets(self, targets: Iterable[str]) -> None:
+        """Replace the targets. Those that remain keep their queues."""
+        self._queues = {target: self._queues.get(target) or _TargetQueue() for target in targets}
+        self.targets = tuple(self._queues)
+
     def add(self, transaction: Transaction, targets: Iterable[str]) -> None:
         """Queue a transaction for these targets, except those to which it is in flight."""
         for target in targets:

@@ -60,6 +60,18 @@ def test_forwards_to_every_target_and_replies_on_first_acceptance() -> None:
     assert len(outbox.table) == 1
 
 
+def test_transaction_that_only_a_removed_target_had_goes_to_the_remaining_and_the_new_targets() -> None:
+    outbox = Outbox(TARGETS, batch_interval_s=0.0)
+    tx = transaction(0, 0)
+    for target in TARGETS:
+        outbox.on_target_up(0.0, target)
+    outbox.on_target_building(0.0, "builder-0")
+    enqueue_and_flush(outbox, 0.0, tx)
+    outbox.on_response(0.0, "builder-0", {tx.hash: None})
+    assert forwarded_batches(outbox.set_targets(0.1, ["el-0", "el-2"])) == {"el-0": (tx.hash,), "el-2": (tx.hash,)}
+    assert outbox.router.active_builder is None
+
+
 def test_forwards_to_active_builder_first_and_broadcasts_if_not_included() -> None:
     outbox = Outbox(TARGETS, batch_interval_s=0.0)
     preconfirmed = transaction(0, 0)

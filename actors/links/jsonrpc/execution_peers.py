@@ -63,10 +63,21 @@ class ExecutionPeers:
         monotonic: Callable[[], float] = time.monotonic,
     ) -> None:
         self._monotonic = monotonic
+        self._rpc_client = rpc_client
         self.urls = tuple(urls)
         self._clients = {url: rpc_client(url, timeout_s=RESPONSE_S_MAX) for url in self.urls}
         self._deprioritized_until: dict[str, float] = dict.fromkeys(self.urls, 0.0)
         self._rotation = 0
+
+    async def set_urls(self, urls: Sequence[str]) -> None:
+        """Replace the peers. A call that has already chosen a removed peer can still use its client."""
+        removed = set(self.urls) - set(urls)
+        for url in urls:
+            if url not in self._clients:
+                self._clients[url] = self._rpc_client(url, timeout_s=RESPONSE_S_MAX)
+                self._deprioritized_until[url] = 0.0
+        self.urls = tuple(urls)
+        await asyncio.gather(*(self._clients[url].close() for url in removed))
 
     def client(self, url: str) -> RpcClient:
         """Return the RPC client for one peer."""
@@ -107,7 +118,7 @@ class ExecutionPeers:
     async def query_all(self, method: str, *params: Any, timeout_s: float) -> Any:
         """Call all peers concurrently and return the first non-null result, or None if none arrives in time."""
         requests = [
-            asyncio.create_task(client.call(method, *params, timeout_s=timeout_s)) for client in self._clients.values()
+            asyncio.create_task(self._clients[url].call(method, *params, timeout_s=timeout_s)) for url in self.urls
         ]
         try:
             for completed in asyncio.as_completed(requests):
@@ -145,6 +156,10 @@ class PayloadBackfill:
     def __init__(self, urls: list[str], log: Logger) -> None:
         self._peers = ExecutionPeers(urls)
         self._log = log
+
+    async def set_urls(self, urls: list[str]) -> None:
+        """Replace the execution clients."""
+        await self._peers.set_urls(urls)
 
     async def fetch(self, number: int) -> Envelope | None:
         """Return the payload of block `number`, or None if no peer can currently provide it."""

@@ -5,9 +5,10 @@ import { token } from './token.js';
 const RETRY_MS = 500;
 
 export class Connection {
-  constructor(onEvent, onChange) {
+  constructor(onEvent, onChange, onCluster) {
     this.onEvent = onEvent;
     this.onChange = onChange; // called with true on connect and false on disconnect
+    this.onCluster = onCluster; // called with the new summary when the cluster has been scaled
     this.pending = new Map();
     this.id = 0;
     this.open();
@@ -29,6 +30,7 @@ export class Connection {
 
   receive(message) {
     if (message.method === 'page_event') return this.onEvent(message.params);
+    if (message.method === 'page_cluster') return this.onCluster(message.params);
     const caller = this.pending.get(message.id);
     this.pending.delete(message.id);
     if (message.error) caller?.reject(Object.assign(new Error(message.error.message), { data: message.error.data }));

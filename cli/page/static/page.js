@@ -54,7 +54,7 @@ function App() {
       page.connection.needsToken = token;
       page.model = events.reduce((model, event) => model.add(event), new ClusterModel(cluster));
     };
-    page.connection = new Connection(onEvent, onChange);
+    page.connection = new Connection(onEvent, onChange, (cluster) => page.model && Object.assign(page.model, { cluster }));
     const timer = setInterval(() => document.hidden || draw((times) => times + 1), REDRAW_INTERVAL_MS);
     const onNavigate = () => setPath(location.pathname);
     const onClick = (event) => {

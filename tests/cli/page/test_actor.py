@@ -13,6 +13,7 @@ import pytest
 import pytest_asyncio
 import structlog
 
+from flashblocks.actors.cluster.data_directory import write_atomically
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
 from flashblocks.actors.links.jsonrpc.server import RpcServer
 from flashblocks.cli.page import actor
@@ -78,6 +79,18 @@ async def test_subscription_returns_cluster_summary_without_secrets(page: Page) 
     answer = next(message for message in messages if message.get("id") == 1)["result"]
     assert answer["cluster"]["chain_id"] == 901
     assert "secret" not in str(answer)
+
+
+async def test_open_page_learns_of_a_new_proxy(page: Page, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(actor, "SIZE_POLL_S", 0.01)
+    proxy = {"name": "proxy-0", "pid": 0, "http": f"http://{CLOSED_ADDRESS}"}
+    async with aiohttp.ClientSession() as session, session.ws_connect(page.server.url + "/ws") as websocket:
+        await websocket.send_json(FOLLOW)
+        await websocket.receive_json(), await websocket.receive_json()
+        write_atomically(Path(page.settings.endpoints_path), orjson.dumps({**ENDPOINTS, "proxies": [proxy]}))
+        while (message := await websocket.receive_json()).get("method") != "page_cluster":
+            pass
+    assert message["params"]["others"] == {"proxy-0": ["websocket-proxy"]}
 
 
 async def test_monitors_only_while_a_browser_is_connected(page: Page, monkeypatch: pytest.MonkeyPatch) -> None:
