@@ -28,7 +28,7 @@ from flashblocks.chaos.history import (
     TransactionPreconfirmed,
     TransactionSent,
 )
-from flashblocks.chaos.senders import SenderPool
+from flashblocks.chaos.senders import Sender, SenderPool
 from flashblocks.chaos.subscribers import transactions_of
 from flashblocks.wire.external_stream import ExternalFlashblock
 from flashblocks.wire.frames import FlashblockFrame
@@ -50,7 +50,9 @@ DEPLOY_S_MAX = 30.0
 POLL_RECEIPT_S = 0.05
 CONCURRENT_RECEIPT_POLLS_MAX = 32
 """Limit on transactions whose receipt is polled at once, so that polling does not overload a lagging node."""
-ALREADY_KNOWN_ERRORS = ("already known", "already imported", "nonce too low")
+NEVER_SEEN_LISTED_MAX = 100
+ALREADY_KNOWN_ERRORS = ("already known", "already imported")
+NONCE_USED_ERROR = "nonce too low"
 REPORTED_ERROR_NAMES = {
     "RpcRejected": "RpcRefused",
     "RpcNoResponse": "RpcUnknown",
@@ -72,13 +74,24 @@ class LoadOptions(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class TransactionTiming(msgspec.Struct):
-    """Unix timestamps of one transaction's stages; 0 for a stage that it has not reached."""
+    """One transaction, and the Unix timestamps of its stages; 0 for a stage that it has not reached."""
 
+    sender: Sender
+    nonce: int
     due: float
     sent: float = 0.0
     seen: float = 0.0
     sealed: float = 0.0
     number: int = 0
+
+
+class NeverSeen(msgspec.Struct, frozen=True):
+    """An accepted transaction that appeared in no flashblock and no sealed block."""
+
+    hash: str
+    sender: str
+    nonce: int
+    reason: str
 
 
 class LoadReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -97,6 +110,9 @@ class LoadReport(msgspec.Struct, frozen=True, kw_only=True):
     preconfirmed_ms: dict[str, float]
     sealed_ms: dict[str, float]
     errors: dict[str, int]
+    never_seen: int = 0
+    never_seen_transactions: tuple[NeverSeen, ...] = ()
+    """The first NEVER_SEEN_LISTED_MAX of them."""
 
 
 class LoadGenerator:
@@ -136,7 +152,7 @@ class LoadGenerator:
             watchers.append(asyncio.create_task(self._watch_sealed()))
             duration_s = await self._send_all()
             await self._wait_until_sealed()
-            return self._report(duration_s)
+            return await self._report(duration_s)
         finally:
             self._stopped = True
             for task in (*watchers, *self._tasks):
@@ -177,7 +193,7 @@ class LoadGenerator:
         return token
 
     async def _send_and_wait(self, raw: bytes) -> dict[str, Any]:
-        await self._call_with_retries(lambda: self._submit(raw))
+        await self._call_with_retries(lambda: self._submit(raw, is_resend=True))
         deadline = time.monotonic() + DEPLOY_S_MAX
         while time.monotonic() < deadline:
             receipt = await self._call_with_retries(
@@ -190,14 +206,15 @@ class LoadGenerator:
             await asyncio.sleep(POLL_RECEIPT_S)
         raise LoadError(f"no receipt within {DEPLOY_S_MAX:.0f} s while preparing the ERC-20 token")
 
-    async def _submit(self, raw: bytes) -> None:
-        """Submit a transaction once. A rejection because the node already has it counts as success."""
+    async def _submit(self, raw: bytes, *, is_resend: bool) -> None:
+        """Submit a transaction once. It counts as accepted if the node has it, or an earlier attempt used its nonce."""
         try:
             # Wait for a connection before the call's timeout starts, or queued calls would all time out.
             async with self._connection_slots:
                 await self._rpc.call("eth_sendRawTransaction", _hex(raw))
         except RpcRejected as error:
-            if not any(text in str(error) for text in ALREADY_KNOWN_ERRORS):
+            is_included = is_resend and NONCE_USED_ERROR in str(error)
+            if not is_included and not any(text in str(error) for text in ALREADY_KNOWN_ERRORS):
                 raise
 
     async def _send_all(self) -> float:
@@ -229,21 +246,24 @@ class LoadGenerator:
         else:
             raw, nonce = sender.sign(to=bytes.fromhex(other.address[2:]), value=1)
         transaction = keccak256(raw)
-        timing = self._timings[transaction] = TransactionTiming(due)
+        timing = self._timings[transaction] = TransactionTiming(sender, nonce, due)
         self._record_event(TransactionSent(time.time(), _hex(transaction)))
         backoff = Backoff(RETRY_S, RETRY_S_MAX)
+        is_resend = False
         while not self._stopped:  # the HTTP client loses a cancellation that coincides with a timeout
             try:
-                await self._submit(raw)
+                await self._submit(raw, is_resend=is_resend)
             # Outcome unknown: resend the same bytes, or the account's later nonces would be blocked.
             except RpcNoResponse as error:
                 self._errors[_error_summary(error)] += 1
+                is_resend = True
                 await asyncio.sleep(backoff.next_delay_s(0.0))
                 continue
             except RpcRejected as error:
                 self._counts["refused"] += 1
                 self._errors[_error_summary(error)] += 1
-                sender.release_nonce(nonce)
+                if NONCE_USED_ERROR not in str(error):
+                    sender.release_nonce(nonce)
                 return
             timing.sent = time.time()
             self._counts["sent"] += 1
@@ -318,7 +338,28 @@ class LoadGenerator:
                 deadline = time.monotonic() + SETTLE_S_MAX
             await asyncio.sleep(SEALED_POLL_S)
 
-    def _report(self, duration_s: float) -> LoadReport:
+    async def _explain(self, transaction: bytes) -> NeverSeen:
+        """Find out why an accepted transaction was never seen."""
+        timing = self._timings[transaction]
+        missing = timing.sender.lowest_released_nonce
+        if missing is not None and missing < timing.nonce:
+            reason = f"waits for nonce {missing}, which was rejected"
+        else:
+            reason = await self._ask_node_about(transaction)
+        return NeverSeen(_hex(transaction), timing.sender.address, timing.nonce, reason)
+
+    async def _ask_node_about(self, transaction: bytes) -> str:
+        try:
+            found = await self._rpc.call("eth_getTransactionByHash", _hex(transaction))
+        except (RpcNoResponse, RpcRejected) as error:
+            return f"the lookup failed: {error}"
+        if found is None:
+            return "unknown to the node: dropped or replaced"
+        number = found.get("blockNumber")
+        return "still queued" if number is None else f"in block {int(number, 16)}, outside this run"
+
+    async def _report(self, duration_s: float) -> LoadReport:
+        never_seen = [key for key, each in self._timings.items() if each.sent and not each.seen and not each.sealed]
         timings = list(self._timings.values())
         sealed = [timing for timing in timings if timing.sealed]
         seen = [timing for timing in timings if timing.seen]
@@ -337,6 +378,10 @@ class LoadGenerator:
             preconfirmed_ms=quantiles([(timing.seen - timing.due) * 1000 for timing in seen]),
             sealed_ms=quantiles([(timing.sealed - timing.due) * 1000 for timing in sealed]),
             errors=dict(self._errors.most_common(10)),
+            never_seen=len(never_seen),
+            never_seen_transactions=tuple(
+                await asyncio.gather(*map(self._explain, never_seen[:NEVER_SEEN_LISTED_MAX]))
+            ),
         )
 
 

@@ -44,6 +44,11 @@ class Sender:
         """Release the nonce of a rejected transaction for reuse, so that the gap does not block later transactions."""
         heapq.heappush(self._released_nonces, nonce)
 
+    @property
+    def lowest_released_nonce(self) -> int | None:
+        """The lowest nonce that was released and not used again, or None."""
+        return self._released_nonces[0] if self._released_nonces else None
+
     def _next_nonce(self) -> int:
         if self._released_nonces:
             return heapq.heappop(self._released_nonces)

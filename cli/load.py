@@ -10,6 +10,7 @@ from flashblocks.cli.discovery import add_name_option, find_cluster, load_endpoi
 from flashblocks.cli.output import CommandError, print_json, print_line
 
 LOST_STATUS = 1
+NEVER_SEEN_PRINTED_MAX = 10
 
 
 def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
@@ -94,3 +95,7 @@ def _print_report(report: dict[str, Any]) -> None:
             print_line(f"  {label}: {report[key]}")
     for text, count in report["errors"].items():
         print_line(f"  {count} × {text}")
+    if report["never_seen"]:
+        print_line(f"  accepted but never seen: {report['never_seen']}")
+    for each in report["never_seen_transactions"][:NEVER_SEEN_PRINTED_MAX]:
+        print_line(f"    {each['hash']} (nonce {each['nonce']} of {each['sender']}): {each['reason']}")

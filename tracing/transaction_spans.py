@@ -65,7 +65,7 @@ class SendTrace:
         """Record a rejected transaction in a separate trace, regardless of sampling, up to ERRORS_PER_S_MAX.
 
         The transaction's own trace is reserved for a later attempt that may be accepted. `tx_hash` is empty if the
-        input was not a transaction.
+        input was not decoded.
         """
         may_record = self._may_record_error(end)
         waiting = self._waiting.get(tx_hash)

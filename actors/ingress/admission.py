@@ -6,6 +6,7 @@ transaction on that path, because it would cost more than all the checks.
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections.abc import Callable
 
@@ -19,8 +20,8 @@ from flashblocks.actors.ingress.settings import Settings
 from flashblocks.actors.links.jsonrpc.caller import Caller
 from flashblocks.actors.links.platform import Platform
 from flashblocks.execution.errors import InvalidTransaction
-from flashblocks.execution.pool.load_shedding import LoadShedder
-from flashblocks.execution.primitives.transaction import Transaction
+from flashblocks.execution.pool.load_shedding import HOLD_S, NONCE_GAP_MESSAGE, HeldTransactions, LoadShedder
+from flashblocks.execution.primitives.transaction import Transaction, peek_nonce
 from flashblocks.ingress import validation
 from flashblocks.ingress.outbox import Outbox
 from flashblocks.ingress.rate_limit import RateLimiter
@@ -32,6 +33,7 @@ from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED, SERVER_ERROR, RpcError
 
 FIRST_RESPONSE_S_MAX = 2.0
 BYTES_PER_RATE_TOKEN = 4_096  # a transaction costs one extra rate-limit token per this many bytes
+LIMIT_CAUSES = ("sender_rate", "sender_limit", "capacity")  # of valid transactions, whose nonce stays unused
 
 ReplyCallback = Callable[[Rejection | None], None]
 """Called once per transaction with its rejection, or with None if it is accepted."""
@@ -41,6 +43,7 @@ class _Request(msgspec.Struct):
     transaction: Transaction
     started_at: float  # Unix seconds
     traceparent: str
+    client_ip: str
     reply: ReplyCallback
     deadline: float = 0.0  # monotonic time at which the sender gets a reply even if the pools have not responded
 
@@ -69,6 +72,7 @@ class AdmissionController:
         self._chain = chain
         self._outbox = outbox
         self._overload = overload
+        self._held = HeldTransactions()
         self._enqueue = enqueue
         self._trace = trace
         self._tasks = tasks
@@ -95,22 +99,18 @@ class AdmissionController:
             sender: The sender's address from a trusted peer; empty to recover it from the signature.
         """
         started_at = time.time()
-        settings = self._settings
-        if (
-            self._size_bytes + len(raw) > settings.admissions_size_bytes_max
-            or self.in_progress >= settings.admissions_max
-        ):
-            text = f"the ingress is busy: {self.in_progress} transactions are being admitted; try again"
-            return reply(self._count_rejection(Rejection(LIMIT_EXCEEDED, text, "busy")))
-        if not _is_within_rate(self._per_ip, caller.client_ip(self.trusted_proxies), raw, self._now()):
-            return reply(self._count_rejection(IP_RATE_EXCEEDED))
+        client_ip = caller.client_ip(self.trusted_proxies)
+        rejection = self._throttle_undecoded(self._now(), client_ip, raw)
+        if rejection is not None:
+            return reply(self._count_rejection(rejection))
         try:
             transaction = validation.decode_with_sender(raw, sender)
         except InvalidTransaction as error:
             return reply(self._reject_invalid(started_at, caller.traceparent, error))
         self.in_progress += 1
         self._size_bytes += len(raw)
-        request = _Request(transaction, started_at, CALLER_RECORDS_ROOT if traced else caller.traceparent, reply)
+        traceparent = CALLER_RECORDS_ROOT if traced else caller.traceparent
+        request = _Request(transaction, started_at, traceparent, client_ip, reply)
         parameters = self._chain.block_parameters
         account = self._chain.cached_account(transaction.sender)
         if parameters is None or account is None:
@@ -137,7 +137,7 @@ class AdmissionController:
         self._validate_and_enqueue(request, parameters, await self._chain.get_account(request.transaction.sender))
 
     def _validate_and_enqueue(
-        self, request: _Request, parameters: BlockParameters, account: AccountState | None
+        self, request: _Request, parameters: BlockParameters, account: AccountState | None, *, is_retry: bool = False
     ) -> None:
         tx = request.transaction
         now = self._now()
@@ -147,25 +147,61 @@ class AdmissionController:
             )
         except InvalidTransaction as error:
             return self._reply(request, self._reject_invalid(request.started_at, request.traceparent, error))
-        rejection = self._outbox.validate(tx) or self._throttle(now, tx)
-        if rejection is not None:
-            return self._record_and_reply(request, rejection)
-        # Reply to an earlier request for it, if it left the outbox before any pool responded.
-        self.resolve(tx.hash, None)
-        request.deadline, self._awaiting_pool[tx.hash] = now + FIRST_RESPONSE_S_MAX, request
-        self._trace.on_accepted(tx.hash, request.started_at, time.time(), request.traceparent)
-        self._enqueue(tx)
+        rejection = self._outbox.validate(tx) or self._throttle(now, request, account, is_retry=is_retry)
+        if rejection is None:
+            # Reply to an earlier request for it, if it left the outbox before any pool responded.
+            self.resolve(tx.hash, None)
+            request.deadline, self._awaiting_pool[tx.hash] = now + FIRST_RESPONSE_S_MAX, request
+            self._trace.on_accepted(tx.hash, request.started_at, time.time(), request.traceparent)
+            self._enqueue(tx)
+        elif not is_retry and rejection.message == NONCE_GAP_MESSAGE and self._hold(request, parameters, account):
+            return
+        else:
+            self._record_and_reply(request, rejection)
+        if not is_retry:
+            self._held.release(tx.sender, tx.nonce + 1)
 
-    def _throttle(self, now: float, tx: Transaction) -> Rejection | None:
-        sender = tx.sender
-        overload = self._overload
-        if not _is_within_rate(self._per_sender, sender, tx.raw, now):
-            return SENDER_RATE_EXCEEDED
-        if overload.is_shedding(now) and not overload.try_admit(
-            now, sender, tx.nonce, self._outbox.table.highest_nonce(sender)
+    def _hold(self, request: _Request, parameters: BlockParameters, account: AccountState | None) -> bool:
+        tx = request.transaction
+
+        def retry() -> None:
+            newest = self._chain.cached_account(tx.sender) or account
+            self._validate_and_enqueue(request, parameters, newest, is_retry=True)
+
+        async def release_later() -> None:
+            await asyncio.sleep(HOLD_S)
+            self._held.release(tx.sender, tx.nonce)
+
+        is_held = self._held.hold(tx.sender, tx.nonce, retry)
+        if is_held:
+            self._tasks.spawn(release_later(), "hold")
+        return is_held
+
+    def _throttle_undecoded(self, now: float, client_ip: str, raw: bytes) -> Rejection | None:
+        settings = self._settings
+        if (
+            self._size_bytes + len(raw) > settings.admissions_size_bytes_max
+            or self.in_progress >= settings.admissions_max
         ):
-            return OVERLOADED
-        return None
+            text = f"the ingress is busy: {self.in_progress} transactions are being admitted; try again"
+            rejection = Rejection(LIMIT_EXCEEDED, text, "busy")
+        elif not _is_within_rate(self._per_ip, client_ip, raw, now):
+            rejection = IP_RATE_EXCEEDED
+        else:
+            return OVERLOADED if self._overload.rejects_undecoded(now, client_ip, raw) else None
+        if (nonce := peek_nonce(raw)) is not None:
+            self._overload.record_rejection(now, client_ip, nonce)
+        return rejection
+
+    def _throttle(
+        self, now: float, request: _Request, account: AccountState | None, *, is_retry: bool
+    ) -> Rejection | None:
+        tx = request.transaction
+        if not is_retry and not _is_within_rate(self._per_sender, tx.sender, tx.raw, now):
+            return SENDER_RATE_EXCEEDED
+        queued = self._outbox.table.nonces(tx.sender)
+        message = self._overload.admit(now, request.client_ip, tx.nonce, queued, lambda: (account or tx).nonce)
+        return None if message is None else Rejection(LIMIT_EXCEEDED, message, "overload")
 
     def _record_and_reply(self, request: _Request, rejection: Rejection | None) -> None:
         if rejection is None:
@@ -175,6 +211,8 @@ class AdmissionController:
                 request.transaction.hash, request.started_at, time.time(), request.traceparent, rejection.message
             )
             self._count_rejection(rejection)
+            if rejection.cause in LIMIT_CAUSES:
+                self._overload.record_rejection(self._now(), request.client_ip, request.transaction.nonce)
         self._reply(request, rejection)
 
     def _reply(self, request: _Request, rejection: Rejection | None) -> None:

@@ -12,13 +12,12 @@ from flashblocks.actors.links.deadlines import Deadlines
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import ExecutionPeers
 from flashblocks.actors.links.platform import Platform
-from flashblocks.execution.pool.load_shedding import BUSY_MESSAGE, LoadShedder
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.rpc_node.sent_transactions import SentTransactions
 from flashblocks.tracing.context import transaction_root
 from flashblocks.tracing.logs import Logger
 from flashblocks.wire.hexadecimal import data
-from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED, SERVER_ERROR, RpcError
+from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 from flashblocks.wire.keys import Secret
 from flashblocks.wire.transactions import CODE_ACCEPTED
 
@@ -35,7 +34,6 @@ OTHER_POOLS_S_MAX = 0.3
 An ingress asks only the active builder's pool for the next nonce, so that pool should have it before the reply.
 """
 BYPASSED_TRANSACTIONS_MAX = 10_000
-LATENCY_SAMPLE_S = 0.1  # how often forwarding latencies are passed to the load shedder
 
 
 class TransactionForwarder:
@@ -69,7 +67,6 @@ class TransactionForwarder:
             for url in (ingress.url for ingress in ingresses)
         }
         self._bypassed = OrderedDict[bytes, Transaction]()  # forwarded to the pools because no ingress responded
-        self._load = _ForwardingLoad(sent)
         self._tasks = Tasks()
         self._deadlines = Deadlines()
 
@@ -91,18 +88,11 @@ class TransactionForwarder:
     async def forward(self, transaction: Transaction, client_ip: str) -> None:
         """Forward a transaction from the client at `client_ip`, and return once it is accepted.
 
-        Raises:
-            RpcError: If it is rejected, nothing responds, or transactions arrive faster than they are accepted.
-        """
-        started_at = self._now()
-        self._load.admit(started_at, transaction)
-        try:
-            await self._forward_with_failover(transaction, client_ip)
-        finally:
-            self._load.on_completed(started_at, self._now())
+        Tries each ingress in turn, then all pools at once. A rejection is final; a missing response is not.
 
-    async def _forward_with_failover(self, transaction: Transaction, client_ip: str) -> None:
-        """Try each ingress in turn, then all pools at once. A rejection is final; a missing response is not."""
+        Raises:
+            RpcError: If it is rejected or nothing responds.
+        """
         maybe_sent = False
         for ingress in self._ingresses:
             try:
@@ -190,34 +180,6 @@ class _DirectForwarder:
         finally:
             self._in_flight[url] -= 1
         return None
-
-
-class _ForwardingLoad:
-    """Sheds load by the latency of forwarding. An ingress sheds load too, but sees only its own part of the latency."""
-
-    def __init__(self, sent: SentTransactions) -> None:
-        self._sent = sent
-        self._shedder = LoadShedder()
-        self._in_flight = 0
-        self._sampled_at = 0.0
-        self._latencies_s: list[float] = []  # since `_sampled_at`
-
-    def admit(self, now: float, transaction: Transaction) -> None:
-        """Count a transaction as in flight, or raise RpcError if it must be shed."""
-        if self._shedder.is_shedding(now):
-            sender = transaction.sender
-            if not self._shedder.try_admit(now, sender, transaction.nonce, self._sent.highest_nonce(sender)):
-                raise RpcError(LIMIT_EXCEEDED, BUSY_MESSAGE)
-        self._in_flight += 1
-
-    def on_completed(self, started_at: float, now: float) -> None:
-        """Record the latency of an admitted transaction, whatever its outcome."""
-        self._in_flight -= 1
-        self._latencies_s.append(now - started_at)
-        if started_at >= self._sampled_at + LATENCY_SAMPLE_S:
-            self._sampled_at = started_at
-            self._shedder.record_completed(now, self._latencies_s, self._in_flight)
-            self._latencies_s = []
 
 
 def _trace_header(transaction: Transaction) -> dict[str, str]:

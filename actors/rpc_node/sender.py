@@ -18,6 +18,7 @@ from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.actors.rpc_node.follower import PreconfFollower
 from flashblocks.actors.rpc_node.forwarder import TransactionForwarder
 from flashblocks.actors.rpc_node.inclusion_waiters import InclusionWaiters
+from flashblocks.actors.rpc_node.overload import OverloadGuard
 from flashblocks.actors.rpc_node.pool_lookup import PoolLookup
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.pool.pool import authorities_of
@@ -84,6 +85,7 @@ class RpcSender:
         self._trace = trace
         self._ingresses = [platform.rpc_client(url, timeout_s=INGRESS_RESPONSE_S_MAX) for url in ingress_urls]
         self._forwarder = TransactionForwarder(self._ingresses, peers, sent, self._on_dropped, secret, log, platform)
+        self._overload = OverloadGuard(follower, platform.monotonic)
         self._lookup = PoolLookup(sent, self._ingresses, peers)
         self._waiters = InclusionWaiters()
         self._nonce_queried_at = OrderedDict[bytes, float]()  # account → time of its last nonce query
@@ -111,26 +113,27 @@ class RpcSender:
 
     async def send(self, raw: str) -> str:
         """eth_sendRawTransaction."""
-        transaction = _decode_transaction(raw)
+        client = CALLER.get().client_ip(self._trusted_proxies)
+        transaction = self._decode(raw, client)
         if self._fork_reader is not None:
             await self._fetch_accounts(self._fork_reader, transaction)
-        await self._forward_and_record(transaction)
+        await self._forward_and_record(transaction, client)
         return data(transaction.hash)
 
     async def send_and_wait(self, raw: str, timeout_ms: Any = None) -> dict[str, Any]:
         """eth_sendRawTransactionSync (EIP-7966): return the receipt as soon as a flashblock or block includes it."""
         timeout_s = _parse_timeout_s(timeout_ms)
-        transaction = _decode_transaction(raw)
+        client = CALLER.get().client_ip(self._trusted_proxies)
+        transaction = self._decode(raw, client)
         if self._fork_reader is not None:
             await self._fetch_accounts(self._fork_reader, transaction)
-        client = CALLER.get().client_ip(self._trusted_proxies)
         if not self._waiters.has_capacity(client):
             text = "The transaction was not added to the mempool: the node is busy, too many calls await a receipt."
             raise RpcError(SYNC_NOT_READY, text, data(transaction.hash))
         await self._reject_nonce_gap(transaction)
         # Register the waiter before forwarding: the flashblock may arrive before the ingress responds.
         with self._waiters.reserve(client), self._waiters.watch(transaction.hash) as included:
-            await self._forward_and_record(transaction)
+            await self._forward_and_record(transaction, client)
             location = self._view.find_transaction_for_caller(transaction.hash)
             if location is None:
                 await asyncio.wait((included,), timeout=timeout_s)
@@ -199,6 +202,22 @@ class RpcSender:
 
     # Helpers
 
+    def _decode(self, raw: str, client: str) -> Transaction:
+        """Decode a transaction and recover its sender. Raise RpcError if it is invalid or the node is overloaded."""
+        encoded = to_bytes(raw)
+        try:
+            self._overload.check_undecoded(encoded, client)
+        except RpcError as error:
+            now = time.time()
+            self._trace.on_rejected(b"", now, now, CALLER.get().traceparent, error.message)
+            raise
+        try:
+            transaction = decode_for_pool(encoded)
+            _ = transaction.sender
+        except InvalidTransaction as rejected:
+            raise RpcError(SERVER_ERROR, str(rejected)) from None
+        return transaction
+
     async def _fetch_accounts(self, reader: ForkReader, transaction: Transaction) -> None:
         """Fetch the accounts that the pools validate against, so that the caller learns if that fails."""
         state = self._view.chain.head.state
@@ -208,7 +227,7 @@ class RpcSender:
         except ForkFetchError as error:
             raise RpcError(SERVER_ERROR, FORK_STATE_UNAVAILABLE + str(error)) from None
 
-    async def _forward_and_record(self, transaction: Transaction) -> None:
+    async def _forward_and_record(self, transaction: Transaction, client: str) -> None:
         self._sent.clear_drop_reason(transaction.hash)
         if not self._view.is_included(transaction):
             started_at = time.time()
@@ -216,7 +235,7 @@ class RpcSender:
             # Start the trace first: the flashblock may arrive before the ingress responds.
             self._trace.on_accepted(transaction.hash, started_at, started_at, caller.traceparent)
             try:
-                await self._forwarder.forward(transaction, caller.client_ip(self._trusted_proxies))
+                await self._overload.forward(transaction, client, self._forwarder.forward)
             except RpcError as error:
                 self._trace.on_rejected(transaction.hash, started_at, time.time(), caller.traceparent, error.message)
                 raise
@@ -249,6 +268,7 @@ class RpcSender:
 
     def _on_dropped(self, tx_hash: bytes, reason: str) -> None:
         """Free the nonce of a transaction that an ingress dropped, and wake the calls that wait for it."""
+        self._overload.on_dropped(tx_hash)
         if self._sent.on_dropped(tx_hash, reason):
             self._trace.on_dropped(tx_hash, time.time(), reason)
         self._waiters.wake([tx_hash])
@@ -271,15 +291,6 @@ class RpcSender:
                 text = f"The transaction was rejected due to a nonce gap: the next nonce is {expected}."
                 raise RpcError(SYNC_NONCE_GAP, text, quantity(expected))
             await asyncio.sleep(GAP_POLL_S)
-
-
-def _decode_transaction(raw: str) -> Transaction:
-    try:
-        transaction = decode_for_pool(to_bytes(raw))
-        _ = transaction.sender
-    except InvalidTransaction as rejected:
-        raise RpcError(SERVER_ERROR, str(rejected)) from None
-    return transaction
 
 
 def _parse_timeout_s(value: Any) -> float:

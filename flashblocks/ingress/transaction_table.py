@@ -4,7 +4,7 @@ The table is bounded in transactions and bytes. When it is full, the sender that
 """
 
 from collections import OrderedDict
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, field
 
 import msgspec
@@ -92,9 +92,9 @@ class TransactionTable:
             from_nonce += 1
         return from_nonce
 
-    def highest_nonce(self, sender: bytes) -> int | None:
-        """Return the sender's highest nonce in the table, or None if it has no transaction there."""
-        return max(self._by_sender.get(sender, ()), default=None)
+    def nonces(self, sender: bytes) -> Collection[int]:
+        """Return the nonces of the sender's transactions."""
+        return self._by_sender.get(sender, ())
 
     def queued_cost(self, sender: bytes, nonce: int) -> int:
         """Return the maximum cost in wei of the sender's unincluded transactions, except the one with `nonce`."""

@@ -1,7 +1,7 @@
 """Transactions accepted through this node and not yet sealed, for pending nonces and lookups by hash."""
 
 from collections import OrderedDict
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 
 from flashblocks.execution.primitives.transaction import Transaction
 
@@ -79,9 +79,9 @@ class SentTransactions:
         queue = self._nonces.get(sender, {})
         return [queue[nonce] for nonce in sorted(queue)]
 
-    def highest_nonce(self, sender: bytes) -> int | None:
-        """Return the sender's highest nonce in the table, or None if it has no transaction there."""
-        return max(self._nonces.get(sender, ()), default=None)
+    def nonces(self, sender: bytes) -> Collection[int]:
+        """Return the nonces of the sender's transactions."""
+        return self._nonces.get(sender, ())
 
     def hashes(self) -> list[bytes]:
         """Return the hashes of all transactions, oldest first."""

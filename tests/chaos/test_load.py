@@ -5,12 +5,15 @@ import contextlib
 from collections.abc import AsyncIterator
 from typing import Any
 
+import msgspec
 import pytest
 import structlog
 
 from flashblocks.actors.links.jsonrpc.server import RpcServer
 from flashblocks.chaos import load
 from flashblocks.chaos.load import LoadError, LoadGenerator, LoadOptions, quantiles
+from flashblocks.cli.load import _print_report
+from flashblocks.execution.primitives.transaction import decode_transaction
 from flashblocks.wire.hexadecimal import data, to_bytes, to_int
 from flashblocks.wire.jsonrpc import RpcError
 from flashblocks.wire.keccak import keccak256
@@ -58,6 +61,7 @@ class FakeNode:
     def __init__(self, silent: int = 0, rejected: int = 0) -> None:
         self.silent = silent
         self.rejected = rejected
+        self.rejection = "txpool is full"
         self.released = asyncio.Event()
         self.hashes: list[str] = []
         self.sealed: list[list[str]] = []
@@ -68,7 +72,7 @@ class FakeNode:
             await self.released.wait()
         if self.rejected:
             self.rejected -= 1
-            raise RpcError(-32000, "txpool is full")
+            raise RpcError(-32000, self.rejection)
         name = data(keccak256(to_bytes(raw)))
         if name in self.hashes:
             raise RpcError(-32000, "already known")
@@ -87,6 +91,9 @@ class FakeNode:
         """Return a sealed block, or the open block with the transactions received so far, as an rpc-node does."""
         return {"number": number, "transactions": [*self.sealed, self.open()][to_int(number) - 1]}
 
+    async def find(self, _hash: str) -> dict[str, Any] | None:
+        return None
+
 
 @contextlib.asynccontextmanager
 async def serving(node: FakeNode) -> AsyncIterator[dict[str, Any]]:
@@ -98,6 +105,7 @@ async def serving(node: FakeNode) -> AsyncIterator[dict[str, Any]]:
         "eth_getTransactionCount": nothing,
         "eth_sendRawTransaction": node.transaction,
         "eth_getBlockByNumber": node.block,
+        "eth_getTransactionByHash": node.find,
     }
     server = RpcServer("127.0.0.1", 0, methods, name="node", log=structlog.get_logger())
     await server.start()
@@ -140,6 +148,57 @@ async def test_rejected_nonce_is_reused() -> None:
     async with serving(node) as endpoints:
         report = await LoadGenerator(endpoints, LoadOptions(tps=50, duration_s=0.2)).run()
     assert (report.due, report.sent, report.sealed, report.unknown, report.refused) == (10, 7, 7, 0, 3)
+
+
+@pytest.mark.usefixtures("short_timeouts")
+async def test_nonce_used_by_another_transaction_is_a_rejection() -> None:
+    node = FakeNode(rejected=3)
+    node.rejection = "nonce too low: next nonce 3, tx nonce 0"
+    async with serving(node) as endpoints:
+        report = await LoadGenerator(endpoints, LoadOptions(tps=50, duration_s=0.1)).run()
+    assert (report.due, report.sent, report.sealed, report.refused, report.never_seen) == (5, 2, 2, 3, 0)
+
+
+class StuckNode(FakeNode):
+    """A fake node that seals nothing, and rejects nonce 3 once all five transactions have arrived."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.nonces: dict[str, int] = {}
+
+    async def transaction(self, raw: Any) -> str:
+        transaction = decode_transaction(to_bytes(raw))
+        self.nonces[data(transaction.hash)] = transaction.nonce
+        if len(self.nonces) == 5:
+            self.released.set()
+        if transaction.nonce == 3:
+            await self.released.wait()
+            raise RpcError(-32000, self.rejection)
+        return data(transaction.hash)
+
+    async def find(self, tx_hash: str) -> dict[str, Any] | None:
+        return [{"blockNumber": "0x10"}, None, {"blockNumber": None}][self.nonces[tx_hash]]
+
+
+@pytest.mark.usefixtures("short_timeouts")
+async def test_accepted_transactions_that_are_never_seen_are_explained(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(load, "SETTLE_S_MAX", 0.2)
+    node = StuckNode()
+    async with serving(node) as endpoints:
+        report = await LoadGenerator(endpoints, LoadOptions(tps=50, duration_s=0.1)).run()
+    assert (report.sent, report.refused, report.never_seen) == (4, 1, 4)
+    assert {node.nonces[each.hash]: each.reason for each in report.never_seen_transactions} == {
+        0: "in block 16, outside this run",
+        1: "unknown to the node: dropped or replaced",
+        2: "still queued",
+        4: "waits for nonce 3, which was rejected",
+    }
+    _print_report(msgspec.to_builtins(report))
+    printed = capsys.readouterr().out
+    assert "accepted but never seen: 4" in printed
+    assert all(tx_hash in printed for tx_hash, nonce in node.nonces.items() if nonce != 3)
 
 
 class SlowNode(FakeNode):

@@ -1,26 +1,34 @@
 """Load shedding: reject transactions that exceed the chain's throughput, so that accepted ones are not delayed.
 
 A fixed queue limit cannot suit every machine: a backlog that one clears in a moment takes another a minute. The shedder
-instead measures the wait of completed transactions: at an ingress those that appear in a flashblock, at an rpc-node
-those to which an ingress has responded. If the wait stays long, admissions are limited to the completion rate until no
-more rejections are needed. A brief period without completions, as during a failover, is not overload.
+instead measures the queueing delay, from a transaction's arrival until a flashblock includes it. If the delay stays
+long, admissions are limited to the completion rate until no more rejections are needed. A brief period without
+completions, as during a failover, is not overload.
 
-A rejected transaction blocks its sender's later nonces, so it is better to reject a few senders for a while and the
-others not at all. The token bucket may therefore be overdrawn slightly, but a sender that was rejected is admitted
-again only when the balance is positive.
+A transaction behind a rejected nonce could not be included, so it is rejected too. It is therefore better to reject a
+few senders for a while and the others not at all: the token bucket may be overdrawn slightly, but a sender that was
+rejected is admitted again only when the balance is positive.
+
+Recovering the sender costs more than the rest of a rejection, so rejections are remembered by client and nonce, which
+are known before decoding. If two senders share both, one may be rejected in place of the other, and can try again.
 """
 
-from collections import deque
-from collections.abc import Sequence
+from collections import OrderedDict, deque
+from collections.abc import Callable, Collection, Hashable, Sequence
+
+from flashblocks.execution.primitives.transaction import peek_nonce
 
 BACKLOG_S_MAX = 0.8
 """The longest acceptable time to clear the current backlog at the measured completion rate."""
 TARGET_WAIT_S = 0.4
 """The wait that shedding aims for. It is compared with the shortest wait, as low-tip transactions may wait longer."""
-SHED_AFTER_S = 1.0
+SHED_AFTER_S = 0.5
 RECOVER_AFTER_S = 2.0  # shedding stops after this long without a rejection
 BURST_TRANSACTIONS_MAX = 1_024
-"""A backlog up to this size, such as one full JSON-RPC batch, does not trigger shedding immediately."""
+"""A burst up to this size, such as one full JSON-RPC batch, is admitted. A larger backlog starts shedding at once."""
+BURST_PER_S_MIN = 300
+"""Slower arrivals are not a burst. A slow machine needs up to BURST_S_MAX to read one, however fast it was sent."""
+BURST_S_MAX = 4.0
 ADMISSION_RATIO_MAX = 1.3
 """The most admissions per completed transaction. The ratio falls as the wait grows."""
 OVERDRAFT_S = 0.2
@@ -32,24 +40,54 @@ NEW_SENDER_RESERVE = 16.0
 MEASUREMENT_AGE_S_MAX = 5.0
 """After this long without a completed transaction the wait is unknown, and shedding is suspended."""
 RATE_WINDOW_S = 1.0
-REJECTED_SENDERS_MAX = 10_000
+REMEMBERED_NONCES_MAX = 10_000
 REJECTION_TTL_S = 10.0  # a resent transaction may arrive through another node
+AWAITED_TTL_S = 60.0
+AWAITED_PER_GAP_MAX = 64
+HOLD_S = 0.5  # for the missing nonce to arrive
+HELD_TRANSACTIONS_MAX = 1_024
 BUSY_MESSAGE = "the chain is busy: transactions are arriving faster than it can include them; try again"
+NONCE_GAP_MESSAGE = "the chain is busy: an earlier nonce of this sender is missing; send it first, then try again"
+
+
+class _RecentKeys:
+    """A bounded set whose keys expire `ttl_s` after they were last added."""
+
+    def __init__(self, ttl_s: float) -> None:
+        self._ttl_s = ttl_s
+        self._added_at = OrderedDict[Hashable, float]()
+
+    def add(self, now: float, key: Hashable) -> None:
+        self._added_at[key] = now
+        self._added_at.move_to_end(key)
+        if len(self._added_at) > REMEMBERED_NONCES_MAX:
+            self._added_at.popitem(last=False)
+
+    def discard(self, key: Hashable) -> None:
+        self._added_at.pop(key, None)
+
+    def has(self, now: float, key: Hashable) -> bool:
+        return key in self._added_at and now < self._added_at[key] + self._ttl_s
 
 
 class LoadShedder:
-    """A token bucket that limits admissions to the measured throughput under overload. Times are in seconds."""
+    """A token bucket that limits admissions to the measured throughput under overload.
+
+    Times are in seconds, and `client` is the IP address from which a transaction came.
+    """
 
     def __init__(self) -> None:
         self._completions: deque[tuple[float, int]] = deque()  # (time, number of transactions)
+        self._arrivals = deque[float](maxlen=BURST_TRANSACTIONS_MAX)
         self._late_since_s: float | None = None
         self._last_rejection_s = float("-inf")
         self._shedding = False
         self._tokens = 0.0
         self._last_refill_s = 0.0
         self._overdraft = 0.0
-        self._rejected_nonces: dict[bytes, int] = {}  # sender → lowest rejected nonce, which it must resend
-        self._rejections_reset_s = float("-inf")
+        self._rejected = _RecentKeys(REJECTION_TTL_S)  # (client, nonce)
+        self._throttled = _RecentKeys(REJECTION_TTL_S)  # (client, nonce) that a rejected sender may send next
+        self._awaited = _RecentKeys(AWAITED_TTL_S)  # missing nonces that admitted transactions wait for
 
     def record_completed(self, now: float, waited_s: Sequence[float], waiting: int) -> None:
         """Record the waits of transactions that just completed; `waiting` is the number still queued."""
@@ -68,7 +106,7 @@ class LoadShedder:
         if self._shedding:
             self._shedding = now < self._last_rejection_s + RECOVER_AFTER_S
         elif self._late_since_s is not None and (
-            now >= self._late_since_s + SHED_AFTER_S or waiting > BURST_TRANSACTIONS_MAX
+            waiting > BURST_TRANSACTIONS_MAX or (now >= self._late_since_s + SHED_AFTER_S and not self._is_burst(now))
         ):
             self._shedding = True
             self._last_rejection_s = now
@@ -81,32 +119,95 @@ class LoadShedder:
         """Return whether admissions are currently limited."""
         return self._shedding and now < self._completions[-1][0] + MEASUREMENT_AGE_S_MAX
 
-    def try_admit(self, now: float, sender: bytes, nonce: int, highest_nonce: int | None) -> bool:
-        """Return whether a transaction is admitted, and consume a token if it is.
-
-        `highest_nonce` is the highest nonce among the sender's queued transactions, or None. A transaction that queued
-        ones depend on is always admitted. One that would only wait behind a rejected nonce is not.
-        """
-        if not self.is_shedding(now):
-            return True
-        if now >= self._rejections_reset_s + REJECTION_TTL_S:
-            self._rejected_nonces = {}
-            self._rejections_reset_s = now
-        self._tokens = max(self._tokens, min(1.0, self._tokens + ADMITTED_PER_S_MIN * (now - self._last_refill_s)))
-        self._last_refill_s = now
-        if not self._has_capacity(sender, nonce, highest_nonce):
-            self._last_rejection_s = now
-            if len(self._rejected_nonces) < REJECTED_SENDERS_MAX:
-                self._rejected_nonces[sender] = min(nonce, self._rejected_nonces.get(sender, nonce))
+    def rejects_undecoded(self, now: float, client: str, raw: bytes) -> bool:
+        """Return whether a transaction can be rejected with BUSY_MESSAGE without decoding it. If not, call `admit`."""
+        if not self.is_shedding(now) or self._refill(now) >= 1.0:
             return False
-        self._tokens -= 1.0
-        self._rejected_nonces.pop(sender, None)
+        nonce = peek_nonce(raw)
+        if nonce is not None:
+            if self._awaited.has(now, nonce) or self._has_token(now, client, nonce, NEW_SENDER_RESERVE):
+                return False
+            self.record_rejection(now, client, nonce)
+        self._last_rejection_s = now
         return True
 
-    def _has_capacity(self, sender: bytes, nonce: int, highest_nonce: int | None) -> bool:
-        if highest_nonce is not None and nonce <= highest_nonce:
-            return True
-        missing = self._rejected_nonces.get(sender)
-        if missing is not None:
-            return nonce <= missing and self._tokens >= 1.0
-        return self._tokens >= 1.0 - self._overdraft - (0.0 if highest_nonce is not None else NEW_SENDER_RESERVE)
+    def admit(
+        self, now: float, client: str, nonce: int, queued: Collection[int], account_nonce: Callable[[], int]
+    ) -> str | None:
+        """Admit a decoded transaction and return None, or return the message with which to reject it.
+
+        A replacement, or a transaction that queued ones wait for, is always admitted. NONCE_GAP_MESSAGE is not final:
+        see `HeldTransactions`.
+
+        Args:
+            queued: The nonces of the sender's queued transactions.
+            account_nonce: Returns the sender's next nonce in the pending state. Called only if it is needed.
+        """
+        self._arrivals.append(now)
+        is_shedding = self.is_shedding(now)
+        missing = nonce if nonce - 1 in queued else account_nonce()
+        if not is_shedding and missing >= nonce:
+            return None
+        while missing < nonce and missing in queued:
+            missing += 1
+        if nonce > max(queued, default=-1):
+            if missing < nonce and (is_shedding or self._rejected.has(now, (client, missing))):
+                self._rejected.add(now, (client, missing))
+                self._rejected.add(now, (client, nonce))
+                return NONCE_GAP_MESSAGE
+            if is_shedding and not self._has_token(now, client, nonce, 0.0 if queued else NEW_SENDER_RESERVE):
+                self._last_rejection_s = now
+                self.record_rejection(now, client, nonce)
+                return BUSY_MESSAGE
+        for awaited in range(missing, nonce)[:AWAITED_PER_GAP_MAX]:
+            self._awaited.add(now, awaited)
+        if is_shedding:
+            self._tokens -= 1.0
+            self._throttled.discard((client, nonce))
+            self._throttled.discard((client, nonce + 1))
+        return None
+
+    def record_rejection(self, now: float, client: str, nonce: int) -> None:
+        """Record that a limit rejected a transaction, so that `admit` rejects those that would wait for it."""
+        self._rejected.add(now, (client, nonce))
+        self._throttled.add(now, (client, nonce))
+        self._throttled.add(now, (client, nonce + 1))
+
+    def _is_burst(self, now: float) -> bool:
+        arrivals = self._arrivals
+        is_fast = len(arrivals) >= BURST_PER_S_MIN and arrivals[-BURST_PER_S_MIN] > now - 1.0
+        return is_fast and (len(arrivals) < BURST_TRANSACTIONS_MAX or arrivals[0] < now - BURST_S_MAX)
+
+    def _has_token(self, now: float, client: str, nonce: int, reserve: float) -> bool:
+        credit = 0.0 if self._throttled.has(now, (client, nonce)) else self._overdraft + reserve
+        return self._refill(now) + credit >= 1.0
+
+    def _refill(self, now: float) -> float:
+        """Add the tokens of the minimum admission rate, and return the balance."""
+        self._tokens = max(self._tokens, min(1.0, self._tokens + ADMITTED_PER_S_MIN * (now - self._last_refill_s)))
+        self._last_refill_s = now
+        return self._tokens
+
+
+class HeldTransactions:
+    """Transactions behind a missing nonce, each waiting up to HOLD_S for its second and final attempt at admission.
+
+    Concurrent requests arrive out of order, and a sender that resends a rejected nonce has later ones in flight. If
+    these were rejected at once, each would open the next gap, and the rejections would never end.
+    """
+
+    def __init__(self) -> None:
+        self._retries: dict[tuple[bytes, int], Callable[[], None]] = {}
+
+    def hold(self, sender: bytes, nonce: int, retry: Callable[[], None]) -> bool:
+        """Hold a transaction until `release` calls `retry`. Return False if it cannot be held."""
+        if len(self._retries) >= HELD_TRANSACTIONS_MAX or (sender, nonce) in self._retries:
+            return False
+        self._retries[sender, nonce] = retry
+        return True
+
+    def release(self, sender: bytes, nonce: int) -> None:
+        """Retry the consecutive transactions from `nonce`, whose time is up or whose predecessor has an outcome."""
+        while (retry := self._retries.pop((sender, nonce), None)) is not None:
+            retry()
+            nonce += 1

@@ -224,6 +224,18 @@ def _decode_fast_path(raw: bytes) -> Transaction | None:
     return tx
 
 
+_LIST_PREFIX = rb"(?:[\xc0-\xf7]|\xf8.|\xf9..|\xfa...)"
+_NONCE = re.compile(
+    rb"(?:[\x01\x02\x04]%s%s|%s)%s" % (_LIST_PREFIX, _uint_pattern(8), _LIST_PREFIX, _uint_pattern(8)), re.DOTALL
+)
+
+
+def peek_nonce(raw: bytes) -> int | None:
+    """Return a signed transaction's nonce without decoding or validating the rest; None if it has none."""
+    found = _NONCE.match(raw)
+    return None if found is None else int.from_bytes(found[2][1:]) or found[2][0] & 127
+
+
 def _decode_legacy(raw: bytes, fields: list[RlpItem]) -> Transaction:
     _expect_field_count(fields, 9)
     tx = Transaction(raw, LEGACY_TYPE)

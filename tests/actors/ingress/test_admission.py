@@ -111,6 +111,37 @@ async def test_own_rejection_is_counted_under_its_cause(
     assert rejections_by_cause(ingress) == {cause: 1}
 
 
+@pytest.mark.parametrize("limit", ["per_ip", "per_sender"])
+@on_virtual_clock
+async def test_nonce_after_a_rate_limited_one_is_rejected_until_that_is_resent(world: World, limit: str) -> None:
+    ingress = await spawn_ingress(world, spawn_pools(world), **{f"{limit}_burst": 1, f"{limit}_rate": 1.0})
+    wallet = client_of(world, ingress)
+    await wallet.call(SEND, signed_transfer_hex(0))
+    with pytest.raises(RpcRejected, match="rate limit exceeded"):
+        await wallet.call(SEND, signed_transfer_hex(1))
+    await asyncio.sleep(1.1)
+    with pytest.raises(RpcRejected, match="an earlier nonce of this sender is missing"):
+        await wallet.call(SEND, signed_transfer_hex(2))
+    for nonce in (1, 2):
+        await asyncio.sleep(1.1)
+        assert await wallet.call(SEND, signed_transfer_hex(nonce))
+
+
+@on_virtual_clock
+async def test_nonces_after_a_rejected_one_are_held_while_it_is_resent(world: World) -> None:
+    ingress = await spawn_ingress(world, spawn_pools(world), per_sender_burst=4, per_sender_rate=1.0)
+    wallet = client_of(world, ingress)
+    with pytest.raises(RpcRejected, match="rate limit exceeded"):
+        for nonce in range(5):
+            await wallet.call(SEND, signed_transfer_hex(nonce))
+    await asyncio.sleep(4.0)
+    later = [asyncio.create_task(wallet.call(SEND, signed_transfer_hex(nonce))) for nonce in (6, 5)]
+    await asyncio.sleep(0.3)
+    assert not any(task.done() for task in later)
+    assert all(await asyncio.gather(wallet.call(SEND, signed_transfer_hex(4)), *later))
+    assert rejections_by_cause(ingress) == {"sender_rate": 1}
+
+
 @on_virtual_clock
 async def test_rejection_by_the_pools_is_counted_as_target(world: World) -> None:
     (pool,) = pools = spawn_pools(world, 1)

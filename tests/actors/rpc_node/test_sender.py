@@ -15,9 +15,7 @@ from flashblocks.actors.links.jsonrpc.server import RpcServer
 from flashblocks.actors.links.websocket.transaction_link import ForwardingEndpoint
 from flashblocks.actors.rpc_node.sender import SYNC_NOT_READY
 from flashblocks.execution.accounts import TEST_ACCOUNTS
-from flashblocks.execution.pool import load_shedding
 from flashblocks.wire.hexadecimal import data
-from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED
 from flashblocks.wire.keccak import keccak256
 from flashblocks.wire.transactions import PATH, ForwardedTransaction, ForwardResult
 from tests.actors.op_node.single_sequencer import SingleSequencer, following_rpc_node
@@ -93,27 +91,3 @@ async def test_recovered_ingress_receives_bypassed_transactions(sequencer: Singl
         assert data(late.received[0]) == tx_hash
         await wallet.close()
         await server.close()
-
-
-async def test_rejects_transactions_when_forwarding_is_overloaded(
-    sequencer: SingleSequencer, ingress: FakeIngress, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    for bound in ("TARGET_WAIT_S", "BACKLOG_S_MAX", "SHED_AFTER_S"):  # make every in-flight transaction count as late
-        monkeypatch.setattr(load_shedding, bound, 0.0)
-    async with following_rpc_node(sequencer, ingress_urls=[ingress.server.url]) as node:
-        wallet = RpcClient(node.server.url, timeout_s=30)
-        await until(lambda: node._sender._forwarder.is_linked, "the link is connected")
-        rejected: list[RpcRejected] = []
-
-        async def send(nonce: int) -> None:
-            try:
-                await wallet.call("eth_sendRawTransaction", data(sequencer.forge.transfer(0, nonce)))
-            except RpcRejected as error:
-                rejected.append(error)
-
-        nonces = iter(range(0, 2_000, 20))
-        while not rejected:
-            first = next(nonces)
-            await asyncio.gather(*(send(nonce) for nonce in range(first, first + 20)))
-        assert {(error.code, error.message) for error in rejected} == {(LIMIT_EXCEEDED, load_shedding.BUSY_MESSAGE)}
-        await wallet.close()

@@ -1,14 +1,42 @@
 """Load shedding, simulated with a queue in front of a chain that includes a fixed number of transactions per second."""
 
 from collections import deque
+from collections.abc import Collection
+from functools import partial
+from heapq import heappop, heappush
 
 import pytest
 
-from flashblocks.execution.pool.load_shedding import LoadShedder
+from flashblocks.execution.pool.load_shedding import (
+    BUSY_MESSAGE,
+    HOLD_S,
+    NONCE_GAP_MESSAGE,
+    REJECTION_TTL_S,
+    HeldTransactions,
+    LoadShedder,
+)
+from flashblocks.execution.primitives.rlp import encode, minimal_bytes
 
 FLASHBLOCK_S = 0.2
-SENDER = bytes(20)
-OTHER = bytes([1] * 20)
+CLIENT = "192.0.2.1"
+UNDECODED = "rejected before decoding"
+
+
+def offer(
+    shedder: LoadShedder, now: float, nonce: int, queued: Collection[int] = (), account: int = 0, client: str = CLIENT
+) -> str | None:
+    """Return None if the transaction is admitted, UNDECODED, or the message with which it is rejected."""
+    if shedder.rejects_undecoded(now, client, encode([minimal_bytes(nonce)])):
+        return UNDECODED
+    return shedder.admit(now, client, nonce, queued, lambda: account)
+
+
+def send_until_rejected(shedder: LoadShedder, now: float, first: int) -> range:
+    """Return the consecutive nonces that one sender gets admitted."""
+    nonce = first
+    while offer(shedder, now, nonce, range(first, nonce), first) is None:
+        nonce += 1
+    return range(first, nonce)
 
 
 def simulate_waits(
@@ -22,7 +50,7 @@ def simulate_waits(
         now = step * FLASHBLOCK_S
         for each in range(round(offered_per_s * FLASHBLOCK_S)):
             at_s = now + each / offered_per_s
-            if shedder.try_admit(at_s, SENDER, 0, None):
+            if offer(shedder, at_s, 0) is None:
                 queue.append(at_s)
         now += FLASHBLOCK_S
         if stall_s[0] <= now < stall_s[1]:
@@ -43,23 +71,44 @@ def simulate_retrying_senders(senders: int, offered_per_s: int, included_per_s: 
     retry_delay_s = 0.3
     found = list[float]()
     waiting: list[dict[int, float]] = [{} for _ in range(senders)]
-    returned: list[list[tuple[float, int]]] = [[] for _ in range(senders)]
+    rejections = deque[tuple[float, int, int]]()
+    released: list[list[int]] = [[] for _ in range(senders)]
     signed = [0] * senders
     included = [0] * senders
+    held = HeldTransactions()
+    hold_ends = deque[tuple[float, int, int]]()
+
+    def decide(sender: int, nonce: int, arrived_at: float, message: str | None) -> None:
+        if message is None:
+            assert nonce == included[sender] + len(waiting[sender]), "it would wait for a rejected nonce"
+            waiting[sender][nonce] = arrived_at
+        else:
+            rejections.append((now + retry_delay_s, sender, nonce))
+
+    def retry(sender: int, nonce: int, arrived_at: float) -> None:
+        decide(sender, nonce, arrived_at, shedder.admit(now, CLIENT, nonce, waiting[sender], lambda: included[sender]))
+
     for number in range(offered_per_s * seconds):
         now = number / offered_per_s
+        while hold_ends and hold_ends[0][0] <= now:
+            _, sender, nonce = hold_ends.popleft()
+            held.release(bytes([sender]), nonce)
+        while rejections and rejections[0][0] <= now:
+            _, sender, nonce = rejections.popleft()
+            heappush(released[sender], nonce)
         sender = number % senders
-        usable = [nonce for at_s, nonce in returned[sender] if at_s <= now]
-        if usable:
-            returned[sender] = [each for each in returned[sender] if each[1] != min(usable)]
+        if released[sender]:
+            nonce = heappop(released[sender])
         else:
+            nonce = signed[sender]
             signed[sender] += 1
-        nonce = min(usable, default=signed[sender] - 1)
-        highest = max(waiting[sender], default=None)
-        if shedder.try_admit(now, bytes([sender] * 20), nonce, highest):
-            waiting[sender][nonce] = now
+        message = offer(shedder, now, nonce, waiting[sender], included[sender])
+        if message == NONCE_GAP_MESSAGE and held.hold(bytes([sender]), nonce, partial(retry, sender, nonce, now)):
+            hold_ends.append((now + HOLD_S, sender, nonce))
         else:
-            returned[sender].append((now + retry_delay_s, nonce))
+            decide(sender, nonce, now, message)
+            if message != UNDECODED:
+                held.release(bytes([sender]), nonce + 1)
         if (number + 1) % round(offered_per_s * FLASHBLOCK_S):
             continue
         waited = []
@@ -94,8 +143,8 @@ def test_shedding_bounds_latency_and_keeps_throughput(coming: int, taken: int) -
 @pytest.mark.parametrize("senders", [1, 10, 100])
 @pytest.mark.parametrize(("coming", "taken"), [(400, 350), (800, 300)])
 def test_shedding_keeps_throughput_with_pipelining_senders(senders: int, coming: int, taken: int) -> None:
-    waited = simulate_retrying_senders(senders, coming, taken, seconds=40)
-    assert len(waited) > 0.9 * taken * 40
+    waited = simulate_retrying_senders(senders, coming, taken, seconds=25)
+    assert len(waited) > 0.9 * taken * 25
     later = sorted(waited[len(waited) // 4 :])
     assert later[int(0.99 * len(later))] < 2.0
 
@@ -108,44 +157,83 @@ def test_no_rejections_below_capacity_or_after_brief_stall(silent_s: tuple[float
 
 def test_burst_of_1000_is_admitted() -> None:
     shedder = LoadShedder()
-    assert all(shedder.try_admit(0.0, SENDER, nonce, nonce - 1) for nonce in range(1_000))
+    assert all(offer(shedder, 0.0, nonce, range(nonce)) is None for nonce in range(1_000))
     for step in range(1, 20):
         shedder.record_completed(step * 0.2, [step * 0.2] * 50, 1_000 - step * 50)
-    assert shedder.try_admit(4.0, SENDER, 1_000, 999)
+    assert offer(shedder, 4.0, 1_000, range(950, 1_000), 950) is None
+
+
+@pytest.mark.parametrize(("coming", "taken"), [(1_000, 100), (1_000, 500), (500, 150), (330, 100)])
+def test_burst_of_1000_is_admitted_even_if_it_is_read_slowly(coming: int, taken: int) -> None:
+    seconds = 1_000 // coming
+    shedder = LoadShedder()
+    queue = deque[float]()
+    for number in range(coming * seconds):
+        now = number / coming
+        assert offer(shedder, now, 0) is None
+        queue.append(now)
+        if (number + 1) % round(coming * FLASHBLOCK_S) == 0:
+            waited = [now - queue.popleft() for _ in range(round(taken * FLASHBLOCK_S))]
+            shedder.record_completed(now, waited, len(queue))
+
+
+@pytest.mark.parametrize("taken", [100, 300, 500])
+def test_twice_the_capacity_waits_at_most_two_seconds(taken: int) -> None:
+    waited = sorted(simulate_retrying_senders(10, 2 * taken, taken, seconds=10))
+    assert len(waited) > 0.95 * taken * 10
+    assert waited[int(0.99 * len(waited))] <= 2.0
 
 
 def test_shedding_stops_when_measurements_are_stale() -> None:
     shedder = active_shedder(included=1)
-    while shedder.try_admit(3.8, SENDER, 0, None):
-        pass
-    assert not shedder.try_admit(3.8, SENDER, 0, None)
-    assert shedder.try_admit(9.0, SENDER, 0, None)
+    queued = send_until_rejected(shedder, 3.8, 0)
+    assert offer(shedder, 3.8, queued.stop, queued) is not None
+    assert offer(shedder, 9.0, queued.stop, queued) is None
 
 
 def test_minimum_admission_rate_prevents_starvation() -> None:
     shedder = active_shedder(included=1)
-    admitted = [shedder.try_admit(3.8 + step / 100, SENDER, 0, 0 - 1) for step in range(100)]
+    admitted = [offer(shedder, 3.8 + step / 100, 1, [0]) is None for step in range(100)]
     assert 10 < sum(admitted) < 60
 
 
-def test_admits_gap_filling_nonce_and_rejects_nonce_after_gap() -> None:
+def test_rejects_nonce_after_gap_until_the_rejected_one_is_resent() -> None:
     shedder = active_shedder()
-    nonce = 7
-    while shedder.try_admit(3.8, SENDER, nonce, nonce - 1):
-        nonce += 1
+    queued = send_until_rejected(shedder, 3.8, 7)
     for _ in range(2):
         shedder.record_completed(3.9, [5.0] * 500, 2_000)
-    assert not shedder.try_admit(3.9, SENDER, nonce + 1, nonce - 1), "it is behind a rejected nonce"
-    assert shedder.try_admit(3.9, OTHER, nonce + 1, None)
-    assert shedder.try_admit(3.9, SENDER, nonce, nonce - 1)
-    assert shedder.try_admit(3.9, SENDER, nonce + 1, nonce)
-    while shedder.try_admit(3.9, SENDER, nonce + 9, nonce):
-        pass
-    assert shedder.try_admit(3.9, SENDER, nonce - 1, nonce), "queued transactions depend on this nonce"
+    assert offer(shedder, 3.9, queued.stop + 1, queued, 7) == NONCE_GAP_MESSAGE
+    assert offer(shedder, 3.9, queued.stop + 1, account=queued.stop + 1) is None, "another sender has no gap"
+    assert offer(shedder, 3.9, queued.stop, queued, 7) is None
+    assert offer(shedder, 3.9, queued.stop + 1, range(7, queued.stop + 1), 7) is None
 
 
-def test_reserves_capacity_for_new_senders() -> None:
+def test_rejects_nonces_after_a_rejected_one_when_the_overload_is_over() -> None:
     shedder = active_shedder()
-    while shedder.try_admit(3.8, SENDER, 1, 0):
-        pass
-    assert shedder.try_admit(3.8, OTHER, 0, None)
+    rejected = send_until_rejected(shedder, 3.8, 0).stop
+    for step in range(1, 100):
+        assert offer(shedder, 9.0 + step, rejected + step, account=rejected) == NONCE_GAP_MESSAGE
+    assert offer(shedder, 108.0, rejected + 1, account=rejected, client="192.0.2.2") is None
+    assert offer(shedder, 108.0 + REJECTION_TTL_S, rejected + 1, account=rejected) is None
+
+
+def test_admits_nonces_that_queued_transactions_wait_for() -> None:
+    shedder = LoadShedder()
+    assert offer(shedder, 0.0, 102, account=100) is None
+    for step in range(20):
+        shedder.record_completed(step * 0.2, [5.0] * 50, 2_000)
+    rejected = send_until_rejected(shedder, 3.8, 0).stop
+    assert {offer(shedder, 3.8, nonce, account=rejected) for nonce in range(rejected, 100)} == {UNDECODED}
+    assert offer(shedder, 3.8, 101, [102], 100) is None
+    assert offer(shedder, 3.8, 100, [101, 102], 100) is None
+
+
+def test_rejected_sender_is_not_decoded_and_new_senders_have_a_reserve() -> None:
+    shedder = active_shedder()
+    queued = send_until_rejected(shedder, 3.8, 100)
+    assert {offer(shedder, 3.8, queued.stop + step, queued, 100) for step in range(500)} == {UNDECODED}
+    assert offer(shedder, 3.8, 5, [4], 4) == BUSY_MESSAGE
+    assert offer(shedder, 3.8, queued.stop, account=queued.stop, client="192.0.2.2") is None
+    newcomers = [offer(shedder, 3.8, 0) for _ in range(100)]
+    assert newcomers == [None] * 15 + [UNDECODED] * 85
+    assert shedder.rejects_undecoded(3.8, CLIENT, b"not a transaction")

@@ -1,0 +1,104 @@
+"""Load shedding at the rpc-node, by the delay from a transaction's arrival until this node can serve its receipt.
+
+An ingress sheds load too, but does not see the time spent in the rpc-node, and is asked only after the rpc-node has
+paid for decoding the transaction and recovering its sender.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+
+from flashblocks.actors.rpc_node.follower import PreconfFollower
+from flashblocks.execution.pool.load_shedding import (
+    BUSY_MESSAGE,
+    HOLD_S,
+    NONCE_GAP_MESSAGE,
+    HeldTransactions,
+    LoadShedder,
+)
+from flashblocks.execution.primitives.transaction import Transaction
+from flashblocks.rpc_node.chain_updates import ChainUpdate, FlashblockAppended, HeadChanged
+from flashblocks.rpc_node.sent_transactions import SentTransactions
+from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED, RpcError
+
+WAITING_S_MAX = 60.0  # a transaction that waits longer is stuck for another reason, and is not part of the backlog
+
+
+class OverloadGuard:
+    """Tracks the admitted transactions until they are included, and rejects new ones while that takes too long."""
+
+    def __init__(self, follower: PreconfFollower, now: Callable[[], float]) -> None:
+        self._follower = follower
+        self._now = now
+        self._shedder = LoadShedder()
+        self._held = HeldTransactions()
+        self._waiting = SentTransactions(seconds_max=WAITING_S_MAX)
+        follower.listeners.append(self._on_update)
+
+    def check_undecoded(self, raw: bytes, client_ip: str) -> None:
+        """Raise RpcError if the transaction can be rejected without decoding it."""
+        if self._shedder.rejects_undecoded(self._now(), client_ip, raw):
+            raise RpcError(LIMIT_EXCEEDED, BUSY_MESSAGE)
+
+    async def forward(
+        self, transaction: Transaction, client_ip: str, send: Callable[[Transaction, str], Awaitable[None]]
+    ) -> None:
+        """Admit a transaction and `send` it. Raise RpcError if it is rejected, here or by `send`."""
+        if transaction.nonce in self._waiting.nonces(transaction.sender):  # a repeat or replacement adds no backlog
+            return await send(transaction, client_ip)
+        message = self._admit(transaction, client_ip)
+        if message == NONCE_GAP_MESSAGE:
+            message = await self._admit_after_predecessor(transaction, client_ip)
+        else:
+            self._held.release(transaction.sender, transaction.nonce + 1)
+        if message is not None:
+            raise RpcError(LIMIT_EXCEEDED, message)
+        try:
+            await send(transaction, client_ip)
+        except RpcError:
+            self._waiting.discard(transaction.hash)
+            raise
+
+    def on_dropped(self, tx_hash: bytes) -> None:
+        """Stop tracking a transaction that an ingress dropped."""
+        self._waiting.discard(tx_hash)
+
+    def _admit(self, transaction: Transaction, client_ip: str) -> str | None:
+        now = self._now()
+        queued = self._waiting.nonces(transaction.sender)
+        message = self._shedder.admit(now, client_ip, transaction.nonce, queued, lambda: self._next_nonce(transaction))
+        if message is None:
+            self._waiting.add(transaction, now)
+        return message
+
+    async def _admit_after_predecessor(self, transaction: Transaction, client_ip: str) -> str | None:
+        outcome: asyncio.Future[str | None] = asyncio.get_running_loop().create_future()
+
+        def retry() -> None:
+            if not outcome.done():  # otherwise the call was cancelled
+                outcome.set_result(self._admit(transaction, client_ip))
+
+        if not self._held.hold(transaction.sender, transaction.nonce, retry):
+            return NONCE_GAP_MESSAGE
+        outcome.get_loop().call_later(HOLD_S, self._held.release, transaction.sender, transaction.nonce)
+        return await outcome
+
+    def _next_nonce(self, transaction: Transaction) -> int:
+        """Return the sender's next nonce in the pending state, or the transaction's own if that is unknown."""
+        state = (self._follower.pending() or self._follower.chain.head).state
+        if state is None or (state.is_forked and state.stored_account(transaction.sender) is None):
+            return transaction.nonce
+        return state.nonce(transaction.sender)
+
+    def _on_update(self, update: ChainUpdate) -> None:
+        waiting = self._waiting
+        if not waiting:
+            return
+        if isinstance(update, FlashblockAppended):
+            now = self._now()
+            included = update.snapshot.transactions[update.snapshot.first_new_position :]
+            waited_s = [now - at for tx in included if (at := waiting.sent_at(tx.hash)) is not None]
+            waiting.on_sealed(included)
+            self._shedder.record_completed(now, waited_s, len(waiting))
+        elif isinstance(update, HeadChanged):
+            for block in update.added:
+                waiting.on_sealed(block.transactions)

@@ -1,0 +1,64 @@
+"""An rpc-node in front of a chain that includes fewer transactions than arrive, on the virtual clock."""
+
+import asyncio
+from collections import deque
+from pathlib import Path
+
+import pytest
+
+from flashblocks.actors.links.jsonrpc.client import RpcRejected
+from flashblocks.actors.rpc_node import sender
+from flashblocks.execution.pool.load_shedding import BUSY_MESSAGE, HOLD_S, NONCE_GAP_MESSAGE
+from flashblocks.execution.pool.validation import decode_for_pool
+from flashblocks.wire.hexadecimal import data
+from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED
+from tests.actors.rpc_node.test_timing import start
+from tests.virtual_clock import World, on_virtual_clock
+
+INCLUDED_PER_FLASHBLOCK = 8
+OFFERED_PER_FLASHBLOCK = 16
+FLASHBLOCK_S = 0.2
+
+
+@on_virtual_clock
+async def test_overload_is_rejected_before_decoding_and_strands_nothing(
+    world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    decoded = []
+    monkeypatch.setattr(sender, "decode_for_pool", lambda raw: decoded.append(raw) or decode_for_pool(raw))
+    sequencer, _, client = await start(world, tmp_path)
+    queue = deque[tuple[float, bytes]]()
+    waits_s = []
+
+    async def send(nonce: int) -> str | None:
+        raw = sequencer.forge.transfer(0, nonce)
+        try:
+            await client.call("eth_sendRawTransaction", data(raw))
+        except RpcRejected as error:
+            assert error.code == LIMIT_EXCEEDED
+            return error.message
+        queue.append((world.time(), raw))
+        return None
+
+    outcomes: list[str | None] = []
+    started_at = world.time()
+    for _ in range(25):
+        for _ in range(OFFERED_PER_FLASHBLOCK):
+            await world.sleep_until(started_at + len(outcomes) * FLASHBLOCK_S / OFFERED_PER_FLASHBLOCK)
+            outcomes.append(await send(outcomes.count(None)))
+        included = [queue.popleft() for _ in range(min(len(queue), INCLUDED_PER_FLASHBLOCK))]
+        sequencer.publish_flashblock(*(raw for _, raw in included), from_pool=False)
+        waits_s += [world.time() - sent_at for sent_at, _ in included]
+    assert len(waits_s) == 25 * INCLUDED_PER_FLASHBLOCK
+    assert max(waits_s) < 2.1
+    assert set(outcomes) == {None, BUSY_MESSAGE}
+    assert len(decoded) - outcomes.count(None) < outcomes.count(BUSY_MESSAGE) / 5
+
+    missing = outcomes.count(None)
+    while await send(missing) is None:
+        missing += 1
+    await asyncio.sleep(6.0)  # shedding ends
+    assert [await send(missing + step) for step in (1, 2)] == [NONCE_GAP_MESSAGE] * 2
+    overtaking = [asyncio.create_task(send(missing + step)) for step in (2, 1)]
+    await asyncio.sleep(HOLD_S / 2)
+    assert [await send(missing), *await asyncio.gather(*overtaking)] == [None] * 3
