@@ -1,4 +1,7 @@
-"""Backfill missed blocks from peer execution clients (`debug_getRawBlock`) until the client can follow again."""
+"""Backfill missed blocks from peer execution clients (`debug_getRawBlock`) until the client can follow again.
+
+A client that is far behind first syncs the state, and backfills only the blocks after it.
+"""
 
 from __future__ import annotations
 
@@ -6,6 +9,7 @@ import asyncio
 from collections.abc import Sequence
 
 from flashblocks.actors.execution.live_chain import LiveChain
+from flashblocks.actors.execution.state_sync import StateSync
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import ExecutionPeers
 from flashblocks.execution.chain.chain import UnknownBlock
@@ -14,6 +18,7 @@ from flashblocks.execution.errors import ExecutionError
 from flashblocks.execution.primitives.header import ZERO_HASH, Block, Header
 from flashblocks.wire.engine import ForkchoiceState
 from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes
+from flashblocks.wire.keys import Secret
 
 WALK_BACK_BLOCKS_MAX = 64  # by parent hash from the target; a deeper gap is filled by number from the local head
 BATCH_BLOCKS = 32
@@ -28,10 +33,13 @@ class ChainBackfill:
     Stops after `RETRIES_MAX` until the next request.
     """
 
-    def __init__(self, live: LiveChain, peer_urls: Sequence[str]) -> None:
+    def __init__(self, live: LiveChain, peer_urls: Sequence[str], secret: Secret | None) -> None:
         self._live = live
         self._log = live.log
         self.peers = ExecutionPeers(peer_urls, live.platform.rpc_client, live.platform.monotonic)
+        self.state_sync = None
+        if live.persistence is not None:
+            self.state_sync = StateSync(live, live.chain, live.persistence, self.peers, secret, live.log, live.platform)
         self.target_number: int | None = None
         self._target: bytes | None = None
         self._forkchoice: ForkchoiceState | None = None
@@ -61,6 +69,12 @@ class ChainBackfill:
 
     async def run(self) -> None:
         """Process backfill requests until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            if self.state_sync is not None:
+                tasks.create_task(self.state_sync.download_history())
+            await self._process_requests()
+
+    async def _process_requests(self) -> None:
         while True:
             await self._wake.wait()
             self._wake.clear()
@@ -87,6 +101,8 @@ class ChainBackfill:
             done = await self._import_up_to(target)
         except (RpcRejected, RpcNoResponse, WireError, ExecutionError, StoreError) as error:
             self._log.warning("backfill failed", target=target, error=str(error))
+            if isinstance(error, StoreError):
+                self._live.on_store_error(error)
             return False
         if done and self._target == target:
             self._target = None
@@ -109,23 +125,30 @@ class ChainBackfill:
     async def _import_up_to(self, target: bytes) -> bool:
         missing = [await self._fetch(target)]
         self.target_number = missing[0].header.number
+        if await self._sync_state_if_needed():
+            return False  # the target may now be below the head
         while not self._can_import(missing[-1]) and len(missing) < WALK_BACK_BLOCKS_MAX:
             missing.append(await self._fetch(missing[-1].header.parent_hash))
-        if not self._can_import(missing[-1]):
-            await self._import_by_number(missing[-1].header.number)
+        if not self._can_import(missing[-1]) and not await self._import_by_number(missing[-1].header.number):
+            return False
         for block in reversed(missing):
             if not await self._import(block):
                 return False
         self._log.info("backfilled", number=missing[0].header.number, blocks=len(missing))
         return True
 
+    async def _sync_state_if_needed(self) -> bool:
+        assert self.target_number is not None
+        sync = self.state_sync
+        return sync is not None and await sync.sync_if_needed(self.target_number, lambda: self._target)
+
     def _can_import(self, block: Block) -> bool:
         """Return whether the chain has the parent's state. A followed parent may have lost its own ancestors."""
         parent_hash = block.header.parent_hash
         return self._live.follower.insert_into_chain(parent_hash) and self._live.chain.state(parent_hash) is not None
 
-    async def _import_by_number(self, end: int) -> None:
-        """Import the peers' canonical blocks after the common ancestor, up to but not including `end`."""
+    async def _import_by_number(self, end: int) -> bool:
+        """Import the peers' canonical blocks after the common ancestor and before `end`; False after a state sync."""
         number = await self._first_to_import(end)
         while number < end:
             count = min(BATCH_BLOCKS, end - number)
@@ -136,6 +159,9 @@ class ChainBackfill:
                     raise WireError(f"peer block {block.header.number} does not extend the local chain")
                 number = block.header.number + 1
             self._advance_head(block.header)
+            if await self._sync_state_if_needed():
+                return False
+        return True
 
     def _advance_head(self, header: Header) -> None:
         """Move the head along during a long backfill, because only that frees memory and saves the progress."""

@@ -32,6 +32,7 @@ from flashblocks.actors.execution.miner import MinerSwitches
 from flashblocks.actors.execution.payload_source import PayloadSource
 from flashblocks.actors.execution.pool_admin import PoolAdmin
 from flashblocks.actors.execution.pool_intake import PoolIntake
+from flashblocks.actors.execution.sync_server import SyncServer
 from flashblocks.actors.execution.warm_up import load_interpreter_when_idle
 from flashblocks.actors.fork.reader import open_reader
 from flashblocks.actors.links.jsonrpc.execution_peers import EXECUTION_RESULT_METHOD
@@ -93,9 +94,9 @@ class ExecutionClient:
         self._status = status or (lambda: {})
         self.live = live = self._open(callbacks)
         self.source = create_source(live)
-        self.backfill = ChainBackfill(live, options.peer_urls)
         self._executor = CallExecutor(active_threads_max=1, throttled=True, platform=platform)
         secret = read_jwt_secret(options.jwt_secret_path)
+        self.backfill = ChainBackfill(live, options.peer_urls, secret)
         intake = PoolIntake(
             live.pool,
             live.recover_senders,
@@ -117,6 +118,8 @@ class ExecutionClient:
             EXECUTION_RESULT_METHOD: self._execution_result,
             **(rpc_methods or {}),
         }
+        if live.persistence is not None:
+            public |= SyncServer(live.chain, live.persistence, live.is_sequencing, platform).methods()
         admin = PoolAdmin(live).methods()
         self.engine_server = platform.rpc_server(
             options.engine_host or options.host,

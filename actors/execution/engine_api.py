@@ -86,7 +86,9 @@ class EngineApi:
         self._live = live
         self._source = source
         self._backfill = backfill
-        self.sync = SyncStatus(lambda: live.chain.head.number, live.platform.monotonic, lambda: backfill.target_number)
+        self.sync = SyncStatus(
+            lambda: live.chain.head.number, live.platform.monotonic, lambda: backfill.target_number, backfill.state_sync
+        )
         self._apply_jobs: LongPollTasks[tuple[ValidationResult, float]] = LongPollTasks()
         self._fallback_jobs: LongPollTasks[Flashblock] = LongPollTasks()
 
@@ -134,6 +136,7 @@ class EngineApi:
         self._check_subsecond_time(head, attributes)
         name = payload_id(head.hash, attributes)
         self._live.enter_era(name)
+        self._live.building_number = head.number + 1
         try:
             self._source.start(name, head, attributes)
         except ExecutionError as error:

@@ -11,7 +11,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram
 
@@ -34,7 +34,7 @@ from flashblocks.execution.chain.store import StoreError
 from flashblocks.execution.errors import InvalidTransaction, MissingState
 from flashblocks.execution.pool.pool import LONG_RUNNING_GAS_MIN, PoolLimits, TransactionPool, authorities_of
 from flashblocks.execution.pool.validation import PoolHead, decode_for_pool
-from flashblocks.execution.primitives.header import Block
+from flashblocks.execution.primitives.header import Block, Header
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction, recover_sender
 from flashblocks.execution.state.world import WorldState
 from flashblocks.fork.dry_run import BLOCK_TIME_S_DEFAULT, DryRunBlock
@@ -43,6 +43,8 @@ from flashblocks.tracing.logs import Logger
 from flashblocks.tracing.stages import StageRecorder
 from flashblocks.wire.flashblock import Flashblock
 from flashblocks.wire.payload_id import payload_era
+
+T = TypeVar("T")
 
 BAD_BLOCKS_KEPT = 10
 MAINTENANCE_INTERVAL_S = 1.0
@@ -109,6 +111,7 @@ class LiveChain:
         """The payload id and last index of each followed block, if the latest head change removed blocks."""
         self._stagger = ExecutionStagger(group, LONG_RUNNING_GAS_MIN)
         self.has_received_flashblocks = False
+        self.building_number: int | None = None  # of the last block that op-node asked for
         self.apply_lock = asyncio.Lock()  # flashblocks are executed or built one at a time
         self._import_lock = asyncio.Lock()  # blocks are imported one at a time
         self._restore_lock = asyncio.Lock()  # old states are rebuilt one at a time
@@ -309,7 +312,7 @@ class LiveChain:
         except InvalidTransaction as error:
             return self.chain.reject(block.header, str(error))
         except StoreError as error:
-            self._on_store_error(error)
+            self.on_store_error(error)
             raise
         self.store_error = None
         if result.status == "VALID":
@@ -331,8 +334,25 @@ class LiveChain:
             self.follower.insert_into_chain(head)
             change = self.chain.set_head(head, safe, finalized)
         except StoreError as error:
-            self._on_store_error(error)
+            self.on_store_error(error)
             raise
+        self._on_head_change(change)
+        return change
+
+    def is_sequencing(self) -> bool:
+        """Return whether op-node has asked this client to build the head or its child."""
+        return self.building_number is not None and self.building_number >= self.chain.head.number
+
+    async def run_in_chain_thread(self, work: Callable[[], T]) -> T:
+        """Run `work` now: this chain is changed on the event loop."""
+        return work()
+
+    async def jump_to(self, pivot: Header, install: Callable[[], HeadChange]) -> None:
+        """Run `install`, which makes a downloaded block the head, once no block is being executed."""
+        async with self.apply_lock, self._import_lock, self._restore_lock:
+            self._on_head_change(install())
+
+    def _on_head_change(self, change: HeadChange) -> None:
         if change.added or change.removed:
             outdated = self.follower.blocks() if change.removed else ()
             self._rewound_tips = {(followed.payload_id, followed.last_index) for followed in outdated}
@@ -350,7 +370,6 @@ class LiveChain:
                 self.log.warning("reorganised", removed=len(change.removed), number=self.chain.head.number)
             self.build_trace.on_transactions_included(*joined)
             self._callbacks.on_head_changed(change)
-        return change
 
     def _pool_head(self) -> PoolHead:
         head = self.chain.head
@@ -380,7 +399,8 @@ class LiveChain:
     def _with_fork_cache(self, state: WorldState) -> WorldState:
         return state if self.prefetcher is None else state.with_fork_source(self.prefetcher.cache)
 
-    def _on_store_error(self, error: StoreError) -> None:
+    def on_store_error(self, error: StoreError) -> None:
+        """Report the client as unhealthy until a block has been stored again."""
         if self.store_error is None:
             self.log.error("failed to write to the chain store", error=str(error))
         self.store_error = str(error)
@@ -400,7 +420,7 @@ class LiveChain:
                     await asyncio.to_thread(self.persistence.store.sync)
                     synced = head
                 except StoreError as error:
-                    self._on_store_error(error)
+                    self.on_store_error(error)
             await asyncio.sleep(MAINTENANCE_INTERVAL_S)
 
     def _create_metrics(self, registry: CollectorRegistry) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from flashblocks.actors.execution.state_sync import StateSync
 from flashblocks.conductor.lag import HeadHistory, is_in_sync
 from flashblocks.wire.hexadecimal import quantity
 
@@ -16,6 +17,7 @@ class SyncStatus:
         head: Returns the number of the client's head.
         clock: Returns the monotonic time in seconds.
         backfill_target: Returns the number of the block that a running backfill fetches up to, or None.
+        state_sync: None if the client has no store to sync.
     """
 
     def __init__(
@@ -23,10 +25,12 @@ class SyncStatus:
         head: Callable[[], int],
         clock: Callable[[], float],
         backfill_target: Callable[[], int | None] = lambda: None,
+        state_sync: StateSync | None = None,
     ) -> None:
         self._head = head
         self._clock = clock
         self._backfill_target = backfill_target
+        self._state_sync = state_sync
         self._history = HeadHistory()
         self._announced = self._starting = head()
         self._announced_at = float("-inf")
@@ -60,7 +64,8 @@ class SyncStatus:
     def describe(self) -> dict[str, Any]:
         """Return the fields of `flashblocks_status`."""
         highest = self.highest_block()
-        return {"syncing": highest is not None, "highest_block": highest}
+        state_sync = {} if self._state_sync is None else self._state_sync.describe()
+        return {"syncing": highest is not None, "highest_block": highest, **state_sync}
 
     async def eth_syncing(self) -> dict[str, str] | bool:
         """eth_syncing: return False if the client is in sync, else its progress."""
@@ -68,8 +73,14 @@ class SyncStatus:
         if highest is None:
             return False
         head = self._head()
-        return {
+        result = {
             "startingBlock": quantity(min(self._starting, head)),
             "currentBlock": quantity(head),
             "highestBlock": quantity(highest),
         }
+        if self._state_sync is not None and (progress := self._state_sync.progress) is not None:
+            result["stateSyncPercent"] = quantity(progress.percent)
+            result["syncedTrienodes"] = quantity(progress.nodes)
+            result["syncedBytecodes"] = quantity(progress.codes)
+            result["syncedBytes"] = quantity(progress.size_bytes)
+        return result

@@ -14,13 +14,11 @@ from flashblocks.execution.rpc.arguments import LATEST, BlockId, parse_block_id
 from flashblocks.execution.rpc.serialization import RpcBlock
 from flashblocks.execution.state.block_state import BlockHashes
 from flashblocks.execution.state.world import WorldState
-from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
+from flashblocks.wire.jsonrpc import PRUNED_HISTORY, SERVER_ERROR, RpcError
 
 UNKNOWN_BLOCK = -39001  # geth's code for a tag that names no block yet
 PINNED_STATES: ContextVar[dict[BlockId, tuple[Header, WorldState]] | None] = ContextVar("pinned_states", default=None)
 """Set by a request that runs several times, so that `latest` and `pending` name the same block in every run."""
-
-PRUNED_HISTORY = 4444  # geth's error code (EIP-4444)
 
 
 class ChainView:
@@ -50,7 +48,10 @@ class ChainView:
         """Raise RpcError if a block in `first..last` has been pruned."""
         earliest = self.chain.earliest_number
         if max(first, self.chain.genesis_number + 1) <= min(last, earliest - 1):
-            text = f"pruned history unavailable: the oldest block that this node keeps (--keep-blocks) is {earliest}"
+            text = (
+                f"pruned history unavailable: this node's oldest block is {earliest}, "
+                "because of --keep-blocks or an unfinished history download"
+            )
             raise RpcError(PRUNED_HISTORY, text)
 
     def by_number(self, number: int) -> RpcBlock | None:

@@ -234,6 +234,7 @@ class RpcNode:
             log=log,
             trace=PendingTrace(self._stages, sends),
             own_secret=derive_stream_secret(secret),
+            secret=secret,
             platform=platform,
         )
         self._trusted_proxies = trusted_proxies(settings.trusted_proxy_addresses, log)

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from flashblocks.actors.component.tasks import Tasks
+from flashblocks.actors.execution.state_sync import StateSync
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import (
     EXECUTION_RESULT_METHOD,
@@ -48,6 +49,11 @@ class ClientSync:
     Args:
         on_heads: Called with each response to a poll.
         on_imported: Called for each imported block, oldest first.
+        state_sync: None if the node has no store to sync.
+
+    Attributes:
+        committed: The parent of the newest flashblock, to which a state sync is verified. One client's head is not
+            trusted that far.
     """
 
     def __init__(
@@ -56,9 +62,12 @@ class ClientSync:
         local: LocalChain,
         on_heads: Callable[[ClientHeads], None],
         on_imported: Callable[[CanonicalBlockEvent], None],
+        state_sync: StateSync | None,
         tasks: Tasks,
         log: Logger,
     ) -> None:
+        self.committed: BlockRef | None = None
+        self._state_sync = state_sync
         self._peers = peers
         self._local = local
         self._on_heads = on_heads
@@ -108,6 +117,8 @@ class ClientSync:
 
     async def _backfill(self, request: BackfillAction) -> None:
         """Try the execution clients in turn until one has the block range, and import it, oldest first."""
+        if await self._sync_state_if_needed():
+            return
         for url in self._peers.round_robin()[:BACKFILL_TRIES_MAX]:
             try:
                 if await self._fetch_from(url, request):
@@ -117,6 +128,14 @@ class ClientSync:
             except (WireError, ExecutionError) as error:
                 self._log.warning("backfill returned invalid data", url=url, error=str(error))
                 self._peers.deprioritize(url)
+
+    async def _sync_state_if_needed(self) -> bool:
+        if self._state_sync is None or self.committed is None:
+            return False
+        return await self._state_sync.sync_if_needed(self.committed.number, self._committed_hash)
+
+    def _committed_hash(self) -> bytes | None:
+        return None if self.committed is None else self.committed.hash
 
     async def _fetch_from(self, url: str, request: BackfillAction) -> bool:
         """Fetch and import the range from one execution client, and return whether that succeeded."""
@@ -138,6 +157,8 @@ class ClientSync:
                     return False
                 if not await self._import_with_ancestors(url, block):
                     return False
+            if await self._sync_state_if_needed():
+                break
         return True
 
     async def _import_with_ancestors(self, url: str, block: Block) -> bool:

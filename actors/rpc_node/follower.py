@@ -11,11 +11,13 @@ import asyncio
 import contextlib
 import time
 from collections.abc import Callable, Iterable, Sequence
+from typing import TypeVar
 
 import msgspec
 from prometheus_client import CollectorRegistry
 
 from flashblocks.actors.component.tasks import Tasks
+from flashblocks.actors.execution.state_sync import StateSync
 from flashblocks.actors.execution.sync_status import SyncStatus
 from flashblocks.actors.links.jsonrpc.execution_peers import ExecutionPeers
 from flashblocks.actors.links.platform import Platform
@@ -25,7 +27,9 @@ from flashblocks.actors.rpc_node.metrics import FollowerMetrics
 from flashblocks.actors.rpc_node.proxy_streams import ProxyStreams
 from flashblocks.actors.rpc_node.publisher import UpdatePublisher
 from flashblocks.execution.chain.block import ChainBlock
+from flashblocks.execution.chain.chain import HeadChange
 from flashblocks.execution.chain.execution_result import EMPTY_RESULT
+from flashblocks.execution.primitives.header import Header
 from flashblocks.rpc_node.actions import (
     Action,
     BackfillAction,
@@ -47,6 +51,9 @@ from flashblocks.tracing.rpc_node_spans import PendingTrace
 from flashblocks.wire.external_stream import ExternalStreamDecoder
 from flashblocks.wire.frames import AnnounceGapFrame, FlashblockFrame, Frame, RewindFrame, SealedFrame
 from flashblocks.wire.hexadecimal import WireError
+from flashblocks.wire.keys import Secret
+
+T = TypeVar("T")
 
 TICK_S = 0.02  # while there is a gap
 IDLE_TICK_S = 0.2
@@ -71,7 +78,13 @@ class _Barrier(msgspec.Struct, frozen=True):
     reached: asyncio.Event
 
 
-_QueueEntry = Action | _SetHead | _CompleteRewind | _Barrier
+class _Jump(msgspec.Struct, frozen=True):
+    """Queue entry: `install` makes the block of a state sync the chain's head."""
+
+    install: Callable[[], HeadChange]
+
+
+_QueueEntry = Action | _SetHead | _Jump | _CompleteRewind | _Barrier
 
 
 class PreconfFollower:
@@ -93,6 +106,7 @@ class PreconfFollower:
         log: Logger,
         trace: PendingTrace,
         own_secret: bytes | None,
+        secret: Secret | None,
         platform: Platform,
     ) -> None:
         self.chain = local.chain
@@ -104,7 +118,10 @@ class PreconfFollower:
             stored_hash=self.chain.canonical_hash,
         )
         self.peers = ExecutionPeers(execution_urls, platform.rpc_client, platform.monotonic)
-        self.sync = SyncStatus(lambda: self.chain.head.number, platform.monotonic)
+        self._state_sync = None
+        if local.persistence is not None:
+            self._state_sync = StateSync(self, self.chain, local.persistence, self.peers, secret, log, platform)
+        self.sync = SyncStatus(lambda: self.chain.head.number, platform.monotonic, state_sync=self._state_sync)
         self.rewind_epoch = 0
         self._now = platform.monotonic
         self._log = log
@@ -112,7 +129,9 @@ class PreconfFollower:
         self._tasks = Tasks()
         self._local = local
         self._publisher = UpdatePublisher(trace)
-        self._clients = ClientSync(self.peers, local, self._on_client_heads, self._on_block_imported, self._tasks, log)
+        self._clients = ClientSync(
+            self.peers, local, self._on_client_heads, self._on_block_imported, self._state_sync, self._tasks, log
+        )
         self._streams = ProxyStreams(
             stream_urls,
             self._on_frame,
@@ -148,6 +167,8 @@ class PreconfFollower:
             tasks.create_task(self._tick_loop())
             tasks.create_task(self._confirm_loop())
             tasks.create_task(self._tasks.wait())
+            if self._state_sync is not None:
+                tasks.create_task(self._state_sync.download_history())
 
     async def close(self) -> None:
         """Close the connections."""
@@ -188,6 +209,22 @@ class PreconfFollower:
         """Return the number of connected proxies."""
         return self._streams.connected_count()
 
+    # SyncingClient
+
+    def is_sequencing(self) -> bool:
+        """Return False: an rpc-node builds no blocks."""
+        return False
+
+    async def run_in_chain_thread(self, work: Callable[[], T]) -> T:
+        """Run `work` in the thread that changes the chain."""
+        return await self._local.run_in_chain_thread(work)
+
+    async def jump_to(self, pivot: Header, install: Callable[[], HeadChange]) -> None:
+        """Continue from the block of a state sync, after the queued actions, which still refer to the old head."""
+        self._queue.put_nowait(_Jump(install))
+        self._enqueue(self.machine.on_state_synced(self._now(), BlockRef(pivot.number, pivot.hash)))
+        await self.wait_until_published()
+
     # Inputs from the proxies
 
     def _on_frame(self, frame: Frame) -> None:
@@ -215,7 +252,7 @@ class PreconfFollower:
             return
         self._trace.on_received(frame.digest, time.time())
         if frame.epoch >= self.machine.epoch:
-            self.sync.announce(frame.number - 1)
+            self._announce_parent(arrival)
         self._enqueue(self.machine.on_flashblock(now, arrival))
 
     def _on_foreign_message(self, message: str | bytes) -> None:
@@ -227,8 +264,12 @@ class PreconfFollower:
         except WireError as error:
             self._on_malformed_flashblock(error)
             return
-        self.sync.announce(arrival.number - 1)
+        self._announce_parent(arrival)
         self._enqueue(self.machine.on_flashblock(self._now(), arrival))
+
+    def _announce_parent(self, arrival: FlashblockEvent) -> None:
+        self.sync.announce(arrival.number - 1)
+        self._clients.committed = BlockRef(arrival.number - 1, arrival.parent_hash)
 
     def _on_malformed_flashblock(self, error: WireError) -> None:
         self.metrics.upstream.count("upstream_errors")
@@ -297,6 +338,8 @@ class PreconfFollower:
                 await self._set_head(block.hash)
             case _SetHead(block_hash):
                 await self._set_head(block_hash)
+            case _Jump(install):
+                self._publisher.publish_head_change(await self._local.jump(install), self.chain.head)
             case RewindAction(block):
                 self._log.error("chain rewound", block=block.number, hash=block.hash)
                 self._local.rewind_labels(block)

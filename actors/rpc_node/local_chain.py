@@ -16,7 +16,7 @@ from flashblocks.execution.chain.execution_result import ExecutionResult
 from flashblocks.execution.chain.follower import PayloadFollower, ValidationResult, run_to_completion
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.pool.pool import LONG_RUNNING_GAS_MIN
-from flashblocks.execution.primitives.header import Block
+from flashblocks.execution.primitives.header import ZERO_HASH, Block
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction
 from flashblocks.rpc_node.events import BlockRef, FlashblockEvent
 from flashblocks.rpc_node.pending_snapshot import PendingSnapshot
@@ -52,11 +52,11 @@ class LocalChain:
         use_thread: bool = True,
         known_transaction: Callable[[bytes], Transaction | None],
     ) -> None:
-        self._persistence, self.chain = open_chain(
+        self.persistence, self.chain = open_chain(
             genesis, data_dir, log, archive=archive, keep_blocks=keep_blocks, use_thread=use_thread
         )
         self.chain.decoded_transactions_max = CACHED_TRANSACTIONS_MAX
-        self.historical_states = None if self._persistence is None else self._persistence.historical_states
+        self.historical_states = None if self.persistence is None else self.persistence.historical_states
         self._known_transaction = known_transaction
         self._payloads = PayloadFollower(self.chain, hashes_optional=True)
         self._safe = self._stored_label(self.chain.safe_hash)
@@ -65,15 +65,15 @@ class LocalChain:
 
     async def warm_up(self, platform: Platform) -> None:
         """Load the EVM now, and the interpreter for traces once the process is idle."""
-        await self._run_in_evm_thread(lambda: warm_up(self.chain, platform))
+        await self.run_in_chain_thread(lambda: warm_up(self.chain, platform))
         await load_interpreter_when_idle(platform)
 
     def close(self) -> None:
         """Release the EVM thread and the chain's files. Idempotent."""
         self._evm_thread.shutdown(wait=True, cancel_futures=True)
-        if self._persistence is not None:
-            self._persistence.close()
-            self._persistence = None
+        if self.persistence is not None:
+            self.persistence.close()
+            self.persistence = None
 
     # Flashblocks
 
@@ -108,19 +108,19 @@ class LocalChain:
                 return result, None
             return result, PendingSnapshot(followed, flashblock.index, before)
 
-        return await self._run_in_evm_thread(work)
+        return await self.run_in_chain_thread(work)
 
     # Blocks
 
     async def can_build_on(self, block_hash: bytes) -> bool:
         """Return whether the state after this block is available, so that its child can be imported."""
-        return await self._run_in_evm_thread(
+        return await self.run_in_chain_thread(
             lambda: self.chain.state(block_hash) is not None or self._payloads.insert_into_chain(block_hash)
         )
 
     async def import_block(self, block: Block) -> ImportResult:
         """Execute and store a sealed block, without moving the head."""
-        return await self._run_in_evm_thread(lambda: self._payloads.import_block(block))
+        return await self.run_in_chain_thread(lambda: self._payloads.import_block(block))
 
     async def set_head(self, block_hash: bytes) -> HeadChange:
         """Make an executed or imported block the head, store the safe and finalized labels, and run maintenance."""
@@ -130,11 +130,22 @@ class LocalChain:
             self._restore_archived_state(block_hash)
             change = self.chain.set_head(block_hash, self._safe.hash, self._finalized.hash)
             self._payloads.prune_below(self.chain.head.number)
-            if self._persistence is not None:
-                self._persistence.maintain(self.chain)
+            if self.persistence is not None:
+                self.persistence.maintain(self.chain)
             return change
 
-        return await self._run_in_evm_thread(work)
+        return await self.run_in_chain_thread(work)
+
+    async def jump(self, install: Callable[[], HeadChange]) -> HeadChange:
+        """Run `install`, which makes a downloaded block the head, and drop the blocks followed before."""
+
+        def work() -> HeadChange:
+            change = install()
+            self._payloads.prune_below(self.chain.head.number)
+            return change
+
+        self._safe = self._finalized = BlockRef(-1, ZERO_HASH)
+        return await self.run_in_chain_thread(work)
 
     def _restore_archived_state(self, block_hash: bytes) -> None:
         """Rebuild a pruned block's state from the archive, so that an archive node can rewind to any block."""
@@ -143,7 +154,8 @@ class LocalChain:
         if known is not None and self.chain.state(block_hash) is None and states is not None and states.is_archive:
             self.chain.restore_state(known, run_to_completion(states.rebuild_steps(self.chain, known)))
 
-    async def _run_in_evm_thread(self, work: Callable[[], T]) -> T:
+    async def run_in_chain_thread(self, work: Callable[[], T]) -> T:
+        """Run `work` in the thread that executes blocks and changes the chain."""
         return await asyncio.get_running_loop().run_in_executor(self._evm_thread, work)
 
     # The safe and finalized labels, which take effect with the next `set_head`

@@ -262,6 +262,16 @@ class PendingStateMachine:
         self._confirm(self.head)
         return actions + self._step(now)
 
+    def on_state_synced(self, now: float, block: BlockRef) -> list[Action]:
+        """Continue from a block far above the head. The blocks in between are unknown, so nothing is invalidated."""
+        self.open_block = None
+        self._preconfirmed.clear()
+        self._canonical.clear()
+        self._unverified_rewind = None
+        self._set_head(block)
+        self._confirm(block)
+        return self._step(now)
+
     def on_client_block(self, now: float, source: str, block: BlockRef) -> list[Action]:
         """Handle a report from execution client `source` that `block` is its head, or its block at that height."""
         ours = self._canonical.get(block.number)

@@ -12,6 +12,7 @@ from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, Rp
 from flashblocks.tracing.logs import Logger
 from flashblocks.wire.engine import Envelope
 from flashblocks.wire.hexadecimal import WireError, quantity, to_bytes
+from flashblocks.wire.jsonrpc import PRUNED_HISTORY
 
 EXECUTION_RESULT_METHOD = "flashblocks_found"
 """RPC method: (payload id, index) → the peer's execution result for a flashblock with long-running code, or null."""
@@ -113,6 +114,8 @@ class ExecutionPeers:
             last = RpcRejected(
                 int((rejection or {}).get("code", 0)), str((rejection or {}).get("message", "no response"))
             )
+            if last.code == PRUNED_HISTORY:
+                self.deprioritize(url)
         raise last
 
     async def query_all(self, method: str, *params: Any, timeout_s: float) -> Any:

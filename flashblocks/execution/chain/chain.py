@@ -339,6 +339,16 @@ class Chain:
             self.finalized_hash = finalized
         return change
 
+    def restart_at(self, block: ChainBlock) -> None:
+        """Drop everything in memory and continue from a block that storage has made its head, after a state sync."""
+        self._blocks = {block.hash: block}
+        self._by_number = {block.number: [block.hash]}
+        self.recent_hashes = {block.number: block.hash}
+        self.head = block
+        self.safe_hash = self.finalized_hash = ZERO_HASH
+        self._state_bytes = {}
+        self._numbers = {}
+
     def _head_change_to(self, new: ChainBlock) -> HeadChange:
         added: list[ChainBlock] = []
         step: ChainBlock | None = new

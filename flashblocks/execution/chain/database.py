@@ -35,6 +35,7 @@ Row = tuple[bytes, bytes]
 # The tables. Numbers in keys are big-endian, so that they sort.
 GENESIS_ROOT: Final = b"G"  # only if the file began as an imported genesis state
 MANIFEST: Final = b"M"
+HISTORY_GAP: Final = b"S"  # only while the blocks that a state sync skipped are being downloaded
 BLOCKS: Final = b"b"  # block hash → position in the block log
 CANONICAL: Final = b"c"  # block number → block hash
 CODE: Final = b"d"  # code hash → code

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from flashblocks.execution.chain.block import ChainBlock, EncodedBody
 from flashblocks.execution.chain.chain import BLOCKS_IN_MEMORY_MAX, Chain
-from flashblocks.execution.chain.checkpoints import ChainFiles, Retention
+from flashblocks.execution.chain.checkpoints import RECENT_CHECKPOINTS_MAX, ChainFiles, Manifest, Retention
 from flashblocks.execution.chain.database import OutOfAddressSpace
 from flashblocks.execution.chain.follower import run_to_completion
 from flashblocks.execution.chain.historical_states import HistoricalStates
@@ -85,6 +85,10 @@ class ChainPersistence:
         self.on_step: Callable[[str], None] = lambda step: None
         """Called in the middle of a checkpoint and of pruning, where drills crash the process."""
         self.is_checkpoint_requested: Callable[[], bool] = lambda: False
+        self.is_serving_state: Callable[[], bool] = lambda: False
+        """Whether a peer is downloading a checkpoint, so that none should expire."""
+        self.is_suspended = False
+        """Whether a state sync is writing the database, so that no checkpoint may begin."""
         self.has_peers = False
         """Whether blocks can be fetched from peers. If not, a damaged log stays, and only reads of the damage fail."""
         self._retention = Retention(archive, keep_blocks)
@@ -217,7 +221,9 @@ class ChainPersistence:
             written = self._writing
             self._writing = None
             self._complete_checkpoint(chain, written.result)
-        if self._writing is not None or not (self._is_checkpoint_due() or self.is_checkpoint_requested()):
+        if self._writing is not None or self.is_suspended:
+            return False
+        if not (self._is_checkpoint_due() or self.is_checkpoint_requested()):
             return False
         write = self._begin_checkpoint(chain)
         if self._background is None:
@@ -225,6 +231,24 @@ class ChainPersistence:
         else:
             self._writing = self._background.executor.submit(write)
         return True
+
+    def suspend(self, chain: Chain) -> bool:
+        """Set `is_suspended` after a last `maintain`. Return whether no checkpoint is being written any more."""
+        self.maintain(chain)
+        self.is_suspended = True
+        return self._writing is None
+
+    def seal_index(self, chain: Chain) -> tuple[Manifest, Callable[[], None]]:
+        """Return a manifest that covers the whole log, and the function that must run before it is written."""
+        forkchoice = StoredForkchoice(chain.head.hash, chain.safe_hash, chain.finalized_hash)
+        manifest = replace(self.files.manifest, log_indexed=self.store.mark(), forkchoice=forkchoice)
+        batches = self.files.index.seal()
+
+        def flush() -> None:
+            self.store.sync()
+            self.files.index.write(batches, self._pause)
+
+        return manifest, flush
 
     def _is_checkpoint_due(self) -> bool:
         changes = max(self._changes, self.files.index.unwritten_entries // INDEX_ENTRIES_PER_CHANGE)
@@ -236,32 +260,30 @@ class ChainPersistence:
         newest = files.manifest.recent[-1]
         if chain.canonical_hash(newest.number) == newest.hash:  # otherwise the head rests on an older checkpoint
             chain.release_states(newest.number, newest.hash)
-            files.manifest = replace(files.manifest, recent=files.unexpired())
+            if not self.is_serving_state() or len(files.manifest.recent) >= RECENT_CHECKPOINTS_MAX:
+                files.manifest = replace(files.manifest, recent=files.unexpired())
         # A cached state that the chain has built on shares nodes with the checkpoints.
         is_shared = self._restored_states != chain.restored_states
         self.historical_states.expire(everything=is_shared or self._retention.keep_blocks > 0)
         self._restored_states = chain.restored_states
-        forkchoice = StoredForkchoice(chain.head.hash, chain.safe_hash, chain.finalized_hash)
-        manifest = replace(files.manifest, log_indexed=self.store.mark(), forkchoice=forkchoice)
+        manifest, flush_index = self.seal_index(chain)
         assert chain.head.state is not None, "the head always has its state"
         pause = partial(self._pause, DURING_CHECKPOINT)
         write_checkpoint = partial(
             files.write_checkpoint, manifest, dict(chain.recent_hashes), chain.head.state, self._changes, pause
         )
-        needed_from = self._needed_from(chain) if self._retention.keep_blocks else None
-        batches = files.index.seal()
+        needed_from = self.needed_from(chain) if self._retention.keep_blocks else None
         self._blocks = self._changes = 0
 
         def write() -> None:
-            self.store.sync()
-            files.index.write(batches, self._pause)
+            flush_index()
             write_checkpoint()
             if needed_from is not None:
                 prune(files, needed_from, self._genesis.number, partial(self._pause, DURING_PRUNING))
 
         return write
 
-    def _needed_from(self, chain: Chain) -> int:
+    def needed_from(self, chain: Chain) -> int:
         """Return the oldest block to keep. Forkchoice can still name any block from the finalized one on."""
         finalized = chain.number_of(chain.finalized_hash)
         if finalized is None:  # a client that is catching up from its peers has not heard of it yet

@@ -90,6 +90,11 @@ class StateStore:
 
     # Reading
 
+    def read_encoded(self, key: bytes) -> tuple[int, bytes] | None:
+        """Return the last version that wrote a node, and the node's RLP. Return None if the key is absent."""
+        row = self.database.get(key)
+        return None if row is None else (_VERSIONS.unpack_from(row)[1], row[_VERSIONS.size :])
+
     def _read_node(self, table: bytes, path: str, reference: bytes) -> LoadedNode:
         key = node_key(table, path, reference)
         entry = self._young.get(key)
@@ -107,7 +112,7 @@ class StateStore:
         """Return a node from the database, and the memory that it takes."""
         row = self.database.get(key)
         if row is None:
-            if self._is_in_newest(table, path, reference):
+            if self.is_in_newest(table, path, reference):
                 raise self.database.corrupt(f"trie node {reference[1:].hex()} is missing")
             raise MissingState(f"missing trie node {reference[1:].hex()} (path {path}): the state has been pruned")
         node = trie.decode_node(row[_VERSIONS.size :], reference, path, self._source(table))
@@ -135,7 +140,7 @@ class StateStore:
         storage = None if storage_root == EMPTY_ROOT else _stored_root(storage_root, self._source(_storage_table(key)))
         return Account(int.from_bytes(nonce), int.from_bytes(balance), code, storage)
 
-    def _is_in_newest(self, table: bytes, path: str, reference: bytes) -> bool:
+    def is_in_newest(self, table: bytes, path: str, reference: bytes) -> bool:
         """Return whether the newest version needs a node, which tells damage from a state that is merely too old."""
         root = self.newest.node
         if table != ACCOUNT_NODES:
@@ -173,7 +178,7 @@ class StateStore:
         known = self.database.get_many([key for key, _ in rows]) if version else {}
         stamp = _VERSIONS.pack(version, version)
         self.database.write(
-            [(key, (known[key][:4] + stamp[4:] if key in known else stamp) + node) for key, node in rows]
+            [(key, (min(known[key], stamp)[:4] + stamp[4:] if key in known else stamp) + node) for key, node in rows]
         )
 
     def _new_nodes(
