@@ -24,8 +24,9 @@ from flashblocks.actors.links.jsonrpc.limits import CallLimits
 from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction
+from flashblocks.execution.rpc import txpool
 from flashblocks.execution.rpc.arguments import parse_address
-from flashblocks.execution.rpc.serialization import block_json, raw_block, transaction_json
+from flashblocks.execution.rpc.serialization import block_json, raw_block
 from flashblocks.tracing.upstream_metrics import package_version
 from flashblocks.wire.hexadecimal import data, quantity, to_bytes
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, SERVER_ERROR, RpcError
@@ -89,13 +90,8 @@ class EthRpc:
 
     async def pool_content(self) -> dict[str, Any]:
         """txpool_content: return all pooled transactions by sender and nonce."""
-        pool = self._live.pool
-        content: dict[str, dict[str, Any]] = {"pending": {}, "queued": {}}
-        for sender in dict.fromkeys(tx.sender for tx in pool.transactions()):
-            for kind, listed in self._content_of(sender).items():
-                if listed:
-                    content[kind][data(sender)] = listed
-        return content
+        senders = dict.fromkeys(tx.sender for tx in self._live.pool.transactions())
+        return txpool.pool_content({sender: self._content_of(sender) for sender in senders})
 
     async def pool_content_from(self, account: Any) -> dict[str, Any]:
         """txpool_contentFrom: return one sender's pooled transactions."""
@@ -103,22 +99,11 @@ class EthRpc:
 
     async def pool_inspect(self) -> dict[str, Any]:
         """txpool_inspect: return a one-line summary of each pooled transaction, in geth's format."""
-        content = await self.pool_content()
-        return {
-            kind: {
-                sender: {nonce: _inspect_summary(tx) for nonce, tx in listed.items()}
-                for sender, listed in senders.items()
-            }
-            for kind, senders in content.items()
-        }
+        return txpool.pool_summary(await self.pool_content())
 
-    def _content_of(self, sender: bytes) -> dict[str, dict[str, Any]]:
+    def _content_of(self, sender: bytes) -> txpool.SenderContent:
         pool = self._live.pool
-        reachable = pool.next_nonce(sender, pool.head.state.nonce(sender))
-        content: dict[str, dict[str, Any]] = {"pending": {}, "queued": {}}
-        for tx in pool.queue(sender):
-            content["pending" if tx.nonce < reachable else "queued"][str(tx.nonce)] = transaction_json(tx)
-        return content
+        return txpool.sender_content(pool.queue(sender), pool.next_nonce(sender, pool.head.state.nonce(sender)))
 
     async def bad_blocks(self) -> list[dict[str, Any]]:
         """debug_getBadBlocks: return the most recent invalid blocks, newest first."""
@@ -136,11 +121,6 @@ class EthRpc:
             return [data(raw) for raw in await self._live.state_deposits_for(decoded)]
         except (InvalidTransaction, ForkFetchError) as error:
             raise RpcError(SERVER_ERROR, str(error)) from None
-
-
-def _inspect_summary(tx: dict[str, Any]) -> str:
-    price, gas, value = (int(tx[name], 16) for name in ("gasPrice", "gas", "value"))
-    return f"{tx['to'] or 'contract creation'}: {value} wei + {gas} gas × {price} wei"
 
 
 def _constant_method(value: Any) -> Callable[[], Awaitable[Any]]:

@@ -169,9 +169,9 @@ class Journal:
         return record[1] if record else 0
 
     def set_balance(self, address: bytes, balance: int) -> None:
-        """Set the balance in wei."""
+        """Set the balance in wei. It wraps at 2^256, which SELFDESTRUCT can exceed."""
         nonce, _, code = self.record(address) or EMPTY_RECORD
-        self.write(address, (nonce, balance, code))
+        self.write(address, (nonce, balance % BALANCE_END, code))
 
     def delta_balance(self, address: bytes, delta: int) -> None:
         """Add `delta` wei, which may be negative, to an account's balance. The sum wraps at 2^256, as in geth."""
