@@ -302,7 +302,7 @@ class RpcNode:
         self._admin = RpcAdmin(view, self._sent, settings.ingress_urls or settings.execution_urls, platform)
         self.follower.listeners.append(self._subscriber.on_update)
         first = ChainBlock(genesis[1].header, (), (), None)
-        queues = ClusterQueues(
+        self._queues = ClusterQueues(
             self._sender,
             self._sent,
             ingress_urls=settings.ingress_urls,
@@ -311,7 +311,7 @@ class RpcNode:
             jwt_secret=secret,
             platform=platform,
         )
-        self._rewinding = RpcRewind(follower, queues, first, settings.conductor_urls, secret, platform, fork)
+        self._rewinding = RpcRewind(follower, self._queues, first, settings.conductor_urls, secret, platform, fork)
         test_methods, commands = self._test_methods(development, reads, calls, fork)
         self.server = platform.rpc_server(
             settings.host,
@@ -368,6 +368,13 @@ class RpcNode:
             tasks.create_task(self._local.warm_up(self._platform))
             tasks.create_task(self.follower.run())
             tasks.create_task(collect_between_blocks(lambda: self.follower.chain.head.number, self._platform))
+
+    async def update_addresses(self, settings: Settings) -> None:
+        """Use the groups and proxies of `settings` from now on."""
+        await self.follower.set_urls(settings.stream_urls, settings.execution_urls)
+        await self._deposit_injector.op_nodes.set_urls(settings.op_node_urls or settings.rewind_op_node_urls)
+        await self._queues.set_urls(settings.execution_urls, settings.rewind_op_node_urls or settings.op_node_urls)
+        await self._rewinding.conductors.set_urls(settings.conductor_urls)
 
     async def close(self) -> None:
         """Release all resources."""

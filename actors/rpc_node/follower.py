@@ -170,6 +170,11 @@ class PreconfFollower:
             if self._state_sync is not None:
                 tasks.create_task(self._state_sync.download_history())
 
+    async def set_urls(self, stream_urls: Sequence[str], execution_urls: Sequence[str]) -> None:
+        """Replace the proxies and the execution clients."""
+        await self._streams.set_urls(stream_urls)
+        await self.peers.set_urls(execution_urls)
+
     async def close(self) -> None:
         """Close the connections."""
         await self._tasks.close()
