@@ -15,7 +15,7 @@ from flashblocks.execution.primitives.rlp import encode_uint
 from flashblocks.execution.state import trie
 
 FORK_ADDRESS: Final = bytes.fromhex("f04c") + bytes(18)
-"""The sender of import deposits. It has no private key, and its account exists only on forked chains."""
+"""The sender of import deposits. It has no private key, and its account has storage only on forked chains."""
 FORK_KEY: Final = hashed_address(FORK_ADDRESS)
 FORK_KEY_BYTES: Final = bytes.fromhex(FORK_KEY)
 PARTIAL_STORAGE_KEY: Final = "f" * 64

@@ -5,6 +5,7 @@ reorgs are different handles that share all unchanged nodes. Dropping a handle f
 """
 
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import Protocol
 
 import msgspec
@@ -126,12 +127,15 @@ class WorldState:
             except KeyError:
                 raise MissingState(f"the witness has no entry for {hashed.hex()}") from None
 
-        node = trie.root_reference(root)
-        try:
-            is_forked = trie.get(node, FORK_KEY, load) is not None
-        except MissingState:
-            is_forked = False
-        return WorldState(node, load, load, is_forked=is_forked)
+        state = WorldState(trie.root_reference(root), load, load)
+        with suppress(MissingState):
+            state.detect_fork()
+        return state
+
+    def detect_fork(self) -> "WorldState":
+        """Set `is_forked` of a state that was just loaded, and return the state."""
+        self.is_forked = _is_fork_marker(self._account_at(FORK_KEY))
+        return self
 
     @property
     def root(self) -> bytes:
@@ -235,7 +239,7 @@ class WorldState:
 
     def with_accounts(self, changes: Mapping[str, Account | None]) -> "WorldState":
         """Return the state after replacing whole accounts, keyed by hashed address (64 hex digits)."""
-        is_forked = self.is_forked or FORK_KEY in changes
+        is_forked = self.is_forked or _is_fork_marker(changes.get(FORK_KEY))
         if is_forked:  # record deletions explicitly, so that they do not look unfetched
             changes = {key: ABSENT_ACCOUNT if account is None else account for key, account in changes.items()}
         node = trie.update(self.node, changes, self._load)
@@ -261,7 +265,7 @@ class WorldState:
         if diff.parent_root != self.root:
             raise ExecutionError(f"state diff starts at {diff.parent_root.hex()}, this state is {self.root.hex()}")
         codes = {keccak256(raw): raw for raw in diff.codes.values()}
-        forked = self.is_forked or any(change.key == FORK_KEY_BYTES for change in diff.accounts)
+        forked = self.is_forked or any(change.key == FORK_KEY_BYTES and change.storage for change in diff.accounts)
         changes = {change.key.hex(): self._apply_account(change, codes, forked) for change in diff.accounts}
         after = self.with_accounts(changes)
         if after.root != diff.root:
@@ -283,6 +287,11 @@ class WorldState:
         slots = {key.hex(): int.from_bytes(value, "big") for key, value in change.storage.items()}
         storage = write_slots(old.storage if old else None, slots, forked=forked, load=self._load)
         return Account(change.nonce, int.from_bytes(change.balance, "big"), code, storage)
+
+
+def _is_fork_marker(account: Account | None) -> bool:
+    """Return whether the account at FORK_ADDRESS marks a fork. Anyone can send it ether, but not give it storage."""
+    return account is not None and account.storage is not None
 
 
 def slot_value(value: trie.Value | None) -> int:

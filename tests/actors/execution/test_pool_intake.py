@@ -12,7 +12,7 @@ from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.pool.pool import TransactionPool
 from flashblocks.execution.pool.validation import FORK_STATE_UNAVAILABLE, PoolHead
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction, recover_sender
-from flashblocks.execution.state.fork_markers import FORK_KEY
+from flashblocks.execution.state.fork_markers import FORK_ADDRESS, FORK_KEY, unfetched_storage
 from flashblocks.execution.state.world import ABSENT_ACCOUNT
 from flashblocks.wire.hexadecimal import to_bytes
 from flashblocks.wire.transactions import ForwardedTransaction, ForwardResult
@@ -98,7 +98,7 @@ async def test_account_that_a_fork_cannot_fetch_rejects_only_its_own_transaction
     async def fail(transactions: Sequence[Transaction]) -> None:
         raise InvalidTransaction("no endpoint responds")
 
-    forked = STATE.with_accounts({FORK_KEY: ABSENT_ACCOUNT})
+    forked = STATE.with_accounts({FORK_KEY: ABSENT_ACCOUNT.with_storage(unfetched_storage(FORK_ADDRESS))})
     pool = TransactionPool(SPEC, PoolHead.from_header(SPEC, GENESIS.header, forked))
     intake = PoolIntake(pool, skip_account_fetch, lambda _: None, trust_senders=True, fetch_accounts=fail)
     forwarded = (

@@ -16,7 +16,7 @@ from flashblocks.execution.errors import InvalidTransaction, StateNotFetched
 from flashblocks.execution.primitives.transaction import decode_transaction
 from flashblocks.execution.replay import load_fixture
 from flashblocks.execution.state.code import NO_CODE
-from flashblocks.execution.state.fork_markers import FORK_KEY
+from flashblocks.execution.state.fork_markers import FORK_ADDRESS, FORK_KEY, unfetched_storage
 from flashblocks.execution.state.world import Account, WorldState
 from flashblocks.fork.requests import StateKey
 from flashblocks.fork.state_cache import AccessRecorder
@@ -129,7 +129,7 @@ async def test_recorded_transactions_give_the_same_results_on_fetched_state(reco
     receipts = [real.append(tx) for tx in transactions]
     async with FakeEndpoint.from_fixture(recorded) as live:
         reader = ForkReader((await prepare_fork(options(live, tmp_path), NOW)).file)
-        local_state = WorldState().with_accounts({FORK_KEY: Account(1, 0, NO_CODE, None)})
+        local_state = WorldState().with_accounts({FORK_KEY: Account(1, 0, NO_CODE, unfetched_storage(FORK_ADDRESS))})
         for _ in range(200):
             recorder = AccessRecorder(reader.cache)
             block = OpenBlock.start(

@@ -12,7 +12,7 @@ from flashblocks.execution.primitives.keccak import keccak256
 from flashblocks.execution.state.code import NO_CODE
 from flashblocks.execution.state.fork_markers import FORK_ADDRESS, write_slots
 from flashblocks.execution.state.journal import EDITOR_ADDRESS
-from flashblocks.execution.state.world import Account
+from flashblocks.execution.state.world import Account, WorldState
 from flashblocks.wire.base_time import BASE_TIME_PREDEPLOY
 from tests.execution.conftest import Chain
 
@@ -117,3 +117,12 @@ def test_full_accounts_can_pay_and_receive_fees(chain: Chain) -> None:
     assert block.append(chain.send(0, sender, value=10**20)).status == 1
     after = block.seal().state
     assert chain.state.apply_diff(after.diff(chain.state)).root == after.root
+
+
+def test_ether_sent_to_the_fork_address_does_not_make_a_chain_a_fork() -> None:
+    chain = Chain.new()
+    block = chain.open()
+    block.append(chain.send(0, FORK_ADDRESS, value=1))
+    after = block.seal().state
+    for state in (after, chain.state.apply_diff(after.diff(chain.state)), WorldState(after.node).detect_fork()):
+        assert state.balance(ACCOUNT) == 0  # a fork would raise StateNotFetched

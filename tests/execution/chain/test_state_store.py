@@ -80,7 +80,8 @@ class Model:
         self.rng = random.Random(seed)
         self.directory = directory
         self.options = options
-        first = WorldState().with_accounts({FORK_KEY if forked else KEYS[1]: Account(1, 0, NO_CODE, None)})
+        marker = Account(1, 0, NO_CODE, unfetched_storage(bytes([1] * 20)) if forked else None)
+        first = WorldState().with_accounts({FORK_KEY if forked else KEYS[1]: marker})
         self.genesis = Block(replace(DEFAULT_BLOCK.header, state_root=first.root), ())
         self.expected = [(self.genesis.hash, first, None)]
         self.open()
