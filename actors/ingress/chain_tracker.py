@@ -18,7 +18,7 @@ from flashblocks.actors.links.jsonrpc.execution_peers import ExecutionPeers, exp
 from flashblocks.actors.links.platform import Platform
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.ingress.accounts import AccountCache
-from flashblocks.ingress.validation import AccountState, BlockParameters
+from flashblocks.ingress.validation import NONCES_AHEAD_MAX, AccountState, BlockParameters
 from flashblocks.tracing.logs import Logger
 from flashblocks.wire.external_stream import decompress_message
 from flashblocks.wire.flashblock import Flashblock, decode_body
@@ -118,6 +118,12 @@ class ChainTracker:
     def cached_account(self, sender: bytes) -> AccountState | None:
         """Return the sender's cached state, or None."""
         return self._accounts.get(sender, self._now())
+
+    def expire_if_far_behind(self, transaction: Transaction) -> None:
+        """Have the sender fetched again if its cached nonce would reject the transaction, as after anvil_setNonce."""
+        account = self.cached_account(transaction.sender)
+        if account is not None and transaction.nonce >= account.nonce + NONCES_AHEAD_MAX:
+            self._accounts.expire(transaction.sender)
 
     async def get_account(self, sender: bytes) -> AccountState | None:
         """Return the sender's state from the cache or an execution client, or None if the fetch fails.

@@ -25,6 +25,10 @@ class AccountCache:
             return None
         return cached[0]
 
+    def expire(self, address: bytes) -> None:
+        """Forget a cached account."""
+        self._cached.pop(address, None)
+
     def update(self, address: bytes, account: AccountState, now: float) -> AccountState:
         """Cache the account state fetched from an execution client's latest block, and return the merged state.
 

@@ -22,7 +22,7 @@ from flashblocks.execution.state.fork_import import (
     encode_import_deposit,
     with_fetched_state,
 )
-from flashblocks.execution.state.fork_markers import FORK_ADDRESS, FORK_KEY
+from flashblocks.execution.state.fork_markers import FORK_ADDRESS, FORK_KEY, unfetched_storage
 from flashblocks.execution.state.world import Account, StateDiff, WorldState
 from flashblocks.fork.genesis import SYSTEM_CONTRACTS
 from tests.execution.test_stock_py_evm import trie_nodes
@@ -35,7 +35,7 @@ def word(number: int) -> bytes:
 
 
 def empty_fork_state() -> WorldState:
-    return WorldState().with_accounts({FORK_KEY: Account(1, 0, Code.from_bytes(b""), None)})
+    return WorldState().with_accounts({FORK_KEY: Account(1, 0, Code.from_bytes(b""), unfetched_storage(FORK_ADDRESS))})
 
 
 def fetch_from(state: WorldState, *missing: StateNotFetched) -> FetchedState:
