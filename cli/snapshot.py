@@ -4,21 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from typing import Any
 
-from flashblocks.actors.cluster.client import ClusterClient, select_leader
+from flashblocks.actors.cluster.client import ClusterClient, iter_components, select_leader
 from flashblocks.cli.lag import behind_clock_s, with_lag
 
 MULTI_HOST_KEYS = ("hosts", "keeper", "listens", "remarks", "ray_address")
-# The address at which each group member serves `flashblocks_status`. rollup-boost's engine port requires a JWT.
-STATUS_ADDRESS_KEYS = {
-    "op-node": "rpc",
-    "conductor": "rpc",
-    "rollup-boost": "debug",
-    "builder": "rpc",
-    "fallback-el": "rpc",
-}
 RECENT_UPGRADE_S = 3600
 GOOD = "good"
 DEGRADED = "middling"
@@ -66,18 +58,6 @@ async def take_snapshot_and_close(target: ClusterClient, endpoints: Mapping[str,
         return await take_snapshot(target, endpoints)
     finally:
         await target.close()
-
-
-def iter_components(endpoints: Mapping[str, Any]) -> Iterator[tuple[str, str, Mapping[str, Any], str]]:
-    """Yield (instance, component, entry, status URL) for every component, in a fixed order with groups first."""
-    for group in endpoints["groups"]:
-        for component, entry in group["actors"].items():
-            # In a multi-host cluster, only rollup-boost's read-only metrics port is reachable from other hosts.
-            yield group["name"], component, entry, entry.get("metrics") or entry[STATUS_ADDRESS_KEYS[component]]
-    kinds = {"proxies": "websocket-proxy", "rpc_nodes": "rpc-node", "ingress": "ingress"}
-    for key, component in kinds.items():
-        for entry in endpoints[key]:
-            yield entry["name"], component, entry, entry["http"]
 
 
 def leader_of(groups: list[dict[str, Any]]) -> dict[str, Any] | None:

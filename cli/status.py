@@ -23,9 +23,9 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Print the status. Exit with 0 if there is an active leader and all components respond, else with 3."""
-    from flashblocks.actors.cluster.client import ClusterClient
+    from flashblocks.actors.cluster.client import ClusterClient, iter_components
     from flashblocks.cli.lag import describe_lag
-    from flashblocks.cli.snapshot import describe_upgrades, iter_components, take_snapshot_and_close
+    from flashblocks.cli.snapshot import describe_upgrades, take_snapshot_and_close
     from flashblocks.cli.switches import describe_halt, describe_switches, describe_unused_builder
 
     directory = find_cluster(options.name)
@@ -40,7 +40,7 @@ def run(options: argparse.Namespace) -> int:
     else:
         from rich.console import Console
 
-        from flashblocks.cli.view import groups_table, others_table
+        from flashblocks.cli.view import describe_incompatible_peers, describe_versions, groups_table, others_table
 
         console = Console(width=None if sys.stdout.isatty() else PIPED_WIDTH)
         console.print(groups_table(snapshot))
@@ -48,7 +48,12 @@ def run(options: argparse.Namespace) -> int:
         console.print(others_table(snapshot))
         if rules := describe_upgrades(snapshot, time.time()):
             console.print(f"\n{rules}")
-        if remarks := [*describe_switches(snapshot), *describe_lag(snapshot)]:
+        if remarks := [
+            *describe_versions(snapshot),
+            *describe_incompatible_peers(snapshot),
+            *describe_switches(snapshot),
+            *describe_lag(snapshot),
+        ]:
             print_line("\n".join(["", *remarks]))
     for line in describe_halt(snapshot, or_leader=True) or describe_unused_builder(snapshot):
         print_notice(line)

@@ -62,7 +62,7 @@ async def follow_stream(urls: Sequence[str]) -> AsyncGenerator[SeenEvent, None]:
     A proxy replays earlier rewinds to every new connection. Only those after the last flashblock seen are yielded.
     """
     epoch: int | None = None
-    async with aclosing(stream_messages(urls)) as messages:
+    async with aclosing(stream_messages(urls, resume=True)) as messages:
         async for message in messages:
             if isinstance(message, FlashblockFrame | ExternalFlashblock):
                 epoch = message.epoch if isinstance(message, FlashblockFrame) else epoch or 0

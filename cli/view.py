@@ -11,6 +11,7 @@ from rich.panel import Panel
 from rich.table import Table
 from rich.text import Text
 
+from flashblocks.actors.component.version import version_of
 from flashblocks.cli.lag import describe_lag
 from flashblocks.cli.snapshot import BAD, DEGRADED, GOOD, describe_upgrades, health, health_grade, role
 from flashblocks.cli.stream import SeenEvent, SeenFlashblock, SeenGap
@@ -148,6 +149,31 @@ def others_table(snapshot: Mapping[str, Any], *, fixed_widths: bool = False, nar
             name = f"  {entry['name']}" if narrow else f"  {entry['name']} ({kind})"
             table.add_row(name, _cell(entry, short=narrow), entry.get("ws") or entry["http"])
     return table
+
+
+def describe_versions(snapshot: Mapping[str, Any]) -> list[str]:
+    """Return one line per version, naming the components that run it. A group stands for all its components."""
+    components: dict[str, list[str]] = {}
+    for group in snapshot["groups"]:
+        versions = {name: version_of(entry["status"]) for name, entry in group["actors"].items()}
+        is_uniform = len(set(versions.values())) == 1
+        for name, version in versions.items():
+            if version is not None:
+                components.setdefault(str(version), []).append(group["name"] + ("" if is_uniform else f"/{name}"))
+    for entry in (*snapshot["proxies"], *snapshot["rpc_nodes"], *snapshot["ingress"]):
+        if (version := version_of(entry["status"])) is not None:
+            components.setdefault(str(version), []).append(entry["name"])
+    return [f"version {version}: {', '.join(dict.fromkeys(names))}" for version, names in components.items()]
+
+
+def describe_incompatible_peers(snapshot: Mapping[str, Any]) -> list[str]:
+    """Return a line for each Raft peer that a conductor rejects because of its protocol version."""
+    conductors = {group["name"]: group["actors"]["conductor"]["status"] or {} for group in snapshot["groups"]}
+    return [
+        f"{name}: {message}"
+        for name, status in conductors.items()
+        for message in status.get("raft", {}).get("incompatible", {}).values()
+    ]
 
 
 def _entries(snapshot: Mapping[str, Any]) -> list[Mapping[str, Any]]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -26,6 +26,14 @@ TRANSFER_S_MAX = 10.0
 HTTP_OK = 200
 EDGE_COMPONENTS = {"proxies": "websocket-proxy", "rpc_nodes": "rpc-node", "ingress": "ingress"}
 EXECUTION_CLIENTS = ("fallback-el", "builder")
+# The address at which each group member serves `flashblocks_status`. rollup-boost's engine port requires a JWT.
+STATUS_ADDRESS_KEYS = {
+    "op-node": "rpc",
+    "conductor": "rpc",
+    "rollup-boost": "debug",
+    "builder": "rpc",
+    "fallback-el": "rpc",
+}
 
 Group = dict[str, Any]
 """A sequencer group's entry in ``endpoints.json``."""
@@ -184,6 +192,17 @@ async def external_binary_status(client: RpcClient, component: str) -> dict[str,
         return {"number": int(await client.call("eth_blockNumber"), 16)}
     except (RpcRejected, RpcNoResponse, TypeError, KeyError, ValueError):
         return None
+
+
+def iter_components(endpoints: Mapping[str, Any]) -> Iterator[tuple[str, str, Mapping[str, Any], str]]:
+    """Yield (instance, component, entry, status URL) for every component, in a fixed order with groups first."""
+    for group in endpoints["groups"]:
+        for component, entry in group["actors"].items():
+            # In a multi-host cluster, only rollup-boost's read-only metrics port is reachable from other hosts.
+            yield group["name"], component, entry, entry.get("metrics") or entry[STATUS_ADDRESS_KEYS[component]]
+    for key, component in EDGE_COMPONENTS.items():
+        for entry in endpoints[key]:
+            yield entry["name"], component, entry, entry["http"]
 
 
 def find_secret(endpoints: dict[str, Any], endpoints_path: Path, named: Path | None = None) -> bytes | None:

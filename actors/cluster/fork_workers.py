@@ -26,18 +26,19 @@ OTLP_VARIABLES = frozenset({"OTEL_EXPORTER_OTLP_ENDPOINT", "OTEL_EXPORTER_OTLP_T
 
 
 class ForkedWorkers:
-    """A cluster's fork server and the launcher script that sends requests to it."""
+    """A cluster's fork server and the launcher script that sends requests to it, for the installation *python*."""
 
-    def __init__(self, directory: Path, plan: Sequence[ComponentPlan]) -> None:
+    def __init__(self, directory: Path, plan: Sequence[ComponentPlan], python: str = "") -> None:
+        python = python or sys.executable
         self._socket = directory / SOCKET_FILE
-        self._launcher = directory / LAUNCHER_FILE
+        self.launcher = directory / LAUNCHER_FILE
         self._started = directory / STARTED_FILE
-        self._launcher.write_text(
+        self.launcher.write_text(
             f"#!/bin/sh\n[ -e {shlex.quote(str(self._started))} ] && sleep {RESTART_DELAY_S}\n"
-            f"exec {shlex.quote(sys.executable)} -I -S {shlex.quote(fork_client.__file__)} "
-            f'{shlex.quote(sys.executable)} "$@"\n'
+            f"export {fork_client.SOCKET_VARIABLE}={shlex.quote(str(self._socket))}\n"
+            f'exec {shlex.join([python, "-I", "-S", fork_client.__file__, python])} "$@"\n'
         )
-        self._launcher.chmod(0o700)
+        self.launcher.chmod(0o700)
         modules = sorted(
             {
                 locate_component(EXTERNAL_COMPONENT if PROGRAM_KEY in each.settings else each.component)[0]
@@ -48,15 +49,19 @@ class ForkedWorkers:
             modules.append(WARM_UP)
         if OTLP_VARIABLES & os.environ.keys():
             modules.append(OTLP_EXPORTER)
-        command = [sys.executable, "-P", "-m", "flashblocks.actors.cluster.fork_server", str(self._socket)]
-        self._process = subprocess.Popen([*command, *modules], stdin=subprocess.DEVNULL)
+        self._command = [python, "-P", "-m", "flashblocks.actors.cluster.fork_server", str(self._socket), *modules]
+        self._process = subprocess.Popen(self._command, stdin=subprocess.DEVNULL)
+
+    def reload(self) -> None:
+        """Restart the fork server, so that new workers run the code that is installed now."""
+        self.stop()
+        self._process = subprocess.Popen(self._command, stdin=subprocess.DEVNULL)
 
     @contextlib.contextmanager
     def as_interpreter(self) -> Iterator[None]:
         """Make Ray start its workers and agents through the launcher script, by replacing `sys.executable`."""
         original = sys.executable
-        os.environ[fork_client.SOCKET_VARIABLE] = str(self._socket)
-        sys.executable = str(self._launcher)
+        sys.executable = str(self.launcher)
         try:
             yield
         finally:

@@ -9,7 +9,10 @@ from typing import Any, NamedTuple
 
 from flashblocks.actors.cluster.requests import find_handler
 
-HOST_HANDLERS: dict[str, str] = {}
+HOST_HANDLERS: dict[str, str] = {
+    "inspect-installation": "flashblocks.actors.operations.installation:inspect_installation",
+    "read-start-error": "flashblocks.actors.operations.installation:read_start_error",
+}
 """``module:function`` by request name. The function takes a `HostPaths` and the request's arguments, and may block."""
 
 

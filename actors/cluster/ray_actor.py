@@ -163,6 +163,7 @@ class ComponentActor:
         gc.collect()
         gc.freeze()
         self._started.set()
+        start_error_path(self._pid_file).unlink(missing_ok=True)
         self._write_pid_file()
         log.info("serving", pid=os.getpid(), cpu_s=round(time.process_time(), 3))
 
@@ -199,15 +200,19 @@ def create_wake_pipe(pid_dir: Path) -> None:
     os.mkfifo(pid_dir / WAKE_PIPE, 0o600)
 
 
-def wake_actors(pid_dir: Path) -> None:
-    """End `ComponentActor.serve` in the current and future actors of *pid_dir*, so that they respond to Ray calls."""
+def wake_actors(pid_dir: Path) -> bool:
+    """End `ComponentActor.serve` in the current and future actors of *pid_dir*, so that they respond to Ray calls.
+
+    Return whether they were asleep.
+    """
     pipe = pid_dir / WAKE_PIPE
     try:
         descriptor = os.open(pipe, os.O_RDWR)  # opening write-only would block until there is a reader
     except FileNotFoundError:
-        return
+        return False
     pipe.unlink(missing_ok=True)
     os.close(descriptor)
+    return True
 
 
 def settings_digest(settings: dict[str, Any]) -> str:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
@@ -13,13 +13,14 @@ from typing import Any
 import ray
 
 from flashblocks.actors.cluster.plan import LOG_DIRECTORY, ComponentPlan
-from flashblocks.actors.cluster.ray_actor import actor_class, wake_actors
+from flashblocks.actors.cluster.ray_actor import actor_class, create_wake_pipe, wake_actors
 from flashblocks.actors.cluster.ray_environment import NAMESPACE, OBJECT_STORE_BYTES, disable_serialization_addons
 
 UNLIMITED = -1
 CREATE_CONCURRENCY = 8
 REGISTER_S_MAX = 30.0  # matches Ray's own timeout
 REGISTER_POLL_S = 0.01
+GONE_S_MAX = 20.0
 
 
 class LocalRayCluster:
@@ -32,6 +33,7 @@ class LocalRayCluster:
         self._log_level = log_level
         self.address = ""  # host:port of the GCS, once Ray has started
         self.dashboard_url: str | None = None
+        self.runtime_env_of: Callable[[str], dict[str, Any]] = lambda actor_name: {}
         self._classes: dict[str, Any] = {}  # by component
         self._plans: dict[str, ComponentPlan] = {}  # by actor name
         self._actors: dict[str, Any] = {}  # by actor name; Ray kills an actor once no handle refers to it
@@ -83,6 +85,7 @@ class LocalRayCluster:
             .options(
                 name=plan.actor_name,
                 num_cpus=0,
+                runtime_env=self.runtime_env_of(plan.actor_name),
                 max_restarts=UNLIMITED,
                 max_task_retries=UNLIMITED,  # so that `serve` runs again after every restart
             )
@@ -102,10 +105,28 @@ class LocalRayCluster:
         for name in set(names) - set(ray.util.list_named_actors()):
             self._create_actor(self._plans[name])
 
-    async def stop_components(self, timeout_s: float) -> None:
-        """Stop all components gracefully, waiting at most *timeout_s*."""
-        wake_actors(self._pid_dir)
-        if calls := [asyncio.wrap_future(actor.stop.remote().future()) for actor in list(self._actors.values())]:
+    def plans(self) -> list[ComponentPlan]:
+        """Return the plans of all actors."""
+        return list(self._plans.values())
+
+    def recreate(self, names: Collection[str]) -> None:
+        """Kill the actors *names* and create them again."""
+        for name in names:
+            ray.kill(self._actors[name])
+        deadline = time.monotonic() + GONE_S_MAX
+        while set(names) & set(ray.util.list_named_actors()) and time.monotonic() < deadline:
+            time.sleep(REGISTER_POLL_S)
+        self.recreate_missing(names)
+
+    async def stop_components(self, timeout_s: float, names: Collection[str] | None = None) -> None:
+        """Stop the components *names*, by default all, gracefully. Wait at most *timeout_s*."""
+        actors = dict(self._actors)
+        stopping = [actors.pop(name) for name in list(actors if names is None else names)]
+        if wake_actors(self._pid_dir) and actors:  # the others go back to sleep
+            create_wake_pipe(self._pid_dir)
+            for actor in actors.values():
+                actor.serve.remote()
+        if calls := [asyncio.wrap_future(actor.stop.remote().future()) for actor in stopping]:
             await asyncio.wait([asyncio.gather(*calls, return_exceptions=True)], timeout=timeout_s)
 
     def stop_polling_gcs(self) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -15,7 +15,7 @@ from flashblocks.actors.cluster.run_directory import RunDirectory
 class RequestServer:
     """Serves the supervisor's own *handlers*, and the host requests that agents serve on multiple hosts."""
 
-    def __init__(self, directory: RunDirectory, data_dir: Path, handlers: Mapping[str, Handler]) -> None:
+    def __init__(self, directory: RunDirectory, data_dir: Path, handlers: Callable[[], Mapping[str, Handler]]) -> None:
         self._path = directory.requests
         self._host = HostPaths(data_dir, directory.path)
         self._handlers = handlers
@@ -42,4 +42,4 @@ class RequestServer:
     async def _handle(self, request: Request) -> Any:
         if request.host is not None:
             return await handle_host_request(self._host, request.name, request.arguments)
-        return await dispatch(self._handlers, request.name, request.arguments)
+        return await dispatch(self._handlers(), request.name, request.arguments)

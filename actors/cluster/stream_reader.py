@@ -8,14 +8,14 @@ from collections.abc import AsyncGenerator, Callable, Sequence
 
 import orjson
 from websockets.exceptions import ConnectionClosed, InvalidHandshake
-from websockets.typing import Subprotocol
 
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
+from flashblocks.actors.links.websocket.frame_server import OFFERED_SUBPROTOCOLS
 from flashblocks.wire.external_stream import ExternalFlashblock, ExternalStreamDecoder
 from flashblocks.wire.frames import (
     FRAME_SIZE_BYTES_MAX,
-    SUBPROTOCOL,
     AnnounceGapFrame,
+    FlashblockFrame,
     Frame,
     RewindFrame,
     decode_frame,
@@ -32,6 +32,7 @@ async def stream_messages(
     urls: Sequence[str],
     *,
     frames: bool = True,
+    resume: bool = False,
     on_link: Callable[[bool], None] = lambda up: None,
     platform: Platform = REAL_PLATFORM,
 ) -> AsyncGenerator[StreamMessage, None]:
@@ -42,25 +43,50 @@ async def stream_messages(
     Args:
         urls: Stream URLs, tried in rotation.
         frames: Whether to request binary frames. A server that does not support them sends JSON.
+        resume: Whether a new connection continues after the last binary frame received.
         on_link: Called with True on connect, and with False on disconnect or a failed attempt.
     """
+    position = _Position()
     for url in itertools.cycle(urls):
         try:
             async with platform.websocket_client(
-                url,
-                subprotocols=[Subprotocol(SUBPROTOCOL)] if frames else None,
+                position.add_to(url) if resume else url,
+                subprotocols=OFFERED_SUBPROTOCOLS if frames else None,
                 max_size=4 * FRAME_SIZE_BYTES_MAX,
                 open_timeout=CONNECT_S_MAX,
             ) as connection:
                 on_link(True)
-                foreign = None if connection.subprotocol == SUBPROTOCOL else ExternalStreamDecoder()
+                foreign = None if connection.subprotocol in OFFERED_SUBPROTOCOLS else ExternalStreamDecoder()
                 async for message in connection:
                     if message:  # upstream's proxies send empty messages as pings
-                        yield _decode_message(message, foreign)
+                        decoded = _decode_message(message, foreign)
+                        position.advance(decoded)
+                        yield decoded
         except (OSError, ConnectionClosed, InvalidHandshake, TimeoutError):
             pass
         on_link(False)
         await asyncio.sleep(RETRY_S)
+
+
+class _Position:
+    """The position in a stream of binary frames at which a new connection resumes."""
+
+    def __init__(self) -> None:
+        self._next: tuple[int, int] | None = None
+        self._rewind_epoch = 0
+
+    def advance(self, message: StreamMessage) -> None:
+        if isinstance(message, FlashblockFrame):
+            self._next = (message.number, message.index + 1)
+        elif isinstance(message, RewindFrame) and message.epoch > self._rewind_epoch:
+            self._rewind_epoch = message.epoch
+            self._next = self._next and min(self._next, (message.number + 1, 0))
+
+    def add_to(self, url: str) -> str:
+        if self._next is None:
+            return url
+        number, index = self._next
+        return f"{url}{'&' if '?' in url else '?'}from={number}.{index}&rewind_epoch={self._rewind_epoch}"
 
 
 def _decode_message(message: str | bytes, foreign: ExternalStreamDecoder | None) -> StreamMessage:

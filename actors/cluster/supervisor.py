@@ -28,6 +28,7 @@ import orjson
 from flashblocks.actors.cluster import data_directory
 from flashblocks.actors.cluster.endpoints import describe_endpoints
 from flashblocks.actors.cluster.fork_workers import ForkedWorkers
+from flashblocks.actors.cluster.local_rollout import LocalRollout
 from flashblocks.actors.cluster.operator_config import OPERATOR_CONFIG_FILE, operator_config
 from flashblocks.actors.cluster.plan import ComponentPlan, count_needed_for_first_block
 from flashblocks.actors.cluster.preparation import watching_preparations
@@ -83,11 +84,15 @@ class Supervisor:
         self._without_process: set[str] = set()  # actor names
         self._actor_exited = asyncio.Event()
         self._watchers: set[asyncio.Task[None]] = set()
-        self._request_server = RequestServer(directory, self._data_dir, self.requests())
+        self._rollout: LocalRollout | None = None
+        self._request_server = RequestServer(directory, self._data_dir, self.requests)
 
     def requests(self) -> dict[str, Handler]:
         """Return the handlers of the requests that operations send, by name."""
-        return {}
+        assert self._rollout is not None
+        return {
+            **self._rollout.requests(),
+        }
 
     async def run(self) -> int:
         """Run the cluster until it is stopped or fails, and return the exit status."""
@@ -157,6 +162,7 @@ class Supervisor:
             await asyncio.gather(first_batch, await self._create_actors(plan[first:]))
         if self._forked is not None:
             self._forked.mark_started()
+        self._rollout = LocalRollout(self._directory, self._cluster, self._forked, self._in_ray_thread)
         await self._request_server.start()
         self._progress.emit("ready")
 
@@ -345,6 +351,8 @@ class Supervisor:
             await self._run_shutdown_step(self._in_ray_thread(self._cluster.shutdown))
         if self._forked is not None:
             self._forked.stop()
+        if self._rollout is not None:
+            self._rollout.stop()
         self._progress.emit("ended")
 
     async def _run_shutdown_step(self, step: Awaitable[Any]) -> None:

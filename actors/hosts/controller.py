@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import sys
 import tempfile
 import time
 from collections.abc import Awaitable, Callable, Collection, Mapping
@@ -25,9 +26,10 @@ from msgspec import Meta
 
 from flashblocks.actors.cluster import data_directory
 from flashblocks.actors.cluster.errors import ClusterError
+from flashblocks.actors.cluster.installations import Installations, take_inventory
 from flashblocks.actors.cluster.plan import GENESIS_FILE, JWT_FILE, RAFT_PASSWORD_FILE, ComponentPlan
 from flashblocks.actors.cluster.ports import CONTROLLER_PORT
-from flashblocks.actors.cluster.ray_actor import settings_digest
+from flashblocks.actors.cluster.ray_actor import STOP_S_MAX, settings_digest
 from flashblocks.actors.cluster.requests import Handler
 from flashblocks.actors.cluster.run_directory import STATE_FILE
 from flashblocks.actors.component.options import DataDir, Group, LogLevel, Name
@@ -59,6 +61,7 @@ INFO_S_MAX = 10.0
 ROLLOUT_S_MAX = 120.0
 CATCH_UP_S = 5.0  # a restarted group catches up well within this time
 FAILED_PAUSE_S = 60.0
+RESPONSE_PAUSE_S = 0.5  # lets a response leave before the controller ends
 ERROR_LENGTH_MAX = 200
 EVENTS_MAX = 2_000
 
@@ -121,6 +124,8 @@ class Controller:
         self._is_ready = False
         self._rolled_out = False
         self._lease = OperationLease()
+        self._is_ending = False
+        self._may_restart_components = False
 
     async def start(self) -> None:
         """Start the HTTP server. The cluster may not be deployed yet."""
@@ -142,6 +147,7 @@ class Controller:
             tasks.create_task(self._publish_endpoints())
             tasks.create_task(self._recreate_killed_actors())
             if self._spec.version > 1:
+                self._may_restart_components = True
                 tasks.create_task(self._roll_out())
 
     async def close(self) -> None:
@@ -172,6 +178,9 @@ class Controller:
             "release-lease": self._lease.release,
             "endpoints": self._current_endpoints,
             "secret": self._current_secret,
+            "inventory": self._inventory,
+            "restart": self._restart,
+            "adopt": self._adopt,
         }
 
     async def _current_endpoints(self) -> bytes:
@@ -181,6 +190,41 @@ class Controller:
 
     async def _current_secret(self) -> bytes:
         return read_secret(self._files[JWT_FILE].decode())
+
+    async def _inventory(self) -> Any:
+        await self._current_endpoints()  # raises until the hosts have reported
+        processes = {name: (pid, name in self._registry.serving) for name, pid in self._registry.pids.items()}
+        is_settled = not self._is_ending and not self._may_restart_components
+        return take_inventory(self._plan, self._spec.installations, processes, is_settled=is_settled)
+
+    async def _restart(self, names: list[str], python: str) -> None:
+        """Stop the actors *names* gracefully and create them again from *python*, or from their own if it is empty."""
+        async with self._recreating:
+            if python:
+                await self._store_installations(self._spec.installations.with_moved(names, python))
+            handles = {name: self._handles[name] for name in names}
+            await asyncio.to_thread(self._ray.call_all, handles, "stop", timeout_s=STOP_S_MAX)
+            plan = [each for each in self._plan if each.actor_name in names]
+            self._handles |= await asyncio.to_thread(self._ray.ClusterActors(self._spec).recreate, plan)
+
+    async def _adopt(self, python: str) -> None:
+        """Move the agents, and then this controller, to *python*. The agents recreate the controller."""
+        await self._store_installations(Installations(python))
+        if python == sys.executable:
+            return
+        cluster = self._ray.ClusterActors(self._spec)
+        async with self._recreating:
+            for address in sorted(self._registry.reachable):
+                self._agents[address] = await asyncio.to_thread(cluster.recreate_agent, address)
+                await _await_result(self._agents[address].prepare.remote())
+        self._is_ending = True
+        asyncio.get_running_loop().call_later(RESPONSE_PAUSE_S, cluster.kill, [CONTROLLER_NAME])
+
+    async def _store_installations(self, installations: Installations) -> None:
+        """Record *installations* in a new spec version. A host that does not respond gets it when it returns."""
+        self._spec = msgspec.structs.replace(self._spec, version=self._spec.version + 1, installations=installations)
+        sending = (asyncio.wait_for(self._deliver(address), SILENT_S_MAX) for address in self._registry.reachable)
+        await asyncio.gather(*sending, return_exceptions=True)
 
     # Bootstrap
 
@@ -358,6 +402,7 @@ class Controller:
             if not waiting or not self._registry.reachable & set(waiting):
                 await asyncio.to_thread(self._ray.retire_removed_hosts, self._spec)
                 self._rolled_out = True
+                self._may_restart_components = False
 
     async def _roll_out_host(self, address: str) -> None:
         components = [each for each in self._plan if each.host == address]

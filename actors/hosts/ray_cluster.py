@@ -23,6 +23,7 @@ from ray.util.scheduling_strategies import PlacementGroupSchedulingStrategy
 
 from flashblocks.actors.cluster.endpoints import GROUP_COMPONENTS
 from flashblocks.actors.cluster.errors import ClusterError
+from flashblocks.actors.cluster.installations import runtime_env_for
 from flashblocks.actors.cluster.placement import NODE_PREFIX, SEQUENCER
 from flashblocks.actors.cluster.plan import LOG_DIRECTORY, ComponentPlan
 from flashblocks.actors.cluster.ray_actor import actor_class
@@ -117,6 +118,7 @@ class ClusterActors:
                 max_restarts=-1,
                 num_cpus=0,
                 resources=_pinned_to(address),
+                runtime_env=runtime_env_for(spec.installations.default),
             )
             .remote(spec.run_dir, spec.data_dir, spec.marker, recreate_controller)
         )
@@ -144,13 +146,22 @@ class ClusterActors:
 
     def recreate(self, stale: Sequence[ComponentPlan]) -> dict[str, Any]:
         """Kill the actors of *stale* and recreate them with their current settings and hosts."""
-        for each in stale:
+        self.kill([each.actor_name for each in stale])
+        return self.ensure_components(stale)
+
+    def recreate_agent(self, address: str) -> Any:
+        """Kill the agent of the host *address* and recreate it from the current installation."""
+        self.kill([AGENT_PREFIX + address])
+        return self.ensure_agent(address)
+
+    def kill(self, names: Collection[str]) -> None:
+        """Kill the actors *names* permanently, and wait until their names are free."""
+        for name in names:
             try:
-                kill_actor(ray.get_actor(each.actor_name, namespace=self._spec.namespace))
+                kill_actor(ray.get_actor(name, namespace=self._spec.namespace))
             except ValueError:
                 continue
-        wait_until_gone(self._spec.options.name, [each.actor_name for each in stale])
-        return self.ensure_components(stale)
+        wait_until_gone(self._spec.options.name, names)
 
     def _ensure_placement_group(self, each: ComponentPlan) -> PlacementGroup:
         name = f"{self._spec.options.name}/{each.instance}@{each.host}"
@@ -171,10 +182,9 @@ class ClusterActors:
         **scheduling: Any,
     ) -> Any:
         spec = self._spec
+        runtime_env = runtime_env_for(spec.installations.of(name))
         if spec.otlp_url:
-            scheduling["runtime_env"] = {
-                "env_vars": {OTLP_VARIABLE: spec.otlp_url, **cluster_variables(os.environ, spec.options.name)}
-            }
+            runtime_env["env_vars"] = {OTLP_VARIABLE: spec.otlp_url, **cluster_variables(os.environ, spec.options.name)}
         return (
             ray.remote(actor_class(component))
             .options(  # type: ignore[attr-defined]
@@ -185,6 +195,7 @@ class ClusterActors:
                 max_restarts=-1,
                 max_concurrency=CONTROLLER_CONCURRENCY if name == CONTROLLER_NAME else ACTOR_CONCURRENCY,
                 num_cpus=0,
+                runtime_env=runtime_env,
                 **scheduling,
             )
             .remote(

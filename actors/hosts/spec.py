@@ -13,6 +13,7 @@ from pathlib import Path
 import msgspec
 
 from flashblocks.actors.cluster.endpoints import ACCOUNTS_FILE
+from flashblocks.actors.cluster.installations import Installations
 from flashblocks.actors.cluster.placement import Placement
 from flashblocks.actors.cluster.plan import (
     GENESIS_FILE,
@@ -72,6 +73,7 @@ class ClusterSpec(msgspec.Struct, frozen=True, kw_only=True):
     ray_address: str
     command_at: float  # Unix time in seconds
     otlp_url: str = ""
+    installations: Installations = Installations()
 
     @property
     def namespace(self) -> str:

@@ -10,10 +10,12 @@ from typing import Any
 from flashblocks.actors.cluster.client import ClusterClient, ClusterError, Group
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.operations.cluster import ManagedCluster
+from flashblocks.conductor.health import UnhealthyReason
 
 IN_SYNC_S_MAX = 120.0
 POLL_S = 0.25
 PROGRESS_PERIOD_S = 5.0
+WITHOUT_BUILDER = UnhealthyReason.ROLLUP_BOOST_PARTIAL.name.lower()
 VOTER = 0  # op-conductor's `suffrage`
 
 
@@ -48,8 +50,9 @@ async def group_problem(cluster: ClusterClient, name: str) -> str:
     status = await _conductor_status(cluster, group)
     if status is None or _raft_problem(status):
         return _raft_problem(status)
-    if status.get("health", "healthy") != "healthy":
-        return f"its conductor reports {status['health']}"
+    health = status.get("health", "healthy")
+    if health != "healthy" and not (health == WITHOUT_BUILDER and await is_builder_switched_off(cluster, group)):
+        return f"its conductor reports {health}"
     return "" if await cluster.is_in_sync(group) else "its execution clients are not in sync"
 
 
@@ -59,15 +62,25 @@ async def wait_for_group(cluster: ManagedCluster, name: str, timeout_s: float = 
 
 
 async def wait_until(
-    cluster: ManagedCluster, what: str, problem: Callable[[], Awaitable[str]], timeout_s: float = IN_SYNC_S_MAX
+    cluster: ManagedCluster,
+    what: str,
+    problem: Callable[[], Awaitable[str]],
+    timeout_s: float = IN_SYNC_S_MAX,
+    steady_s: float = 0.0,
 ) -> None:
-    """Wait until *problem* returns "", reporting progress. Raise `ClusterError` if *what* still has one at the end."""
+    """Wait until *problem* has returned "" for *steady_s*, reporting progress.
+
+    Raises:
+        ClusterError: If *what* has a problem after *timeout_s*.
+    """
     now = asyncio.get_running_loop().time
-    started_at = reported_at = now()
-    while found := await problem():
-        if now() - started_at >= timeout_s:
+    started_at = reported_at = failed_at = now()
+    while (found := await problem()) or now() - failed_at < steady_s:
+        if found:
+            failed_at = now()
+        if found and now() - started_at >= timeout_s:
             raise ClusterError(f"{what} is not healthy after {timeout_s:.0f} s: {found}")
-        if now() - reported_at >= PROGRESS_PERIOD_S:
+        if found and now() - reported_at >= PROGRESS_PERIOD_S:
             reported_at = now()
             cluster.progress(f"{what}: waiting, because {found}")
         await asyncio.sleep(POLL_S)
@@ -75,6 +88,13 @@ async def wait_until(
 
 async def _conductor_status(cluster: ClusterClient, group: Group) -> dict[str, Any] | None:
     return await cluster.status(group["actors"]["conductor"]["rpc"], "conductor")
+
+
+async def is_builder_switched_off(cluster: ClusterClient, group: Group) -> bool:
+    """Return whether an operator has switched off the builder of *group*, which then streams no flashblocks."""
+    entry = group["actors"]["rollup-boost"]
+    status = await cluster.status(entry.get("metrics") or entry["debug"]) or {}
+    return bool(status.get("switches", {}).get("execution_mode", "enabled") != "enabled")
 
 
 def _raft_problem(status: dict[str, Any] | None) -> str:

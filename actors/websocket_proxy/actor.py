@@ -17,6 +17,7 @@ from prometheus_client import CollectorRegistry
 from flashblocks.actors.component.chain_files import read_jwt_secret
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.component.trusted_proxies import trusted_proxies
+from flashblocks.actors.component.version import with_version
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.actors.links.websocket.connections import ACCEPT, AUTHORIZATION, HttpReply, Query, json_reply
 from flashblocks.actors.links.websocket.frame_client import FrameClient
@@ -115,7 +116,7 @@ class WebsocketProxy:
                 "/healthz": self._healthz,
                 "/readyz": self._readyz,
                 "/livez": lambda: json_reply(200, {"status": "ok"}),
-                "/status": lambda: json_reply(200, self._public_status()),
+                "/status": lambda: json_reply(200, with_version(self._public_status())),
                 "/story": self._story,
                 **({"/metrics": partial(self._metrics, public=True)} if settings.metrics else {}),
             },

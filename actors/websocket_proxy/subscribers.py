@@ -28,6 +28,7 @@ from flashblocks.actors.links.websocket.connections import (
     text_message,
     to_response,
 )
+from flashblocks.actors.links.websocket.frame_server import reject_incompatible
 from flashblocks.actors.links.websocket.stream_server import StreamServer
 from flashblocks.tracing.context import frame_traceparent
 from flashblocks.websocket_proxy.events import FlashblockEvent
@@ -319,6 +320,8 @@ class SubscriberServer:
         route = self._routes.get(query.path)
         if route is not None:
             return call_route(route, request)
+        if (incompatible := reject_incompatible(request)) is not None:
+            return incompatible
         authorization = authenticate(self._options.own_secret, get_header(request, "Authorization"), time.time())
         internal = authorization is not None
         stream_request = parse_stream_request(

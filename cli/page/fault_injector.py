@@ -9,6 +9,7 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from flashblocks.actors.cluster.client import iter_components
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.hosts.signalling import send_signal
 from flashblocks.chaos import network
@@ -23,7 +24,6 @@ from flashblocks.chaos.faults import (
     Victim,
 )
 from flashblocks.chaos.target import DrillError, DrillTarget
-from flashblocks.cli.snapshot import iter_components
 from flashblocks.page.events import FaultEvent
 
 RESTART = "restart"

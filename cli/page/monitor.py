@@ -11,6 +11,7 @@ import re
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from flashblocks.actors.cluster.client import iter_components
 from flashblocks.actors.cluster.stream_reader import stream_messages
 from flashblocks.actors.hosts.signals import is_remote_pid
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse
@@ -19,7 +20,7 @@ from flashblocks.chaos.subscribers import to_seen_event
 from flashblocks.chaos.target import DrillTarget
 from flashblocks.cli.page.guarantee_poller import GuaranteePoller
 from flashblocks.cli.page.guarantees import GuaranteeTracker
-from flashblocks.cli.snapshot import GOOD, health, health_grade, iter_components, role
+from flashblocks.cli.snapshot import GOOD, health, health_grade, role
 from flashblocks.page.event_log import EventLog
 from flashblocks.page.events import (
     ComponentStateEvent,

@@ -4,11 +4,12 @@ from typing import Literal, NamedTuple
 
 from flashblocks.websocket_proxy.filters import Filter, InvalidFilter, parse_filter
 from flashblocks.websocket_proxy.limits import ConnectionLimits, Rejection
+from flashblocks.wire.frames import FRAME_SUBPROTOCOLS
 
 Format = Literal["text", "binary", "brotli", "frame"]
 
 subprotocols: dict[str, Format] = {
-    "flashblocks.frame.v1": "frame",
+    **dict.fromkeys(FRAME_SUBPROTOCOLS.names, "frame"),
     "flashblocks.json.v1": "text",
     "flashblocks.json-binary.v1": "binary",
     "flashblocks.json-brotli.v1": "brotli",

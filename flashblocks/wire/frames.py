@@ -1,6 +1,7 @@
 """Frames exchanged between our processes: MessagePack arrays with a leading tag, sent over WebSocket.
 
-A flashblock's body is forwarded without being decoded; the frame repeats the fields that a hop needs.
+A flashblock's body is forwarded without being decoded; the frame repeats the fields that a hop needs. Decoding
+ignores additional trailing fields, so a later release may append some.
 """
 
 from __future__ import annotations
@@ -12,8 +13,10 @@ import msgspec
 
 from flashblocks.wire.flashblock import Flashblock, body_digest
 from flashblocks.wire.hexadecimal import WireError
+from flashblocks.wire.protocol import Subprotocols
 
-SUBPROTOCOL = "flashblocks.frame.v1"
+FRAME_SUBPROTOCOLS = Subprotocols("flashblocks.frame")
+SUBPROTOCOL = FRAME_SUBPROTOCOLS.names[0]  # the newest
 FRAME_SIZE_BYTES_MAX = 9 * 1024 * 1024
 REWINDS_KEPT_MAX = 32
 
@@ -24,7 +27,7 @@ PAYLOAD_PATH = "/flashblocks/v1/payload"
 FALLBACK_BUILD_PATH = "/flashblocks/v1/stand-in"
 
 
-class FlashblockFrame(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class FlashblockFrame(msgspec.Struct, frozen=True, array_like=True):
     """An encoded flashblock with the fields needed to route it.
 
     Attributes:
@@ -55,7 +58,7 @@ class FlashblockFrame(msgspec.Struct, frozen=True, array_like=True, forbid_unkno
         return self.number, self.index
 
 
-class CommittedFrame(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class CommittedFrame(msgspec.Struct, frozen=True, array_like=True):
     """Conductor to rollup-boost: a quorum has stored this flashblock, so it is permanently part of the block.
 
     rollup-boost sends the same frame to its builder, with the fallback EL's `execution_result` attached.
@@ -65,7 +68,7 @@ class CommittedFrame(msgspec.Struct, frozen=True, array_like=True, forbid_unknow
     execution_result: bytes = b""
 
 
-class RejectedFrame(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class RejectedFrame(msgspec.Struct, frozen=True, array_like=True):
     """Conductor to rollup-boost: a submitted flashblock was not committed. `reason` comes from the state machine."""
 
     number: int
@@ -74,21 +77,21 @@ class RejectedFrame(msgspec.Struct, frozen=True, array_like=True, forbid_unknown
     reason: str
 
 
-class SealedFrame(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class SealedFrame(msgspec.Struct, frozen=True, array_like=True):
     """Conductor to rollup-boost: block `number` is sealed with this hash."""
 
     number: int
     block_hash: bytes
 
 
-class LeadershipFrame(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class LeadershipFrame(msgspec.Struct, frozen=True, array_like=True):
     """Conductor to rollup-boost: whether this group is the leader, and the leader epoch."""
 
     epoch: int
     leading: bool
 
 
-class RewindFrame(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class RewindFrame(msgspec.Struct, frozen=True, array_like=True):
     """A quorum rewound the chain to this block. The chain continues from it in this leader epoch, with a new era.
 
     Every conductor sends the frame when it applies the rewind, and again to peers that connect later. Receivers apply
@@ -102,7 +105,7 @@ class RewindFrame(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_f
     reason: str
 
 
-class HealthFrame(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class HealthFrame(msgspec.Struct, frozen=True, array_like=True):
     """rollup-boost to conductor: the /healthz status (200 healthy, 206 no builder, 503 no execution client).
 
     `stream_idle` means that no flashblocks are expected at the moment, because the current block excludes the pool or
@@ -114,7 +117,7 @@ class HealthFrame(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_f
     stream_idle: bool = False
 
 
-class AnnounceGapFrame(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class AnnounceGapFrame(msgspec.Struct, frozen=True, array_like=True):
     """Proxy to subscribers: no upstream could supply this range of flashblock indices (both ends inclusive)."""
 
     number: int

@@ -6,6 +6,7 @@ releases can run in one cluster. It may use what is new only where the negotiate
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 
 import msgspec
@@ -48,3 +49,26 @@ def negotiate(peer: VersionRange, peer_name: str, own: VersionRange = PROTOCOL) 
 def cluster_version(members: Iterable[VersionRange]) -> int:
     """Return the version that mutually compatible *members* use: that of the oldest."""
     return min(member.highest for member in members)
+
+
+class Subprotocols:
+    """The WebSocket subprotocols ``FAMILY.vN`` of one kind of link, one for each of *versions*."""
+
+    def __init__(self, family: str, versions: VersionRange = PROTOCOL) -> None:
+        self.versions = versions
+        self.names = tuple(f"{family}.v{version}" for version in range(versions.highest, versions.lowest - 1, -1))
+        """The newest comes first."""
+        self._pattern = re.compile(rf"{re.escape(family)}\.v([0-9]{{1,9}})")
+
+    def versions_in(self, header: str | None) -> VersionRange | None:
+        """Return the versions of this family that a ``Sec-WebSocket-Protocol`` header lists, if any."""
+        matches = (self._pattern.fullmatch(name.strip()) for name in (header or "").split(","))
+        versions = [int(match[1]) for match in matches if match]
+        return VersionRange(min(versions), max(versions)) if versions else None
+
+    def incompatibility(self, header: str | None) -> str:
+        """Return why a client's offer must be rejected, or "" if it has a common version or none of this family."""
+        offered = self.versions_in(header)
+        if offered is None or any(name.strip() in self.names for name in (header or "").split(",")):
+            return ""
+        return str(IncompatibleProtocol(offered, "the client", self.versions))

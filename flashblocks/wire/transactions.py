@@ -11,8 +11,10 @@ from typing import Annotated
 import msgspec
 
 from flashblocks.wire.hexadecimal import DECODE_ERRORS, WireError
+from flashblocks.wire.protocol import Subprotocols
 
 PATH = "/flashblocks/v1/transactions"
+TRANSACTION_SUBPROTOCOLS = Subprotocols("flashblocks.transactions")
 MESSAGE_TRANSACTIONS_MAX = 512
 MESSAGE_BYTES_MAX = 16 * 1024 * 1024
 MESSAGE_BYTES_TARGET = 1024 * 1024  # a batch is closed once it reaches this size

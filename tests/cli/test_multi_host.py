@@ -11,6 +11,7 @@ import pytest
 from aiohttp import web
 
 import flashblocks.cli.up
+from flashblocks.actors.cluster.client import iter_components
 from flashblocks.actors.cluster.placement import Host, place_components
 from flashblocks.actors.cluster.plan import ClusterOptions
 from flashblocks.actors.cluster.run_directory import (
@@ -33,7 +34,6 @@ from flashblocks.cli.discovery import find_cluster
 from flashblocks.cli.down import format_teardown
 from flashblocks.cli.output import CommandError
 from flashblocks.cli.replace_host import format_event
-from flashblocks.cli.snapshot import iter_components
 from flashblocks.cli.up import format_hosts
 from flashblocks.cli.view import StreamView
 from tests.actors.hosts.test_spec import cluster_spec

@@ -159,6 +159,12 @@ def test_frames_round_trip(frame):
     assert decode_frame(encode_frame(frame)) == frame
 
 
+def test_frames_tolerate_fields_that_a_later_release_appends():
+    fields = msgspec.structs.astuple(FRAME)
+    assert decode_frame(msgpack.packb(["committed", [*fields, "new"], b"", "new"])) == CommittedFrame(FRAME)
+    assert decode_frame(msgpack.packb(["sealed", 100, b"\3" * 32, {"new": 1}])) == SealedFrame(100, b"\3" * 32)
+
+
 def test_unset_optional_fields_are_not_encoded():
     assert encode_frame(HealthFrame(200, "")) == msgpack.packb(["health", 200, ""])
     assert len(msgpack.unpackb(encode_frame(FRAME))) == 10

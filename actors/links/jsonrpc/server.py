@@ -19,6 +19,7 @@ from aiohttp import HttpVersion11, WSCloseCode, WSMsgType, web
 from aiohttp.log import server_logger
 from prometheus_client import CollectorRegistry, Counter
 
+from flashblocks.actors.component.version import versioned
 from flashblocks.actors.links.http.admission import ConnectionLimiter, check_origin_and_host, same_origin
 from flashblocks.actors.links.http.aiohttp_internals import HalfCloseHandler
 from flashblocks.actors.links.http.compression import COMPRESSED_BYTES_MIN, GZIP_HEADERS, accepts_gzip, compress
@@ -51,9 +52,11 @@ from flashblocks.wire.jsonrpc import (
 )
 from flashblocks.wire.jwt import TokenError, authenticate, check_token
 from flashblocks.wire.keys import Secret
+from flashblocks.wire.protocol import Subprotocols
 
 WEBSOCKET_HEARTBEAT_S = 20.0
 LIFELINE_BYTES_MAX = 1024
+STATUS_METHOD = "flashblocks_status"
 SHUTDOWN_S_MAX = 1.0
 LINGER_S_MAX = 1.0
 """How long to keep reading an already rejected request, so that the client receives the response."""
@@ -80,6 +83,8 @@ class Probes(NamedTuple):
 
 class WebSocketEndpoint(Protocol):
     """A WebSocket endpoint with its own protocol, served on an `RpcServer`'s port."""
+
+    subprotocols: Subprotocols
 
     def reject(self, request: web.Request) -> web.Response | None:
         """Return a response that rejects the upgrade, or None to accept it."""
@@ -135,6 +140,8 @@ class RpcServer:
         self.host = host
         self.port = port
         self.methods = dict(methods)
+        if STATUS_METHOD in methods:
+            self.methods[STATUS_METHOD] = versioned(methods[STATUS_METHOD])
         self.session_methods = dict(session_methods or {})
         self.registry = registry if registry is not None else CollectorRegistry()
         self._exposed_registry = exposed_registry if exposed_registry is not None else self.registry
@@ -433,6 +440,7 @@ class RpcServer:
         handler: Callable[[LimitedWebSocket, web.Request], Awaitable[None]],
         size_bytes_max: int | None = None,
         heartbeat: float | None = None,
+        subprotocols: tuple[str, ...] = (),
     ) -> web.StreamResponse:
         """Upgrade the request to a WebSocket and run `handler` until the peer disconnects."""
         reservation = self._request_budget.reserve(
@@ -440,7 +448,11 @@ class RpcServer:
         )
         size_bytes_max = size_bytes_max or self._limits.request_size_bytes_max
         websocket = LimitedWebSocket(
-            reservation, self._limits.request_s_max, max_msg_size=size_bytes_max, heartbeat=heartbeat
+            reservation,
+            self._limits.request_s_max,
+            max_msg_size=size_bytes_max,
+            heartbeat=heartbeat,
+            protocols=subprotocols,
         )
         try:
             await websocket.prepare(request)
@@ -491,7 +503,7 @@ class RpcServer:
 
     async def _handle_link(self, request: web.Request) -> web.StreamResponse:
         link = self._links[request.path]
-        return link.reject(request) or await self._upgrade(request, link.serve)
+        return link.reject(request) or await self._upgrade(request, link.serve, subprotocols=link.subprotocols.names)
 
     async def _handle_lifeline(self, request: web.Request) -> web.StreamResponse:
         return await self._upgrade(request, _discard_messages, LIFELINE_BYTES_MAX)

@@ -7,20 +7,21 @@ from functools import partial
 from urllib.parse import urlencode, urlsplit
 
 from websockets.asyncio.client import ClientConnection, connect
-from websockets.exceptions import ConnectionClosed, InvalidHandshake
+from websockets.exceptions import ConnectionClosed, InvalidHandshake, InvalidStatus
 from websockets.protocol import State
 
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.links.backoff import Backoff
 from flashblocks.actors.links.websocket.connections import LinkClientConnection
 from flashblocks.actors.links.websocket.frame_server import (
-    FRAME_SUBPROTOCOL,
+    OFFERED_SUBPROTOCOLS,
     PING_INTERVAL_S,
     PONG_TIMEOUT_S,
     LinkCounters,
 )
 from flashblocks.actors.links.websocket.stream_server import CLOSE_TIMEOUT_S, HANDSHAKE_TIMEOUT_S
-from flashblocks.wire.frames import FRAME_SIZE_BYTES_MAX, Frame, decode_frame, encode_frame
+from flashblocks.actors.links.websocket.versions import SUBPROTOCOL_HEADER, RejectionLog
+from flashblocks.wire.frames import FRAME_SIZE_BYTES_MAX, FRAME_SUBPROTOCOLS, Frame, decode_frame, encode_frame
 from flashblocks.wire.hexadecimal import WireError
 from flashblocks.wire.jwt import bearer_header
 
@@ -82,7 +83,7 @@ class FrameClient:
     @property
     def speaks_frames(self) -> bool:
         """Whether the link is up and uses the binary frame subprotocol."""
-        return self._connection is not None and self._connection.subprotocol == FRAME_SUBPROTOCOL
+        return self._connection is not None and self._connection.subprotocol in OFFERED_SUBPROTOCOLS
 
     async def start(self) -> None:
         """Start connecting in the background; the peer does not have to be up yet."""
@@ -121,10 +122,14 @@ class FrameClient:
 
     async def _keep_connected(self) -> None:
         loop = asyncio.get_running_loop()
+        rejections = RejectionLog(self.url, FRAME_SUBPROTOCOLS)
         while True:
             started_at = loop.time()
             try:
                 await self._run_connection()
+            except InvalidStatus as error:
+                response = error.response
+                rejections.on_response(response.status_code, ",".join(response.headers.get_all(SUBPROTOCOL_HEADER)))
             except (OSError, TimeoutError, InvalidHandshake, ConnectionClosed, EOFError):
                 pass
             await asyncio.sleep(self._backoff.next_delay_s(loop.time() - started_at))
@@ -133,7 +138,7 @@ class FrameClient:
         self.counters.attempts += 1
         connection = await connect(
             self._resume_url(),
-            subprotocols=[FRAME_SUBPROTOCOL],
+            subprotocols=OFFERED_SUBPROTOCOLS,
             additional_headers=bearer_header(self._secret, time.time()),
             compression=None,
             proxy=None,
@@ -150,7 +155,7 @@ class FrameClient:
             self.counters.connects += 1
             if self._on_change is not None:
                 self._on_change(True)
-            speaks_frames = connection.subprotocol == FRAME_SUBPROTOCOL
+            speaks_frames = connection.subprotocol in OFFERED_SUBPROTOCOLS
             connection.on_message = partial(self._on_message, speaks_frames)
             async for message in connection:
                 self._receive(message, speaks_frames)

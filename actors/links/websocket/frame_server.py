@@ -1,7 +1,7 @@
 """Server end of a frame link, which carries flashblocks between components over WebSocket.
 
 The server publishes frames, encoded once, into bounded queues; clients subscribe and may send frames back. Peers that
-offer the subprotocol `flashblocks.frame.v1` exchange binary frames (`flashblocks.wire.frames`). Any other subscriber
+offer a subprotocol `flashblocks.frame.vN` exchange binary frames (`flashblocks.wire.frames`). Any other subscriber
 receives only the public JSON of each flashblock, so third-party tools can listen at every port on the data path.
 """
 
@@ -32,13 +32,14 @@ from flashblocks.actors.links.websocket.connections import (
     to_response,
 )
 from flashblocks.actors.links.websocket.stream_server import StreamServer
+from flashblocks.actors.links.websocket.versions import SUBPROTOCOL_HEADER, UPGRADE_REQUIRED
 from flashblocks.tracing.context import frame_traceparent
 from flashblocks.wire.dialects import FlashblockPosition, PredecessorTracker
 from flashblocks.wire.flashblock import decode_body
 from flashblocks.wire.flashblock_json import encode_json
 from flashblocks.wire.frames import (
     FRAME_SIZE_BYTES_MAX,
-    SUBPROTOCOL,
+    FRAME_SUBPROTOCOLS,
     FlashblockFrame,
     Frame,
     RewindFrame,
@@ -48,7 +49,7 @@ from flashblocks.wire.frames import (
 from flashblocks.wire.hexadecimal import WireError
 from flashblocks.wire.jwt import TokenError, check_token, has_valid_token
 
-FRAME_SUBPROTOCOL = Subprotocol(SUBPROTOCOL)
+OFFERED_SUBPROTOCOLS = [Subprotocol(name) for name in FRAME_SUBPROTOCOLS.names]
 
 PING_INTERVAL_S = 0.5
 PONG_TIMEOUT_S = 3.0  # upstream rollup-boost allows 1.5 s, which closes healthy links on a busy machine
@@ -76,7 +77,7 @@ class Peer:
     def __init__(self, connection: SubscriberConnection, query: Query, is_internal: bool = False) -> None:
         self._connection = connection
         self.query = query
-        self.frames: bool = connection.subprotocol == FRAME_SUBPROTOCOL
+        self.frames: bool = connection.subprotocol in FRAME_SUBPROTOCOLS.names
         """True if the peer exchanges binary frames, False if it only receives public JSON."""
         address = connection.remote_address
         self.remote: str = f"{address[0]}:{address[1]}" if address else "?"
@@ -220,7 +221,10 @@ class FrameServer:
         )
         if rejection is not None:
             return to_response(json_reply(403, {"message": rejection}))
-        if self._secret is not None and SUBPROTOCOL in (get_header(request, "Sec-WebSocket-Protocol") or ""):
+        if (incompatible := reject_incompatible(request)) is not None:
+            self.counters.refused += 1
+            return incompatible
+        if self._secret is not None and FRAME_SUBPROTOCOLS.versions_in(get_header(request, SUBPROTOCOL_HEADER)):
             try:
                 check_token(self._secret, get_header(request, "Authorization"), time.time())
             except TokenError as error:
@@ -316,5 +320,14 @@ class _EncodedFrame:
         return self._text
 
 
+def reject_incompatible(request: Request) -> Response | None:
+    """Return the response to a client that offers only frame subprotocols of other versions, else None."""
+    if not (message := FRAME_SUBPROTOCOLS.incompatibility(get_header(request, SUBPROTOCOL_HEADER))):
+        return None
+    response = to_response(json_reply(UPGRADE_REQUIRED, {"message": message}))
+    response.headers[SUBPROTOCOL_HEADER] = ", ".join(FRAME_SUBPROTOCOLS.names)
+    return response
+
+
 def _select_subprotocol(_connection: ServerConnection, offered: Sequence[Subprotocol]) -> Subprotocol | None:
-    return FRAME_SUBPROTOCOL if FRAME_SUBPROTOCOL in offered else None
+    return next((name for name in OFFERED_SUBPROTOCOLS if name in offered), None)

@@ -12,7 +12,8 @@ Example::
 """
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable
+import itertools
+from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import aclosing
 from urllib.parse import urlencode, urlsplit
 
@@ -23,7 +24,7 @@ from websockets.exceptions import ConnectionClosed, InvalidHandshake, InvalidSta
 from flashblocks.actors.links.backoff import Backoff
 from flashblocks.actors.links.websocket.dial import connect_websocket
 from flashblocks.actors.links.websocket.frame_client import RETRY_FIRST_S
-from flashblocks.actors.links.websocket.frame_server import FRAME_SUBPROTOCOL
+from flashblocks.actors.links.websocket.frame_server import OFFERED_SUBPROTOCOLS
 from flashblocks.websocket_proxy.actions import Action, AnnounceGapAction, DeliverAction
 from flashblocks.websocket_proxy.conversion import event_from_foreign, event_from_frame
 from flashblocks.websocket_proxy.events import FlashblockEvent
@@ -63,7 +64,7 @@ class Preconfirmation(msgspec.Struct, frozen=True):
 
 
 async def stream(
-    url: str,
+    url: str | Sequence[str],
     from_: tuple[int, int] | None = None,
     *,
     on_gap: GapCallback | None = None,
@@ -75,7 +76,7 @@ async def stream(
     at its connection limit (HTTP 429), the client keeps retrying.
 
     Args:
-        url: WebSocket URL of the stream.
+        url: WebSocket URL of the stream, or those of several proxies, to resume at the next when one restarts.
         from_: The (block number, index) to start at; by default index 0 of the open block.
         on_gap: Called with (block number, first index, last index) for flashblocks that the server no longer has.
         on_rewind: Called with (block number, reason) when the chain is rewound. All later blocks are discarded, and
@@ -88,10 +89,10 @@ async def stream(
     ordering = StreamMerger(start=from_)
     ordering.on_upstream_up(0, False)
     backoff = Backoff(RETRY_FIRST_S, RETRY_MAX_S)
-    while True:
+    for next_url in itertools.cycle([url] if isinstance(url, str) else url):
         started_at = loop.time()
         try:
-            async with _connect(url, ordering) as connection:
+            async with _connect(next_url, ordering) as connection:
                 reader = _MessageReader(connection, ordering, on_gap, on_rewind)
                 async for message in connection:
                     for flashblock in reader.read(message, loop.time()):
@@ -144,7 +145,7 @@ def _connect(url: str, ordering: StreamMerger) -> connect:
         url = f"{url}{separator}{urlencode(parameters)}"
     return connect_websocket(
         url,
-        subprotocols=[FRAME_SUBPROTOCOL],
+        subprotocols=OFFERED_SUBPROTOCOLS,
         open_timeout=OPEN_TIMEOUT_S,
         ping_interval=PING_INTERVAL_S,
         ping_timeout=PONG_TIMEOUT_S,
@@ -163,7 +164,7 @@ class _MessageReader:
         on_gap: GapCallback | None,
         on_rewind: Callable[[int, str], None] | None,
     ) -> None:
-        self._speaks_frames = connection.subprotocol == FRAME_SUBPROTOCOL
+        self._speaks_frames = connection.subprotocol in OFFERED_SUBPROTOCOLS
         self._foreign = ExternalStreamDecoder()
         self._ordering = ordering
         self._on_gap = on_gap

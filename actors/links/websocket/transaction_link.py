@@ -20,6 +20,7 @@ from aiohttp import WSCloseCode, WSMsgType, web
 
 from flashblocks.actors.links.backoff import Backoff
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse
+from flashblocks.actors.links.websocket.versions import SUBPROTOCOL_HEADER, UPGRADE_REQUIRED, RejectionLog
 from flashblocks.wire.hexadecimal import WireError
 from flashblocks.wire.jsonrpc import SERVER_ERROR
 from flashblocks.wire.jwt import REVOKED_MESSAGE, TokenError, TokenRenewal, authenticate, bearer_header, check_token
@@ -29,6 +30,7 @@ from flashblocks.wire.transactions import (
     MESSAGE_BYTES_MAX,
     NOTIFICATION_NUMBER,
     PATH,
+    TRANSACTION_SUBPROTOCOLS,
     ForwardedTransaction,
     ForwardResult,
     decode_forwarded,
@@ -178,11 +180,16 @@ class ForwardingClient:
 
     async def _keep_connected(self) -> None:
         backoff = Backoff(RETRY_S_FIRST, RETRY_S_MAX)
+        rejections = RejectionLog(self.url, TRANSACTION_SUBPROTOCOLS)
         async with aiohttp.ClientSession() as session:
             while True:
                 started_at = time.monotonic()
                 try:
                     await self._run_connection(session)
+                except aiohttp.WSServerHandshakeError as error:
+                    rejections.on_response(
+                        error.status, error.headers.get(SUBPROTOCOL_HEADER, "") if error.headers else ""
+                    )
                 except (aiohttp.ClientError, OSError, TimeoutError, WireError):
                     pass
                 await asyncio.sleep(backoff.next_delay_s(time.monotonic() - started_at))
@@ -196,6 +203,7 @@ class ForwardingClient:
             session.ws_connect(
                 self.url.rstrip("/") + PATH,
                 headers=headers,
+                protocols=TRANSACTION_SUBPROTOCOLS.names,
                 max_msg_size=MESSAGE_BYTES_MAX,
                 timeout=aiohttp.ClientWSTimeout(ws_close=CLOSE_S_MAX),
             ) as opened,
@@ -239,6 +247,8 @@ class ForwardingEndpoint:
     trusted only on a link with a valid JWT. An invalid JWT gets HTTP 401. After a rotation of the secret, a client
     sends a new token as a text message before its next batch; otherwise that batch closes the link.
     """
+
+    subprotocols = TRANSACTION_SUBPROTOCOLS
 
     def __init__(
         self,
@@ -293,7 +303,10 @@ class ForwardingEndpoint:
             await asyncio.gather(writer, return_exceptions=True)
 
     def reject(self, request: web.Request) -> web.Response | None:
-        """Return HTTP 401 if the request has an invalid JWT, otherwise None."""
+        """Return HTTP 426 for incompatible protocol versions, HTTP 401 for an invalid JWT, and otherwise None."""
+        if message := self.subprotocols.incompatibility(request.headers.get(SUBPROTOCOL_HEADER)):
+            headers = {SUBPROTOCOL_HEADER: ", ".join(self.subprotocols.names)}
+            return web.Response(status=UPGRADE_REQUIRED, text=message, headers=headers)
         authorization = request.headers.get("Authorization")
         if self._secret is not None and authorization is not None:
             try:

@@ -38,7 +38,9 @@ async def served(monkeypatch) -> AsyncIterator[tuple[RunDirectory, Manager]]:
     directory = RunDirectory("test")
     directory.path.mkdir(parents=True)
     manager = Manager()
-    server = RequestServer(directory, directory.temporary_data, {"step": manager.step, "refuse": manager.refuse})
+    server = RequestServer(
+        directory, directory.temporary_data, lambda: {"step": manager.step, "refuse": manager.refuse}
+    )
     await server.start()
     yield directory, manager
     await server.close()

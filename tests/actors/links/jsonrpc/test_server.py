@@ -20,6 +20,7 @@ from flashblocks.actors.links.websocket.lifeline import Lifeline
 from flashblocks.wire.hexadecimal import to_int
 from flashblocks.wire.jsonrpc import RpcError
 from flashblocks.wire.jwt import create_token
+from flashblocks.wire.protocol import Subprotocols
 
 LOG = structlog.get_logger()
 
@@ -203,6 +204,8 @@ async def test_unforwardable_header_is_treated_as_absent():
 
 class DisconnectingEndpoint:
     """A WebSocket endpoint whose peer disconnects just before the upgrade."""
+
+    subprotocols = Subprotocols("test")
 
     def reject(self, request):
         request.transport.abort()

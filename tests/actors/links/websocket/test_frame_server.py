@@ -13,7 +13,7 @@ from websockets.exceptions import ConnectionClosed, InvalidStatus
 from flashblocks.actors.links.websocket import connections
 from flashblocks.actors.links.websocket.connections import ACCEPT, LinkClientConnection, json_reply
 from flashblocks.actors.links.websocket.frame_client import FrameClient
-from flashblocks.actors.links.websocket.frame_server import FRAME_SUBPROTOCOL, FrameServer
+from flashblocks.actors.links.websocket.frame_server import OFFERED_SUBPROTOCOLS, FrameServer
 from flashblocks.actors.links.websocket.stream_server import HANDSHAKE_TIMEOUT_S
 from flashblocks.tracing.context import TraceContext
 from flashblocks.wire.flashblock import (
@@ -214,7 +214,7 @@ async def test_a_malformed_frame_closes_its_sender_and_is_counted():
     server = FrameServer("127.0.0.1", 0, on_frame=lambda peer, frame: None)
     url = await start_server(server)
     good = encode_frame(flashblock_frame())
-    async with connect(url, subprotocols=[FRAME_SUBPROTOCOL]) as peer:
+    async with connect(url, subprotocols=OFFERED_SUBPROTOCOLS) as peer:
         await peer.send(good[:-1] + b"\xff")
         with pytest.raises(ConnectionClosed) as closed:
             await peer.recv()
@@ -227,7 +227,7 @@ async def test_oversized_message_closes_only_its_connection():
     server = FrameServer("127.0.0.1", 0, on_frame=lambda peer, frame: None)
     url = await start_server(server)
     plain = {"create_connection": LinkClientConnection}
-    async with connect(url, subprotocols=[FRAME_SUBPROTOCOL], **plain) as peer, connect(url) as other:
+    async with connect(url, subprotocols=OFFERED_SUBPROTOCOLS, **plain) as peer, connect(url) as other:
         with pytest.raises(ConnectionClosed):
             await peer.send(bytes(FRAME_SIZE_BYTES_MAX + 1))
             await peer.recv()

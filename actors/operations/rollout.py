@@ -1,0 +1,287 @@
+"""Restarts a running cluster one group, then one edge component, at a time, optionally from another installation.
+
+The next step is chosen from what the cluster reports, never from a stored position, so a rollout survives failovers
+and can be run again after an interruption.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+import msgspec
+
+from flashblocks.actors.cluster.client import EDGE_COMPONENTS, TRANSFER_S_MAX, ClusterError, iter_components
+from flashblocks.actors.cluster.installations import ComponentProcess, Inventory
+from flashblocks.actors.component.version import Version, version_of
+from flashblocks.actors.operations.cluster import ManagedCluster
+from flashblocks.actors.operations.health import (
+    IN_SYNC_S_MAX,
+    check_quorum,
+    group_problem,
+    is_builder_switched_off,
+    wait_until,
+)
+from flashblocks.actors.operations.installation import INSPECT_S_MAX, NEEDS_STOP
+from flashblocks.wire.protocol import IncompatibleProtocol, negotiate
+
+STEADY_S = 1.0  # also lets proxies and ingresses reconnect to a restarted group
+LEADER_S_MAX = 30.0
+RESTART_S_MAX = 60.0
+TRANSFER_TRIES_MAX = 3
+EDGE_ORDER = ("websocket-proxy", "ingress", "rpc-node", "page")
+"""Each comes after those that it connects to. The simulated L1, the batcher and Jaeger are not restarted."""
+
+
+class Rollout:
+    """One run of ``flashblocks rollout``.
+
+    Args:
+        python: The interpreter of the installation to move to, or "" to restart each component from its own.
+        timeout_s: How long a restarted group or component may take to become healthy.
+    """
+
+    def __init__(self, cluster: ManagedCluster, python: str = "", timeout_s: float = IN_SYNC_S_MAX) -> None:
+        self._cluster = cluster
+        self._python = python
+        self._timeout_s = timeout_s
+        self._versions: dict[str, Version] = {}  # by installation
+        self._restarted: list[str] = []  # instance names
+
+    async def run(self) -> dict[str, Any]:
+        """Restart everything and return a summary. Raises ClusterError at the first step that is unsafe or fails."""
+        now = asyncio.get_running_loop().time
+        started_at = now()
+        inventory = await self._inventory()
+        groups, edge, skipped = await self._select(inventory)
+        await self._prepare(inventory, groups, edge)
+        total = len(groups) + len(edge)
+        try:
+            while groups:
+                name = await self._next_group(groups)
+                await self._restart(name, total)
+                groups.remove(name)
+            for name in edge:
+                await self._restart(name, total)
+            if self._python:
+                await self._adopt()
+        except ClusterError as error:
+            raise ClusterError(f"{error}\n{self._describe_stop(inventory.python)}") from None
+        python = self._python or inventory.python
+        return {
+            "name": self._cluster.endpoints()["name"],
+            "restarted": self._restarted,
+            "skipped": skipped,
+            "python": python,
+            "previous_python": inventory.python,
+            "version": msgspec.to_builtins(self._versions.get(python)),
+            "took_s": round(now() - started_at, 1),
+        }
+
+    # Before the first restart
+
+    async def _select(self, inventory: Inventory) -> tuple[list[str], list[str], list[str]]:
+        """Return the groups and edge components to restart, and those that an unfinished rollout has already moved."""
+        components = inventory.components
+        groups = [group["name"] for group in self._cluster.groups()]
+        edge = sorted((each for each in components if each.component in EDGE_ORDER), key=_edge_position)
+        names = [*groups, *(each.instance for each in edge)]
+        skipped = []
+        pythons = {inventory.python, *(each.python for each in components if each.instance in names)}
+        if self._python and pythons != {self._python}:
+            for name in names:
+                is_moved = all(each.python == self._python for each in components if each.instance == name)
+                if is_moved and not await self._health_problem(name):
+                    skipped.append(name)
+        remaining = [name for name in names if name not in skipped]
+        return [name for name in remaining if name in groups], [n for n in remaining if n not in groups], skipped
+
+    async def _prepare(self, inventory: Inventory, groups: Sequence[str], edge: Sequence[str]) -> None:
+        """Refuse a rollout that cannot work, announce what clients will notice, and have the new code loaded."""
+        if groups:
+            await check_quorum(self._cluster, [await self._choose_group(groups)])
+        wanted = {(each.host, self._python or each.python) for each in inventory.components}
+        if self._python:  # also hosts that run only an agent
+            wanted |= {(host, self._python) for host in self._cluster.hosts()}
+        for python in sorted({python for _, python in wanted}):
+            self._cluster.progress(f"checking {python}")
+            await self._inspect(python, sorted(host for host, each in wanted if each == python))
+        await self._check_protocols()
+        for key, kind in EDGE_COMPONENTS.items():
+            if len(entries := self._cluster.endpoints()[key]) == 1 and entries[0]["name"] in edge:
+                self._cluster.progress(f"there is only one {kind}: its clients will reconnect when it restarts")
+        if not self._cluster.is_multi_host:
+            for python in self._versions:
+                await self._cluster.ask_manager("load", python=python)
+
+    async def _inspect(self, python: str, hosts: Sequence[str]) -> None:
+        async def inspect(host: str) -> Version:
+            try:
+                found = await self._cluster.ask_host(host, "inspect-installation", INSPECT_S_MAX + 10, python=python)
+            except ClusterError as error:
+                raise ClusterError(f"on {host}: {error}" if host else str(error)) from None
+            return msgspec.convert(found, Version)
+
+        if down := [each["address"] for each in self._cluster.endpoints().get("hosts", ()) if not each["alive"]]:
+            raise ClusterError(f"host {down[0]} is not responding; bring it back, or use `flashblocks replace-host`")
+        versions = await asyncio.gather(*map(inspect, hosts))
+        if len(set(versions)) > 1:
+            found = ", ".join(f"{version} on {host}" for host, version in zip(hosts, versions, strict=True))
+            raise ClusterError(f"{python} differs between the hosts: {found}; install the same release on all")
+        self._versions[python] = versions[0]
+
+    async def _check_protocols(self) -> None:
+        for name, status in (await self._statuses()).items():
+            running = version_of(status)
+            for python, version in self._versions.items():
+                try:
+                    negotiate(version.protocol, python, (running or version).protocol)
+                except IncompatibleProtocol:
+                    raise ClusterError(
+                        f"{python} has version {version}, which is incompatible with {running} of {name}; "
+                        f"upgrade one release at a time, or {NEEDS_STOP}"
+                    ) from None
+
+    # Order
+
+    async def _choose_group(self, waiting: Sequence[str]) -> str:
+        """Return the group to restart next: unhealthy followers first, then healthy ones, then the leader."""
+        found = await self._cluster.find_leader(self._cluster.groups())
+        leader = found[0]["name"] if found is not None else None
+        problems = await asyncio.gather(*(group_problem(self._cluster, name) for name in waiting))
+        return min(zip(waiting, problems, strict=True), key=lambda each: (each[0] == leader, not each[1]))[0]
+
+    async def _next_group(self, waiting: Sequence[str]) -> str:
+        """Return a group that can be restarted now, transferring leadership if only the leader is left."""
+        failure = ClusterError("leadership keeps returning to the last group")
+        for _ in range(TRANSFER_TRIES_MAX + 1):
+            name = await self._choose_group(waiting)
+            await self._wait_for_quorum_without(name)
+            found = await self._cluster.find_leader(self._cluster.groups())
+            if found is None or found[0]["name"] != name:
+                return name
+            if len(waiting) == 1:
+                try:
+                    await self._transfer_leadership(*found)
+                except ClusterError as error:  # the leader may have failed meanwhile
+                    failure = error
+        raise failure
+
+    async def _wait_for_quorum_without(self, name: str) -> None:
+        """Wait out a failover or another group's crash. Raises ClusterError if stopping *name* stays unsafe."""
+
+        async def risk() -> str:
+            try:
+                await check_quorum(self._cluster, [name])
+            except ClusterError as error:
+                return str(error)
+            if not await self._successors(name) and not await group_problem(self._cluster, name):
+                return f"no group other than {name} is ready to lead"
+            return ""
+
+        await wait_until(self._cluster, "the cluster", risk, LEADER_S_MAX)
+
+    async def _successors(self, name: str) -> list[str]:
+        """Return the healthy groups other than *name* that can lead."""
+        found = []
+        for group in self._cluster.groups():
+            status = await self._cluster.status(group["actors"]["conductor"]["rpc"], "conductor") or {}
+            can_lead = group["name"] != name and (status.get("active") or status.get("readiness") != "unable")
+            if can_lead and not await group_problem(self._cluster, group["name"]):
+                found.append(group["name"])
+        return found
+
+    async def _transfer_leadership(self, leader: dict[str, Any], status: dict[str, Any]) -> None:
+        self._cluster.progress(f"{leader['name']}: transferring leadership")
+        await self._cluster.transfer_leadership(leader)
+        successor = await self._cluster.wait_for_successor(leader, status, time.monotonic(), TRANSFER_S_MAX)
+        self._cluster.progress(f"{successor['group']} leads")
+
+    # One step
+
+    async def _restart(self, instance: str, total: int) -> None:
+        now = asyncio.get_running_loop().time
+        started_at = now()
+        old_pids = {each.name: each.pid for each in (await self._inventory()).components if each.instance == instance}
+        self._cluster.progress(f"[{len(self._restarted) + 1}/{total}] {instance}: restarting")
+        await self._cluster.ask_manager("restart", RESTART_S_MAX, names=list(old_pids), python=self._python)
+        await wait_until(self._cluster, instance, partial(self._problem, instance, old_pids), self._timeout_s, STEADY_S)
+        self._restarted.append(instance)
+        self._cluster.progress(f"{instance}: healthy after {now() - started_at:.1f} s")
+
+    async def _problem(self, instance: str, old_pids: Mapping[str, int]) -> str:
+        """Return why *instance* is not yet healthy in new processes of the right version, or "" if it is."""
+        try:
+            components = [each for each in (await self._inventory()).components if each.instance == instance]
+        except ClusterError as error:  # the controller is restarting
+            return str(error)
+        for each in components:
+            if each.pid == old_pids[each.name] or not each.serving:
+                return await self._describe_start(each)
+        statuses = await self._statuses(instance)
+        for each in components:
+            found = version_of(statuses.get(each.name))
+            if found not in (None, self._versions[each.python]):
+                return f"{each.name} runs version {found} instead of {self._versions[each.python]}"
+        return await self._health_problem(instance)
+
+    async def _describe_start(self, process: ComponentProcess) -> str:
+        with suppress(ClusterError):
+            if reason := await self._cluster.ask_host(process.host, "read-start-error", pid_file=process.pid_file):
+                return f"{process.name} cannot start: {reason}"
+        return f"{process.name} is starting"
+
+    async def _health_problem(self, instance: str) -> str:
+        if any(group["name"] == instance for group in self._cluster.groups()):
+            return await group_problem(self._cluster, instance)
+        for status in (await self._statuses(instance)).values():
+            if status is None:
+                return "it does not respond"
+            is_ready = status.get("ready", True) and status.get("health", "ready") == "ready"
+            if status.get("syncing") or (not is_ready and await self._expects_flashblocks()):
+                return "it has not caught up with the chain"
+        return ""
+
+    async def _expects_flashblocks(self) -> bool:
+        found = await self._cluster.active_leader()
+        return found is None or not await is_builder_switched_off(self._cluster, found[0])
+
+    async def _adopt(self) -> None:
+        """Make the new installation the cluster's own. On multiple hosts, this restarts the agents and controller."""
+        if self._cluster.is_multi_host:
+            self._cluster.progress("updating the agents and the controller")
+        await self._cluster.ask_manager("adopt", RESTART_S_MAX + self._timeout_s, python=self._python)
+
+        async def problem() -> str:
+            with suppress(ClusterError):
+                if (await self._inventory()).is_settled:
+                    return ""
+            return "it is starting"
+
+        await wait_until(self._cluster, "the controller", problem, self._timeout_s)
+
+    def _describe_stop(self, previous_python: str) -> str:
+        done = f"after {', '.join(self._restarted)}" if self._restarted else "at its first step"
+        undo = f", or roll back: flashblocks rollout --python {previous_python}"
+        return (
+            f"The rollout stopped {done}, and left the rest running. See the logs in "
+            f"{self._cluster.endpoints()['log_dir']}. Run it again to continue"
+            + (undo if self._python not in ("", previous_python) else "")
+        )
+
+    async def _inventory(self) -> Inventory:
+        return msgspec.convert(await self._cluster.ask_manager("inventory"), Inventory)
+
+    async def _statuses(self, only: str = "") -> dict[str, dict[str, Any] | None]:
+        """Return the status of each component, or of those of the instance *only*, by actor name."""
+        components = [each for each in iter_components(self._cluster.endpoints()) if only in ("", each[0])]
+        statuses = await asyncio.gather(*(self._cluster.status(url, kind) for _, kind, _, url in components))
+        return {f"{name}/{kind}": status for (name, kind, _, _), status in zip(components, statuses, strict=True)}
+
+
+def _edge_position(process: ComponentProcess) -> tuple[int, str]:
+    return EDGE_ORDER.index(process.component), process.instance
