@@ -259,7 +259,8 @@ class ConductorCore:
         if isinstance(change, EpochClaimed | ChainRewound):
             self._on_epoch_claimed(change, now)
         elif isinstance(change, FlashblockAppended | BlockSealed):
-            self.watchdog.on_commit(now, own=change.node == self.context.node)
+            fallback = isinstance(change, BlockSealed) and change.fallback
+            self.watchdog.on_commit(now, own=change.node == self.context.node, fallback=fallback)
         if isinstance(change, BlockSealed | SnapshotRestored):
             self._sync.request_pass()
 

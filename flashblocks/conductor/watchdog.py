@@ -29,6 +29,9 @@ class ProgressWatchdog:
     first block takes no pool transactions), one commit per block time is expected. After several brief leaderships in a
     row, the timeout doubles with each one: another election costs a second and cannot fix a problem that slows every
     leader, such as an overloaded machine.
+
+    With 200 ms blocks, a leader whose builder is disabled still commits in every slot. Its blocks without flashblocks
+    therefore count as progress only if the chain is catching up, or if other leaders did no better.
     """
 
     def __init__(self, slot_s: float, block_time_s: float) -> None:
@@ -42,6 +45,7 @@ class ProgressWatchdog:
         self._grace_s = 0.0
         self._doublings = 0
         self._not_before = 0.0
+        self._unstreamed_s = 0.0
         self._tripped_at = float("-inf")
         self.has_builder = True
         self.no_flashblocks = False
@@ -53,6 +57,7 @@ class ProgressWatchdog:
         self._leading = own
         if own:
             self._last_progress_at = now
+            self._unstreamed_s = -START_GRACE_S
             self._grace_s = START_GRACE_S
             self._doublings = min(max(self._brief_leaderships - 1 - BRIEF_LEADERSHIPS_MAX, 0), TIMEOUT_DOUBLINGS_MAX)
 
@@ -60,11 +65,15 @@ class ProgressWatchdog:
         """Disarm the watchdog because this node no longer leads."""
         self._leading = False
 
-    def on_commit(self, now: float, own: bool) -> None:
-        """Record a committed flashblock or block; `own` is whether this node proposed it."""
-        if now - self._claimed_at >= STABLE_LEADERSHIP_S:
+    def on_commit(self, now: float, own: bool, *, fallback: bool = False) -> None:
+        """Record a committed flashblock or block; `own` if this node proposed it, `fallback` if it was not streamed."""
+        unstreamed = fallback and not self._expects_blocks_only
+        if now - self._claimed_at >= STABLE_LEADERSHIP_S and not unstreamed:
             self._brief_leaderships = self._doublings = 0
         if own:
+            on_time = now - self._not_before < self._block_time_s + MISSED_SLOTS_MAX * self._slot_s
+            counts = unstreamed and on_time and not self._doublings and self._block_time_s <= self._slot_s
+            self._unstreamed_s = self._unstreamed_s + self._block_time_s if counts else 0.0
             if self._leading and not self._expects_blocks_only:
                 self._longest_pause_s = max(
                     now - max(self._last_progress_at, self._not_before), self._longest_pause_s * PAUSE_DECAY
@@ -77,6 +86,7 @@ class ProgressWatchdog:
         """Postpone the deadline because rollup-boost reports a slow flashblock or a block without flashblocks."""
         if self._leading:
             self._last_progress_at = now
+            self._unstreamed_s = 0.0
 
     def on_head(self, timestamp: float) -> None:
         """Record the head's timestamp; building of the next block does not start before it."""
@@ -90,6 +100,8 @@ class ProgressWatchdog:
         silence_s = MISSED_SLOTS_MAX * self._slot_s
         silence_s = max(silence_s, min(PAUSE_TOLERANCE_FACTOR * self._longest_pause_s, TIMEOUT_FACTOR_MAX * silence_s))
         pause_s = silence_s + (self._block_time_s if self._expects_blocks_only else 0.0)
+        if self._unstreamed_s > pause_s:
+            return self._last_progress_at
         return max(self._last_progress_at, self._not_before) + (pause_s + self._grace_s) * float(1 << self._doublings)
 
     @property

@@ -119,3 +119,34 @@ def test_keepalives_postpone_deadline() -> None:
         assert not watchdog.is_stuck(second + 0.99)
     watchdog.no_flashblocks = False
     assert watchdog.is_stuck(120.0)
+
+
+def stuck_after_fallback_blocks(*, brief_before=0, behind_s=0.0, has_builder=True, streams_every=0):
+    """Return after how many 200 ms blocks without flashblocks the leader is stuck, or None."""
+    watchdog = ProgressWatchdog(slot_s=0.2, block_time_s=0.2)
+    for _ in range(brief_before):
+        watchdog.on_claim(99.0, own=False)
+    watchdog.on_claim(100.0, own=True)
+    watchdog.has_builder = has_builder
+    watchdog.on_head(100.0 - behind_s)
+    watchdog.on_commit(100.0, own=True)
+    for count in range(1, 100):
+        now = 100.0 + count * 0.2
+        if watchdog.is_stuck(now - 0.01):
+            return count - 1
+        watchdog.on_commit(now, own=True, fallback=not streams_every or count % streams_every != 0)
+        watchdog.on_head(now - behind_s)
+    return None
+
+
+def test_single_flashblock_leader_that_streams_nothing_is_stuck():
+    assert stuck_after_fallback_blocks() == 4
+
+
+@pytest.mark.parametrize(
+    "reason",
+    [{"behind_s": 60.0}, {"has_builder": False}, {"brief_before": BRIEF_LEADERSHIPS_MAX + 1}, {"streams_every": 3}],
+    ids=str,
+)
+def test_fallback_blocks_count_as_progress(reason):
+    assert stuck_after_fallback_blocks(**reason) is None
