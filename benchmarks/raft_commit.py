@@ -1,20 +1,20 @@
 """Measure Raft commit latency with five processes, and the time to recover from killing the leader.
 
-    python benchmarks/raft_commit.py [--seconds 4] [--kills 20] [--json]
+    python benchmarks/raft_commit.py [--seconds 4] [--kills 20] [--baseline CHECKOUT] [--json]
 
-Three Raft clusters run at once and are loaded in turn, so that their ratios are meaningful on a busy machine. They use
-the production channel (AES-256-GCM), PySyncObj's encryption (Fernet), and no encryption, which exists only in this
-benchmark. Absolute figures depend on the machine; the ratios do not.
+The Raft clusters run at once and are loaded in turn, so that their ratios are meaningful on a busy machine. One uses
+the production channel (TLS 1.3), and one no encryption, which exists only in this benchmark. `--baseline` adds a
+cluster from another checkout. Absolute figures depend on the machine; the ratios do not.
 """
 
 import argparse
 import asyncio
-import base64
-import hashlib
+import contextlib
 import json
 import os
 import sys
 import tempfile
+from collections.abc import Iterator
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
@@ -22,77 +22,37 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 import msgspec
 
 from flashblocks.raft import transport
-from flashblocks.raft.channel import HELLO_BYTES, LENGTH_BYTES, MAGIC, NONCE_BYTES
+from flashblocks.raft.channel import LENGTH_BYTES, Channel
 from tests.raft.local_cluster import LocalCluster
 from tests.raft.member import Load, Member, MemberConfig
 
 # (bytes per flashblock, interval in seconds); the last is 1 MB at the full flashblock rate.
 PACES = ((1_000, 0.02), (10_000, 0.02), (200_000, 0.05), (1_000_000, 0.2))
-CHANNELS = ("sealed", "fernet", "plain")
 SLICE_S = 1.0
 COMMIT_TIMEOUT_S = 20.0
 ELECTION_SETTLE_S = 0.5
 
 
-class PlainChannel:
-    """An unencrypted, unauthenticated implementation of the Raft channel interface, for comparison only."""
+class PlainChannel(Channel):
+    """A channel that leaves TLS after the handshake, for comparison only."""
 
-    def __init__(self, secret: bytes, context: bytes, nonce: bytes, initiator: bool) -> None:
-        self._nonce = nonce
-        self._buffer = bytearray()
-        self._space = bytearray(256 * 1024)
-        self.has_keys = self.authenticated = False
+    def encrypt(self, message: bytes) -> Iterator[bytes]:
+        yield len(message).to_bytes(LENGTH_BYTES, "big") + message
 
-    def hello(self) -> bytes:
-        return MAGIC + self._nonce
-
-    def encrypt(self, message: bytes) -> tuple[bytes, bytes]:
-        sealed = self.protect(message)
-        return len(sealed).to_bytes(LENGTH_BYTES, "big"), sealed
-
-    def receive_buffer(self) -> memoryview:
-        return memoryview(self._space)
-
-    def advance(self, count: int) -> list[bytes]:
-        self._buffer += memoryview(self._space)[:count]
-        if not self.has_keys:
-            if len(self._buffer) < HELLO_BYTES:
-                return []
-            del self._buffer[: len(MAGIC) + NONCE_BYTES]
-            self.has_keys = self.authenticated = True
-        messages = []
-        while len(self._buffer) >= LENGTH_BYTES:
-            end = LENGTH_BYTES + int.from_bytes(self._buffer[:LENGTH_BYTES], "big")
-            if len(self._buffer) < end:
-                break
-            messages.append(self.expose(bytes(memoryview(self._buffer)[LENGTH_BYTES:end])))
-            del self._buffer[:end]
-        return messages
-
-    def protect(self, message: bytes) -> bytes:
-        return message
-
-    def expose(self, sealed: bytes) -> bytes:
-        return sealed
+    def _read_messages(self) -> list[bytearray]:
+        self._plaintext += self._incoming.read()
+        return list(iter(self._take_message, None))
 
 
-class FernetChannel(PlainChannel):
-    """The cipher PySyncObj would use (AES-128-CBC, HMAC-SHA256, base64)."""
-
-    def __init__(self, secret: bytes, context: bytes, nonce: bytes, initiator: bool) -> None:
-        from cryptography.fernet import Fernet
-
-        super().__init__(secret, context, nonce, initiator)
-        fernet = Fernet(base64.urlsafe_b64encode(hashlib.sha256(secret).digest()))
-        self.protect = fernet.encrypt
-        self.expose = fernet.decrypt
-
-
-def run_member(channel: str, config_path: Path) -> None:
-    replacement = {"plain": PlainChannel, "fernet": FernetChannel}.get(channel)
-    if replacement is not None:
-        transport.Channel = replacement
+def run_plain_member(config_path: Path) -> None:
+    transport.Channel = PlainChannel
     asyncio.run(Member(msgspec.json.decode(config_path.read_bytes(), type=MemberConfig)).run())
+
+
+def member_program(checkout: Path) -> tuple[str, ...]:
+    """Return the interpreter's arguments for a member that runs the code of `checkout`."""
+    run = "runpy.run_module('tests.raft.member', run_name='__main__')"
+    return "-c", f"import runpy, sys; sys.path[0] = {str(checkout.resolve())!r}; {run}"
 
 
 def quantile(values: list[float], share: float) -> float:
@@ -125,7 +85,7 @@ async def measure_commits(clusters: dict[str, LocalCluster], seconds: float) -> 
         for _ in range(max(1, round(seconds / SLICE_S))):
             for name, cluster in clusters.items():
                 latencies[name] += await measure_slice(cluster, body_bytes, interval_s)
-        plain = quantile(latencies["plain"], 0.5)
+        medians = {name: quantile(values, 0.5) for name, values in latencies.items()}
         for name, cluster in clusters.items():
             rows.append(
                 {
@@ -133,9 +93,9 @@ async def measure_commits(clusters: dict[str, LocalCluster], seconds: float) -> 
                     "per_second": round(1 / interval_s),
                     "channel": name,
                     "commits": len(latencies[name]),
-                    "p50_ms": round(quantile(latencies[name], 0.5), 2),
+                    "p50_ms": round(medians[name], 2),
                     "p99_ms": round(quantile(latencies[name], 0.99), 2),
-                    "p50_to_plain": round(quantile(latencies[name], 0.5) / plain, 2),
+                    **{f"p50_to_{other}": round(medians[name] / median, 2) for other, median in medians.items()},
                     "elections": count_elections(cluster) - before[name],
                 }
             )
@@ -162,13 +122,18 @@ def show(row: dict) -> None:
     print("  ".join(f"{name} {value}" for name, value in row.items()), file=sys.stderr, flush=True)
 
 
-async def main(seconds: float, kills: int, as_json: bool) -> None:
+async def main(seconds: float, kills: int, baseline: Path | None, as_json: bool) -> None:
+    programs = {"tls": member_program(Path(__file__).parents[1]), "plain": (__file__, "--plain-member")}
+    if baseline is not None:
+        programs["baseline"] = member_program(baseline)
     with tempfile.TemporaryDirectory(prefix="raft-commit-") as directory:
-        clusters = {
-            name: LocalCluster(Path(directory) / name, program=(__file__, "--member", name), leads=False)
-            for name in CHANNELS
-        }
-        async with clusters["sealed"], clusters["fernet"], clusters["plain"]:
+        async with contextlib.AsyncExitStack() as stack:
+            clusters = {
+                name: await stack.enter_async_context(
+                    LocalCluster(Path(directory) / name, program=program, leads=False)
+                )
+                for name, program in programs.items()
+            }
             rows = await measure_commits(clusters, seconds)
         async with LocalCluster(Path(directory) / "kills") as cluster:
             await cluster.acked_after(0.0, COMMIT_TIMEOUT_S)
@@ -187,8 +152,8 @@ async def main(seconds: float, kills: int, as_json: bool) -> None:
 
 
 if __name__ == "__main__":
-    if sys.argv[1:2] == ["--member"]:
-        run_member(sys.argv[2], Path(sys.argv[3]))
+    if sys.argv[1:2] == ["--plain-member"]:
+        run_plain_member(Path(sys.argv[2]))
         sys.exit()
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument(
@@ -198,6 +163,7 @@ if __name__ == "__main__":
         help="duration of load per entry size and channel, in seconds (default: %(default)s)",
     )
     parser.add_argument("--kills", type=int, default=20, help="number of leader kills (default: %(default)s)")
+    parser.add_argument("--baseline", type=Path, metavar="CHECKOUT", help="also measure this checkout's Raft")
     parser.add_argument("--json", action="store_true", help="print the results as JSON")
     arguments = parser.parse_args()
-    asyncio.run(main(arguments.seconds, arguments.kills, arguments.json))
+    asyncio.run(main(arguments.seconds, arguments.kills, arguments.baseline, arguments.json))

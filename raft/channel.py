@@ -1,163 +1,136 @@
-"""The authenticated, encrypted channel under every Raft link. Sans-I/O: bytes in, messages out.
+"""The channel under every Raft link: length-prefixed messages over TLS 1.3. Sans-I/O: bytes in, messages out.
 
-Both ends know the cluster's secret. Each sends a hello with a fresh nonce. Two keys, one per direction, are derived
-from the secret, the context and both nonces (HKDF-SHA256), and every frame is encrypted with AES-256-GCM using a
-counter as its nonce. A frame therefore cannot be read, forged, altered, dropped, reordered or replayed, within a
-connection or across connections, and nothing from an unauthenticated peer is decoded beyond the 40-byte hello. This
-replaces PySyncObj's pickled messages and its encryption, which is several times slower (see benchmarks/raft_commit.py).
+Both ends present a certificate (`certificates.py`), and no message is accepted or sent before both are verified. This
+replaces PySyncObj's pickled messages and its encryption.
 """
 
 from __future__ import annotations
 
+import ssl
+from collections.abc import Iterator
 from typing import Final
 
-from cryptography.exceptions import InvalidTag
-from cryptography.hazmat.primitives.ciphers.aead import AESGCM
-from cryptography.hazmat.primitives.hashes import SHA256
-from cryptography.hazmat.primitives.kdf.hkdf import HKDF
+from flashblocks.raft.certificates import Credentials, Identity, read_identity
 
-MAGIC: Final = b"FBRAFT\x00\x01"
-NONCE_BYTES: Final = 32
-HELLO_BYTES: Final = len(MAGIC) + NONCE_BYTES
 LENGTH_BYTES: Final = 4
-TAG_BYTES: Final = 16
-KEY_BYTES: Final = 32
-FRAME_BYTES_MAX: Final = 96 * 1024 * 1024
-"""Maximum encrypted frame size from an authenticated peer: one full batch of log entries and its envelope."""
-BUFFER_BYTES: Final = 256 * 1024
-"""Initial size of a connection's receive buffer, which grows to fit a frame and shrinks afterwards."""
-BUFFER_KEPT_BYTES_MAX: Final = 4 * 1024 * 1024
-FIRST_FRAME_BYTES_MAX: Final = 1024
-"""Maximum size of the first frame (the handshake), which bounds buffering for an unauthenticated peer."""
+MESSAGE_BYTES_MAX: Final = 96 * 1024 * 1024
+"""Maximum message size: one full batch of log entries and its envelope."""
+HANDSHAKE_BYTES_MAX: Final = 8 * 1024
+"""Maximum bytes from a peer that is not yet authenticated, which bounds the certificates that it can have parsed."""
+RECORD_BYTES_MAX: Final = 16 * 1024
+"""The maximum plaintext of a TLS record, so that one read returns a whole record."""
+CHUNK_BYTES: Final = 64 * 1024
+"""A large message is encrypted in chunks of this size, so that the peer can decrypt the first ones meanwhile."""
+PRE_TLS_HELLO: Final = b"FBRAF"
+"""The first bytes from a member of release 0.1, as many as TLS reads before it fails."""
 
 
 class ChannelError(ValueError):
-    """The peer uses another protocol, does not know the secret, or sent a forged frame. The link must be closed."""
+    """The peer uses another protocol, is not authenticated, or sent forged data. The link must be closed."""
+
+
+class PreTlsPeer(ChannelError):
+    """The peer runs a release whose Raft links do not use TLS."""
 
 
 class Channel:
-    """One end of an encrypted connection. `nonce` is 32 fresh random bytes; `context` must match on both ends."""
+    """One end of a TLS connection. After creating it and after each `feed`, send what `take_output` returns."""
 
-    def __init__(self, secret: bytes, context: bytes, nonce: bytes, initiator: bool) -> None:
-        if len(nonce) != NONCE_BYTES:
-            raise ValueError(f"nonce has {len(nonce)} bytes, expected {NONCE_BYTES}")
-        self._secret = secret
-        self._context = context
-        self._nonce = nonce
-        self._initiator = initiator
-        self._encryptor: AESGCM | None = None
-        self._decryptor: AESGCM | None = None
-        self._sent_frames = 0
-        self._received_frames = 0
-        self._buffer = bytearray(BUFFER_BYTES)
-        self._filled = 0
+    def __init__(self, credentials: Credentials, initiator: bool) -> None:
+        self.authority = credentials.authority
+        """The authority that signed this end's certificate."""
+        self.peer: Identity | None = None
+        """The peer's identity, once the TLS handshake is complete and messages can be encrypted."""
+        self._incoming = ssl.MemoryBIO()
+        self._outgoing = ssl.MemoryBIO()
+        context = credentials.client if initiator else credentials.server
+        self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=not initiator)
+        self._handshake_bytes = b""
+        self._plaintext = bytearray()
+        if initiator:
+            self._continue_handshake()
 
-    @property
-    def has_keys(self) -> bool:
-        """Whether the peer's hello has arrived, so that frames can be encrypted."""
-        return self._encryptor is not None
+    def take_output(self) -> bytes:
+        """Return the bytes that TLS itself has to send: its handshake, or an alert after an error."""
+        return self._outgoing.read()
 
-    @property
-    def authenticated(self) -> bool:
-        """Whether the peer has sent a valid frame, which proves that it knows the secret."""
-        return self._received_frames > 0
+    def encrypt(self, message: bytes) -> Iterator[bytes]:
+        """Encrypt a message and yield the bytes to send, in order."""
+        assert self.peer is not None, "cannot encrypt before the TLS handshake"
+        view = memoryview(message)
+        first = CHUNK_BYTES - LENGTH_BYTES
+        self._tls.write(len(message).to_bytes(LENGTH_BYTES, "big") + view[:first])
+        yield self._outgoing.read()
+        for start in range(first, len(message), CHUNK_BYTES):
+            self._tls.write(view[start : start + CHUNK_BYTES])
+            yield self._outgoing.read()
 
-    def hello(self) -> bytes:
-        """Return the hello, which must be sent first and only once."""
-        return MAGIC + self._nonce
-
-    def encrypt(self, message: bytes) -> tuple[bytes, bytes]:
-        """Encrypt a message and return (length prefix, ciphertext), to be sent in this order."""
-        assert self._encryptor is not None, "cannot encrypt before the peer's hello"
-        length = (len(message) + TAG_BYTES).to_bytes(LENGTH_BYTES, "big")
-        sealed = self._encryptor.encrypt(self._sent_frames.to_bytes(12, "big"), message, length)
-        self._sent_frames += 1
-        return length, sealed
-
-    def receive_buffer(self) -> memoryview:
-        """Return the non-empty buffer to receive into. Report the bytes written with `advance`."""
-        return memoryview(self._buffer)[self._filled :]
-
-    def feed(self, data: bytes) -> list[bytes]:
-        """Copy received bytes into the buffer and return the completed messages, like `advance`."""
-        messages = []
-        rest = memoryview(data)
-        while rest:
-            space = self.receive_buffer()
-            part = rest[: len(space)]
-            space[: len(part)] = part
-            messages += self.advance(len(part))
-            rest = rest[len(part) :]
-        return messages
-
-    def advance(self, count: int) -> list[bytes]:
-        """Process `count` newly received bytes and return the completed messages in order.
+    def feed(self, data: bytes | memoryview) -> list[bytearray]:
+        """Process received bytes and return the completed messages in order.
 
         Raises:
-            ChannelError: If the hello or a frame is invalid.
+            ChannelError: If the TLS handshake fails, or a record or a message's length is invalid.
         """
-        self._filled += count
-        position = 0
-        if self._encryptor is None:
-            position = self._read_hello()
+        try:
+            if self.peer is None:
+                data = self._feed_handshake(data)
+            self._incoming.write(data)
+            return [] if self.peer is None else self._read_messages()
+        except ssl.SSLError as error:
+            raise self._explain(error) from error
+
+    def _feed_handshake(self, data: bytes | memoryview) -> bytes | memoryview:
+        """Continue the handshake with as much of `data` as its limit allows, and return the rest."""
+        allowed = HANDSHAKE_BYTES_MAX - len(self._handshake_bytes)
+        self._handshake_bytes += data[:allowed]
+        self._incoming.write(data[:allowed])
+        self._continue_handshake()
+        if self.peer is None and len(data) >= allowed:
+            raise ChannelError(f"TLS handshake is longer than {HANDSHAKE_BYTES_MAX} bytes")
+        return data[allowed:]
+
+    def _continue_handshake(self) -> None:
+        try:
+            self._tls.do_handshake()
+        except ssl.SSLWantReadError:
+            return
+        certificate = self._tls.getpeercert()
+        assert certificate, "the context requires a certificate"
+        self.peer = read_identity(certificate)
+
+    def _read_messages(self) -> list[bytearray]:
         messages = []
-        while (end := self._frame_end(position)) is not None and end <= self._filled:
-            messages.append(self._decrypt_frame(position, end))
-            position = end
-        self._compact_buffer(position, end)
+        while self._incoming.pending:
+            try:
+                record = self._tls.read(RECORD_BYTES_MAX)
+            except ssl.SSLWantReadError:
+                break
+            if not record:
+                raise ChannelError("peer ended the TLS session")
+            self._plaintext += record
+            while (message := self._take_message()) is not None:
+                messages.append(message)
         return messages
 
-    def _compact_buffer(self, position: int, end: int | None) -> None:
-        """Move the unread bytes from `position` to the front of a buffer large enough for the frame ending at `end`."""
-        left = self._filled - position
-        needed = max(BUFFER_BYTES, 0 if end is None else end - position)
-        size = len(self._buffer)
-        if needed > size or (size > BUFFER_KEPT_BYTES_MAX and needed < size and left < BUFFER_BYTES):
-            larger = bytearray(needed)
-            larger[:left] = memoryview(self._buffer)[position : self._filled]
-            self._buffer = larger
-        elif position and left:
-            self._buffer[:left] = self._buffer[position : self._filled]
-        self._filled = left
-
-    def _read_hello(self) -> int:
-        """Validate the peer's hello so far, derive the keys once it is complete, and return the bytes consumed."""
-        start = bytes(self._buffer[: min(self._filled, len(MAGIC))])
-        if start != MAGIC[: len(start)]:
-            raise ChannelError("peer does not use this version of the raft link protocol")
-        if self._filled < HELLO_BYTES:
-            return 0
-        peer_nonce = bytes(self._buffer[len(MAGIC) : HELLO_BYTES])
-        if peer_nonce == self._nonce:
-            raise ChannelError("peer echoed this node's hello")
-        nonces = (self._nonce, peer_nonce) if self._initiator else (peer_nonce, self._nonce)
-        keys = HKDF(SHA256(), 2 * KEY_BYTES, salt=b"".join(nonces), info=self._context).derive(self._secret)
-        send_key, receive_key = (
-            (keys[:KEY_BYTES], keys[KEY_BYTES:]) if self._initiator else (keys[KEY_BYTES:], keys[:KEY_BYTES])
-        )
-        self._encryptor = AESGCM(send_key)
-        self._decryptor = AESGCM(receive_key)
-        return HELLO_BYTES
-
-    def _frame_end(self, position: int) -> int | None:
-        """Return the end offset of the frame at `position`, or None until its length and the keys are known."""
-        start = position + LENGTH_BYTES
-        if self._decryptor is None or self._filled < start:
+    def _take_message(self) -> bytearray | None:
+        """Remove and return the first message if it is complete. The buffer becomes the message, to avoid a copy."""
+        buffer = self._plaintext
+        if len(buffer) < LENGTH_BYTES:
             return None
-        length = int.from_bytes(self._buffer[position:start], "big")
-        limit = FRAME_BYTES_MAX if self.authenticated else FIRST_FRAME_BYTES_MAX
-        if not TAG_BYTES <= length <= limit:
-            raise ChannelError(f"frame of {length} bytes is outside the allowed range of {TAG_BYTES} to {limit}")
-        return start + length
+        length = int.from_bytes(buffer[:LENGTH_BYTES], "big")
+        if length > MESSAGE_BYTES_MAX:
+            raise ChannelError(f"message has {length} bytes, at most {MESSAGE_BYTES_MAX} allowed")
+        end = LENGTH_BYTES + length
+        if len(buffer) < end:
+            return None
+        self._plaintext = buffer[end:]
+        del buffer[end:]
+        del buffer[:LENGTH_BYTES]
+        return buffer
 
-    def _decrypt_frame(self, position: int, end: int) -> bytes:
-        assert self._decryptor is not None
-        start = position + LENGTH_BYTES
-        nonce = self._received_frames.to_bytes(12, "big")
-        view = memoryview(self._buffer)
-        try:
-            message = self._decryptor.decrypt(nonce, view[start:end], bytes(view[position:start]))
-        except InvalidTag as error:
-            raise ChannelError("frame failed authentication: wrong cluster secret or tampered data") from error
-        self._received_frames += 1
-        return message
+    def _explain(self, error: ssl.SSLError) -> ChannelError:
+        if self._handshake_bytes.startswith(PRE_TLS_HELLO):
+            return PreTlsPeer("peer does not use TLS")
+        if isinstance(error, ssl.SSLCertVerificationError) or error.reason == "TLSV1_ALERT_UNKNOWN_CA":
+            return ChannelError("certificate not trusted: the two members have different Raft passwords or genesis")
+        return ChannelError(f"TLS failed: {error.reason}")

@@ -25,12 +25,14 @@ from typing import Final, overload
 import msgspec
 
 from flashblocks.raft.records import (
+    MAGIC,
     RECORD_OVERHEAD_BYTES,
     SEGMENT_HEADER_BYTES,
     CorruptSegment,
     Record,
     RecordKind,
     encode_record,
+    has_newer_format,
     read_segment,
     segment_header,
 )
@@ -57,6 +59,13 @@ class StorageError(RuntimeError):
 
 class JournalDamaged(StorageError):
     """The journal, vote or snapshot is corrupt; the node must rejoin from its peers."""
+
+
+class NewerFormat(StorageError):
+    """A newer release wrote the journal, the snapshot or a command. The data is intact and must not be quarantined."""
+
+    def __init__(self, detail: str) -> None:
+        super().__init__(f"{detail}; the data comes from a newer release, so run that release on this member")
 
 
 class JournalFull(StorageError):
@@ -335,6 +344,8 @@ class Journal:
 
     def _load_segment(self, path: Path, sequence: int, last: bool) -> None:
         data = path.read_bytes()
+        if has_newer_format(data):
+            raise NewerFormat(f"{path} has format {data[len(MAGIC) - 1]}, but this release reads format {MAGIC[-1]}")
         segment = _Segment(path, sequence, len(data), SEGMENT_HEADER_BYTES, 0)
         try:
             for record in read_segment(data, sequence, last):

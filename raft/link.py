@@ -17,8 +17,7 @@ ERROR: Final = 4
 
 READ_BYTES_MAX: Final = 4 * 1024 * 1024
 """Maximum bytes read from one link before other links are served."""
-COALESCE_BYTES_MAX: Final = 256 * 1024
-"""Frames below this size are sent together with their length prefix in one call."""
+RECEIVE_BUFFER_BYTES: Final = 128 * 1024
 KEEPALIVE: Final = b""
 """The keepalive: an empty message."""
 
@@ -47,9 +46,10 @@ class Link:
         poller: Poller,
         sock: socket.socket,
         channel: Channel,
-        on_message: Callable[[Link, bytes], None],
+        on_message: Callable[[Link, bytearray], None],
         on_closed: Callable[[Link, bool], None],
         *,
+        remote: str,
         now: float,
         connecting: bool,
         backlog_bytes_max: int,
@@ -57,13 +57,17 @@ class Link:
         self._poller = poller
         self._socket: socket.socket | None = sock
         self._descriptor = sock.fileno()
-        self._channel = channel
+        self.channel = channel
+        self.remote = remote
+        """The name of the dialled member, or the IP address that an accepted connection comes from."""
         self._on_message = on_message
         self._on_closed = on_closed
         self._connecting = connecting
         self._backlog_bytes_max = backlog_bytes_max
         self._backlog: deque[memoryview] = deque()
-        self._waiting_for_keys: list[bytes] = []
+        self._waiting_for_tls: list[bytes] = []
+        self._receive_buffer = memoryview(bytearray(RECEIVE_BUFFER_BYTES))
+        self._events = 0
         self.backlog_bytes = 0
         self.opened_at = now
         self.received_at = now
@@ -71,11 +75,9 @@ class Link:
         self.peer: str | None = None
         """The name of the member at the other end, once its handshake has arrived."""
         self.failure = ""
-        if connecting:
-            poller.subscribe(self._descriptor, self._on_ready, READ | WRITE | ERROR)
-        else:
-            poller.subscribe(self._descriptor, self._on_ready, READ | ERROR)
-            self._write(channel.hello())
+        self.error: ValueError | None = None
+        """The peer's error, if `reject` closed the link."""
+        self._subscribe(writable=connecting)
 
     @property
     def alive(self) -> bool:
@@ -87,14 +89,17 @@ class Link:
         if self._socket is None:
             return
         self.sent_at = now
-        if not self._channel.has_keys:
-            self._waiting_for_keys.append(message)
+        if self.channel.peer is None:
+            self._waiting_for_tls.append(message)
             return
-        length, sealed = self._channel.encrypt(message)
-        if len(sealed) < COALESCE_BYTES_MAX:
-            self._write(length + sealed)
-        else:
-            self._write(length, sealed)
+        for chunk in self.channel.encrypt(message):
+            self._write(chunk)
+
+    def reject(self, error: ValueError) -> None:
+        """Close the link because of the peer's error."""
+        self.error = error
+        self._write(self.channel.take_output())  # a TLS alert tells the peer why
+        self.close(str(error))
 
     def close(self, failure: str, peer_closed: bool = False) -> None:
         """Close the socket and call `on_closed`; idempotent."""
@@ -108,18 +113,23 @@ class Link:
         self.failure = failure
         self._on_closed(self, peer_closed)
 
-    def _write(self, *buffers: bytes) -> None:
-        for buffer in buffers:
-            self._backlog.append(memoryview(buffer))
-            self.backlog_bytes += len(buffer)
+    def _subscribe(self, writable: bool) -> None:
+        events = READ | ERROR | (WRITE if writable else 0)
+        if events != self._events:
+            self._events = events
+            self._poller.subscribe(self._descriptor, self._on_ready, events)
+
+    def _write(self, data: bytes) -> None:
+        if not data or self._socket is None:
+            return
+        self._backlog.append(memoryview(data))
+        self.backlog_bytes += len(data)
         if self.backlog_bytes > self._backlog_bytes_max:
             self.close(f"{self.backlog_bytes} bytes unsent, at most {self._backlog_bytes_max} allowed")
             return
-        if not self._connecting:
-            self._flush()
+        self._flush()
 
     def _flush(self) -> None:
-        waited = bool(self._backlog) and self._socket is not None
         while self._backlog and self._socket is not None:
             try:
                 sent = self._socket.send(self._backlog[0])
@@ -132,9 +142,8 @@ class Link:
                 self._backlog.popleft()
             else:
                 self._backlog[0] = self._backlog[0][sent:]
-        if waited and self._socket is not None:
-            mask = READ | ERROR | (WRITE if self._backlog else 0)
-            self._poller.subscribe(self._descriptor, self._on_ready, mask)
+        if self._socket is not None:
+            self._subscribe(writable=bool(self._backlog))
 
     def _on_ready(self, _descriptor: int, events: int) -> None:
         if self._socket is None:
@@ -153,15 +162,14 @@ class Link:
             self.close(f"cannot connect: {errno.errorcode.get(code, code)}")
             return False
         self._connecting = False
-        self._write(self._channel.hello())
+        self._write(self.channel.take_output())
         return self._socket is not None
 
     def _receive(self) -> None:
         received_bytes = 0
         while self._socket is not None and received_bytes < READ_BYTES_MAX:
-            space = self._channel.receive_buffer()
             try:
-                count = self._socket.recv_into(space)
+                count = self._socket.recv_into(self._receive_buffer)
             except OSError as error:
                 if error.errno not in _WOULD_BLOCK:
                     self.close(f"cannot receive: {error.strerror}", peer_closed=True)
@@ -171,20 +179,21 @@ class Link:
                 return
             received_bytes += count
             self._deliver(count)
-            if count < len(space):
+            if count < RECEIVE_BUFFER_BYTES:
                 return
 
     def _deliver(self, count: int) -> None:
         try:
-            messages = self._channel.advance(count)
+            messages = self.channel.feed(self._receive_buffer[:count])
         except ChannelError as error:
-            self.close(str(error))
+            self.reject(error)
             return
-        if self._waiting_for_keys and self._channel.has_keys:
-            waiting = self._waiting_for_keys
-            self._waiting_for_keys = []
-            for message in waiting:
-                self.send(message, self.sent_at)
+        self._write(self.channel.take_output())
+        if self._waiting_for_tls and self.channel.peer is not None:
+            waiting = self._waiting_for_tls
+            self._waiting_for_tls = []
+            for queued in waiting:
+                self.send(queued, self.sent_at)
         for message in messages:
             if self._socket is not None:
                 self._on_message(self, message)

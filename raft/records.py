@@ -64,6 +64,13 @@ def segment_header(sequence: int, size: int) -> bytes:
     return head + zlib.crc32(head).to_bytes(4, "big")
 
 
+def has_newer_format(data: bytes) -> bool:
+    """Return whether a segment begins with an intact header whose format, the magic's last byte, is a later one."""
+    head = data[: SEGMENT_HEADER_BYTES - 4]
+    is_intact = data[len(head) : SEGMENT_HEADER_BYTES] == zlib.crc32(head).to_bytes(4, "big")
+    return is_intact and head.startswith(MAGIC[:-1]) and head[: len(MAGIC)] > MAGIC
+
+
 def encode_record(kind: RecordKind, index: int, term: int, payload: bytes = b"") -> tuple[bytes, bytes, bytes]:
     """Encode a record as (header, payload, trailer), to be written in this order."""
     head = _HEADER.pack(kind, len(payload), index, term, 0)[:-4]

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from flashblocks.raft.elections import ConsensusListener
-from flashblocks.raft.journal import Journal, JournalDamaged
+from flashblocks.raft.journal import Journal, JournalDamaged, NewerFormat
 from flashblocks.raft.membership import Membership, MembershipOverlay
 from flashblocks.raft.replication import term_at
 from flashblocks.raft.settings import RaftSettings
 from flashblocks.raft.snapshots import Snapshot, SnapshotHeader, SnapshotStore, first_index_to_keep
+from flashblocks.replicated_state.state import NewerSnapshot
 from flashblocks.replicated_state.state_machine import SnapshotError, StateMachine
 
 
@@ -51,6 +52,8 @@ class RestoreMixin:
     def _install_snapshot(self, snapshot: Snapshot) -> None:
         try:
             restored = self.state_machine.restore(snapshot.state_bytes)
+        except NewerSnapshot as error:
+            raise NewerFormat(str(error)) from error
         except SnapshotError as error:
             raise JournalDamaged(str(error)) from error
         index = snapshot.header.last[1]

@@ -8,6 +8,7 @@ from typing import Any, Final
 import msgspec
 
 from flashblocks.wire.files import BYTE_ORDER_MARKS, decode_text
+from flashblocks.wire.keys import Secret, keys_of
 
 PASSWORD_BYTES_MIN: Final = 32
 MEMBERS_MAX: Final = 9
@@ -63,7 +64,8 @@ class RaftSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
     joining_peers: dict[str, str] = {}
     """The "host:port" of nodes that are not voters from the start, but may be added."""
     data_dir: Path
-    password: bytes
+    password: Secret
+    """The secret from which the TLS certificates are derived. The transport follows its rotation."""
     genesis_number: int
     genesis_hash: bytes
     listen: str | None = None
@@ -121,8 +123,8 @@ class RaftSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
             split_address(address, label=node)
         if self.listen is not None:
             split_address(self.listen, label="listen")
-        if len(self.password) < PASSWORD_BYTES_MIN:
-            raise RaftSettingsError(f"password has {len(self.password)} bytes, at least {PASSWORD_BYTES_MIN} needed")
+        if (length := len(keys_of(self.password).current)) < PASSWORD_BYTES_MIN:
+            raise RaftSettingsError(f"password has {length} bytes, at least {PASSWORD_BYTES_MIN} needed")
         if len(self.genesis_hash) != 32 or self.genesis_number < 0:
             raise RaftSettingsError("genesis needs a number ≥ 0 and a hash of 32 bytes")
 

@@ -17,7 +17,7 @@ from typing import Any, BinaryIO, Final
 
 import msgspec
 
-from flashblocks.raft.journal import Journal, JournalDamaged, LogEntry, sync_directory
+from flashblocks.raft.journal import Journal, JournalDamaged, LogEntry, NewerFormat, sync_directory
 from flashblocks.raft.membership import MembershipOverlay
 from flashblocks.replicated_state.state import ReplicatedState, snapshot_parts
 
@@ -233,7 +233,10 @@ def _parts(header: SnapshotHeader, state: ReplicatedState) -> Any:
 
 
 def _decode(data: bytes, path: Path) -> Snapshot:
-    if hashlib.sha256(data[:-_DIGEST_BYTES]).digest() != data[-_DIGEST_BYTES:] or data[: len(MAGIC)] != MAGIC:
+    is_intact = hashlib.sha256(data[:-_DIGEST_BYTES]).digest() == data[-_DIGEST_BYTES:]
+    if is_intact and data.startswith(MAGIC[:-1]) and data[: len(MAGIC)] > MAGIC:
+        raise NewerFormat(f"{path} has format {data[len(MAGIC) - 1]}, but this release reads format {MAGIC[-1]}")
+    if not is_intact or not data.startswith(MAGIC):
         raise JournalDamaged(f"{path}: snapshot checksum mismatch")
     start = len(MAGIC) + _LENGTH_BYTES
     end = start + int.from_bytes(data[len(MAGIC) : start], "big")

@@ -1,7 +1,7 @@
 """The Raft transport: one authenticated link to every other member.
 
 It implements PySyncObj's transport interface (hence the camel case) and replaces the built-in one. Messages are
-MessagePack maps instead of pickles, links are encrypted (`channel.py`), idle links send keepalives, and a broken link
+MessagePack maps instead of pickles, links use TLS (`channel.py`), idle links send keepalives, and a broken link
 is distinguished from a timed-out one, which allows a fast election when the leader dies. Everything here runs on the
 Raft thread.
 """
@@ -9,7 +9,6 @@ Raft thread.
 from __future__ import annotations
 
 import ipaddress
-import os
 import socket
 import threading
 from collections.abc import Callable
@@ -19,10 +18,14 @@ from typing import Any, Final, Protocol
 
 import msgspec
 
-from flashblocks.raft.channel import NONCE_BYTES, Channel
+from flashblocks.raft.certificates import Credentials
+from flashblocks.raft.channel import Channel, PreTlsPeer
 from flashblocks.raft.link import ERROR, KEEPALIVE, READ, Link, Poller
+from flashblocks.raft.rejections import RejectionLog
 from flashblocks.raft.settings import RaftSettings, split_address
 from flashblocks.wire.hexadecimal import DECODE_ERRORS
+from flashblocks.wire.keys import keys_of
+from flashblocks.wire.protocol import PROTOCOL, IncompatibleProtocol, VersionRange, cluster_version, negotiate
 
 LISTEN_BACKLOG: Final = 64
 UNAUTHENTICATED_LINKS_MAX: Final = 32
@@ -41,6 +44,11 @@ delays an election by one `election_stagger_s`.
 MAINTENANCE_PERIOD_S: Final = 0.02
 STALL_S: Final = 0.15
 """If maintenance runs this late, this thread itself was stalled, so no link is timed out in that round."""
+REVOKED_REASON: Final = "its certificate belongs to a Raft password that has been rotated out"
+PRE_TLS_REASON: Final = (
+    f"it speaks protocol version 0 (release 0.1, without TLS), but this process speaks version {PROTOCOL}; "
+    "these releases cannot run together, so stop the whole cluster to upgrade it"
+)
 
 Message = dict[str, Any]
 
@@ -57,12 +65,19 @@ class Peer(Protocol):
 
 
 class Handshake(msgspec.Struct, frozen=True, array_like=True, tag="hi"):
-    """The first encrypted message in each direction: sender, intended recipient, member list and its version."""
+    """The first message in each direction. Later releases may append fields, which this one ignores."""
 
     node: str
+    """The sender, which must be the name in its certificate."""
     recipient: str
     members: list[str]
     version: int
+    """The version of `members`."""
+    protocol: VersionRange
+
+
+class HandshakeError(ValueError):
+    """An authenticated peer's handshake is not acceptable."""
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -75,6 +90,9 @@ class Transport:
 
     An authenticated node that is not a member according to this node's log is still accepted: the membership may have
     changed without this node's knowledge, and an election may need its vote (Raft dissertation, section 4.1).
+
+    When the password is rotated, a member dials again with its new certificate, and the new link replaces the old one
+    only once it is open. Links whose peer's certificate is no longer trusted are closed.
     """
 
     ready = True
@@ -85,6 +103,10 @@ class Transport:
         self._clock = clock
         self._self_id = settings.node_id
         self._context = cluster_context(settings)
+        self._credentials = Credentials(self._self_id, keys_of(settings.password), self._context)
+        self._rejections = RejectionLog()
+        self._protocols: dict[str, VersionRange] = {}
+        self._incompatible: dict[str, str] = {}
         self._peers: dict[str, Peer] = {}
         self._links: dict[str, Link] = {}
         self._dialling: dict[str, Link] = {}
@@ -149,6 +171,25 @@ class Transport:
         """Return the names of the members with an open, authenticated link."""
         return set(self._links)
 
+    def protocol_version(self) -> int:
+        """Return the protocol version that all members speak. One that has not connected yet counts as the oldest."""
+        unknown = VersionRange(PROTOCOL.lowest, PROTOCOL.lowest)
+        return cluster_version([PROTOCOL, *(self._protocols.get(name, unknown) for name in list(self._peers))])
+
+    def status(self) -> dict[str, Any]:
+        """Return the protocol version, the incompatible members and the state of a password rotation. Thread-safe."""
+        authority = self._credentials.authority
+        return {
+            "protocol": self.protocol_version(),
+            "incompatible": dict(self._incompatible),
+            "certificate_authority": authority,
+            "outdated_links": sorted(
+                name
+                for name, link in self._links.copy().items()
+                if link.channel.peer is None or {link.channel.authority, link.channel.peer.authority} != {authority}
+            ),
+        }
+
     def backlog_bytes(self, node: str) -> int:
         """Return the number of bytes waiting to be sent to `node`; 0 if there is no link."""
         link = self._links.get(node)
@@ -184,6 +225,7 @@ class Transport:
         stalled = now - self._maintained_at > STALL_S
         self._maintained_at = now
         self._encoded = (None, b"")
+        self._follow_password()
         for name in self._peers:
             self._dial_if_needed(name, now)
         for name, link in [*self._links.items()]:
@@ -200,8 +242,22 @@ class Transport:
             if now - link.opened_at > self._settings.handshake_timeout_s:
                 link.close("handshake timed out")
 
+    def _follow_password(self) -> None:
+        """Derive new credentials if the password has changed, and close the links that they do not trust."""
+        passwords = keys_of(self._settings.password)
+        if passwords == self._credentials.passwords:
+            return
+        self._credentials = Credentials(self._self_id, passwords, self._context)
+        for link in [*self._links.values()]:
+            if not self._is_trusted(link):
+                link.reject(HandshakeError(REVOKED_REASON))
+
+    def _is_trusted(self, link: Link) -> bool:
+        return link.channel.peer is not None and link.channel.peer.authority in self._credentials.trusted_authorities
+
     def _dial_if_needed(self, name: str, now: float) -> None:
-        if name in self._links or name in self._dialling:
+        link = self._links.get(name)
+        if name in self._dialling or (link is not None and link.channel.authority == self._credentials.authority):
             self._missing_since.pop(name, None)
             return
         if self._self_id < name and now - self._missing_since.setdefault(name, now) < REVERSE_DIAL_AFTER_S:
@@ -239,26 +295,26 @@ class Transport:
         except OSError:
             sock.close()
             return
-        link = self._new_link(sock, now, initiator=True)
+        link = self._new_link(sock, name, now, initiator=True)
         self._dialling[name] = link
         link.send(self._encode_handshake(name), now)
 
     def _on_accept(self, _descriptor: int, _events: int) -> None:
+        """Accept one connection per poll, so that a flood of TLS handshakes cannot hold up the members' messages."""
         assert self._listener is not None
-        while True:
-            try:
-                sock, _ = self._listener.accept()
-            except OSError:
-                return
-            if len(self._unauthenticated) >= UNAUTHENTICATED_LINKS_MAX:
-                sock.close()
-                continue
-            self._set_socket_options(sock)
-            sock.setblocking(False)
-            self._unauthenticated.add(self._new_link(sock, self._clock(), initiator=False))
+        try:
+            sock, address = self._listener.accept()
+        except OSError:
+            return
+        if len(self._unauthenticated) >= UNAUTHENTICATED_LINKS_MAX:
+            sock.close()
+            return
+        self._set_socket_options(sock)
+        sock.setblocking(False)
+        self._unauthenticated.add(self._new_link(sock, address[0], self._clock(), initiator=False))
 
-    def _new_link(self, sock: socket.socket, now: float, initiator: bool) -> Link:
-        channel = Channel(self._settings.password, self._context, os.urandom(NONCE_BYTES), initiator)
+    def _new_link(self, sock: socket.socket, remote: str, now: float, initiator: bool) -> Link:
+        channel = Channel(self._credentials, initiator)
         backlog = self._settings.link_backlog_bytes_max
         return Link(
             self._poller,
@@ -266,6 +322,7 @@ class Transport:
             channel,
             self._on_message,
             self._on_closed,
+            remote=remote,
             now=now,
             connecting=initiator,
             backlog_bytes_max=backlog,
@@ -276,7 +333,7 @@ class Transport:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, self._settings.socket_buffer_bytes)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
-    def _on_message(self, link: Link, data: bytes) -> None:
+    def _on_message(self, link: Link, data: bytearray) -> None:
         now = self._clock()
         link.received_at = now
         if link.peer is None:
@@ -287,7 +344,7 @@ class Transport:
         try:
             message = _decode_message(data)
         except DECODE_ERRORS as error:
-            link.close(f"message cannot be decoded: {error}")
+            link.reject(ValueError(f"message cannot be decoded: {error}"))
             return
         if self._message_callback is not None:
             self._message_callback(self._peer(link.peer), message)
@@ -296,22 +353,20 @@ class Transport:
         return self._peers.get(name) or self._non_members[name]
 
     def _encode_handshake(self, recipient: str) -> bytes:
-        return _encode(Handshake(self._self_id, recipient, self._members, self._version))
+        return _encode(Handshake(self._self_id, recipient, self._members, self._version, PROTOCOL))
 
-    def _on_handshake(self, link: Link, data: bytes, now: float) -> None:
+    def _on_handshake(self, link: Link, data: bytearray, now: float) -> None:
         try:
-            handshake = _decode_handshake(data)
-        except DECODE_ERRORS as error:
-            link.close(f"invalid handshake: {error}")
+            handshake = self._check_handshake(link, data, now)
+        except (HandshakeError, IncompatibleProtocol) as error:
+            link.reject(error)
             return
         name = handshake.node
-        if handshake.recipient != self._self_id or not self._is_expected(link, name) or not self._admit(name):
-            link.close(f"unexpected handshake from {name!r} to {handshake.recipient!r}")
+        if not self._is_expected(link, name) or not self._admit(name):
+            link.close(f"unexpected connection with {name!r}")
             return
-        if handshake.version == self._version and handshake.members != self._members:
-            # The two nodes were configured with different members. Disagreeing about the quorum is unsafe.
-            link.close(f"{name!r} is configured with different members: {handshake.members}")
-            return
+        self._incompatible.pop(name, None)
+        self._protocols[name] = handshake.protocol
         link.peer = name
         if link in self._unauthenticated:
             self._unauthenticated.discard(link)
@@ -326,6 +381,31 @@ class Transport:
         self._links[name] = link
         if self._connected_callback is not None:
             self._connected_callback(self._peer(name))
+
+    def _check_handshake(self, link: Link, data: bytearray, now: float) -> Handshake:
+        """Decode and validate the peer's handshake. Raises HandshakeError or IncompatibleProtocol."""
+        assert link.channel.peer is not None
+        if not self._is_trusted(link):  # the password changed after the link was opened
+            raise HandshakeError(REVOKED_REASON)
+        try:
+            handshake = _decode_handshake(data)
+        except DECODE_ERRORS as error:
+            raise HandshakeError(f"invalid handshake: {error}") from None
+        name = handshake.node
+        if name != link.channel.peer.member:
+            raise HandshakeError(f"it claims to be {name!r}, but its certificate names {link.channel.peer.member!r}")
+        if handshake.recipient != self._self_id:
+            raise HandshakeError(f"{name!r} expects {handshake.recipient!r} at the address of {self._self_id!r}")
+        try:
+            negotiate(handshake.protocol, name)
+        except IncompatibleProtocol:
+            if link in self._unauthenticated:
+                link.send(self._encode_handshake(name), now)  # so that the peer can name both versions too
+            raise
+        if handshake.version == self._version and handshake.members != self._members:
+            # Disagreeing about the quorum is unsafe.
+            raise HandshakeError(f"{name!r} is configured with different members: {handshake.members}")
+        return handshake
 
     def _is_expected(self, link: Link, name: str) -> bool:
         """Return whether to keep this link. If both sides dial, the one dialled by the later name is kept."""
@@ -342,6 +422,8 @@ class Transport:
         return True
 
     def _on_closed(self, link: Link, peer_closed: bool) -> None:
+        if link.error is not None:
+            self._report_rejection(link, link.error)
         if link.peer is None:
             if link in self._unauthenticated:
                 self._unauthenticated.discard(link)
@@ -355,14 +437,23 @@ class Transport:
             return
         if self._links.get(link.peer) is link:
             del self._links[link.peer]
-            self._non_members.pop(link.peer, None)
+            if self._non_members.pop(link.peer, None) is not None:
+                self._protocols.pop(link.peer, None)
         peer = self._peers.get(link.peer)
         if peer is None:
             return
         if self._disconnected_callback is not None:
             self._disconnected_callback(peer)
-        if peer_closed and self.on_peer_death is not None:
+        # A peer that accepts this node's new link closes the old one, possibly before its handshake arrives here.
+        if peer_closed and link.peer not in self._dialling and self.on_peer_death is not None:
             self.on_peer_death(peer)
+
+    def _report_rejection(self, link: Link, error: ValueError) -> None:
+        peer = link.remote if link.channel.peer is None else link.channel.peer.member
+        reason = PRE_TLS_REASON if isinstance(error, PreTlsPeer) else str(error)
+        self._rejections.report(peer, reason, self._clock())
+        if isinstance(error, PreTlsPeer | IncompatibleProtocol) and peer in self._peers:
+            self._incompatible[peer] = reason
 
     # PySyncObj's transport interface.
 
@@ -405,6 +496,8 @@ class Transport:
         """Remove this member and close its links."""
         self._peers.pop(node.id, None)
         self._addresses.pop(node.id, None)
+        self._protocols.pop(node.id, None)
+        self._incompatible.pop(node.id, None)
         for link in (self._links.pop(node.id, None), self._dialling.get(node.id)):
             if link is not None:
                 link.close("member dropped")
@@ -458,7 +551,7 @@ class InterceptedTransport:
 
 
 def cluster_context(settings: RaftSettings) -> bytes:
-    """Return the key derivation context, which ensures that only members with the same genesis can connect."""
+    """Return the context of the certificate authority, so that only members with the same genesis can connect."""
     text = f"flashblocks raft\n{settings.genesis_number}"
     return sha256(text.encode() + settings.genesis_hash).digest()
 

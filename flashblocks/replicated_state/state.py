@@ -185,8 +185,13 @@ def check_digests(state: ReplicatedState) -> None:
     assert all(entry.digest == hashlib.sha256(entry.body).digest() for entry in entries)
 
 
-class _SnapshotHeader(msgspec.Struct, frozen=True, array_like=True):
+class _SnapshotVersion(msgspec.Struct, frozen=True, array_like=True):
+    """The first field of the header, the only one that every release can decode."""
+
     version: int
+
+
+class _SnapshotHeader(_SnapshotVersion, frozen=True):
     epoch: int
     owner: str
     head_number: int
@@ -202,6 +207,7 @@ class _SnapshotHeader(msgspec.Struct, frozen=True, array_like=True):
 
 _PART_LENGTH_BYTES: Final = 4
 _encode = msgspec.msgpack.Encoder().encode
+_decode_version = msgspec.msgpack.Decoder(_SnapshotVersion).decode
 _decode_header = msgspec.msgpack.Decoder(_SnapshotHeader).decode
 _decode_block = msgspec.msgpack.Decoder(SealedBlock).decode
 
@@ -227,6 +233,10 @@ def snapshot_parts(state: ReplicatedState) -> Iterator[bytes]:
         yield len(encoded).to_bytes(_PART_LENGTH_BYTES, "big") + encoded
 
 
+class NewerSnapshot(SnapshotError):
+    """The snapshot has a later version than this release can read."""
+
+
 def read_snapshot(snapshot: bytes) -> ReplicatedState:
     """Decode the concatenated output of `snapshot_parts`.
 
@@ -245,6 +255,9 @@ def read_snapshot(snapshot: bytes) -> ReplicatedState:
     if not parts:
         raise SnapshotError("snapshot is empty")
     try:
+        version = _decode_version(parts[0]).version
+        if version > SNAPSHOT_VERSION:
+            raise NewerSnapshot(f"the snapshot has version {version}, but this release reads {SNAPSHOT_VERSION}")
         header = _decode_header(parts[0])
         blocks = tuple(_decode_block(part) for part in parts[1:])
     except DECODE_ERRORS as error:

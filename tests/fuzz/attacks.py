@@ -15,6 +15,7 @@ import msgpack
 import orjson
 from aiohttp import WSMsgType
 
+from flashblocks.raft.certificates import Credentials
 from flashblocks.raft.channel import Channel, ChannelError
 from flashblocks.wire.flashblock import body_digest
 from flashblocks.wire.frames import (
@@ -32,6 +33,7 @@ from flashblocks.wire.frames import (
 )
 from flashblocks.wire.jsonrpc import INTERNAL_ERROR
 from flashblocks.wire.jwt import bearer_header
+from flashblocks.wire.keys import keys_of
 from flashblocks.wire.transactions import PATH, ForwardedTransaction, encode
 from tests.fuzz import generators
 from tests.fuzz.whole_group import Arity, RpcPort
@@ -300,9 +302,13 @@ async def fuzz_transaction_link(attacker: Attacker, port: RpcPort, random: Rando
 
 async def fuzz_raft(port: int, password: bytes, context: bytes, random: Random, count: int) -> AsyncIterator[None]:
     """Send garbage to the Raft port, both unauthenticated and over an authenticated channel."""
+    credentials = {
+        name: Credentials(name, keys_of(password), context) for name in ("zz-guest", "sequencer-0", "z" * 500)
+    }
     for _ in range(count):
-        channel = Channel(password, context, random.randbytes(32), initiator=True)
-        hello = channel.hello()
+        name = random.choice(list(credentials))
+        channel = Channel(credentials[name], initiator=True)
+        hello = channel.take_output()
         if random.random() < 0.3:
             await _send_raw(
                 port, random.choice((generators.corrupt_bytes(random, hello), hello + random.randbytes(2_000))), random
@@ -313,11 +319,12 @@ async def fuzz_raft(port: int, password: bytes, context: bytes, random: Random, 
         try:
             writer.write(hello)
             async with asyncio.timeout(RESPONSE_S_MAX):
-                while not channel.has_keys:
-                    channel.feed(await reader.readexactly(40))
-            name = random.choice(("zz-guest", "sequencer-0", "", "z" * 500))
-            version = random.choice((1, 2, -1))
-            introduction = msgpack.packb(["hi", name, "sequencer-0", random.choice((["sequencer-0"], [])), version])
+                while channel.peer is None:
+                    channel.feed(await reader.read(65_536) or await reader.readexactly(1))
+            writer.write(channel.take_output())
+            members = random.choice((["sequencer-0"], []))
+            protocol = random.choice(([1, 1], [1, 99], [99, 1], [-1, 0]))
+            introduction = msgpack.packb(["hi", name, "sequencer-0", members, random.choice((1, 2, -1)), protocol])
             messages = [introduction if random.random() < 0.9 else generators.malformed_msgpack(random)]
             messages += [
                 msgpack.packb(_raft_message(random)) if random.random() < 0.8 else generators.malformed_msgpack(random)

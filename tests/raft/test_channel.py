@@ -1,29 +1,36 @@
-"""Tests of the encrypted channel: two ends with the same secret communicate, and all tampering is detected."""
+"""Tests of the TLS channel: two ends with the same password communicate, and all tampering is detected."""
+
+import contextlib
+import ssl
+from functools import cache
 
 import pytest
-from hypothesis import given
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from flashblocks.raft.certificates import Credentials
 from flashblocks.raft.channel import (
-    BUFFER_BYTES,
-    FIRST_FRAME_BYTES_MAX,
-    FRAME_BYTES_MAX,
-    HELLO_BYTES,
-    MAGIC,
+    CHUNK_BYTES,
+    HANDSHAKE_BYTES_MAX,
+    LENGTH_BYTES,
+    MESSAGE_BYTES_MAX,
     Channel,
     ChannelError,
+    PreTlsPeer,
 )
+from flashblocks.wire.keys import keys_of
 
-SECRET = b"s" * 32
+
+@cache
+def credentials(member: str, password: bytes = b"s" * 32, context: bytes = b"c") -> Credentials:
+    return Credentials(member, keys_of(password), context)
 
 
-def channel_pair(
-    secrets: tuple[bytes, bytes] = (SECRET, SECRET), contexts: tuple[bytes, bytes] = (b"c", b"c")
-) -> tuple[Channel, Channel]:
-    dialler = Channel(secrets[0], contexts[0], b"d" * 32, initiator=True)
-    listener = Channel(secrets[1], contexts[1], b"l" * 32, initiator=False)
-    assert dialler.feed(listener.hello()) == []
-    assert listener.feed(dialler.hello()) == []
+def channel_pair(dialling: Credentials | None = None) -> tuple[Channel, Channel]:
+    dialler = Channel(dialling or credentials("dialler"), initiator=True)
+    listener = Channel(credentials("listener"), initiator=False)
+    for sender, receiver in ((dialler, listener), (listener, dialler), (dialler, listener)):
+        assert receiver.feed(sender.take_output()) == []
     return dialler, listener
 
 
@@ -31,138 +38,108 @@ def encrypted(channel: Channel, message: bytes) -> bytes:
     return b"".join(channel.encrypt(message))
 
 
-def test_messages_arrive_in_order_in_both_directions():
-    dialler, listener = channel_pair()
-    assert not listener.authenticated
-    assert listener.feed(encrypted(dialler, b"one") + encrypted(dialler, b"") + encrypted(dialler, b"three")) == [
-        b"one",
-        b"",
-        b"three",
-    ]
-    assert listener.authenticated
+def test_both_ends_learn_the_peers_name_and_exchange_messages_over_tls_1_3():
+    name = "a name that is longer than a common name may be, and not in ASCII: é" * 2
+    dialler, listener = channel_pair(credentials(name))
+    assert (dialler.peer.member, listener.peer.member) == ("listener", name)
+    assert dialler._tls.version() == "TLSv1.3"
+    sent = [b"preconfirmation", b"", b"three"]
+    stream = b"".join(encrypted(dialler, message) for message in sent)
+    assert b"preconfirmation" not in stream
+    assert listener.feed(stream) == sent
     assert dialler.feed(encrypted(listener, b"answer")) == [b"answer"]
 
 
-def test_plaintext_does_not_appear_on_the_wire():
-    dialler, _ = channel_pair()
-    assert b"preconfirmation" not in encrypted(dialler, b"preconfirmation" * 10)
-
-
+@settings(max_examples=15)
 @given(
-    st.lists(st.one_of(st.integers(0, 300), st.just(BUFFER_BYTES + 100)), min_size=1, max_size=6),
+    st.lists(
+        st.integers(0, 300) | st.integers(CHUNK_BYTES - 6, CHUNK_BYTES) | st.just(200_000), min_size=1, max_size=6
+    ),
     st.lists(st.integers(1, 400_000), min_size=1, max_size=20),
 )
-def test_messages_survive_arbitrary_fragmentation(lengths, cuts):
+def test_messages_and_the_end_of_the_handshake_survive_arbitrary_fragmentation(lengths, cuts):
     messages = [bytes([number]) * length for number, length in enumerate(lengths)]
-    dialler, listener = channel_pair()
-    listener.feed(encrypted(dialler, b"introduction"))
-    stream = b"".join(encrypted(dialler, message) for message in messages)
+    dialler = Channel(credentials("dialler"), initiator=True)
+    listener = Channel(credentials("listener"), initiator=False)
+    listener.feed(dialler.take_output())
+    dialler.feed(listener.take_output())
+    stream = dialler.take_output() + b"".join(encrypted(dialler, message) for message in messages)
     received = []
     position = 0
     step = 0
     while position < len(stream):
-        length = max(cuts[step % len(cuts)], len(stream) // 1000)
+        length = max(cuts[step % len(cuts)], len(stream) // 200)
         step += 1
         received += listener.feed(stream[position : position + length])
         position += length
     assert received == messages
 
 
-def test_hello_may_arrive_fragmented_with_first_frame():
-    dialler = Channel(SECRET, b"c", b"d" * 32, initiator=True)
-    listener = Channel(SECRET, b"c", b"l" * 32, initiator=False)
-    dialler.feed(listener.hello())
-    stream = dialler.hello() + encrypted(dialler, b"first")
-    received = []
-    for position in range(len(stream)):
-        received += listener.feed(stream[position : position + 1])
-        assert listener.has_keys == (position + 1 >= HELLO_BYTES)
-    assert received == [b"first"]
+@pytest.mark.parametrize("initiator", [True, False])
+@pytest.mark.parametrize(
+    ("start", "error"),
+    [(b"GET / HTTP/1.1\r\n", ChannelError), (b"\x80\x05cos\nsystem", ChannelError), (b"FBRAFT\x00\x01", PreTlsPeer)],
+)
+def test_rejects_other_protocol_at_first_bytes(initiator, start, error):
+    channel = Channel(credentials("listener"), initiator)
+    channel.feed(start[:2])
+    with pytest.raises(ChannelError) as raised:
+        channel.feed(start[2:])
+    assert raised.type is error
 
 
-@pytest.mark.parametrize("start", [b"GET / HTTP/1.1\r\n", b"\x80\x05cos\nsystem", b"FBRAFT\x00\x02" + bytes(32), b"X"])
-def test_rejects_other_protocol_at_first_bytes(start):
-    with pytest.raises(ChannelError):
-        Channel(SECRET, b"c", b"l" * 32, initiator=False).feed(start)
+@pytest.mark.parametrize("other", [{"password": b"t" * 32}, {"context": b"e"}])
+def test_wrong_password_or_context_is_explained_at_both_ends(other):
+    dialler = Channel(credentials("dialler", **other), initiator=True)
+    listener = Channel(credentials("listener"), initiator=False)
+    listener.feed(dialler.take_output())
+    for sender, receiver in ((listener, dialler), (dialler, listener)):
+        with pytest.raises(ChannelError, match="different Raft passwords"):
+            receiver.feed(sender.take_output())
 
 
 @pytest.mark.parametrize(
-    ("secrets", "contexts"), [((SECRET, b"t" * 32), (b"c", b"c")), ((SECRET, SECRET), (b"c", b"e"))]
+    ("version", "reason"), [(ssl.TLSVersion.TLSv1_3, "CERTIFICATE"), (ssl.TLSVersion.TLSv1_2, "UNSUPPORTED_PROTOCOL")]
 )
-def test_rejects_wrong_secret_or_context(secrets, contexts):
-    dialler, listener = channel_pair(secrets, contexts)
-    with pytest.raises(ChannelError):
-        listener.feed(encrypted(dialler, b"hello"))
-    with pytest.raises(ChannelError):
-        dialler.feed(encrypted(listener, b"hello"))
+def test_rejects_client_without_certificate_or_with_older_tls(version, reason):
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
+    context.maximum_version = version
+    incoming = ssl.MemoryBIO()
+    outgoing = ssl.MemoryBIO()
+    client = context.wrap_bio(incoming, outgoing)
+    listener = Channel(credentials("listener"), initiator=False)
+
+    def run_handshake() -> None:
+        for _ in range(2):
+            with contextlib.suppress(ssl.SSLWantReadError):
+                client.do_handshake()
+            listener.feed(outgoing.read())
+            incoming.write(listener.take_output())
+
+    with pytest.raises(ChannelError, match=reason):
+        run_handshake()
+    assert listener.peer is None
 
 
-def test_detects_every_flipped_bit():
-    frame = encrypted(channel_pair()[0], b"message")
-    for bit in range(len(frame) * 8):
-        altered = bytearray(frame)
-        altered[bit // 8] ^= 1 << bit % 8
-        _, listener = channel_pair()
-        try:
-            # A larger length prefix: still waiting for the rest.
-            assert listener.feed(bytes(altered)) == [], f"bit {bit}"
-        except ChannelError:
-            continue
-        with pytest.raises(ChannelError):
-            listener.feed(bytes(FIRST_FRAME_BYTES_MAX))
-
-
-def test_detects_repeated_dropped_and_reordered_frames():
-    for order in ([0, 0], [1], [0, 2]):
-        dialler, listener = channel_pair()
-        frames = [encrypted(dialler, b"%d" % number) for number in range(3)]
-        with pytest.raises(ChannelError):
-            listener.feed(b"".join(frames[number] for number in order))
-
-
-def test_rejects_replayed_connection():
+@pytest.mark.parametrize("order", [[0, 0], [1], [0, 2], ["altered"], ["reflected"], ["of another connection"]])
+def test_detects_tampering(order):
     dialler, listener = channel_pair()
-    recorded = encrypted(dialler, b"vote for me")
-    assert listener.feed(recorded) == [b"vote for me"]
-    fresh = Channel(SECRET, b"c", b"m" * 32, initiator=False)
-    fresh.feed(dialler.hello())
+    records = {number: encrypted(dialler, b"%d" % number) for number in range(3)}
+    records["altered"] = records[0][:-1] + bytes([records[0][-1] ^ 1])
+    records["reflected"] = encrypted(listener, b"0")
+    if order == ["of another connection"]:
+        records[order[0]] = encrypted(channel_pair()[0], b"0")
     with pytest.raises(ChannelError):
-        fresh.feed(recorded)
+        listener.feed(b"".join(records[name] for name in order))
 
 
-def test_rejects_reflected_frame():
-    dialler, _ = channel_pair()
-    with pytest.raises(ChannelError):
-        dialler.feed(encrypted(dialler, b"mine"))
-    own = Channel(SECRET, b"c", b"d" * 32, initiator=False)
-    with pytest.raises(ChannelError, match="echoed"):
-        own.feed(own.hello())
-
-
-def test_frame_length_limit_is_lower_before_authentication():
-    _, listener = channel_pair()
+def test_handshake_and_messages_are_limited_in_size():
+    endless_hello = b"\x16\x03\x01\x40\x00" + b"\x01\x01\x00\x00" + bytes(HANDSHAKE_BYTES_MAX)
+    with pytest.raises(ChannelError, match="longer than"):
+        Channel(credentials("listener"), initiator=False).feed(endless_hello)
+    dialler, listener = channel_pair()
+    dialler._tls.write((MESSAGE_BYTES_MAX + 1).to_bytes(LENGTH_BYTES, "big"))
     with pytest.raises(ChannelError, match="allowed"):
-        listener.feed((FIRST_FRAME_BYTES_MAX + 1).to_bytes(4, "big"))
-    dialler, listener = channel_pair()
-    listener.feed(encrypted(dialler, b"proof"))
-    listener.feed((FIRST_FRAME_BYTES_MAX + 1).to_bytes(4, "big"))
-    for length in (FRAME_BYTES_MAX + 1, 15, 0):
-        dialler, listener = channel_pair()
-        listener.feed(encrypted(dialler, b"proof"))
-        with pytest.raises(ChannelError, match="allowed"):
-            listener.feed(length.to_bytes(4, "big"))
-
-
-def test_buffer_shrinks_after_large_frame():
-    dialler, listener = channel_pair()
-    listener.feed(encrypted(dialler, b"proof"))
-    large = encrypted(dialler, bytes(6_000_000))
-    assert listener.feed(large) == [bytes(6_000_000)]
-    listener.feed(encrypted(dialler, b"small"))
-    assert len(listener.receive_buffer()) <= BUFFER_BYTES
-
-
-def test_hello_contains_only_magic_and_nonce():
-    assert Channel(SECRET, b"c", b"n" * 32, initiator=True).hello() == MAGIC + b"n" * 32
-    with pytest.raises(ValueError, match="nonce"):
-        Channel(SECRET, b"c", b"short", initiator=True)
+        listener.feed(dialler.take_output())

@@ -8,7 +8,6 @@ import threading
 
 import pytest
 
-from flashblocks.raft.channel import HELLO_BYTES
 from flashblocks.raft.journal import JournalDamaged, quarantine_journal
 from flashblocks.raft.node import LeadershipTransferred, RaftNode
 from flashblocks.raft.settings import RaftSettings
@@ -413,14 +412,13 @@ class TestStarting:
 
 
 class TestAuthentication:
-    async def test_unauthenticated_client_receives_only_hello(self, make_group, until):
+    async def test_unauthenticated_client_receives_at_most_an_alert(self, make_group, until):
         group = make_group()
         await group.start()
         leader = await group.leader()
         reader, writer = await asyncio.open_connection(*group.peers[leader.node_id].split(":"))
-        assert len(await reader.readexactly(HELLO_BYTES)) == HELLO_BYTES
         writer.write(b"\x80\x05cos\nsystem\n(S'true'\ntR." + bytes(200))
-        assert await reader.read() == b""
+        assert len(await reader.read()) in (0, 7)  # the size of a TLS alert
         writer.close()
         await writer.wait_closed()
         await until(lambda: leader.status()["rejected_connections"] == 1)

@@ -7,10 +7,14 @@ from types import SimpleNamespace
 
 import pytest
 
-from flashblocks.raft.channel import HELLO_BYTES, Channel
+from flashblocks.raft import transport as transport_module
+from flashblocks.raft.certificates import Credentials
+from flashblocks.raft.channel import Channel
 from flashblocks.raft.link import ERROR, READ, WRITE
 from flashblocks.raft.settings import RaftSettings
 from flashblocks.raft.transport import UNAUTHENTICATED_LINKS_MAX, Handshake, Transport, _encode, cluster_context
+from flashblocks.wire.keys import Keys, keys_of
+from flashblocks.wire.protocol import PROTOCOL, VersionRange
 from tests.ports import free_ports
 
 WAIT_S = 30.0
@@ -222,34 +226,41 @@ def dial(harness: TransportHarness, name: str = "a") -> socket.socket:
     return sock
 
 
-def handshake(node: str, to: str, members: list[str] | None = None, version: int = 1) -> bytes:
-    return _encode(Handshake(node, to, members or ["a", "b"], version))
+def handshake(node: str, to: str, members: list[str] | None = None, version: int = 1, protocol=PROTOCOL) -> bytes:
+    return _encode(Handshake(node, to, members or ["a", "b"], version, protocol))
 
 
-def connect_with_handshake(harness: TransportHarness, data: bytes, **changes) -> tuple[socket.socket, Channel]:
-    """Connect as a fake member, exchange hellos and send the given bytes as the handshake."""
-    sock = dial(harness)
+def receive(harness: TransportHarness, sock: socket.socket) -> bytes:
     harness.until(lambda: bool(select.select([sock], [], [], 0)[0]))
-    channel = Channel(b"p" * 32, cluster_context(harness.settings("b", **changes)), b"n" * 32, initiator=True)
-    channel.feed(sock.recv(HELLO_BYTES))
-    sock.sendall(channel.hello() + b"".join(channel.encrypt(data)))
+    return sock.recv(65_536)
+
+
+def connect_with_handshake(harness: TransportHarness, data: bytes, name: str = "b") -> tuple[socket.socket, Channel]:
+    """Connect with the certificate of the member `name`, and send the given bytes as the handshake."""
+    sock = dial(harness)
+    channel = Channel(Credentials(name, keys_of(b"p" * 32), cluster_context(harness.settings("b"))), initiator=True)
+    sock.sendall(channel.take_output())
+    while channel.peer is None:
+        channel.feed(receive(harness, sock))
+    sock.sendall(channel.take_output() + b"".join(channel.encrypt(data)))
     return sock, channel
 
 
 @pytest.mark.parametrize(
-    "data",
+    ("name", "data"),
     [
-        handshake("unknown", "a"),
-        handshake("b", "c"),
-        handshake("a", "a"),
-        handshake("b", "a", members=["a", "b", "c"]),
-        b"\x80\x05cos\nsystem\n(S'true'\ntR.",
-        b"",
+        ("unknown", handshake("unknown", "a")),
+        ("c", handshake("b", "a")),
+        ("b", handshake("b", "c")),
+        ("a", handshake("a", "a")),
+        ("b", handshake("b", "a", members=["a", "b", "c"])),
+        ("b", b"\x80\x05cos\nsystem\n(S'true'\ntR."),
+        ("b", b""),
     ],
 )
-def test_invalid_handshake_closes_connection(harness, data):
+def test_invalid_handshake_closes_connection(harness, name, data):
     a = harness.open("a")
-    sock, _ = connect_with_handshake(harness, data)
+    sock, _ = connect_with_handshake(harness, data, name)
     harness.until(lambda: a.transport.rejected_connections == 1)
     assert a.transport.connected() == set()
     assert sock.recv(1) == b""
@@ -286,7 +297,7 @@ def test_new_connection_replaces_old_without_reporting_peer_death(harness):
     harness.until(lambda: a.events == [("up", "b"), ("down", "b"), ("up", "b")])
     new.sendall(b"".join(channel.encrypt(_encode({"type": "x"}))))
     harness.until(lambda: a.messages == [("b", {"type": "x"})])
-    assert old.recv(HELLO_BYTES + 100) is not None
+    assert old.recv(100) is not None
     old.close()
     new.close()
 
@@ -307,3 +318,92 @@ def test_port_in_use_raises_and_destroy_releases_it(harness):
         Endpoint(harness.settings("a"), harness.clock).transport.listen()
     harness.close("a")
     harness.open("a")
+
+
+def test_incompatible_peer_is_rejected_with_both_versions_and_told_ours(harness, caplog):
+    a = harness.open("a")
+    for attempt in (1, 2):
+        sock, channel = connect_with_handshake(harness, handshake("b", "a", protocol=VersionRange(98, 99)))
+        harness.until(lambda: a.transport.rejected_connections == attempt)  # noqa: B023
+        assert channel.feed(receive(harness, sock)) == [handshake("a", "b")]
+        sock.close()
+    reason = a.transport.status()["incompatible"]["b"]
+    assert "version 98 to 99" in reason
+    assert f"version {PROTOCOL};" in reason
+    assert caplog.text.count(reason) == 1
+    sock, _ = connect_with_handshake(harness, handshake("b", "a"))
+    harness.until(a.transport.connected)
+    assert a.transport.status()["incompatible"] == {}
+    sock.close()
+
+
+def test_members_use_the_highest_version_that_all_speak(harness, monkeypatch):
+    oldest = PROTOCOL.lowest
+    monkeypatch.setattr(transport_module, "PROTOCOL", VersionRange(oldest, oldest + 1))
+    a = harness.open("a")
+    assert a.transport.protocol_version() == oldest
+    for highest, used in ((oldest + 5, oldest + 1), (oldest, oldest)):
+        with_later_field = _encode(["hi", "b", "a", ["a", "b"], 1, [oldest, highest], "a field of a later release"])
+        sock, _ = connect_with_handshake(harness, with_later_field)
+        harness.until(a.transport.connected)
+        sock.close()
+        harness.until(lambda: not a.transport.connected())
+        assert a.transport.status()["protocol"] == used
+
+
+def test_member_of_the_release_before_tls_is_reported_with_the_remedy(harness, caplog):
+    host, port = harness.peers["a"].split(":")
+    with socket.create_server((host, int(port))) as listener:
+        b = harness.open("b")
+        b.transport.maintain_links()
+        listener.settimeout(WAIT_S)
+        with listener.accept()[0] as sock:
+            sock.sendall(b"FBRAFT\x00\x01" + bytes(32))
+            harness.until(lambda: b.transport.status()["incompatible"])
+    reason = b.transport.status()["incompatible"]["a"]
+    assert "version 0" in reason
+    assert f"version {PROTOCOL};" in reason
+    assert "stop the whole cluster" in reason
+    assert reason in caplog.text
+
+
+OLD = b"o" * 32
+NEW = b"n" * 32
+
+
+@pytest.mark.parametrize("order", ["ab", "ba"])
+def test_password_rotation_replaces_the_link_without_reporting_peer_death(harness, order):
+    passwords = dict.fromkeys("ab", Keys(OLD, (OLD,)))
+    a, b = (harness.open(name, password=lambda name=name: passwords[name], handshake_timeout_s=1e9) for name in "ab")
+
+    def settled(name: str) -> bool:
+        transport = harness.endpoints[name].transport
+        links = [each.transport._links.get(other) for each, other in ((a, "b"), (b, "a"))]
+        if None in links or a.transport._dialling or b.transport._dialling:
+            return False
+        own = transport._credentials
+        return own.passwords == passwords[name] and links["ab".index(name)].channel.authority == own.authority
+
+    harness.until(lambda: settled("a"), passing_s=0.03)
+    old_authority = a.transport.status()["certificate_authority"]
+    for phase in (Keys(OLD, (OLD, NEW)), Keys(NEW, (NEW, OLD)), Keys(NEW, (NEW,))):
+        for name in order:
+            passwords[name] = phase
+            harness.until(lambda: settled(name), passing_s=0.03)  # noqa: B023
+            is_halfway = passwords["a"].current != passwords["b"].current
+            assert a.transport.status()["outdated_links"] == (["b"] if is_halfway else [])
+    assert a.transport.status()["certificate_authority"] != old_authority
+    assert [kind for kind, _ in a.events] == [kind for kind, _ in b.events] == ["up", "down", "up", "down", "up"]
+    a.transport.send(B, {"type": "x"})
+    harness.until(lambda: b.messages)
+
+
+def test_rotating_a_password_out_closes_its_links_and_rejects_new_ones(harness, caplog):
+    passwords = [Keys(NEW, (NEW, OLD))]
+    a = harness.open("a", password=lambda: passwords[-1])
+    harness.open("b", password=lambda: Keys(OLD, (OLD, NEW)))
+    harness.until(a.transport.connected, passing_s=0.03)
+    passwords.append(Keys(NEW, (NEW,)))
+    harness.until(lambda: "different Raft passwords" in caplog.text, passing_s=0.03)
+    assert "rotated out" in caplog.text
+    assert a.transport.connected() == set()

@@ -1,0 +1,67 @@
+"""Intact data from a newer release stops a member with advice, and is never quarantined as damaged."""
+
+import msgspec
+import pytest
+
+from flashblocks.raft import records, snapshots
+from flashblocks.raft.journal import SNAPSHOT_FILE, JournalDamaged, NewerFormat
+from flashblocks.raft.membership import MembershipOverlay
+from flashblocks.raft.node import RaftNode
+from flashblocks.raft.settings import RaftSettings
+from flashblocks.replicated_state.state import SNAPSHOT_VERSION
+from flashblocks.replicated_state.state_machine import StateMachine
+from tests.ports import free_ports
+
+
+@pytest.fixture
+async def node(tmp_path):
+    settings = RaftSettings(
+        node_id="n0",
+        peers={"n0": f"127.0.0.1:{free_ports(1)[0]}"},
+        data_dir=tmp_path,
+        password=bytes(32),
+        genesis_number=0,
+        genesis_hash=bytes(32),
+        segment_bytes=65_536,
+    )
+    node = RaftNode(settings)
+    yield node
+    await node.close()
+
+
+def write_snapshot(path) -> None:
+    state = StateMachine(0, bytes(32)).state
+    store = snapshots.SnapshotStore(path, lambda: state, lambda: 1, lambda _: MembershipOverlay(), len, float)
+    store.serialize((None, (b"", 2, 1), (b"", 1, 1), None), 0)
+    store.close()
+
+
+@pytest.mark.parametrize("changed", ["segment", "snapshot file", "state"])
+async def test_newer_files_are_refused_without_counting_as_damage(node, tmp_path, monkeypatch, changed):
+    with monkeypatch.context() as newer_release:
+        if changed == "segment":
+            newer_release.setattr(records, "MAGIC", records.MAGIC[:-1] + b"\x09")
+        await node.start()
+        await node.close()
+        if changed == "snapshot file":
+            newer_release.setattr(snapshots, "MAGIC", snapshots.MAGIC[:-1] + b"\x09")
+        if changed == "state":
+            header = msgspec.msgpack.encode([SNAPSHOT_VERSION + 1, {"another": "layout"}])
+            newer_release.setattr(snapshots, "snapshot_parts", lambda _: [len(header).to_bytes(4, "big") + header])
+        write_snapshot(tmp_path / SNAPSHOT_FILE)
+    with pytest.raises(NewerFormat, match="run that release") as raised:
+        await node.start()
+    assert not isinstance(raised.value, JournalDamaged)
+
+
+@pytest.mark.parametrize("pattern", ["log-*.segment", SNAPSHOT_FILE])
+async def test_flipped_bit_in_the_format_number_is_damage(node, tmp_path, pattern):
+    await node.start()
+    await node.close()
+    write_snapshot(tmp_path / SNAPSHOT_FILE)
+    path = next(tmp_path.glob(pattern))
+    data = bytearray(path.read_bytes())
+    data[7] ^= 2
+    path.write_bytes(data)
+    with pytest.raises(JournalDamaged):
+        await node.start()
