@@ -8,10 +8,11 @@ from pathlib import Path
 from typing import Annotated, Any
 
 import msgspec
-import orjson
 from msgspec import Meta
 
 from flashblocks.actors.component.options import Group, Host, LogLevel, Name
+from flashblocks.actors.component.startup_progress import component_progress
+from flashblocks.actors.l1.storage import L1Storage
 from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.execution.block.genesis_files import read_genesis
@@ -22,11 +23,12 @@ from flashblocks.execution.rpc.serialization import block_json, included_transac
 from flashblocks.l1.chain import L1Block, L1Chain, L1TransactionRejected
 from flashblocks.l1.headers import BALANCE_WEI, BASE_FEE_WEI, BLOCK_TIME_S, CHAIN_ID, GAS_LIMIT, SEED
 from flashblocks.tracing.logs import Logger
-from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes, to_int
+from flashblocks.wire.hexadecimal import data, quantity, to_bytes, to_int
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 
 ADVANCE_INTERVAL_S = 0.1
-TRANSACTIONS_FILE = "l1.jsonl"
+UNWRITTEN_ENTRIES_MAX = 512  # two for each block; a start repeats that much
+CATCH_UP_STEP_BLOCKS = 8_192
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -55,14 +57,29 @@ class L1:
         self._log = log
         self._clock = platform.schedule_time
         genesis = read_genesis(settings.genesis_path, with_state=False)
-        self._file = Path(settings.data_dir) / TRANSACTIONS_FILE if settings.data_dir else None
+        self._data_dir = Path(settings.data_dir) if settings.data_dir else None
         genesis_time = to_int(genesis.get("timestamp"), "timestamp")
-        self.chain = L1Chain(genesis_time, settings.block_time_s, settings.seed, load_transactions(self._file))
+        definition = genesis_time, settings.block_time_s, settings.seed
+        storage = None if self._data_dir is None else L1Storage(self._data_dir, msgspec.json.encode(definition))
+        self._storage = storage
+        try:
+            self.chain = L1Chain(*definition, storage.read_transactions() if storage else None, storage)
+        except BaseException:
+            self._close_storage()
+            raise
         self.server = platform.rpc_server(settings.host, settings.port, self.methods(), name="l1", log=log)
 
     async def start(self) -> None:
         """Produce the blocks up to the current time and bind the RPC port."""
-        self._advance()
+        step_s = CATCH_UP_STEP_BLOCKS * self.settings.block_time_s
+        stored_s = self.chain.head.header.timestamp
+        missed_s = int(self._clock()) - stored_s
+        with component_progress(self._data_dir, self._log) as progress:
+            for done_s in range(step_s, missed_s, step_s):
+                self._advance(stored_s + done_s)
+                progress("building the missed L1 blocks", done_s, missed_s)
+                await asyncio.sleep(0)
+        self._advance(self._clock())
         await self.server.start()
         self._log.info("l1 listening", url=self.server.url, block=self.chain.head.number)
 
@@ -70,18 +87,26 @@ class L1:
         """Produce each block when it is due, until cancelled."""
         while True:
             await asyncio.sleep(ADVANCE_INTERVAL_S)
-            self._advance()
+            self._advance(self._clock())
 
     async def close(self) -> None:
-        """Close the RPC server."""
+        """Close the RPC server and the files."""
         await self.server.close()
+        self._close_storage()
 
-    def _advance(self) -> None:
-        for block in self.chain.advance(self._clock()):
-            if self._file is not None:
-                self._file.parent.mkdir(parents=True, exist_ok=True)
-                with open(self._file, "ab") as file:
-                    file.write(orjson.dumps([block.number, [data(each.raw) for each in block.transactions]]) + b"\n")
+    def _close_storage(self) -> None:
+        if self._storage is not None:
+            self._storage.close()
+
+    def _advance(self, now: float) -> None:
+        blocks = self.chain.advance(now)
+        if self._storage is None:
+            return
+        for block in blocks:
+            self._storage.append_transactions(block)
+        self._storage.check()
+        if len(self._storage.unwritten) >= UNWRITTEN_ENTRIES_MAX:
+            self._storage.flush(has_all_transactions=not self.chain.stored)
 
     def status(self) -> dict[str, Any]:
         """Return the status shown by `flashblocks status`."""
@@ -137,7 +162,7 @@ class L1:
         if isinstance(identifier, str) and len(identifier) == 66:
             return chain.by_hash(to_bytes(identifier, 32, "block hash"))
         number = to_int(identifier, "block number")
-        return chain.blocks[number] if number < len(chain.blocks) else None
+        return chain.block(number) if number <= chain.head.number else None
 
     async def _block_number(self) -> str:
         return quantity(self.chain.head.number)
@@ -185,17 +210,3 @@ class L1:
 
     async def _status(self) -> dict[str, Any]:
         return self.status()
-
-
-def load_transactions(path: Path | None) -> dict[int, list[bytes]]:
-    """Load the transactions of earlier runs by block number. A line that a crash truncated is skipped."""
-    if path is None or not path.exists():
-        return {}
-    stored = {}
-    for line in path.read_bytes().splitlines():
-        try:
-            number, raws = orjson.loads(line)
-            stored[int(number)] = [to_bytes(raw, None, "transaction") for raw in raws]
-        except (ValueError, WireError):
-            continue
-    return stored

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from itertools import accumulate
-from typing import Final
+from typing import Final, Protocol
 
 import msgspec
 
@@ -36,6 +36,24 @@ from flashblocks.l1.headers import (
 PENDING_MAX: Final = 1_024
 TRANSACTION_BYTES_MAX: Final = 128 * 1024
 FINALIZED_AFTER_BLOCKS: Final = 2
+CACHED_BLOCKS_MAX: Final = 64
+
+# The prefixes of the index's keys.
+HEAD: Final = b"H"  # → number
+HASHES: Final = b"c"  # block number → hash
+NUMBERS: Final = b"b"  # block hash → number
+BODIES: Final = b"r"  # block number → raw transactions, if it has any
+LOCATIONS: Final = b"t"  # transaction hash → block number
+NONCES: Final = b"a"  # sender → nonce
+
+
+class L1Index(Protocol):
+    """Where the chain records its blocks. A `dict` will do."""
+
+    def get(self, key: bytes, /) -> bytes | None:
+        """Return the value of a key, or None."""
+
+    def __setitem__(self, key: bytes, value: bytes, /) -> None: ...
 
 
 class L1TransactionRejected(ValueError):
@@ -72,7 +90,12 @@ class L1Block(msgspec.Struct, frozen=True):
 
 
 class L1Chain:
-    """The simulated L1 chain. `stored` maps block numbers to the raw transactions of earlier runs."""
+    """The simulated L1 chain. Old blocks are built again on demand.
+
+    Args:
+        stored: The raw transactions of earlier runs, by block number.
+        index: The index of an earlier run, from whose head the chain continues.
+    """
 
     def __init__(
         self,
@@ -80,38 +103,63 @@ class L1Chain:
         block_time_s: int = BLOCK_TIME_S,
         seed: str = SEED,
         stored: Mapping[int, Sequence[bytes]] | None = None,
+        index: L1Index | None = None,
     ) -> None:
         self.state = genesis_state()
         self._seed = seed.encode()
         self._block_time_s = block_time_s
-        self._stored = dict(stored or {})
-        self.blocks = [self._build_block(bytes(32), 0, genesis_time, ())]
+        self._genesis_time = genesis_time
+        self._index: L1Index = {} if index is None else index
+        self._cache: dict[int, L1Block] = {}
         self.pending: list[Transaction] = []
-        self.nonces: dict[bytes, int] = {}
-        self._numbers = {self.blocks[0].hash: 0}
-        self._tx_locations: dict[bytes, tuple[int, int]] = {}
+        self._set_head(self.block(self._read_number(HEAD) or 0))
+        self.stored = {number: raws for number, raws in (stored or {}).items() if number > self.head.number}
+        """The stored transactions of the blocks after the head."""
 
-    @property
-    def head(self) -> L1Block:
-        """The newest block."""
-        return self.blocks[-1]
+    def block(self, number: int) -> L1Block:
+        """Return a block up to the head."""
+        block = self._cache.get(number)
+        if block is None:
+            parent = self._index.get(HASHES + (number - 1).to_bytes(8)) if number else bytes(32)
+            assert parent is not None, "the index has every block up to the head"
+            body = self._index.get(BODIES + number.to_bytes(8))
+            raws = () if body is None else msgspec.msgpack.decode(body)
+            block = self._build_block(parent, number, tuple(map(read_transaction, raws)))
+            self._add_to_cache(block)
+        return block
+
+    def _add_to_cache(self, block: L1Block) -> None:
+        self._cache[block.number] = block
+        if len(self._cache) > CACHED_BLOCKS_MAX:
+            del self._cache[next(iter(self._cache))]
+
+    def _set_head(self, block: L1Block) -> None:
+        self.head = block
+        self._add_to_cache(block)
+        index = self._index
+        index[HEAD] = index[NUMBERS + block.hash] = number = block.number.to_bytes(8)
+        index[HASHES + number] = block.hash
+        if block.transactions:
+            index[BODIES + number] = msgspec.msgpack.encode([each.raw for each in block.transactions])
+        for transaction in block.transactions:
+            index[LOCATIONS + transaction.hash] = number
+            index[NONCES + transaction.sender] = (transaction.nonce + 1).to_bytes(8)
+
+    def _read_number(self, key: bytes) -> int | None:
+        found = self._index.get(key)
+        return None if found is None else int.from_bytes(found)
 
     def advance(self, now: float) -> list[L1Block]:
         """Produce every block that is due at `now` (Unix seconds). Return those that contain new transactions."""
         new_blocks = []
-        while (timestamp := self.head.header.timestamp + self._block_time_s) <= now:
+        while self.head.header.timestamp + self._block_time_s <= now:
             number = self.head.number + 1
-            restored = tuple(read_transaction(raw) for raw in self._stored.pop(number, ()))
+            restored = tuple(read_transaction(raw) for raw in self.stored.pop(number, ()))
             fresh = () if restored else self._select_pending()
             del self.pending[: len(fresh)]
-            block = self._build_block(self.head.hash, number, timestamp, restored or fresh)
-            self.blocks.append(block)
-            self._numbers[block.hash] = number
-            for index, transaction in enumerate(block.transactions):
-                self._tx_locations[transaction.hash] = number, index
-                self.nonces[transaction.sender] = transaction.nonce + 1
+            self._set_head(self._build_block(self.head.hash, number, restored or fresh))
             if fresh:
-                new_blocks.append(block)
+                new_blocks.append(self.head)
         return new_blocks
 
     def _select_pending(self) -> tuple[Transaction, ...]:
@@ -147,17 +195,20 @@ class L1Chain:
     def nonce(self, address: bytes, *, pending: bool) -> int:
         """Return an account's transaction count, optionally including pending transactions."""
         waiting = sum(one.sender == address for one in self.pending) if pending else 0
-        return self.nonces.get(address, 0) + waiting
+        return (self._read_number(NONCES + address) or 0) + waiting
 
     def by_hash(self, block_hash: bytes) -> L1Block | None:
         """Return the block with this hash, or None."""
-        number = self._numbers.get(block_hash)
-        return None if number is None else self.blocks[number]
+        number = self._read_number(NUMBERS + block_hash)
+        return None if number is None else self.block(number)
 
     def locate_transaction(self, transaction_hash: bytes) -> tuple[L1Block, int] | None:
         """Return the block that contains a transaction and the transaction's index in it, or None."""
-        found = self._tx_locations.get(transaction_hash)
-        return None if found is None else (self.blocks[found[0]], found[1])
+        number = self._read_number(LOCATIONS + transaction_hash)
+        if number is None:
+            return None
+        block = self.block(number)
+        return block, [each.hash for each in block.transactions].index(transaction_hash)
 
     def by_tag(self, tag: str) -> L1Block | None:
         """Return the block for the tag latest, pending, safe, finalized or earliest; None for any other tag."""
@@ -168,11 +219,9 @@ class L1Chain:
             "finalized": FINALIZED_AFTER_BLOCKS,
             "earliest": self.head.number,
         }
-        return None if tag not in behind else self.blocks[max(0, self.head.number - behind[tag])]
+        return None if tag not in behind else self.block(max(0, self.head.number - behind[tag]))
 
-    def _build_block(
-        self, parent: bytes, number: int, timestamp: int, transactions: tuple[Transaction, ...]
-    ) -> L1Block:
+    def _build_block(self, parent: bytes, number: int, transactions: tuple[Transaction, ...]) -> L1Block:
         receipts: list[Receipt] = []
         deposits_gas_left = DEPOSITS_GAS_MAX
         for transaction in transactions:
@@ -184,7 +233,7 @@ class L1Chain:
         block_header = build_header(
             parent,
             number,
-            timestamp,
+            self._genesis_time + number * self._block_time_s,
             self._seed,
             transactions_root=ordered_root([each.raw for each in transactions]) if transactions else EMPTY_ROOT,
             receipts_root=ordered_root([each.consensus_rlp() for each in receipts]) if receipts else EMPTY_ROOT,

@@ -28,7 +28,9 @@ def test_op_node_computes_same_headers_as_empty_l1() -> None:
     chain = L1Chain(GENESIS_TIME_S)
     computed = SimulatedL1(SEED.encode(), GENESIS_TIME_S)
     chain.advance(GENESIS_TIME_S + 40)
-    assert [block.hash for block in chain.blocks] == [computed.block(number).hash for number in range(4)]
+    assert [chain.block(number).hash for number in range(chain.head.number + 1)] == [
+        computed.block(number).hash for number in range(4)
+    ]
     header = chain.head.header
     ours = computed.head(GENESIS_TIME_S + 40)
     assert (header.base_fee_per_gas, header.prev_randao) == (ours.base_fee, ours.mix_hash)
