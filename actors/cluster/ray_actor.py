@@ -127,6 +127,7 @@ class ComponentActor:
         while self._wait_for and not os.path.exists(self._wait_for):
             time.sleep(DELIVERY_POLL_S)
         skip_unneeded_imports()
+        from flashblocks.actors.component.crash_report import record_crashes
         from flashblocks.actors.component.fault_points import install_fault_hooks
         from flashblocks.actors.component.open_files import raise_open_files_limit
         from flashblocks.actors.component.process import display_name
@@ -138,6 +139,7 @@ class ComponentActor:
         name = display_name(self._component_name)
         log = get_logger(name, group, log_dir=Path(self._log_dir), level=self._log_level)
         forward_standard_library(log)
+        record_crashes(self._settings, log)
         try:
             asyncio.run(_host_component(lambda: self._create_component(log), lambda: self._on_started(log)))
         except BaseException as error:

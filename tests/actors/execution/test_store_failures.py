@@ -16,6 +16,7 @@ from contextlib import suppress
 from functools import partial
 from itertools import count
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import pytest
 import structlog
@@ -35,6 +36,13 @@ LOG = structlog.get_logger()
 DISK_CALLS = {"pwrite", "fdatasync", "fsync", "open", "write", "unlink", "rename", "ftruncate", "putmulti", "stat"}
 FDATASYNC_SYSCALLS = {"x86_64": 75, "aarch64": 83}
 PAGE_BYTES = 4096
+
+
+@pytest.fixture
+def tmp_path(tmp_path: Path):
+    """A directory in memory, where available: these tests flush thousands of times."""
+    with TemporaryDirectory(dir="/dev/shm" if os.access("/dev/shm", os.W_OK) else tmp_path) as name:
+        yield Path(name)
 
 
 class Client(Model):
@@ -99,30 +107,32 @@ def copy_over(source, target):
 @pytest.mark.long
 def test_sigkill_at_every_disk_call_of_commits_and_pruning_loses_no_block(tmp_path: Path):
     client = Client(tmp_path / "client", archive=True, keep_blocks=10)
-    client.extend(25)
+    client.storage.store.segment_size_bytes_max = 2_000
+    client.extend(34)
     client.storage.close()
     shutil.copytree(client.directory, tmp_path / "before")
     seed = client.rng.getstate()
     client.open()
-    client.extend(9)
+    log_start = client.storage.store.start
+    client.extend(12)
+    assert client.storage.store.start > log_start
     client.storage.close()
-    assert not (client.directory / min(path.name for path in (tmp_path / "before").glob("*.log"))).exists()
 
     def commit_blocks(nth):
-        del client.expected[26:]
+        del client.expected[35:]
         client.rng.setstate(seed)
         client.open()
         maintain = client.storage.maintain
         client.storage.maintain = lambda chain: (os.mkdir(tmp_path / f"sealed-{chain.head.number}"), maintain(chain))
         kill_at_disk_call(nth)
-        client.extend(9)
+        client.extend(12)
 
     for nth in count():
         copy_over(tmp_path / "before", client.directory)
         code = in_child(partial(commit_blocks, nth))
         sealed = [path.rmdir() for path in tmp_path.glob("sealed-*")]
         client.open()
-        assert client.check_and_continue() >= 25 + len(sealed)
+        assert client.check_and_continue() >= 34 + len(sealed)
         if code != -signal.SIGKILL:
             break
     assert code == 0 and nth > 60 and not (tmp_path / "client" / DAMAGED_DIRECTORY).exists()
@@ -171,7 +181,6 @@ def test_full_disk_rejects_checkpoints_and_blocks_until_there_is_space(small_dis
         client.extend(1_000)
     assert len(client.errors) > FAILED_CHECKPOINTS_MAX and {type(error) for error in client.errors} == {StoreFull}
     client.check_all()
-    client.reopen()
     (small_disk / "ballast").unlink()
     client.extend(6)
     assert client.storage.files.manifest.recent[-1].number > client.chain.head.number - 3
