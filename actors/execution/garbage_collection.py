@@ -2,7 +2,7 @@
 
 The state consists of acyclic nodes that reference counting frees; the collector mostly finds exceptions and frames.
 Left automatic, it walks hundreds of thousands of trie nodes in the middle of a flashblock. Instead, the young
-generations are collected after each block, which is cheap however large the state is. The old generation is collected
+generations are collected after each block, and in between only after very many new objects. The old one is collected
 every half hour, or after many connections have closed: they leave reference cycles too, and most outlive a block.
 """
 
@@ -21,25 +21,28 @@ FULL_COLLECTION_EVERY_CONNECTIONS = 4096
 """A closed connection leaves about 12 KB in reference cycles."""
 POLL_INTERVAL_S = 1.0
 COLLECTION_INTERVAL_S_MAX = 10.0  # applies even when no blocks arrive
+YOUNG_OBJECTS_MAX = 8_000
+"""A collection visits each new trie node once. This many take about 4 ms; a large state can add 40,000 in a block."""
+NEVER = 1 << 30
 YOUNG_GENERATION = 1
 OLD_GENERATION = 2
 
 
 class ManualCollector:
-    """A context manager that disables automatic garbage collection. Call `collect` instead."""
+    """A context manager that limits automatic garbage collection to the newest objects. Call `collect` for more."""
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
-        self._was_enabled = False
+        self._thresholds = gc.get_threshold()
         self._was_frozen = False
         self._clock = clock
         self._full_at_s = clock() + FULL_COLLECTION_EVERY_S
         self._closed_connections = ClosedConnections.count
 
     def __enter__(self) -> ManualCollector:
-        self._was_enabled, self._was_frozen = gc.isenabled(), gc.get_freeze_count() > 0
+        self._was_frozen = gc.get_freeze_count() > 0
         gc.collect()
         gc.freeze()  # modules and the opened chain never become garbage
-        gc.disable()
+        gc.set_threshold(YOUNG_OBJECTS_MAX, NEVER, NEVER)
         return self
 
     def collect(self) -> int:
@@ -57,8 +60,7 @@ class ManualCollector:
     def __exit__(self, *_: object) -> None:
         if not self._was_frozen:  # unfreezing is all or nothing, and would also expose objects frozen by others
             gc.unfreeze()
-        if self._was_enabled:
-            gc.enable()
+        gc.set_threshold(*self._thresholds)
 
 
 async def collect_between_blocks(head: Callable[[], int], platform: Platform = REAL_PLATFORM) -> None:

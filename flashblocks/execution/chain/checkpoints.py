@@ -74,6 +74,7 @@ class ChainFiles:
         self.database = database
         self.manifest = manifest
         self.retention = retention
+        self.nodes_per_change = 0.0  # in the last checkpoint
         self.index = BlockIndex(database)
         self.states = StateStore(database)
         self.states.newest = self.states.state(manifest.recent[-1].root)
@@ -146,6 +147,7 @@ class ChainFiles:
         checkpoint = Checkpoint(manifest.recent[-1].version + 1, number, canonical[number], state.root)
         written = self.states.write(state, checkpoint.version, manifest.retained.version, pause)
         rows = written.rows + [(CANONICAL + number_key(each), block_hash) for each, block_hash in canonical.items()]
+        self.nodes_per_change = len(written.fresh) / max(1, changes)
         changes += manifest.changes_since_retained
         manifest = replace(manifest, recent=(*manifest.recent, checkpoint), changes_since_retained=changes)
         blocks_max = min(RETAIN_EVERY_BLOCKS, self.retention.keep_blocks or RETAIN_EVERY_BLOCKS)

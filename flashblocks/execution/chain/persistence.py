@@ -37,6 +37,7 @@ from flashblocks.execution.state.world import WorldState
 CHECKPOINT_EVERY_BLOCKS = 128
 CHECKPOINT_EVERY_CHANGES = 2_048
 """A checkpoint is due after this many blocks, or written accounts and slots. A restart repeats the work since then."""
+CHECKPOINT_EVERY_NODES = 4_096  # comes first in a large state, where repeating a change loads more trie nodes
 INDEX_ENTRIES_PER_CHANGE = 2  # cost about as much to repeat
 PRUNE_EVERY_BLOCKS_MIN = 16
 BYTES_PER_CHANGE = 700  # the trie nodes that one changed account or slot adds to a state in memory
@@ -223,7 +224,8 @@ class ChainPersistence:
             self._complete_checkpoint(chain, written.result)
         if self._writing is not None or self.is_suspended:
             return False
-        if not (self._is_checkpoint_due() or self.is_checkpoint_requested()):
+        is_costly = self._changes * self.files.nodes_per_change >= CHECKPOINT_EVERY_NODES
+        if not (is_costly or self._is_checkpoint_due() or self.is_checkpoint_requested()):
             return False
         write = self._begin_checkpoint(chain)
         if self._background is None:

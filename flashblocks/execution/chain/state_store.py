@@ -30,7 +30,6 @@ from flashblocks.execution.primitives.header import EMPTY_ROOT
 from flashblocks.execution.primitives.rlp import split_list, string_payload
 from flashblocks.execution.state import trie
 from flashblocks.execution.state.code import NO_CODE, Code
-from flashblocks.execution.state.fork_markers import FORK_KEY
 from flashblocks.execution.state.trie import Branch, Extension, Leaf, LoadedNode, Stored
 from flashblocks.execution.state.world import Account, WorldState, slot_value
 
@@ -79,8 +78,7 @@ class StateStore:
 
     def state(self, root: bytes) -> WorldState:
         """Return the stored state with this root. Raises MissingState or StoreError."""
-        node = _stored_root(root, self._accounts)
-        return WorldState(node, is_forked=trie.get(node, FORK_KEY) is not None)
+        return WorldState(_stored_root(root, self._accounts)).detect_fork()
 
     def close(self) -> None:
         """Free the nodes in memory. They refer back to this object, in a cycle that no garbage collector sees."""

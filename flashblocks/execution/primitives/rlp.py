@@ -124,12 +124,13 @@ def split_list(encoded: bytes) -> list[bytes]:
     head = encoded[0]
     at = 1 if head < 248 else 1 + head - 247
     items = []
-    while at < len(encoded):
+    size = len(encoded)
+    while at < size:
         head = encoded[at]
-        if head < 128:
+        if head <= 128:
             end = at + 1
         elif head < 184:
-            end = at + 1 + head - 128
+            end = at + head - 127
         elif head < 192:
             width = head - 183
             end = at + 1 + width + int.from_bytes(encoded[at + 1 : at + 1 + width], "big")

@@ -165,15 +165,7 @@ def reference_at(root: Node | None, path: str) -> bytes | None:
     node = root
     depth = 0
     while node is not None and depth < len(path):
-        node = _resolve(node, path[:depth], no_load)
-        if isinstance(node, Branch):
-            node = node.children[_DIGIT_VALUE[path[depth]]]
-            depth += 1
-        elif isinstance(node, Extension) and path.startswith(node.path, depth):
-            depth += len(node.path)
-            node = node.child
-        else:
-            return None
+        node, depth = _descend(_resolve(node, path[:depth], no_load), path, depth)
     return None if node is None else _reference_of(node)
 
 
@@ -189,15 +181,17 @@ def proof(root: Node | None, key: str, load: NodeLoader = no_load) -> list[bytes
         node = _resolve(below, key[:depth], load)
         if depth == 0 or len(node.ref) > INLINE_NODE_LIMIT_BYTES:
             found.append(encode_node(node))
-        if isinstance(node, Branch):
-            below = node.children[_DIGIT_VALUE[key[depth]]]
-            depth += 1
-        elif isinstance(node, Extension) and key.startswith(node.path, depth):
-            depth += len(node.path)
-            below = node.child
-        else:
-            return found
+        below, depth = _descend(node, key, depth)
     return found
+
+
+def _descend(node: LoadedNode, path: str, depth: int) -> tuple[Node | None, int]:
+    """Return the child of the node at `depth` that `path` leads to, and its depth. `get` inlines this for speed."""
+    if isinstance(node, Branch):
+        return node.children[_DIGIT_VALUE[path[depth]]], depth + 1
+    if isinstance(node, Extension) and path.startswith(node.path, depth):
+        return node.child, depth + len(node.path)
+    return None, depth
 
 
 def encode_node(node: LoadedNode) -> bytes:

@@ -18,6 +18,9 @@ from flashblocks.execution.state import trie
 from flashblocks.execution.state.code import NO_CODE, Code
 from flashblocks.execution.state.fork_markers import FORK_KEY, FORK_KEY_BYTES, PARTIAL_STORAGE_KEY, write_slots
 
+APPLIED_ACCOUNTS_MAX = 256
+"""A diff is applied in parts, so that the nodes that reading its accounts has loaded are still cached for writing."""
+
 
 class Account(msgspec.Struct, frozen=True, gc=False):
     """One account as the state trie holds it; `storage` is the root node of its storage trie."""
@@ -266,8 +269,13 @@ class WorldState:
             raise ExecutionError(f"state diff starts at {diff.parent_root.hex()}, this state is {self.root.hex()}")
         codes = {keccak256(raw): raw for raw in diff.codes.values()}
         forked = self.is_forked or any(change.key == FORK_KEY_BYTES and change.storage for change in diff.accounts)
-        changes = {change.key.hex(): self._apply_account(change, codes, forked) for change in diff.accounts}
-        after = self.with_accounts(changes)
+        accounts = diff.accounts
+        if len(accounts) > APPLIED_ACCOUNTS_MAX:  # the fork marker goes first, because it changes how to delete
+            accounts = tuple(sorted(accounts, key=lambda change: (change.key != FORK_KEY_BYTES, change.key)))
+        after = self
+        for at in range(0, len(accounts), APPLIED_ACCOUNTS_MAX):
+            part = accounts[at : at + APPLIED_ACCOUNTS_MAX]
+            after = after.with_accounts({each.key.hex(): self._apply_account(each, codes, forked) for each in part})
         if after.root != diff.root:
             raise ExecutionError(f"state diff leads to {after.root.hex()}, not to {diff.root.hex()}")
         return after

@@ -8,6 +8,7 @@ import pytest
 from flashblocks.actors.execution.garbage_collection import (
     FULL_COLLECTION_EVERY_CONNECTIONS,
     FULL_COLLECTION_EVERY_S,
+    YOUNG_OBJECTS_MAX,
     ManualCollector,
 )
 from flashblocks.actors.links.memory_budget import ClosedConnections
@@ -32,13 +33,20 @@ def test_objects_frozen_before_stay_frozen(frozen: bool) -> None:
 
 
 def test_cycles_are_freed_between_blocks_and_not_before() -> None:
-    enabled = gc.isenabled()
+    thresholds = gc.get_threshold()
     with ManualCollector() as collector:
         cycle = weakref.ref(ReferenceCycle())
-        assert not gc.isenabled() and cycle() is not None
+        kept = [[] for _ in range(YOUNG_OBJECTS_MAX // 2)]
+        assert kept and cycle() is not None
         assert collector.collect() > 0
         assert cycle() is None
-    assert gc.isenabled() == enabled
+    assert gc.get_threshold() == thresholds
+
+
+def test_young_generation_stays_small_however_many_objects_a_block_creates() -> None:
+    with ManualCollector():
+        kept = [[] for _ in range(5 * YOUNG_OBJECTS_MAX)]
+        assert gc.get_count()[0] <= YOUNG_OBJECTS_MAX < len(kept)
 
 
 def test_old_generation_is_collected_periodically() -> None:

@@ -44,6 +44,7 @@ def small_limits(monkeypatch):
     monkeypatch.setattr(recovery, "INDEX_ENTRIES_MAX", 20)
     monkeypatch.setattr(state_store, "NODE_CACHE_BYTES_MAX", 0)
     monkeypatch.setattr(state_store, "WRITE_ROWS_MAX", 50)
+    monkeypatch.setattr("flashblocks.execution.state.world.APPLIED_ACCOUNTS_MAX", 3)
     monkeypatch.setattr(pruning, "SEGMENT_SIZE_BYTES_MIN", 2_000)
     monkeypatch.setattr("flashblocks.execution.chain.store.DELTA_RUN_BLOCKS_MAX", 4)
 

@@ -28,7 +28,9 @@ def next_state(chain: Any, seed: int) -> WorldState:
     return state
 
 
-def test_sequence_of_diffs_rebuilds_every_state(chain: Any) -> None:
+@pytest.mark.parametrize("accounts_max", [2, 256])
+def test_sequence_of_diffs_rebuilds_every_state(chain: Any, monkeypatch: pytest.MonkeyPatch, accounts_max: int) -> None:
+    monkeypatch.setattr("flashblocks.execution.state.world.APPLIED_ACCOUNTS_MAX", accounts_max)
     states = [chain.state]
     for seed in range(5):
         states.append(next_state(chain, seed))
