@@ -89,6 +89,7 @@ class BlockBuild:
         """Stop filling in the background."""
         if self.task is not None:
             self.task.cancel()
+            self.task = None  # its traceback refers to this build, and that cycle would keep the block in memory
 
     def final_fill(self) -> None:
         """Fill from the pool for one last short period, without yielding, just before the payload is returned."""

@@ -7,6 +7,7 @@ abandoned build has no effect.
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
+from functools import partial
 
 import msgspec
 
@@ -298,15 +299,10 @@ class FlashblockBuilder:
     def _best_transactions(self) -> MergedBestTransactions:
         block = self._block
         bundled = self._bundles.candidates(block.number, block.timestamp, block.base_fee)
-        waiting = [candidate for candidate in bundled if candidate.nonce >= self._nonce_of(candidate.sender)]
-        best = self._pool.best(block.base_fee, self._nonce_of)
+        nonce_of = partial(_nonce_of, block, self._pool)  # a bound method would keep the block in a reference cycle
+        waiting = [candidate for candidate in bundled if candidate.nonce >= nonce_of(candidate.sender)]
+        best = self._pool.best(block.base_fee, nonce_of)
         return MergedBestTransactions(best, CandidateQueue(waiting), block.base_fee)
-
-    def _nonce_of(self, sender: bytes) -> int:
-        try:
-            return self._block.state.get_nonce(sender)
-        except StateNotFetched:  # the sender is not imported yet, so use its nonce from the fork cache
-            return self._pool.head.state.nonce(sender)
 
     def _best_new_candidate(self) -> CandidateTransaction | None:
         """Return the best next-in-nonce-order transaction that this flashblock has not considered yet, or None."""
@@ -346,3 +342,10 @@ def _seal(
     sealed = block.seal()
     flashblock = build_flashblock(payload_id, index, sealed, block.new_account_balances(), first)
     return BuiltFlashblock(flashblock, sealed, block, transactions, counts or Counter())
+
+
+def _nonce_of(block: OpenBlock, pool: TransactionPool, sender: bytes) -> int:
+    try:
+        return block.state.get_nonce(sender)
+    except StateNotFetched:  # the sender is not imported yet, so use its nonce from the fork cache
+        return pool.head.state.nonce(sender)

@@ -1,3 +1,4 @@
+import weakref
 from collections.abc import Callable
 from itertools import count
 from types import SimpleNamespace
@@ -89,6 +90,14 @@ def test_base_flashblock_contains_forced_transactions_and_is_valid(
     assert base.flashblock.base is not None
     assert base.flashblock.diff.transactions == (deposit,)
     assert validator.apply(base.flashblock).status == "VALID"
+
+
+def test_builder_is_freed_without_garbage_collection(base, pool):
+    builder = new_builder(base, pool)
+    fill_and_seal(builder)
+    reference = weakref.ref(builder)
+    del builder
+    assert reference() is None
 
 
 def test_undecodable_forced_transaction_raises_invalid_attributes(

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import weakref
 from pathlib import Path
 from typing import Any
 
@@ -134,6 +135,15 @@ async def test_pending_build_includes_new_transactions(world: World, tmp_path: P
         await until(lambda: build.block.transaction_count == 2, "filling in the background")
         await driver.send(FORGE.transfer(0, 1))
         assert len((await driver.get_payload(started["payloadId"])).payload.transactions) == 3
+
+
+async def test_evicted_build_is_freed_without_garbage_collection(tmp_path):
+    async with running_fallback_el(tmp_path, FORGE) as (component, driver):
+        await driver.build_block()
+        (first,) = map(weakref.ref, component.client.source._finished.values())
+        for _ in range(BUILDS_MAX):
+            await driver.build_block()
+        assert first() is None
 
 
 @on_virtual_clock
