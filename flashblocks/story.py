@@ -16,8 +16,8 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 STEPS_PER_SEGMENT: Final = 2048
-SEGMENT_BYTES_MAX: Final = 8 * 1024 * 1024
-"""Maximum bytes of flashblocks and payloads that one segment keeps in memory. Two segments are kept."""
+SEGMENT_BYTES_MAX: Final = 1024 * 1024
+"""Default maximum bytes of flashblocks and payloads that one segment keeps in memory. Two segments are kept."""
 SIZE_CHECK_INTERVAL_STEPS: Final = 16
 VERSION: Final = 2
 V1_TYPES_FILE: Final = "story_v1_types.json"
@@ -53,6 +53,7 @@ class Story:
         size_of: Returns the number of bytes that an event keeps in memory.
         random: Returns random numbers from 0 to 1.
         omitted_fields: Fields that are not written to the file because the core never reads them.
+        segment_bytes_max: The total of `size_of` at which a new segment starts.
     """
 
     def __init__(
@@ -61,8 +62,10 @@ class Story:
         size_of: Callable[[Any], int],
         random: Callable[[], float] = lambda: 0.0,
         omitted_fields: Sequence[str] = (),
+        segment_bytes_max: int = SEGMENT_BYTES_MAX,
     ) -> None:
         self._core = core
+        self._segment_bytes_max = segment_bytes_max
         self._size_of = size_of
         self._random = random
         self._omitted_fields = omitted_fields
@@ -93,7 +96,7 @@ class Story:
             self._random_values = ()
         if len(steps) % SIZE_CHECK_INTERVAL_STEPS == 0:
             self._bytes += sum(self._size_of(step[1]) for step in steps[-SIZE_CHECK_INTERVAL_STEPS:])
-            self.is_full = len(steps) >= STEPS_PER_SEGMENT or self._bytes > SEGMENT_BYTES_MAX
+            self.is_full = len(steps) >= STEPS_PER_SEGMENT or self._bytes > self._segment_bytes_max
 
     def encode_lines(self, clock_offset_s: float = 0.0) -> Iterator[bytes]:
         """Return the lines of the story file. `clock_offset_s` is the wall clock minus the clock of the steps.

@@ -101,6 +101,11 @@ __all__ = [
 
 FLASHBLOCKS_PER_BLOCK_MAX: Final = 256
 
+RECENT_BLOCKS: Final = 64
+"""Sealed blocks that are kept up to `SEALED_BYTES_MAX`: two minutes, for a group to restart or a disk to be written."""
+OLDER_BYTES_MAX: Final = 8 * 1024 * 1024
+"""Older blocks are kept only while the window is smaller than this. Execution clients fetch the rest from peers."""
+
 
 ApplyResult = tuple[CommandResult, tuple[StateChange, ...]]
 
@@ -401,7 +406,10 @@ class StateMachine:
         kept = [*self._state.sealed_blocks, block]
         self._sealed_bytes += block.size_bytes
         drop = 0
-        while len(kept) - drop > 1 and (len(kept) - drop > blocks_max or self._sealed_bytes > SEALED_BYTES_MAX):
+        while (count := len(kept) - drop) > 1 and (
+            count > blocks_max
+            or self._sealed_bytes > (OLDER_BYTES_MAX if count > RECENT_BLOCKS * factor else SEALED_BYTES_MAX)
+        ):
             self._sealed_bytes -= kept[drop].size_bytes
             drop += 1
         self._state = msgspec.structs.replace(

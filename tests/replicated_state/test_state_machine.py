@@ -357,6 +357,14 @@ class TestRetainedWindow:
         seal_fallback_blocks(machine, 1, payload=b"x" * 2000)
         assert [block.number for block in machine.state.sealed_blocks] == [4]
 
+    @pytest.mark.parametrize(("size", "kept"), [(100, [1, 2, 3, 4, 5]), (300, [3, 4, 5]), (2000, [4, 5])])
+    def test_older_blocks_have_a_smaller_byte_limit(self, monkeypatch, size, kept):
+        monkeypatch.setattr(state_machine_module, "RECENT_BLOCKS", 2)
+        monkeypatch.setattr(state_machine_module, "OLDER_BYTES_MAX", 1000)
+        machine = machine_with()
+        seal_fallback_blocks(machine, 5, payload=b"x" * size)
+        assert [block.number for block in machine.state.sealed_blocks] == kept
+
     def test_state_is_immutable(self):
         machine = machine_with(append())
         state = machine.state
