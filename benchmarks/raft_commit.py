@@ -51,7 +51,7 @@ def run_plain_member(config_path: Path) -> None:
 
 def member_program(checkout: Path) -> tuple[str, ...]:
     """Return the interpreter's arguments for a member that runs the code of `checkout`."""
-    run = "runpy.run_module('tests.raft.member', run_name='__main__')"
+    run = "runpy.run_module('tests.raft.member', run_name='__main__', alter_sys=True)"
     return "-c", f"import runpy, sys; sys.path[0] = {str(checkout.resolve())!r}; {run}"
 
 

@@ -13,6 +13,7 @@ from flashblocks.actors.cluster.data_directory import write_atomically
 from flashblocks.actors.cluster.run_directory import RunDirectory, running_clusters
 from flashblocks.actors.hosts.ray_watchdog import watched_addresses
 from flashblocks.cli.output import CommandError, print_notice
+from flashblocks.wire.keys import Secret
 
 DEFAULT_NAME = "default"
 CONTROLLER_S_MAX = 2.0
@@ -93,7 +94,7 @@ def read_endpoints(run: RunDirectory) -> dict[str, Any] | None:
     return found
 
 
-def read_cluster_secret(directory: RunDirectory, found: dict[str, Any], path: str | None) -> bytes:
+def read_cluster_secret(directory: RunDirectory, found: dict[str, Any], path: str | None) -> Secret:
     """Return the cluster's JWT secret, which admin methods require. *path* overrides its default location."""
     from flashblocks.actors.cluster.client import find_secret
 

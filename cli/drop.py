@@ -15,6 +15,7 @@ from flashblocks.cli.discovery import (
     read_cluster_secret,
 )
 from flashblocks.cli.output import CommandError, print_json, print_line
+from flashblocks.wire.keys import Secret
 
 RESPONSE_S_MAX = 25.0
 HASH_CHARACTERS = 66
@@ -64,7 +65,7 @@ def _rpc_call_for(subject: str) -> tuple[str, ...]:
     raise CommandError(f"expected a transaction hash, an address or '{ALL}'; got {subject!r}")
 
 
-async def _call_all(found: Mapping[str, Any], secret: bytes, call: tuple[str, ...]) -> list[Any]:
+async def _call_all(found: Mapping[str, Any], secret: Secret, call: tuple[str, ...]) -> list[Any]:
     """Call every rpc-node in turn, or every ingress if there is no rpc-node.
 
     Each rpc-node reaches all ingresses and pools, but also tracks the transactions that were sent through it.

@@ -35,6 +35,7 @@ COMMANDS = {
     "load": ("flashblocks.cli.load", "send transactions at a fixed rate and report latencies"),
     "drop": ("flashblocks.cli.drop", "remove stuck transactions from every pool and stop resending them"),
     "rewind": ("flashblocks.cli.rewind", "discard all blocks after a given one, to recover from a bad block"),
+    "rotate-secrets": ("flashblocks.cli.rotate_secrets", "replace the secrets while the chain runs"),
     "trace": ("flashblocks.cli.trace", "show where the time of a transaction, block or failover was spent"),
     "incident": ("flashblocks.cli.incident", "show each conductor's events and actions around the last leader change"),
     "metrics": ("flashblocks.cli.metrics", "print all components' metrics, or their Prometheus scrape targets"),

@@ -16,6 +16,7 @@ from flashblocks.cli.discovery import (
     read_cluster_secret,
 )
 from flashblocks.cli.output import CommandError, print_json, print_line, print_notice
+from flashblocks.wire.keys import Secret
 
 LEADER_S_MAX = 20.0
 RESPONSE_S_MAX = 5.0
@@ -44,7 +45,7 @@ def run(options: argparse.Namespace) -> int:
     return asyncio.run(_rewind(urls, secret, options))
 
 
-async def _rewind(urls: Sequence[str], secret: bytes, options: argparse.Namespace) -> int:
+async def _rewind(urls: Sequence[str], secret: Secret, options: argparse.Namespace) -> int:
     from flashblocks.actors.links.jsonrpc.client import RpcClient
 
     clients = [RpcClient(url, jwt_secret=secret, timeout_s=RESPONSE_S_MAX) for url in urls]

@@ -418,7 +418,7 @@ class RaftNode:
         }
         if consensus is not None and self._running:
             status["connected"] = sorted(consensus.transport.connected())
-            status |= consensus.stats()
+            status |= consensus.stats() | consensus.transport.status()
         return status
 
     # Methods that run on the Raft thread.

@@ -45,7 +45,7 @@ from flashblocks.raft.elections import (
     ConsensusListener,
     ElectionMixin,
 )
-from flashblocks.raft.journal import SNAPSHOT_FILE, Journal
+from flashblocks.raft.journal import SNAPSHOT_FILE, Journal, NewerFormat
 from flashblocks.raft.leader_loss import LeaderLoss, LeaderWatch
 from flashblocks.raft.link import Poller
 from flashblocks.raft.membership import (
@@ -63,6 +63,7 @@ from flashblocks.raft.settings import RaftSettings, library_options
 from flashblocks.raft.snapshots import SnapshotStore
 from flashblocks.raft.transport import InterceptedTransport, Peer, Transport
 from flashblocks.raft.waker import Waker
+from flashblocks.replicated_state.commands import CommandError
 from flashblocks.replicated_state.state_machine import CommandResult, StateMachine, decode_command
 
 ROLES: Final = {FOLLOWER: "follower", CANDIDATE: "candidate", LEADER: "leader"}
@@ -380,7 +381,11 @@ class Consensus(RejoinMixin, ElectionMixin, RestoreMixin, SyncObj):  # type: ign
             if entry[:1] == MEMBERSHIP_ENTRY_PREFIX:
                 self._assign_suffrage()
             return None
-        result, changes = self.state_machine.apply(decode_command(entry[1:]))
+        try:
+            command = decode_command(entry[1:])
+        except CommandError as error:
+            raise NewerFormat(f"a committed command is unknown to this release ({error})") from error
+        result, changes = self.state_machine.apply(command)
         replayed = self._SyncObj__raftLastApplied + 1 <= self._replayed_to
         for change in changes:
             self._listener.on_change_applied(change, replayed)

@@ -19,6 +19,7 @@ from flashblocks.conductor.health import UnhealthyReason
 from flashblocks.conductor.lag import is_in_sync
 from flashblocks.wire.jsonrpc import METHOD_NOT_FOUND
 from flashblocks.wire.jwt import TokenError
+from flashblocks.wire.keys import Secret
 
 POLL_S = 0.05
 STATUS_S_MAX = 1.0
@@ -73,7 +74,7 @@ class ClusterClient:
             self._clients[url] = self._rpc_client(url, jwt_secret=self.secret(), timeout_s=STATUS_S_MAX)
         return self._clients[url]
 
-    def secret(self) -> bytes | None:
+    def secret(self) -> Secret | None:
         """Return the cluster's JWT secret, or None if this user cannot read it and commands work on the local host
         only.
         """
@@ -205,7 +206,7 @@ def iter_components(endpoints: Mapping[str, Any]) -> Iterator[tuple[str, str, Ma
             yield entry["name"], component, entry, entry["http"]
 
 
-def find_secret(endpoints: dict[str, Any], endpoints_path: Path, named: Path | None = None) -> bytes | None:
+def find_secret(endpoints: dict[str, Any], endpoints_path: Path, named: Path | None = None) -> Secret | None:
     """Read the JWT secret from the file *named*, or else from the default locations.
 
     Return None if none is readable.

@@ -374,10 +374,13 @@ def write_atomically(path: Path, content: bytes) -> None:
     os.replace(temporary, path)
 
 
-def write_private(path: Path, content: bytes) -> None:
-    """Replace *path* atomically with a file that is never readable by other users."""
+def write_private(path: Path, content: bytes, *, sync: bool = False) -> None:
+    """Replace *path* atomically with a file that is never readable by other users; with *sync*, even on power loss."""
     temporary = path.with_name(f".{path.name}.{os.getpid()}.{secrets.token_hex(4)}")
     descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, PRIVATE_MODE)
     with os.fdopen(descriptor, "wb") as file:
         file.write(content)
+        if sync:
+            file.flush()
+            os.fsync(descriptor)
     os.replace(temporary, path)

@@ -40,6 +40,7 @@ from flashblocks.actors.cluster.request_server import RequestServer
 from flashblocks.actors.cluster.requests import Handler
 from flashblocks.actors.cluster.run_directory import ENDPOINTS_FILE, RunDirectory, clean_after_crash
 from flashblocks.actors.cluster.start import DETACH_MESSAGE, LaunchSpec
+from flashblocks.actors.cluster.stored_secrets import LocalSecrets
 from flashblocks.actors.component.host_health import describe_host_problems, with_host_problems
 
 STOP_COMPONENTS_S_MAX = 4.0
@@ -85,6 +86,7 @@ class Supervisor:
         self._actor_exited = asyncio.Event()
         self._watchers: set[asyncio.Task[None]] = set()
         self._rollout: LocalRollout | None = None
+        self._secrets = LocalSecrets(self._data_dir, lambda: self._spec.plan)
         self._request_server = RequestServer(directory, self._data_dir, self.requests)
 
     def requests(self) -> dict[str, Handler]:
@@ -92,6 +94,7 @@ class Supervisor:
         assert self._rollout is not None
         return {
             **self._rollout.requests(),
+            **self._secrets.requests(),
         }
 
     async def run(self) -> int:

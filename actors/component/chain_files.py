@@ -10,9 +10,11 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
+from flashblocks.actors.component.secret_files import follow_secret
 from flashblocks.wire.files import FileError, parse_uint, read_json, read_text, with_canonical_keys
 from flashblocks.wire.genesis_outline import read_json_outline
 from flashblocks.wire.hexadecimal import to_bytes
+from flashblocks.wire.keys import Secret
 
 CHAIN_FILE = "chain.json"
 FORK_FILE = "fork.json"
@@ -111,18 +113,20 @@ def read_cluster_run_id(directory: Path) -> bytes:
         return b""
 
 
-def read_jwt_secret(path: str) -> bytes | None:
-    """Return the JWT secret stored at `path`, or None if `path` is empty.
+def read_jwt_secret(path: str) -> Secret | None:
+    """Return the JWT secret stored at `path`, which follows later rotations, or None if `path` is empty.
 
     Raises:
         OSError: If the file cannot be read.
         TokenError: If the secret is malformed. The message names the file but never includes its content.
     """
+    return follow_secret(Path(path), _read_jwt_key) if path else None
+
+
+def _read_jwt_key(path: Path) -> bytes:
     # Imported lazily: the CLI and the supervisor do not need it.
     from flashblocks.wire.jwt import TokenError, read_secret
 
-    if not path:
-        return None
     try:
         return read_secret(read_text(path))
     except FileError:

@@ -14,6 +14,7 @@ from typing import Any
 from prometheus_client import CollectorRegistry
 
 from flashblocks.actors.component.chain_files import read_genesis_hash, read_genesis_number, read_jwt_secret
+from flashblocks.actors.component.secret_files import follow_secret
 from flashblocks.actors.component.switches import SwitchStore
 from flashblocks.actors.conductor.adoption import BlockAdopter
 from flashblocks.actors.conductor.control import ControlLoop, health_limits
@@ -322,7 +323,7 @@ def create_raft_supervisor(settings: Settings, log: Logger) -> RaftSupervisor:
         peers=settings.raft_peers,
         joining_peers=settings.raft_joining_peers,
         data_dir=Path(settings.data_dir) / RAFT_DIRECTORY,
-        password=read_password(Path(settings.raft_password_path)),
+        password=follow_secret(Path(settings.raft_password_path), read_password),
         genesis_number=read_genesis_number(settings.genesis_path),
         genesis_hash=read_genesis_hash(settings.genesis_hash, settings.genesis_path),
         listen=f"{settings.raft_host or settings.host}:{settings.raft_port}",

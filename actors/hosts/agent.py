@@ -31,6 +31,7 @@ from flashblocks.actors.cluster.ray_actor import read_pid_file
 from flashblocks.actors.cluster.reaper import remove_path
 from flashblocks.actors.cluster.requests import respond
 from flashblocks.actors.cluster.run_directory import ENDPOINTS_FILE, PID_FILES_DIRECTORY, STATE_FILE, RunState
+from flashblocks.actors.cluster.stored_secrets import read_secrets, without_secrets, write_secrets
 from flashblocks.actors.component.chain_files import CHAIN_FILE
 from flashblocks.actors.hosts.registry import HostReport
 from flashblocks.actors.hosts.spec import DATA_FILES, FORK_FILES, SPEC_FILE, ClusterSpec, newest_spec
@@ -91,6 +92,7 @@ class HostAgent:
                 found[name] = (self._data_dir / name).read_bytes()
             except OSError:
                 continue
+        found |= read_secrets(self._data_dir)
         if self._spec is not None:
             found[SPEC_FILE] = msgspec.json.encode(self._spec)
         return found
@@ -104,13 +106,19 @@ class HostAgent:
         reason = self.prepare() or self._chain_conflict(files)
         if reason:
             raise RuntimeError(reason)
-        for name, content in files.items():
+        if JWT_FILE in files:
+            self.write_secrets(files)
+        for name, content in without_secrets(files).items():
             write_private((self._run_dir if name in RUN_FILES else self._data_dir) / name, content)
         if SPEC_FILE in files:
             # A reboot clears /tmp. With this copy, the host can recover even if no other host comes back.
             write_private(self._data_dir / SPEC_FILE, files[SPEC_FILE])
             self._spec = self._read_spec()
         self._delivered_path.touch()
+
+    def write_secrets(self, files: Mapping[str, bytes]) -> None:
+        """Replace this host's secrets with those in *files*."""
+        write_secrets(self._data_dir, files)
 
     def write_endpoints(self, content: bytes) -> None:
         """Write the latest ``endpoints.json``, so that CLI commands work on every host of the cluster."""

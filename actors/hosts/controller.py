@@ -32,6 +32,7 @@ from flashblocks.actors.cluster.ports import CONTROLLER_PORT
 from flashblocks.actors.cluster.ray_actor import STOP_S_MAX, settings_digest
 from flashblocks.actors.cluster.requests import Handler
 from flashblocks.actors.cluster.run_directory import STATE_FILE
+from flashblocks.actors.cluster.stored_secrets import external_jwt_readers, merge_secrets, without_secrets
 from flashblocks.actors.component.options import DataDir, Group, LogLevel, Name
 from flashblocks.actors.hosts.endpoints import describe_hosts, listen_addresses
 from flashblocks.actors.hosts.lease import OperationLease
@@ -178,6 +179,8 @@ class Controller:
             "release-lease": self._lease.release,
             "endpoints": self._current_endpoints,
             "secret": self._current_secret,
+            "read-secrets": self._read_secrets,
+            "write-secrets": self._write_secrets,
             "inventory": self._inventory,
             "restart": self._restart,
             "adopt": self._adopt,
@@ -190,6 +193,25 @@ class Controller:
 
     async def _current_secret(self) -> bytes:
         return read_secret(self._files[JWT_FILE].decode())
+
+    async def _read_secrets(self) -> tuple[dict[str, bytes], list[str]]:
+        await self._current_endpoints()
+        return merge_secrets([self._files]), external_jwt_readers(self._plan)
+
+    async def _write_secrets(self, files: Mapping[str, bytes]) -> None:
+        await self._current_endpoints()
+        if missing := sorted(self._agents.keys() - self._registry.reachable):
+            raise ClusterError(
+                f"{', '.join(missing)} cannot be reached and would be locked out; "
+                "bring the host back or run `flashblocks replace-host`, then try again"
+            )
+        self._files = without_secrets(self._files) | dict(files)
+        await asyncio.gather(
+            *(
+                _await_result(agent.write_secrets.remote(self._files_for(address, files)))
+                for address, agent in self._agents.items()
+            )
+        )
 
     async def _inventory(self) -> Any:
         await self._current_endpoints()  # raises until the hosts have reported
@@ -307,9 +329,13 @@ class Controller:
         if problems:
             raise CannotStart("; ".join(problems) + " (to use other ports, pass --port-offset)")
 
+    def _files_for(self, address: str, files: Mapping[str, bytes]) -> dict[str, bytes]:
+        """Return a host's share of *files*. Only hosts that run Raft get the Raft password."""
+        return without_secrets(files, () if address in self._spec.placement.groups else (RAFT_PASSWORD_FILE,))
+
     async def _deliver(self, address: str) -> None:
-        """Send a host its files. Only hosts that run Raft get the Raft password."""
-        files = dict(self._files) if address in self._spec.placement.groups else _without_password(self._files)
+        """Send a host its files."""
+        files = self._files_for(address, self._files)
         files[SPEC_FILE] = msgspec.json.encode(self._spec)
         files[STATE_FILE] = msgspec.json.encode(self._spec.run_state())
         await _await_result(self._agents[address].deliver.remote(files))
@@ -487,10 +513,6 @@ async def _await_result(reference: Any) -> Any:
     return await asyncio.wait_for(asyncio.wrap_future(reference.future()), START_S_MAX)
 
 
-def _without_password(files: Mapping[str, bytes]) -> dict[str, bytes]:
-    return {name: content for name, content in files.items() if name != RAFT_PASSWORD_FILE}
-
-
 def complete_files(
     files_by_host: list[Mapping[str, bytes]], spec: ClusterSpec
 ) -> tuple[dict[str, bytes], dict[str, Any]]:
@@ -502,6 +524,8 @@ def complete_files(
     Raises:
         ChainMismatch: If two hosts have different versions of a file.
     """
+    secrets = merge_secrets(files_by_host)
+    files_by_host = [without_secrets(files) | secrets for files in files_by_host]
     with tempfile.TemporaryDirectory(prefix="flashblocks-") as name:
         directory = Path(name)
         for file in (*DATA_FILES, *FORK_FILES):
@@ -512,4 +536,4 @@ def complete_files(
                 (directory / file).write_bytes(content)
         chain = data_directory.prepare_data_directory(directory, spec.options, int(time.time()))
         names = (*DATA_FILES, *(file for file in FORK_FILES if (directory / file).exists()))
-        return {file: (directory / file).read_bytes() for file in names}, chain
+        return {file: (directory / file).read_bytes() for file in names} | secrets, chain

@@ -27,6 +27,7 @@ from flashblocks.wire.frames import FlashblockFrame, Frame, RewindFrame
 from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes, to_int
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 from flashblocks.wire.keccak import keccak256
+from flashblocks.wire.keys import Secret
 
 BLOCK_POLL_S = 0.5
 BLOCKS_PER_STEP_MAX = 32
@@ -63,7 +64,7 @@ class ChainTracker:
         listener: ChainListener,
         log: Logger,
         platform: Platform,
-        own_secret: bytes | None = None,
+        own_secret: Secret | None = None,
     ) -> None:
         self.block_parameters: BlockParameters | None = None
         self.sealed_number: int | None = None

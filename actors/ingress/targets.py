@@ -16,6 +16,7 @@ from flashblocks.ingress.rejections import Rejection
 from flashblocks.tracing.context import transaction_root
 from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.jsonrpc import SERVER_ERROR
+from flashblocks.wire.keys import Secret
 from flashblocks.wire.transactions import CODE_ACCEPTED
 
 RESPONSE_S_MAX = 3.0
@@ -38,7 +39,7 @@ class PoolTarget:
         self,
         url: str,
         on_change: Callable[[bool], None],
-        secret: bytes | None,
+        secret: Secret | None,
         on_unincludable: Callable[[bytes, str], None] = lambda tx_hash, rejection: None,
         on_building: Callable[[], None] = lambda: None,
         platform: Platform = REAL_PLATFORM,

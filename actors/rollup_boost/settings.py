@@ -12,6 +12,7 @@ from flashblocks.actors.component.options import Group, Host, LogLevel, Name
 from flashblocks.rollup_boost.config import FLASHBLOCK_TIME_S_DEFAULT, MAX_UNSAFE_INTERVAL_S_DEFAULT, CoreConfig
 from flashblocks.rollup_boost.selection import BlockSelectionPolicy, ExecutionMode
 from flashblocks.wire.jwt import read_secret
+from flashblocks.wire.keys import Secret
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -137,9 +138,9 @@ def build_core_config(settings: Settings) -> CoreConfig:
 class JwtSecrets(msgspec.Struct, frozen=True):
     """JWT secrets for inbound calls and for calls to the two clients. None disables authentication."""
 
-    inbound: bytes | None
-    l2: bytes | None
-    builder: bytes | None
+    inbound: Secret | None
+    l2: Secret | None
+    builder: Secret | None
 
 
 def load_secrets(settings: Settings) -> JwtSecrets:
@@ -149,5 +150,5 @@ def load_secrets(settings: Settings) -> JwtSecrets:
     return JwtSecrets(common or l2, l2, _load_secret(settings.builder_jwt_token, settings.builder_jwt_path) or common)
 
 
-def _load_secret(token: str, path: str) -> bytes | None:
+def _load_secret(token: str, path: str) -> Secret | None:
     return read_secret(token) if token else read_jwt_secret(path)

@@ -20,6 +20,7 @@ from flashblocks.execution.primitives.transaction import decode_transaction, enc
 from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 from flashblocks.wire.keccak import keccak256
+from flashblocks.wire.keys import Secret
 
 RESPONSE_S_MAX = 1.0
 INCLUSION_S_MAX = 5.0
@@ -46,7 +47,7 @@ class DepositInjector:
     def __init__(
         self,
         op_node_urls: Sequence[str],
-        secret: bytes | None,
+        secret: Secret | None,
         sender: RpcSender,
         platform: Platform,
         fork: ForkDeposits | None = None,

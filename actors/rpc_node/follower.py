@@ -105,7 +105,7 @@ class PreconfFollower:
         registry: CollectorRegistry,
         log: Logger,
         trace: PendingTrace,
-        own_secret: bytes | None,
+        own_secret: Secret | None,
         secret: Secret | None,
         platform: Platform,
     ) -> None:

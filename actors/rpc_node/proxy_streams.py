@@ -10,6 +10,7 @@ from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.links.client_list import ClientList
 from flashblocks.actors.links.platform import Platform
 from flashblocks.wire.frames import Frame
+from flashblocks.wire.keys import Secret
 
 RESEND_LISTEN_S = 0.4
 
@@ -32,7 +33,7 @@ class ProxyStreams:
         on_foreign: Callable[[str | bytes], None],
         resume_position: Callable[[], tuple[int, int]],
         tasks: Tasks,
-        secret: bytes | None,
+        secret: Secret | None,
         platform: Platform,
     ) -> None:
         self._tasks = tasks

@@ -36,6 +36,7 @@ from flashblocks.rpc_node.evm_snapshots import EvmSnapshot, EvmSnapshots
 from flashblocks.wire.hexadecimal import data, quantity, to_int, to_object
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, SERVER_ERROR, RpcError
 from flashblocks.wire.keccak import keccak256
+from flashblocks.wire.keys import Secret
 
 RESPONSE_S_MAX = 3.0
 REWIND_S_MAX = 30.0
@@ -54,7 +55,7 @@ class RpcRewind:
         queues: ClusterQueues,
         genesis: ChainBlock,
         conductor_urls: Sequence[str],
-        jwt_secret: bytes | None,
+        jwt_secret: Secret | None,
         platform: Platform,
         fork: ForkFile | None = None,
     ) -> None:

@@ -16,6 +16,7 @@ from flashblocks.websocket_proxy.history import HistoryCollector
 from flashblocks.wire.base_time import BLOCKS_IN_TWO_SECONDS
 from flashblocks.wire.flashblock import is_single_flashblock_body
 from flashblocks.wire.frames import FlashblockFrame, Frame
+from flashblocks.wire.keys import Secret
 
 
 class HistoryFetcher:
@@ -31,7 +32,7 @@ class HistoryFetcher:
         frame_client: type[FrameClient],
         upstreams: Callable[[], list[tuple[int, str]]],
         on_found: Callable[[list[FlashblockEvent]], None],
-        own_secret: bytes | None = None,
+        own_secret: Secret | None = None,
     ) -> None:
         """Configure the fetch.
 

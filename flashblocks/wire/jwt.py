@@ -10,7 +10,7 @@ from typing import Any
 import jwt as pyjwt
 from jwt.types import Options
 
-from flashblocks.wire.keys import Secret, keys_of
+from flashblocks.wire.keys import Keys, Secret, keys_of
 
 BEARER_PREFIX = "Bearer "
 REVOKED_MESSAGE = "the JWT secret has been rotated"
@@ -42,12 +42,18 @@ def create_token(secret: bytes, now: float) -> str:
     return pyjwt.encode({"iat": int(now)}, secret, algorithm="HS256")
 
 
-def derive_stream_secret(secret: bytes | None) -> bytes | None:
-    """Derive from the JWT secret the key with which a cluster's components identify themselves to a stream.
+def derive_stream_secret(secret: Secret | None) -> Secret | None:
+    """Derive from the JWT secret the one with which a cluster's components identify themselves to a stream.
 
-    Its tokens authorize no commands, so they are safe to send to any upstream stream.
+    Its tokens authorize no commands, so they are safe to send to any upstream stream. It rotates with the JWT secret.
     """
-    return None if secret is None else sha256(b"a place at a stream of flashblocks" + secret).digest()
+    return None if secret is None else lambda: _derive_stream_keys(keys_of(secret))
+
+
+@lru_cache(TOKEN_CACHE_SIZE)
+def _derive_stream_keys(keys: Keys) -> Keys:
+    derived = tuple(sha256(b"a place at a stream of flashblocks" + key).digest() for key in keys.accepted)
+    return Keys(derived[0], derived)
 
 
 def has_valid_token(secret: Secret | None, header: str | None, now: float) -> bool:

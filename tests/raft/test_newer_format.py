@@ -9,7 +9,7 @@ from flashblocks.raft.membership import MembershipOverlay
 from flashblocks.raft.node import RaftNode
 from flashblocks.raft.settings import RaftSettings
 from flashblocks.replicated_state.state import SNAPSHOT_VERSION
-from flashblocks.replicated_state.state_machine import StateMachine
+from flashblocks.replicated_state.state_machine import Claim, StateMachine
 from tests.ports import free_ports
 
 
@@ -65,3 +65,13 @@ async def test_flipped_bit_in_the_format_number_is_damage(node, tmp_path, patter
     path.write_bytes(data)
     with pytest.raises(JournalDamaged):
         await node.start()
+
+
+async def test_unknown_command_stops_the_member_with_advice(node, monkeypatch, until):
+    monkeypatch.setattr("flashblocks.raft.node.encode_command", lambda _: msgspec.msgpack.encode(["future", 1]))
+    await node.start()
+    await until(lambda: node.is_leader)
+    await node.propose(Claim(1, "n0"), 60.0)
+    await until(lambda: node.fault is not None)
+    assert node.fault.startswith("NewerFormat")
+    assert "run that release" in node.fault

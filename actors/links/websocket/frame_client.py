@@ -23,7 +23,8 @@ from flashblocks.actors.links.websocket.stream_server import CLOSE_TIMEOUT_S, HA
 from flashblocks.actors.links.websocket.versions import SUBPROTOCOL_HEADER, RejectionLog
 from flashblocks.wire.frames import FRAME_SIZE_BYTES_MAX, FRAME_SUBPROTOCOLS, Frame, decode_frame, encode_frame
 from flashblocks.wire.hexadecimal import WireError
-from flashblocks.wire.jwt import bearer_header
+from flashblocks.wire.jwt import TokenRenewal, bearer_header
+from flashblocks.wire.keys import Secret
 
 CLIENT_WRITE_BYTES_MAX = 64 * 1024 * 1024
 
@@ -58,7 +59,7 @@ class FrameClient:
         retry_max_s: float = RETRY_MAX_S,
         connect_timeout_s: float = HANDSHAKE_TIMEOUT_S,
         tasks: Tasks | None = None,
-        secret: bytes | None = None,
+        secret: Secret | None = None,
     ) -> None:
         self.url = url
         self._secret = secret
@@ -136,6 +137,7 @@ class FrameClient:
 
     async def _run_connection(self) -> None:
         self.counters.attempts += 1
+        renewal = TokenRenewal(self._secret)
         connection = await connect(
             self._resume_url(),
             subprotocols=OFFERED_SUBPROTOCOLS,
@@ -150,6 +152,7 @@ class FrameClient:
             create_connection=LinkClientConnection,
         )
         assert isinstance(connection, LinkClientConnection)
+        connection.renewal = renewal
         try:
             self._connection = connection
             self.counters.connects += 1

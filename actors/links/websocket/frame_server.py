@@ -47,7 +47,8 @@ from flashblocks.wire.frames import (
     encode_frame,
 )
 from flashblocks.wire.hexadecimal import WireError
-from flashblocks.wire.jwt import TokenError, check_token, has_valid_token
+from flashblocks.wire.jwt import TokenError, authenticate, check_token, has_valid_token
+from flashblocks.wire.keys import Secret
 
 OFFERED_SUBPROTOCOLS = [Subprotocol(name) for name in FRAME_SUBPROTOCOLS.names]
 
@@ -115,8 +116,8 @@ class FrameServer:
         queue_messages_max: int = QUEUE_MESSAGES_DEFAULT,
         peers_max: int = PEERS_MAX_DEFAULT,
         traceparent_in_metadata: bool = False,
-        secret: bytes | None = None,
-        own_secret: bytes | None = None,
+        secret: Secret | None = None,
+        own_secret: Secret | None = None,
         tasks: Tasks | None = None,
     ) -> None:
         self.counters = LinkCounters()
@@ -243,6 +244,8 @@ class FrameServer:
     async def _serve_peer(self, connection: ServerConnection) -> None:
         assert isinstance(connection, SubscriberConnection) and connection.request is not None
         connection.queue_messages_max = self._queue_messages_max
+        header = get_header(connection.request, "Authorization")
+        connection.close_when_revoked(authenticate(self._secret or self._own_secret, header, time.time()))
         peer = Peer(connection, parse_query(connection.request.path), self._is_internal(connection.request))
         # The backlog depends on untrusted input, so an error here closes only this connection. Errors in other
         # callbacks are bugs.

@@ -4,6 +4,7 @@ from pathlib import Path
 import pytest
 
 from flashblocks.actors.component.chain_files import read_chain_id, read_genesis_hash, read_jwt_secret
+from flashblocks.wire.keys import keys_of
 
 HASH = "0x" + "ab" * 32
 
@@ -35,7 +36,7 @@ def test_missing_or_invalid_hash_error_names_the_option(tmp_path: Path, content:
 @pytest.mark.parametrize("prefix", ["", "0x"])
 def test_a_jwt_secret_with_and_without_prefix(tmp_path: Path, prefix: str) -> None:
     (tmp_path / "jwt").write_text(prefix + "cd" * 32 + "\n")
-    assert read_jwt_secret(str(tmp_path / "jwt")) == b"\xcd" * 32
+    assert keys_of(read_jwt_secret(str(tmp_path / "jwt"))).current == b"\xcd" * 32
     assert read_jwt_secret("") is None
 
 

@@ -5,6 +5,7 @@ import pytest
 from flashblocks.actors.rollup_boost.settings import Settings, build_core_config, load_secrets
 from flashblocks.rollup_boost.selection import BlockSelectionPolicy, ExecutionMode
 from flashblocks.wire.jwt import TokenError
+from flashblocks.wire.keys import keys_of
 
 A, B, C = (bytes([digit]) * 32 for digit in (1, 2, 3))
 
@@ -28,7 +29,8 @@ def test_shared_secret_is_default_and_can_be_overridden_per_client(tmp_path: Pat
     ]
     for settings, expected in cases:
         found = load_secrets(settings)
-        assert (found.inbound, found.l2, found.builder) == expected
+        secrets = (found.inbound, found.l2, found.builder)
+        assert tuple(secret and keys_of(secret).current for secret in secrets) == expected
 
 
 def test_rejects_invalid_secret() -> None:
