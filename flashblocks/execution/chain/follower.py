@@ -352,6 +352,12 @@ class PayloadFollower:
         if decoded is None:
             decoded = [decode_transaction(raw) for raw in flashblock.diff.transactions]
         post_exec = flashblock.diff.post_exec_tx
+        if flashblock.index and not decoded and post_exec is None:
+            last = followed.steps[flashblock.index - 1]
+            if last.sealed is not None and last.working is not None and last.flashblock.diff.post_exec_tx is None:
+                # An empty flashblock leaves the block as it was, so there is nothing to copy or hash.
+                self._validate(flashblock, last.sealed, last.working, last.working.transaction_count)
+                return FlashblockStep(flashblock, last.sealed, (), last.working)
         working = _open_block_after(
             followed, flashblock.index - 1, {} if post_exec is None else decode_post_exec(post_exec).refunds
         )
@@ -376,12 +382,16 @@ class PayloadFollower:
         sealed = working.seal()
         if post_exec is not None:  # the next flashblock brings its own post-exec transaction, or none
             working.rollback(end)
+        self._validate(flashblock, sealed, working, before)
+        return FlashblockStep(flashblock, sealed, tuple(decoded), working, runs=runs)
+
+    def _validate(self, flashblock: Flashblock, sealed: SealedBlock, working: OpenBlock, before: int) -> None:
+        """Raise RejectedFlashblock unless the flashblock extends a block of `before` transactions to `sealed`."""
         balances = working.new_account_balances()
         computed = build_flashblock(flashblock.payload_id, flashblock.index, sealed, balances, before)
         validate_claimed_results(
             flashblock, computed, working.state.get_balance, allow_missing_hashes=self._hashes_optional
         )
-        return FlashblockStep(flashblock, sealed, tuple(decoded), working, runs=runs)
 
     def _record_step(self, followed: FollowedBlock, step: FlashblockStep) -> None:
         del followed.steps[step.flashblock.index :]

@@ -84,6 +84,18 @@ def test_rejects_false_claimed_result_without_changing_state(block_factory: Any,
     assert follower.apply(stream[1]).status == "VALID"
 
 
+@pytest.mark.parametrize("text", [text for text in CORRUPTIONS if text != "metadata.receipts"])
+def test_empty_flashblock_is_validated_without_sealing_again(block_factory: Any, text: str) -> None:
+    stream = build_stream(block_factory)
+    follower = follower_with(block_factory, stream[:2])
+    result = follower.apply(CORRUPTIONS[text](stream[2]))
+    assert result.status == "INVALID" and result.error is not None and text in result.error
+    assert [follower.apply(each).status for each in stream[2:]] == ["VALID", "VALID"]
+    followed = follower.followed_block(stream[0].payload_id)
+    assert followed is not None and followed.sealed(2) is followed.sealed(1)
+    assert len(followed.fork_open_block(2).transactions) == 3
+
+
 @pytest.mark.parametrize(
     ("field", "value"),
     [("base_fee_per_gas", 1), ("block_number", 2), ("timestamp", 5), ("gas_limit", 0), ("extra_data", b"\0"),
