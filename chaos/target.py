@@ -7,6 +7,7 @@ import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
+from flashblocks.actors.cluster.catch_up import CatchUpDeadline
 from flashblocks.actors.cluster.client import EDGE_COMPONENTS, POLL_S, ClusterClient, ClusterError, Group
 from flashblocks.actors.hosts.signals import is_remote_pid
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
@@ -26,8 +27,8 @@ class DrillTarget(ClusterClient):
 
     async def wait_for_actor(self, group: str, actor: str, old_pid: int, timeout_s: float) -> int:
         """Wait until an actor runs under a pid other than `old_pid` and its group is in sync. Return the new pid."""
-        deadline = time.monotonic() + timeout_s
-        while time.monotonic() < deadline:
+        deadline = CatchUpDeadline(self, timeout_s)
+        while not await deadline.has_expired():
             found = next(one for one in self.groups() if one["name"] == group)
             pid = int(found["actors"][actor]["pid"] or 0)
             if pid not in (0, old_pid) and await self.is_in_sync(found):
@@ -48,22 +49,22 @@ class DrillTarget(ClusterClient):
             await asyncio.sleep(POLL_S)
 
     async def wait_for_groups(self, timeout_s: float) -> None:
-        """Wait until every group is running and in sync. Raises DrillError after `timeout_s`."""
-        deadline = time.monotonic() + timeout_s
+        """Wait until every group is running and in sync. Raises DrillError after `timeout_s` without progress."""
+        deadline = CatchUpDeadline(self, timeout_s)
         while behind := [group["name"] for group in self.groups() if not await self.is_in_sync(group)]:
-            if time.monotonic() > deadline:
+            if await deadline.has_expired():
                 raise DrillError(f"{', '.join(behind)}: not in sync after {timeout_s:.0f} s; see `flashblocks status`")
             await asyncio.sleep(POLL_S)
 
     async def wait_until_healthy(self, timeout_s: float, other_problems: Callable[[], list[str]] = list) -> None:
-        """Wait until there has been no problem for `HEALTHY_S_MIN`. Raises DrillError if one outlasts `timeout_s`."""
+        """Wait until there has been no problem for `HEALTHY_S_MIN`. Raises DrillError as `wait_for_groups` does."""
         healthy_since = time.monotonic()
-        deadline = healthy_since + timeout_s
+        deadline = CatchUpDeadline(self, timeout_s)
         while True:
             asked_at = time.monotonic()
             if problems := other_problems() or await self._problems():
                 healthy_since = time.monotonic()
-                if healthy_since >= deadline:
+                if await deadline.has_expired():
                     raise DrillError(
                         f"not healthy after {timeout_s:.0f} s: {', '.join(problems)}; see `flashblocks status`"
                     )

@@ -71,6 +71,8 @@ def format_event(event: dict[str, object]) -> str:
             return f"cluster spec version {event['version']} delivered to {event['hosts']} hosts"
         case "renewing":
             return f"{event['host']}: restarting with the new addresses"
+        case "preparing":
+            return f"{event['component']}: {event['task']}, {event['percent']} %"
         case "renewed":
             return f"{event['host']}: serving"
         case "host-silent":

@@ -187,8 +187,7 @@ def _add_chain_options(group: argparse._ArgumentGroup, defaults: ClusterOptions)
         default=0,
         metavar="N",
         help="delete the blocks and states that are more than N blocks behind the head, once they are finalized, "
-        "which takes 13 minutes on the simulated L1; a group that loses its data can then no longer catch up "
-        "(default: 0, keep all)",
+        "which takes 13 minutes on the simulated L1 (default: 0, keep all)",
     )
     group.add_argument(
         "--skip-gap",

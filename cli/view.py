@@ -198,7 +198,11 @@ def _cell(entry: Mapping[str, Any] | None, *, short: bool = False) -> Text:
 def _height(status: Mapping[str, Any]) -> str:
     if status.get("number") is None:
         return ""
+    if status.get("state_sync_percent") is not None:
+        return f"state {status['state_sync_percent']} %"
     if status.get("highest_block") is not None:
         return f"#{status['number']} of {status['highest_block']}"
     index = status.get("index")
-    return f"#{status['number']}" + (f".{index}" if index is not None and index >= 0 else "")
+    height = f"#{status['number']}" + (f".{index}" if index is not None and index >= 0 else "")
+    missing = status.get("missing_history_blocks")
+    return f"{height} ({missing} old blocks to fetch)" if missing else height

@@ -109,6 +109,7 @@ class StateSync:
         """Return the fields of `flashblocks_status`."""
         return {
             "state_sync_percent": None if self.progress is None else self.progress.percent,
+            "state_sync_bytes": None if self.progress is None else self.progress.size_bytes,
             "state_sync_block": self._pivot_number,
             "missing_history_blocks": self._missing_blocks or 0,
         }

@@ -101,7 +101,8 @@ class SyncServer:
     async def state(self, request: Any) -> str:
         """flashblocks_syncState: return the chunk for a `StateRequest`. It is empty if the state has expired."""
         items: StateRequest = unpack(request, StateRequest, REQUEST_BYTES_MAX)  # type: ignore[arg-type]
-        self._persistence.on_step(WHILE_SERVING_STATE)
+        if items and items[0][0].path:  # the download is past the root
+            self._persistence.on_step(WHILE_SERVING_STATE)
         self._held_until_s = self._platform.monotonic() + HOLD_S
         return await self._respond(read_chunk(self._files, items), SLICE_NODES)
 

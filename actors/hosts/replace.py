@@ -17,6 +17,7 @@ import orjson
 
 from flashblocks.actors.cluster.data_directory import write_atomically
 from flashblocks.actors.cluster.placement import PlacementError, read_hosts
+from flashblocks.actors.cluster.preparation import PREPARING_EVENT
 from flashblocks.actors.cluster.run_directory import STATE_FILE, RunDirectory
 from flashblocks.actors.hosts import ray_cluster
 from flashblocks.actors.hosts.spec import SPEC_FILE, ClusterSpec, decode_specs
@@ -76,11 +77,13 @@ def print_rollout_events(controller: Any, version: int) -> None:
     for status, events in ray_cluster.poll_controller(controller, version, ROLLOUT_S_MAX):
         for event in events:
             print(orjson.dumps(event).decode(), flush=True)
+            if event["event"] in (PREPARING_EVENT, "renewed"):
+                deadline = time.monotonic() + ROLLOUT_S_MAX
         if status["renewed"]:
             return
         if time.monotonic() > deadline:
             break
-    raise CannotReplace(f"the rollout did not finish within {ROLLOUT_S_MAX:.0f} s; the controller continues it")
+    raise CannotReplace(f"the rollout made no progress for {ROLLOUT_S_MAX:.0f} s; the controller continues it")
 
 
 def main(arguments: list[str]) -> int:

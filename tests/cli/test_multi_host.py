@@ -140,6 +140,8 @@ async def test_fetch_first_returns_response_of_any_edge_host() -> None:
 
 
 def test_formats_replace_host_events() -> None:
+    preparing = {"event": "preparing", "component": "sequencer-1/builder", "task": "indexing blocks", "percent": 7}
+    assert format_event(preparing) == "sequencer-1/builder: indexing blocks, 7 %"
     assert format_event({"event": "ordered", "version": 2, "hosts": 5}) == "cluster spec version 2 delivered to 5 hosts"
     assert format_event({"event": "renewed", "host": "10.0.0.11"}) == "10.0.0.11: serving"
     assert format_event({"event": "component-up", "component": "x"}) == ""

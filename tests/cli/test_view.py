@@ -143,3 +143,16 @@ def test_small_terminal_shows_leader_page_url_and_exit_hint() -> None:
     assert "http://127.0.0.1:8090 · Ctrl-C stops the cluster" in lines[0]
     assert "sequencer-4" in lines[2] and "1,234,567" in lines[2]
     assert sum("#1234567.9" in line for line in lines) == 7
+
+
+@pytest.mark.parametrize(
+    ("fields", "text"),
+    [
+        ({"highest_block": 900, "syncing": True, "state_sync_percent": 42}, "syncing state 42 %"),
+        ({"state_sync_percent": None, "missing_history_blocks": 5}, "#7 (5 old blocks to fetch)"),
+    ],
+)
+def test_status_shows_the_progress_of_a_state_sync(fields: dict[str, Any], text: str) -> None:
+    cluster = snapshot()
+    cluster["groups"][0]["actors"]["builder"] = entry({"health": "ok", "number": 7, **fields})
+    assert any(text in str(cell) for column in groups_table(cluster).columns for cell in column.cells)
