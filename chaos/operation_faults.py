@@ -18,6 +18,7 @@ from flashblocks.chaos.target import DrillError, DrillTarget
 OPERATION_S_MAX = 900.0
 LEADER_S_MAX = 30.0
 ERROR_LINES_MAX = 3
+PROGRAM = (sys.executable, "-P", "-m", "flashblocks.cli.main")
 
 
 class OperationFault(Fault):
@@ -25,15 +26,18 @@ class OperationFault(Fault):
 
     Args:
         kill_leader_at: If set, SIGKILL the leader's conductor at the first progress line that contains this text.
+        program: The command line that runs `flashblocks`, for example on another host.
     """
 
-    def __init__(self, target: DrillTarget, arguments: Sequence[str], kill_leader_at: str = "") -> None:
+    def __init__(
+        self, target: DrillTarget, arguments: Sequence[str], kill_leader_at: str = "", program: Sequence[str] = PROGRAM
+    ) -> None:
         self.kind = arguments[0]
         self.victims = []
         self.output = b""
         """What the command printed to stdout."""
         self._target = target
-        self._arguments = arguments
+        self._command = (*program, *arguments)
         self._kill_leader_at = kill_leader_at
         self._process: asyncio.subprocess.Process | None = None
         self._following: asyncio.Task[None] | None = None
@@ -41,7 +45,7 @@ class OperationFault(Fault):
     async def inject(self) -> None:
         """Start the command."""
         self._process = await asyncio.create_subprocess_exec(
-            *(sys.executable, "-P", "-m", "flashblocks.cli.main", *self._arguments),
+            *self._command,
             *("--name", self._target.endpoints()["name"]),
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,

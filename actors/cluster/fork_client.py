@@ -4,8 +4,9 @@ For a worker, this program requests a fork from `fork_server.py` and exits. If n
 worker normally.
 
 Ray's two agents are unused on one machine and cost 2 s of CPU time each, but Ray shuts down without them. This program
-therefore acts as a stub for them: it reports that they have no ports, as Ray's own agent does when its packages are
-missing, and runs as long as Ray does.
+therefore acts as a stub for them, and runs as long as Ray does. For the dashboard agent, it reports no ports, as Ray's
+own agent does when its packages are missing. It becomes the real runtime-environment agent when Ray first connects to
+that, for example to start an actor from another installation.
 
 It runs with ``-I -S`` once per worker and imports almost nothing: importing `socket` alone takes as long as starting
 the bare interpreter.
@@ -17,11 +18,12 @@ import sys
 
 SOCKET_VARIABLE = "FLASHBLOCKS_FORK_SOCKET"
 WORKER_PROGRAM = "default_worker.py"
-AGENTS = {
-    "/dashboard/agent.py": ("metrics_agent_port", "metrics_export_port", "dashboard_agent_listen_port"),
-    "/runtime_env/agent/main.py": ("runtime_env_agent_port",),
-}
-"""Ray's agent programs, and the ports that each reports to Ray through a file."""
+SETUP_PROGRAM = "setup_worker.py"  # precedes the worker program if the actor has a runtime environment
+DASHBOARD_AGENT = "/dashboard/agent.py"
+DASHBOARD_AGENT_PORTS = ("metrics_agent_port", "metrics_export_port", "dashboard_agent_listen_port")
+RUNTIME_ENV_AGENT = "/runtime_env/agent/main.py"
+RUNTIME_ENV_AGENT_PORT = "runtime_env_agent_port"
+LOOPBACK = "127.0.0.1"
 NO_PORT = "-1"
 PARENT_POLL_S = 1.0
 RESPONSE_S_MAX = 20.0
@@ -33,28 +35,60 @@ FORKED = b"f"
 def main(python: str, arguments: list[str]) -> None:
     """Run *arguments* in a fork of the fork server, as an agent stub, or else with the interpreter *python*."""
     path = os.environ.get(SOCKET_VARIABLE)
-    if path and arguments and os.path.basename(arguments[0]) == WORKER_PROGRAM and _request_fork(path, arguments):
+    is_worker = bool(arguments) and os.path.basename(arguments[0]) in (WORKER_PROGRAM, SETUP_PROGRAM)
+    if path and is_worker and _request_fork(path, arguments):
         return
     program = next((argument for argument in arguments if argument.endswith(".py")), "")
     options = dict(argument[2:].partition("=")[::2] for argument in arguments if argument.startswith("--"))
-    for agent, ports in AGENTS.items():
-        if program.endswith(agent) and {"session-dir", "node-id"} <= options.keys():
-            return _run_agent_stub(ports, options)
+    if {"session-dir", "node-id"} <= options.keys():
+        if program.endswith(DASHBOARD_AGENT):
+            return _run_dashboard_agent_stub(options)
+        if program.endswith(RUNTIME_ENV_AGENT):
+            port = _wait_until_needed(options)
+            if port is None:
+                return
+            arguments = [*arguments, f"--runtime-env-agent-port={port}"]
     os.execv(python, [python, *arguments])
 
 
-def _run_agent_stub(ports: tuple[str, ...], options: dict[str, str]) -> None:
+def _run_dashboard_agent_stub(options: dict[str, str]) -> None:
     """Report to Ray that this agent has no ports, then wait until the parent process (the raylet) exits."""
     import time
 
     parent = os.getppid()
-    for port in ports:
-        path = os.path.join(options["session-dir"], f"{port}_{options['node-id']}")
-        with open(f"{path}.new", "w") as file:
-            file.write(NO_PORT)
-        os.replace(f"{path}.new", path)
+    for name in DASHBOARD_AGENT_PORTS:
+        _report_port(name, NO_PORT, options)
     while os.getppid() == parent:
         time.sleep(PARENT_POLL_S)
+
+
+def _wait_until_needed(options: dict[str, str]) -> int | None:
+    """Listen in place of the runtime-environment agent. Return the port once Ray connects, or None if Ray exits.
+
+    The connection is dropped, and Ray retries it until the real agent listens.
+    """
+    import select
+
+    parent = os.getppid()
+    listener = _socket.socket(_socket.AF_INET, _socket.SOCK_STREAM)
+    try:
+        listener.bind((LOOPBACK, 0))
+        listener.listen()
+        port: int = listener.getsockname()[1]
+        _report_port(RUNTIME_ENV_AGENT_PORT, str(port), options)
+        while os.getppid() == parent:
+            if select.select([listener], [], [], PARENT_POLL_S)[0]:
+                return port
+        return None
+    finally:
+        listener.close()
+
+
+def _report_port(name: str, port: str, options: dict[str, str]) -> None:
+    path = os.path.join(options["session-dir"], f"{name}_{options['node-id']}")
+    with open(f"{path}.new", "w") as file:
+        file.write(port)
+    os.replace(f"{path}.new", path)
 
 
 def _request_fork(path: str, arguments: list[str]) -> bool:

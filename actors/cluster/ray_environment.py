@@ -76,6 +76,8 @@ def local_ray_environment(workers: int, token_path: Path, *, dashboard: bool = F
         "RAY_worker_maximum_startup_concurrency": str(workers),
         "RAY_enable_worker_prestart": "1",
         "RAY_gcs_server_port_wait_time_s": "90",  # tolerate a busy machine
+        # The raylet exits if the runtime-environment agent, which starts on demand, takes longer than this.
+        "RAY_agent_register_timeout_ms": "600000",
         # The raylet connects to itself before it listens, then sleeps for 1 s. Retry sooner, for the same 10 s total.
         "RAY_raylet_client_connect_timeout_milliseconds": "20",
         "RAY_raylet_client_num_connect_attempts": "500",

@@ -7,6 +7,7 @@ and can be run again after an interruption.
 from __future__ import annotations
 
 import asyncio
+import os
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -57,6 +58,8 @@ class Rollout:
         now = asyncio.get_running_loop().time
         started_at = now()
         inventory = await self._inventory()
+        known = (inventory.python, *(each.python for each in inventory.components))
+        self._python = next((each for each in known if _is_same_installation(each, self._python)), self._python)
         groups, edge, skipped = await self._select(inventory)
         await self._prepare(inventory, groups, edge)
         total = len(groups) + len(edge)
@@ -281,6 +284,11 @@ class Rollout:
         components = [each for each in iter_components(self._cluster.endpoints()) if only in ("", each[0])]
         statuses = await asyncio.gather(*(self._cluster.status(url, kind) for _, kind, _, url in components))
         return {f"{name}/{kind}": status for (name, kind, _, _), status in zip(components, statuses, strict=True)}
+
+
+def _is_same_installation(first: str, second: str) -> bool:
+    """Return whether two interpreters are the same, or ``python`` and ``python3`` of one environment."""
+    return first == second or {first, second} == {f"{os.path.dirname(first)}/{name}" for name in ("python", "python3")}
 
 
 def _edge_position(process: ComponentProcess) -> tuple[int, str]:

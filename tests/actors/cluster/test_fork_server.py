@@ -1,10 +1,12 @@
 """Worker forking without Ray: the real server and client, with a stub for Ray's worker program."""
 
 import os
+import socket
 import subprocess
 import sys
 import time
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -102,20 +104,22 @@ def start_ray_agent(path: str, tmp_path: Path, node_option: str = "--node-id") -
 
 
 def test_agent_stub_reports_no_ports_and_keeps_running(tmp_path: Path) -> None:
-    files = {
-        "dashboard/agent.py": {
-            "metrics_agent_port_ab12",
-            "metrics_export_port_ab12",
-            "dashboard_agent_listen_port_ab12",
-        },
-        "runtime_env/agent/main.py": {"runtime_env_agent_port_ab12"},
-    }
-    for path, names in files.items():
-        with start_ray_agent(path, tmp_path) as agent:
-            wait_until(lambda names=names: all((tmp_path / name).exists() for name in names))
-            assert {(tmp_path / name).read_text() for name in names} == {"-1"}
-            assert agent.poll() is None
-            agent.kill()
+    names = {"metrics_agent_port_ab12", "metrics_export_port_ab12", "dashboard_agent_listen_port_ab12"}
+    with start_ray_agent("dashboard/agent.py", tmp_path) as agent:
+        wait_until(lambda: all((tmp_path / name).exists() for name in names))
+        assert {(tmp_path / name).read_text() for name in names} == {"-1"}
+        assert agent.poll() is None
+        agent.kill()
+
+
+def test_runtime_env_agent_starts_when_ray_first_connects(tmp_path: Path) -> None:
+    port_file = tmp_path / "runtime_env_agent_port_ab12"
+    with start_ray_agent("runtime_env/agent/main.py", tmp_path) as agent:
+        wait_until(port_file.exists)
+        assert agent.poll() is None
+        with suppress(ConnectionResetError):
+            socket.create_connection(("127.0.0.1", int(port_file.read_text()))).close()
+        assert agent.communicate()[0] == b"runs\n"
 
 
 def test_real_agent_runs_if_ray_renamed_its_options(tmp_path: Path) -> None:

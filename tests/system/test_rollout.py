@@ -1,0 +1,139 @@
+"""Upgrades a running cluster to an installation with another protocol version, and rolls it back, under load."""
+
+import asyncio
+import json
+import os
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import aclosing, suppress
+from itertools import pairwise
+from pathlib import Path
+
+import pytest
+
+from flashblocks.actors.cluster.client import iter_components
+from flashblocks.actors.cluster.run_directory import RunDirectory, run_root
+from flashblocks.actors.component.version import VERSION, Version, version_of
+from flashblocks.chaos.chain import Chain
+from flashblocks.chaos.drill_cluster import open_chain
+from flashblocks.client import stream
+from flashblocks.wire.protocol import PROTOCOL, VersionRange
+from tests.installations import add_distribution, create_installation, edit_source
+from tests.system.command_line import FLASHBLOCKS, flashblocks
+from tests.waiting import wait_until
+
+pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.timeout(900)]
+
+NAME = f"roll-{os.getpid()}"
+NEXT = Version("99.0.0", VersionRange(PROTOCOL.highest, PROTOCOL.highest + 1))
+DISTANT = VersionRange(PROTOCOL.highest + 1, PROTOCOL.highest + 2)
+BUILDER_START = '        """Bind the three ports."""\n'
+EDGE = ["proxy-0", "proxy-1", "ingress-0", "rpc-0", "page-0"]
+
+
+def run(*arguments: str | Path, check: bool = True) -> subprocess.CompletedProcess[str]:
+    return flashblocks(*map(str, arguments), "--name", NAME, root=run_root(), check=check)
+
+
+def versions() -> dict[str, Version | None]:
+    status = json.loads(run("status", "--json", check=False).stdout)
+    return {f"{name}/{kind}": version_of(entry["status"]) for name, kind, entry, _ in iter_components(status)}
+
+
+@pytest.fixture
+def chain() -> Iterator[Chain]:
+    try:
+        run("up", "--groups", "3", "--detach")
+        with open_chain(RunDirectory(NAME)) as opened:
+            yield opened
+    finally:
+        run("down", check=False)
+
+
+async def subscribe(urls: list[str], seen: list[tuple[int, int, float]]) -> None:
+    async with aclosing(stream(urls)) as flashblocks:
+        async for flashblock in flashblocks:
+            seen.append((flashblock.number, flashblock.index, time.monotonic()))
+
+
+def test_upgrade_and_rollback_lose_nothing(chain: Chain, tmp_path: Path) -> None:
+    python = create_installation(tmp_path / "next", NEXT.release, NEXT.protocol)
+    seen: list[tuple[int, int, float]] = []
+
+    async def start_subscriber() -> asyncio.Task[None]:
+        return asyncio.create_task(subscribe(chain.target.endpoints()["stream"], seen))
+
+    async def stop_subscriber() -> None:
+        subscriber.cancel()
+        with suppress(asyncio.CancelledError):
+            await subscriber
+
+    with chain.checked(tps=5) as report:
+        subscriber = chain.loop.run(start_subscriber())
+        upgrade_with_interruption(python)
+        assert set(versions().values()) == {NEXT}
+        assert f"version {NEXT}: sequencer-0, sequencer-1, sequencer-2, proxy-0" in run("status").stdout
+        chain.kill(chain.followers()[0], "conductor").wait()
+        assert set(versions().values()) == {NEXT}
+
+        leader = chain.leader().name
+        back = run("rollout", "--python", sys.executable, "--json")
+        print(back.stderr)
+        assert set(versions().values()) == {VERSION}
+        chain.loop.run(stop_subscriber())
+    assert report.result.violations == []
+    result = json.loads(back.stdout)
+    assert (result["previous_python"], result["restarted"][3:]) == (str(python), EDGE)
+    assert result["restarted"][2] == leader or "transferring leadership" in back.stderr  # overload may move it
+    assert back.stderr.index("only one rpc-node: its clients will reconnect") < back.stderr.index("restarting")
+    assert all(after[:2] in ((before[0], before[1] + 1), (before[0] + 1, 0)) for before, after in pairwise(seen))
+    print(f"longest gap: {max(after[2] - before[2] for before, after in pairwise(seen)) * 1000:.0f} ms")
+
+
+def upgrade_with_interruption(python: Path) -> None:
+    command = [FLASHBLOCKS, "rollout", "--name", NAME, "--python", python]
+    with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as first:
+        assert first.stderr is not None
+        moved = next(line for line in first.stderr if "healthy after" in line).partition(":")[0]
+        first.send_signal(signal.SIGSTOP)
+        try:
+            assert "another operation is running: rollout" in run("rollout", check=False).stderr
+            first.send_signal(signal.SIGINT)
+        finally:
+            first.send_signal(signal.SIGCONT)
+        assert "interrupted; run the command again" in first.stderr.read()
+    assert first.returncode == 130
+    wait_until(lambda: set(versions().values()) == {VERSION, NEXT}, "two versions", wait_s_max=120)
+    second = run("rollout", "--python", python, "--json")
+    print(second.stderr)
+    assert moved in json.loads(second.stdout)["skipped"]
+
+
+def test_unusable_installation_leaves_the_chain_running(chain: Chain, tmp_path: Path) -> None:
+    python = create_installation(tmp_path / "bad", NEXT.release, DISTANT)
+    refused = run("rollout", "--python", python, check=False)
+    assert refused.returncode == 1
+    assert f"(protocol {DISTANT}), which is incompatible with {VERSION}" in refused.stderr
+
+    edit_source(python, "wire/protocol.py", repr_of(DISTANT), repr_of(NEXT.protocol))
+    edit_source(python, "actors/builder/actor.py", BUILDER_START, '        raise RuntimeError("a bug")\n')
+    stopped = run("rollout", "--python", python, "--timeout", "20", "--json", check=False)
+    print(stopped.stderr)
+    assert stopped.returncode == 1
+    assert f"roll back: flashblocks rollout --python {sys.prefix}/bin/python" in json.loads(stopped.stdout)["error"]
+    broken = {name.partition("/")[0] for name, version in versions().items() if version != VERSION}
+    assert len(broken) == 1
+    assert chain.leader().name not in broken
+
+    assert json.loads(run("rollout", "--python", sys.executable, "--json").stdout)["restarted"] == list(broken)
+    assert set(versions().values()) == {VERSION}
+
+    add_distribution(python, "ray", "2.0.0")
+    assert "has Ray 2.0.0, but the cluster runs" in run("rollout", "--python", python, check=False).stderr
+
+
+def repr_of(versions: VersionRange) -> str:
+    return f"VersionRange({versions.lowest}, {versions.highest})"
