@@ -43,7 +43,8 @@ def with_lag(groups: list[dict[str, Any]], leader: str | None) -> list[dict[str,
 
 def behind_clock_s(groups: list[dict[str, Any]], block_time_s: float, now: float) -> int | None:
     """Return how long the chain's next block is overdue, or None if no op-node reports its head's timestamp."""
-    timestamps = [timestamp for group in groups if (timestamp := _status(group, "op-node").get("timestamp"))]
+    statuses = [_status(group, "op-node") for group in groups]
+    timestamps = [each["timestamp"] - each.get("clock_offset_s", 0) for each in statuses if each.get("timestamp")]
     return max(0, int(now - max(timestamps) - max(1, block_time_s))) if timestamps else None
 
 

@@ -50,6 +50,7 @@ from flashblocks.tracing.upstream_metrics import version_info
 from flashblocks.wire.flashblock import Flashblock
 from flashblocks.wire.hexadecimal import data, to_bytes
 from flashblocks.wire.jsonrpc import METHOD_NOT_FOUND, SERVER_ERROR, RpcError
+from flashblocks.wire.seal_request import FLUSH_METHOD
 
 SUBSCRIBERS_MAX_DEFAULT = 256
 DROPPED_CODE = -32000
@@ -170,7 +171,11 @@ class Builder:
             log,
             self._create_source,
             ChainCallbacks(self._on_flashblock_applied, self._on_flashblock_validated, self._on_head_changed),
-            rpc_methods={"eth_sendBundle": self._send_bundle, "eth_sendBackrunBundle": _reject_backrun_bundle},
+            rpc_methods={
+                "eth_sendBundle": self._send_bundle,
+                "eth_sendBackrunBundle": _reject_backrun_bundle,
+                **({FLUSH_METHOD: self._flush} if settings.rewindable else {}),
+            },
             status=self._status,
             platform=platform,
         )
@@ -263,6 +268,9 @@ class Builder:
     def _on_head_changed(self, change: HeadChange) -> None:
         head = self.client.live.chain.head
         self.source.on_head_changed(head.number, head.hash)
+
+    async def _flush(self, tx_hash: Any) -> None:
+        await self.source.flush(to_bytes(tx_hash, 32, "hash"))
 
     async def _send_bundle(self, obj: Any) -> dict[str, str]:
         if not self.settings.enable_revert_protection:

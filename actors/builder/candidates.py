@@ -135,7 +135,8 @@ class FlashblockFactory:
         else:
             assert self._block_after_forced is not None, "the forced transactions were executed before index 0 is built"
             block, forced = self._block_after_forced
-            self._block_after_forced = None
+            if live.spec.is_dev_chain:  # a flush starts the flashblock again
+                block = block.fork()
         fault_points.diverge_if_armed(block.state.delta_balance)
         return FlashblockBuilder(
             build.payload_id,

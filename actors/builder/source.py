@@ -23,12 +23,13 @@ from flashblocks.builder.actions import (
     PublishAction,
     ScheduleTickAction,
 )
-from flashblocks.builder.core import EXTRA_DEADLINE_S_DEFAULT, BuilderCore
+from flashblocks.builder.core import EXTRA_DEADLINE_S_DEFAULT, BuilderCore, JobPhase
 from flashblocks.builder.events import (
     BuildFailedEvent,
     CandidateBuiltEvent,
     Event,
     FlashblockCommittedEvent,
+    FlushEvent,
     GetPayloadEvent,
     PayloadAttributesEvent,
     TickEvent,
@@ -41,6 +42,9 @@ from flashblocks.tracing.upstream_metrics import UpstreamMetrics
 from flashblocks.wire.base_time import BLOCK_TIME_MS
 from flashblocks.wire.engine import Envelope, PayloadAttributes
 from flashblocks.wire.flashblock import Flashblock
+
+FLUSH_POLL_S = 0.002
+FLUSH_POLLS_MAX = 50
 
 
 class _PayloadJob(msgspec.Struct, frozen=True):
@@ -96,7 +100,7 @@ class FlashblockSource:
             self._start_job(parent, attributes, [] if followed is None else followed.flashblocks())
         self._dispatch(
             PayloadAttributesEvent(
-                payload_id, attributes.time_s, attributes.no_tx_pool, last, attributes.is_single_flashblock
+                payload_id, attributes.due_s, attributes.no_tx_pool, last, attributes.is_single_flashblock
             )
         )
         if self._last_block_was_ours:
@@ -110,7 +114,7 @@ class FlashblockSource:
         if followed:
             self._live.build_trace.on_takeover()
         block_time_ms = BLOCK_TIME_MS if attributes.is_single_flashblock else self._timing.block_time_ms
-        slot_began_s = attributes.time_s - block_time_ms / 1000
+        slot_began_s = attributes.due_s - block_time_ms / 1000
         self._metrics.observe("fcu_arrival_delay", (self._job.began_s - slot_began_s) * 1000)
 
     async def get(self, payload_id: bytes) -> Envelope:
@@ -129,6 +133,16 @@ class FlashblockSource:
             took_s = self._now() - ending.began_s
             record_block(self._metrics, envelope.payload.transactions, flashblocks, scheduled, usual, took_s)
         return envelope
+
+    async def flush(self, tx_hash: bytes) -> None:
+        """Publish the next flashblock as soon as the pool has this transaction, if this builder is the leader's."""
+        for _ in range(FLUSH_POLLS_MAX):
+            if self._job is None or self._job.parent.number + 1 < self._live.chain.head.number:
+                return
+            if self.core.phase is JobPhase.BUILDING and tx_hash in self._live.pool:
+                self._dispatch(FlushEvent())
+                return
+            await asyncio.sleep(FLUSH_POLL_S)
 
     def on_flashblock_applied(self, flashblock: Flashblock) -> None:
         """Handle a committed flashblock that was executed here. If another builder made it, continue after it."""

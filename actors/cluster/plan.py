@@ -419,6 +419,7 @@ class _PlanBuilder:
             "builder_url": http_url(inner, own.builder_engine),
             "builder_ws_url": ws_url(inner, own.builder_ws),
             "commit_required": not self._has_external_conductors,
+            **self._rewind_settings(),
             "flashblock_time_ms": self.options.flashblock_time_ms,
         }
         engine = http_url(inner, own.rollup_boost_engine)

@@ -324,7 +324,8 @@ class ConductorRpc:
         payload = envelope.payload
         if isinstance(command, SealWithPayload):
             await self._validate_payload(envelope)
-        self._trace.on_seal_requested(payload.block_number, payload.timestamp - self.settings.block_time_s)
+        due_s = time.time() if self.settings.rewindable else payload.timestamp
+        self._trace.on_seal_requested(payload.block_number, due_s - self.settings.block_time_s)
         outcome = await self._state_selector.propose(command, COMMIT_S_MAX)
         error_message = commit_error_message(outcome)
         if isinstance(outcome, Rejected):

@@ -29,6 +29,7 @@ from flashblocks.actors.op_node.switches import OpNodeSwitches
 from flashblocks.actors.op_node.trace import OpNodeTrace
 from flashblocks.execution.block.genesis_files import check_genesis, is_legacy_genesis
 from flashblocks.op_node.core import OpNodeCore
+from flashblocks.op_node.dev_clock import DevClock
 from flashblocks.op_node.events import HeadInvalidatedEvent, MaxSafeLagSetEvent, RecoverModeSetEvent
 from flashblocks.op_node.l1 import SimulatedL1, read_origin
 from flashblocks.op_node.rollup import (
@@ -62,7 +63,7 @@ class OpNode:
         stopped = settings.sequencer_stopped if sequencer is None else sequencer == "stopped"
         auto_start = not stopped and not settings.conductor_enabled
         self.core = OpNodeCore(config, l1, settings.sealing_duration_ms / 1000, auto_start)
-        self.core.driver.skips_missed_slots = settings.rewindable
+        self.core.driver.dev_clock = DevClock(config) if settings.rewindable else None
         self.core.driver.skip_gap_before = settings.skip_gap_before
         self.core.engine_sync.enabled = settings.execution_layer_sync and bool(settings.peer_urls)
         secret = read_jwt_secret(settings.jwt_secret_path)
@@ -162,6 +163,7 @@ class OpNode:
         core = self.core
         head = self.core.head
         target = core.engine_sync.target
+        clock = core.driver.dev_clock
         return {
             "component": "op-node",
             "name": self.settings.name,
@@ -172,6 +174,7 @@ class OpNode:
             "number": None if head is None else head.number,
             "hash": None if head is None else "0x" + head.hash.hex(),
             "timestamp": None if head is None else head.timestamp,
+            "clock_offset_s": 0 if clock is None else round(clock.offset_ms / 1000),
             "phase": core.driver.phase.value if core.driver.active else None,
             "peers": sum(lifeline.up for lifeline in self._peer_lifelines),
             "known_peers": len(self._peers),

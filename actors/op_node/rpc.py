@@ -22,6 +22,7 @@ from flashblocks.op_node.events import (
     LeaderOverriddenEvent,
     MaxSafeLagSetEvent,
     RecoverModeSetEvent,
+    SealRequestedEvent,
 )
 from flashblocks.op_node.l1 import L1Block
 from flashblocks.op_node.payload_queue import QUEUE_PAYLOADS_MAX
@@ -32,6 +33,7 @@ from flashblocks.wire.engine import Envelope
 from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes, to_int
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, SERVER_ERROR, RpcError
 from flashblocks.wire.keccak import keccak256
+from flashblocks.wire.seal_request import SEAL_METHOD, SealRequest
 
 OUTPUT_VERSION = b"\0" * 32
 CONDUCTOR_USER_AGENTS = (CONDUCTOR_USER_AGENT, "Go-http-client")
@@ -89,6 +91,7 @@ class OpNodeRpc:
             "flashblocks_forcedDeposits": self.forced_deposits,
             "flashblocks_deposits": self.deposits,
             **self._deposits.methods(),
+            SEAL_METHOD: self.request_seal,
             "flashblocks_status": self.status,
             "flashblocks_story": self.story,
         }
@@ -298,6 +301,12 @@ class OpNodeRpc:
     async def forced_deposits(self) -> list[str]:
         """Return the raw deposits that are queued for the next block."""
         return [data(raw) for raw in self._core.driver.forced.for_next_block()]
+
+    async def request_seal(self, request: Any) -> None:
+        """Seal a development chain's blocks up to a height or a time, if this op-node sequences within a second."""
+        if self._core.driver.dev_clock is None:
+            raise RpcError(SERVER_ERROR, "only an op-node with --rewindable seals blocks on demand")
+        self._driver.dispatch(SealRequestedEvent(SealRequest.from_json(request)))
 
     async def deposits(self, number: Any) -> list[dict[str, Any]]:
         """Return the deposits of L1 block `number` and later."""

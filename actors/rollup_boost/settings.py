@@ -121,6 +121,9 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     builder_ws_pong_timeout_ms: Annotated[
         int, Meta(description="Time to wait for the builder's pong before reconnecting, in milliseconds")
     ] = 3000
+    rewindable: Annotated[
+        bool, Meta(description="Development chain: measure a head's age from its arrival, not from its timestamp")
+    ] = False
 
 
 def build_core_config(settings: Settings) -> CoreConfig:
@@ -132,6 +135,7 @@ def build_core_config(settings: Settings) -> CoreConfig:
         ignore_unhealthy_builders=settings.ignore_unhealthy_builders,
         max_unsafe_interval_s=settings.max_unsafe_interval_s,
         flashblock_time_s=settings.flashblock_time_ms / 1000,
+        rewindable=settings.rewindable,
     )
 
 

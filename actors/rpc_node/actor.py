@@ -42,6 +42,7 @@ from flashblocks.actors.rpc_node.cluster_queues import ClusterQueues
 from flashblocks.actors.rpc_node.deposit_injector import DepositInjector
 from flashblocks.actors.rpc_node.dev.accounts import RpcAccounts
 from flashblocks.actors.rpc_node.dev.method_table import rejecting_methods, with_aliases
+from flashblocks.actors.rpc_node.dev.miner import RpcMiner
 from flashblocks.actors.rpc_node.dev.mining import RpcMining
 from flashblocks.actors.rpc_node.dev.node_info import RpcNodeInfo
 from flashblocks.actors.rpc_node.dev.state import RpcState
@@ -50,6 +51,7 @@ from flashblocks.actors.rpc_node.fork_deposits import ForkDeposits
 from flashblocks.actors.rpc_node.keys import RpcKeys, UnlockAccounts, unlocked_accounts
 from flashblocks.actors.rpc_node.local_chain import LocalChain
 from flashblocks.actors.rpc_node.rewind import RpcRewind
+from flashblocks.actors.rpc_node.sealer import Sealer
 from flashblocks.actors.rpc_node.sender import RpcSender
 from flashblocks.actors.rpc_node.simulate import RpcSimulation
 from flashblocks.actors.rpc_node.subscriptions import RpcSubscriptions
@@ -245,7 +247,10 @@ class RpcNode:
         past = None if archive is None else HistoricalStateReader(follower.chain, archive, self._background)
         self._reader = open_reader(settings.genesis_path)
         forked = ForkStateLoader(self._reader)
-        view = PreconfView(follower, past, forked.with_fork_state, self._trusted_proxies)
+        op_node_urls = settings.rewind_op_node_urls or settings.op_node_urls
+        self._sealer = Sealer(follower, op_node_urls, settings.execution_urls, secret, platform)
+        sealer = self._sealer if settings.conductor_urls else None
+        view = PreconfView(follower, past, forked.with_fork_state, self._trusted_proxies, sealer)
         self._sender = RpcSender(
             view,
             self.follower,
@@ -267,13 +272,13 @@ class RpcNode:
         )
         calls = forked.wrap_methods(RpcCalls(view, self._background, settings))
         filler = TransactionFiller(view.spec.chain_id, reads, calls)
-        op_node_urls = settings.op_node_urls or settings.rewind_op_node_urls
         self._deposit_injector = DepositInjector(
             op_node_urls,
             secret,
             self._sender,
             platform,
             None if self._reader is None else ForkDeposits(self._reader, view),
+            sealer,
         )
         fork = None if self._reader is None else self._reader.file
         operator_addresses = [*settings.operator_addresses, *excluded(named_proxies(settings.trusted_proxy_addresses))]
@@ -281,7 +286,6 @@ class RpcNode:
         if op_node_urls:
             development = RpcAccounts(reads, self._deposit_injector, Operators(secret, operator_addresses))
         accounts = unlocked_accounts(settings.host, genesis[2], settings.unlock_accounts)
-        keys = RpcKeys(accounts, filler, self._sender, run, development)
         read_methods = {
             **reads.methods(),
             **calls.methods(),
@@ -307,11 +311,21 @@ class RpcNode:
             self._sent,
             ingress_urls=settings.ingress_urls,
             execution_urls=settings.execution_urls,
-            op_node_urls=settings.rewind_op_node_urls or settings.op_node_urls,
+            op_node_urls=op_node_urls,
             jwt_secret=secret,
             platform=platform,
         )
-        self._rewinding = RpcRewind(follower, self._queues, first, settings.conductor_urls, secret, platform, fork)
+        self._rewinding = RpcRewind(
+            follower, self._queues, self._sealer, first, settings.conductor_urls, secret, platform, fork
+        )
+        self._miner = (
+            None
+            if sealer is None
+            else RpcMiner(
+                follower, reads, self._sender, self._sent, self._queues, sealer, self._rewinding.discard_empty_block
+            )
+        )
+        keys = RpcKeys(accounts, filler, self._sender, run, development, self._miner)
         test_methods, commands = self._test_methods(development, reads, calls, fork)
         self.server = platform.rpc_server(
             settings.host,
@@ -354,6 +368,9 @@ class RpcNode:
             commands |= accounts.operator_methods()
         if self.settings.conductor_urls and self.settings.state_edits and self.follower.chain.spec.is_dev_chain:
             commands |= RpcState(reads, calls, self._deposit_injector).operator_methods()
+        if self._miner is not None:
+            public |= self._miner.methods()
+            commands |= self._miner.operator_methods()
         return public, commands
 
     async def start(self) -> None:
@@ -367,13 +384,16 @@ class RpcNode:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._local.warm_up(self._platform))
             tasks.create_task(self.follower.run())
+            tasks.create_task(self._sealer.tasks.wait())
             tasks.create_task(collect_between_blocks(lambda: self.follower.chain.head.number, self._platform))
 
     async def update_addresses(self, settings: Settings) -> None:
         """Use the groups and proxies of `settings` from now on."""
         await self.follower.set_urls(settings.stream_urls, settings.execution_urls)
-        await self._deposit_injector.op_nodes.set_urls(settings.op_node_urls or settings.rewind_op_node_urls)
-        await self._queues.set_urls(settings.execution_urls, settings.rewind_op_node_urls or settings.op_node_urls)
+        op_node_urls = settings.rewind_op_node_urls or settings.op_node_urls
+        await self._deposit_injector.op_nodes.set_urls(op_node_urls)
+        await self._sealer.set_urls(op_node_urls, settings.execution_urls)
+        await self._queues.set_urls(settings.execution_urls, op_node_urls)
         await self._rewinding.conductors.set_urls(settings.conductor_urls)
 
     async def close(self) -> None:
@@ -382,6 +402,7 @@ class RpcNode:
         await self._sender.close()
         await self._admin.close()
         await self._rewinding.close()
+        await self._sealer.close()
         await self._deposit_injector.close()
         self._background.close()
         if self._reader is not None:

@@ -61,18 +61,21 @@ class ClusterQueues:
 
     async def read(self) -> QueueContents:
         """Return what is queued anywhere in the cluster. Raise RpcError if no op-node responds."""
-        local = [tx.raw for tx_hash in self._sent.hashes() if (tx := self._sent.get(tx_hash)) is not None]
-        outboxes, pools, deposit_ids = await asyncio.gather(
-            _call_all(self.ingresses, "admin_queuedTransactions"),
-            _call_all(self._pools, "admin_exportTxpool"),
-            self._deposit_ids(),
+        accepted, pools, deposit_ids = await asyncio.gather(
+            self.transactions(), _call_all(self._pools, "admin_exportTxpool"), self._deposit_ids()
         )
-        remote = [*outboxes.values(), *(pool["transactions"] for pool in pools.values())]
+        pooled = [to_bytes(raw) for pool in pools.values() for raw in pool["transactions"]]
         return QueueContents(
-            transactions=tuple(dict.fromkeys([*local, *(to_bytes(raw) for raws in remote for raw in raws)])),
+            transactions=tuple(dict.fromkeys([*accepted, *pooled])),
             bundles={url: pool["bundles"] for url, pool in pools.items() if pool["bundles"]},
             deposit_ids=deposit_ids,
         )
+
+    async def transactions(self) -> list[bytes]:
+        """Return the unsealed transactions that this node or an ingress has accepted."""
+        local = [tx.raw for tx_hash in self._sent.hashes() if (tx := self._sent.get(tx_hash)) is not None]
+        outboxes = await _call_all(self.ingresses, "admin_queuedTransactions")
+        return list(dict.fromkeys([*local, *(to_bytes(raw) for raws in outboxes.values() for raw in raws)]))
 
     async def forced_deposits(self) -> set[bytes]:
         """Return the hashes of the deposits that the op-nodes have queued for the next block."""

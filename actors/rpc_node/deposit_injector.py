@@ -13,6 +13,7 @@ from flashblocks.actors.links.client_list import ClientList
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.actors.links.platform import Platform
 from flashblocks.actors.rpc_node.fork_deposits import ForkDeposits
+from flashblocks.actors.rpc_node.sealer import Sealer
 from flashblocks.actors.rpc_node.sender import RpcSender
 from flashblocks.execution.block.state_edits import StateEdit
 from flashblocks.execution.pool.validation import FORK_STATE_UNAVAILABLE
@@ -42,7 +43,10 @@ class Deposit(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class DepositInjector:
-    """Injects deposits and waits for their preconfirmation. `fork` is None on a chain that is not forked."""
+    """Injects deposits and waits for their preconfirmation, or has `sealer` seal them on a development chain.
+
+    `fork` is None on a chain that is not forked.
+    """
 
     def __init__(
         self,
@@ -51,7 +55,9 @@ class DepositInjector:
         sender: RpcSender,
         platform: Platform,
         fork: ForkDeposits | None = None,
+        sealer: Sealer | None = None,
     ) -> None:
+        self._sealer = sealer
         self._fork = fork
         self.op_nodes = ClientList(
             op_node_urls, lambda url: platform.rpc_client(url, jwt_secret=secret, timeout_s=RESPONSE_S_MAX)
@@ -62,17 +68,20 @@ class DepositInjector:
         """Close the connections."""
         await self.op_nodes.close()
 
-    async def inject(self, *deposits: Deposit) -> list[str]:
-        """Inject the deposits, and return their hashes once all are in a flashblock. Raise RpcError on failure."""
+    async def inject(self, *deposits: Deposit, timestamp: int = 0) -> list[str]:
+        """Inject the deposits, and return their hashes once all are in a flashblock. Raise RpcError on failure.
+
+        On a development chain, `timestamp` is the time of their block if it is not 0.
+        """
         for _ in range(FORK_TRIES_MAX):
             raws = [_encode(each) for each in deposits]
             if self._fork is None:
-                await self._force(raws)
+                await self._force(raws, timestamp)
             else:
                 decoded = [decode_transaction(raw) for raw in raws]
                 imports = await self._fork.imports_for(decoded)
                 nonce = await self._fork.nonce(decoded[0].sender)
-                await self._force([*imports, *raws])
+                await self._force([*imports, *raws], timestamp)
                 if all([await self._fork.missed_state(each, nonce) for each in decoded]):
                     continue
             return [data(keccak256(raw)) for raw in raws]
@@ -87,14 +96,17 @@ class DepositInjector:
         if receipt is None or receipt["status"] != "0x1":
             raise RpcError(SERVER_ERROR, "the account was changed or reverted at the same time; try again")
 
-    async def _force(self, raws: list[bytes]) -> None:
+    async def _force(self, raws: list[bytes], timestamp: int = 0) -> None:
         """Send the deposits to every op-node, and wait for the last one's flashblock."""
         for _ in range(TRIES_MAX):
             responses = await asyncio.gather(*(self._send_to_op_node(op_node, raws) for op_node in self.op_nodes))
             rejection = next((response for response in responses if response), None)
             if rejection is not None:
                 raise RpcError(SERVER_ERROR, rejection)
-            if await self._sender.wait_for_inclusion(keccak256(raws[-1]), INCLUSION_S_MAX):
+            last = keccak256(raws[-1])
+            if self._sealer is not None and await self._sealer.seal_deposit(last, timestamp):
+                return
+            if await self._sender.wait_for_inclusion(last, INCLUSION_S_MAX):
                 return
         raise RpcError(SERVER_ERROR, "no block included the deposit; check the cluster with: flashblocks status")
 

@@ -145,6 +145,7 @@ class PreconfFollower:
         self._queue = asyncio.Queue[_QueueEntry]()
         self._queued_rewind_epoch = 0
         self._gap_opened = asyncio.Event()
+        self._confirmation_due = asyncio.Event()
         self.metrics = FollowerMetrics(
             registry,
             snapshot=lambda: self._publisher.snapshot,
@@ -314,7 +315,10 @@ class PreconfFollower:
 
     async def _confirm_loop(self) -> None:
         while True:
-            await asyncio.sleep(CONFIRM_INTERVAL_S)
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(CONFIRM_INTERVAL_S):
+                    await self._confirmation_due.wait()
+            self._confirmation_due.clear()
             await self._clients.poll_heads(self.machine.disputable_number)
 
     # Actions
@@ -340,6 +344,8 @@ class PreconfFollower:
                 self._publisher.publish_flashblock(arrival)
             case SealAction(block, _, index):
                 self.metrics.upstream.observe("flashblocks_in_block", index + 1)
+                if self.machine.needs_confirmation:  # blocks that are sealed on demand outrun the regular polls
+                    self._confirmation_due.set()
                 await self._set_head(block.hash)
             case _SetHead(block_hash):
                 await self._set_head(block_hash)

@@ -12,6 +12,7 @@ from flashblocks.actors.execution.time_slicing import StepRunner, as_single_step
 from flashblocks.actors.links.jsonrpc.parsing import encode_bounded
 from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.actors.rpc_node.dev.accounts import RpcAccounts
+from flashblocks.actors.rpc_node.dev.miner import RpcMiner
 from flashblocks.actors.rpc_node.sender import RpcSender
 from flashblocks.actors.rpc_node.transaction_filler import (
     FilledTransaction,
@@ -51,6 +52,7 @@ class RpcKeys:
         sender: RpcSender,
         run: StepRunner,
         development: RpcAccounts | None = None,
+        miner: RpcMiner | None = None,
     ) -> None:
         self._keys = {account.address: account.private_key for account in accounts}
         self._filler = filler
@@ -58,6 +60,7 @@ class RpcKeys:
         self._run = run
         self._send_lock = asyncio.Lock()
         self._development = development
+        self._miner = miner
 
     def methods(self) -> dict[str, Method]:
         """Return the RPC handlers by method name, or none if no account is unlocked or can be impersonated."""
@@ -79,13 +82,19 @@ class RpcKeys:
         return list(dict.fromkeys([*(data(account) for account in self._keys), *impersonated]))
 
     async def send_transaction(self, transaction: Any) -> str:
-        """eth_sendTransaction: fill in what is missing, sign, send."""
+        """eth_sendTransaction: fill in what is missing, sign, send, and on a development chain seal."""
         filled = await self._filler.fill(transaction, next(iter(self._keys), bytes(20)))
         development = self._development
+        miner = self._miner
         if development is not None and filled.sender not in self._keys and development.can_impersonate(filled.sender):
-            return await development.send_impersonated(filled)
+            timestamp = 0 if miner is None else await miner.clock.take_for_deposit()
+            return await development.send_impersonated(filled, timestamp)
+        send = self._sender.send if miner is None else miner.send_raw
         async with self._send_lock:  # so that concurrent calls get different nonces
-            return await self._sender.send(data(await self._sign_filled(filled)))
+            tx_hash = await send(data(await self._sign_filled(filled)))
+        if miner is not None:
+            await miner.automine(to_bytes(tx_hash))
+        return tx_hash
 
     async def sign_transaction(self, transaction: Any) -> dict[str, Any]:
         """eth_signTransaction: fill in missing fields and sign, without sending."""

@@ -23,6 +23,7 @@ from flashblocks.actors.links.platform import Platform
 from flashblocks.actors.rpc_node.cluster_queues import ClusterQueues
 from flashblocks.actors.rpc_node.dev.arguments import parse_quantity
 from flashblocks.actors.rpc_node.follower import PreconfFollower
+from flashblocks.actors.rpc_node.sealer import DEPOSIT_BLOCKS_MAX, Sealer
 from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.rpc_node.chain_updates import (
     BlockInvalidated,
@@ -42,7 +43,7 @@ RESPONSE_S_MAX = 3.0
 REWIND_S_MAX = 30.0
 PROPAGATION_S_MAX = 10.0
 POLL_INTERVAL_S = 0.05
-FORCED_DEPOSIT_BLOCKS_MAX = 3  # a deposit that takes longer is queued only at an op-node that is not the leader
+PROPAGATION_POLL_S = 0.005
 NOT_REWINDABLE = "this chain cannot be rewound; to use snapshots, start it with: flashblocks up --dev"
 
 
@@ -53,6 +54,7 @@ class RpcRewind:
         self,
         follower: PreconfFollower,
         queues: ClusterQueues,
+        sealer: Sealer,
         genesis: ChainBlock,
         conductor_urls: Sequence[str],
         jwt_secret: Secret | None,
@@ -63,6 +65,7 @@ class RpcRewind:
         self._now = platform.monotonic
         self._follower = follower
         self._queues = queues
+        self._sealer = sealer
         self._genesis = BlockRef(genesis.number, genesis.hash)
         self.conductors = ClientList(
             conductor_urls, lambda url: platform.rpc_client(url, jwt_secret=jwt_secret, timeout_s=RESPONSE_S_MAX)
@@ -94,26 +97,28 @@ class RpcRewind:
     async def snapshot(self) -> str:
         """evm_snapshot: return a snapshot id.
 
-        A snapshot is a sealed block. So it first waits for the seal of forced deposits, and of an open block that has
-        more than its L1 attributes.
+        A snapshot is a sealed block. So it first seals forced deposits, and an open block that has more than its L1
+        attributes.
         """
         chain = self._follower.chain
         async with self._lock:
             # Read the queues before the head: whatever leaves them in between is then in the snapshot's block.
             queued, forced = await asyncio.gather(self._queues.read(), self._queues.forced_deposits())
-            last_number = chain.head.number + FORCED_DEPOSIT_BLOCKS_MAX
-            await self._wait_until(lambda: all(map(chain.find_transaction, forced)) or chain.head.number >= last_number)
+            for _ in range(DEPOSIT_BLOCKS_MAX):
+                if not all(map(chain.find_transaction, forced)):
+                    await self._sealer.seal_through(chain.head.number + 1)
             pending = self._follower.pending()
             if pending is not None and pending.transaction_count > 1:
-                await self._wait_until(lambda: chain.head.number >= pending.number)
+                await self._sealer.seal_through(pending.number)
             await self._follower.wait_until_published()  # a block's transactions are found just before it is the head
             head = chain.head
             unsealed = tuple(raw for raw in queued.transactions if chain.find_transaction(keccak256(raw)) is None)
             queued = msgspec.structs.replace(queued, transactions=unsealed)
-            return quantity(self._snapshots.add(EvmSnapshot(BlockRef(head.number, head.hash), queued)))
+            snapshot = EvmSnapshot(BlockRef(head.number, head.hash), queued, self._sealer.requested_time)
+            return quantity(self._snapshots.add(snapshot))
 
     async def revert(self, name: Any) -> bool:
-        """evm_revert: restore the chain and the queues, and return whether the snapshot existed."""
+        """evm_revert: restore the chain, the queues and the clock, and return whether the snapshot existed."""
         number = to_int(name, "snapshot id") if not isinstance(name, int) else name
         async with self._lock:
             snapshot = self._snapshots.get(number)
@@ -132,10 +137,20 @@ class RpcRewind:
             await self._restore(EvmSnapshot(self._genesis), "anvil_reset")
             self._snapshots.clear()
 
+    async def discard_empty_block(self) -> None:
+        """Rewind to the head, so that the open block starts again, unless it has more than its L1 attributes."""
+        async with self._lock:
+            queued = await self._queues.read()
+            pending = self._follower.pending()
+            if pending is not None and pending.transaction_count == 1:
+                head = BlockRef(pending.number - 1, pending.header.parent_hash)
+                await self._restore(EvmSnapshot(head, queued, self._sealer.requested_time), "a new block timestamp")
+
     async def _restore(self, snapshot: EvmSnapshot, reason: str) -> None:
         block = snapshot.block
         old_eras = await self._queues.clear(snapshot.queued)
         epoch = await self._request_rewind(block, reason)
+        self._sealer.requested_time = snapshot.requested_time
         follower = self._follower
         await self._wait_until(lambda: follower.rewind_epoch >= epoch and _next_block_started(follower, block))
         with suppress(TimeoutError):  # a paused or slow component must not block the caller for long
@@ -159,7 +174,7 @@ class RpcRewind:
         async def wait_for(is_rewound: Callable[[RpcClient], Awaitable[bool]], client: RpcClient) -> None:
             with suppress(RpcRejected, RpcNoResponse):  # a component that is down learns of the rewind when it restarts
                 while not await is_rewound(client):  # noqa: ASYNC110 – there is no notification
-                    await asyncio.sleep(POLL_INTERVAL_S)
+                    await asyncio.sleep(PROPAGATION_POLL_S)
 
         await asyncio.gather(
             *(wait_for(ingress_rewound, ingress) for ingress in self._queues.ingresses),

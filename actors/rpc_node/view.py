@@ -9,12 +9,16 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Container
 
+import msgspec
+
 from flashblocks.actors.execution.historical_states import HistoricalStateReader
 from flashblocks.actors.execution.view import ChainView
 from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.rpc_node.follower import PreconfFollower
+from flashblocks.actors.rpc_node.sealer import Sealer
+from flashblocks.execution.primitives.header import Header
 from flashblocks.execution.primitives.transaction import Transaction
-from flashblocks.execution.rpc.arguments import BlockId
+from flashblocks.execution.rpc.arguments import PENDING, BlockId
 from flashblocks.execution.rpc.serialization import RpcBlock
 from flashblocks.execution.state.world import WorldState
 from flashblocks.rpc_node.block_resolution import (
@@ -39,7 +43,10 @@ Resolver = Callable[[BlockId, int, BlockPrefix | None, BlockPrefix | None], Reso
 
 
 class PreconfView(ChainView):
-    """Read access to the rpc-node's chain, including the preconfirmed open block."""
+    """Read access to the rpc-node's chain, including the preconfirmed open block.
+
+    On a development chain, `sealer` seals a block that a read waits for, and has the time that calls on `pending` see.
+    """
 
     def __init__(
         self,
@@ -47,9 +54,11 @@ class PreconfView(ChainView):
         past: HistoricalStateReader | None,
         seen: Callable[[WorldState], WorldState],
         trusted_proxies: Container[str],
+        sealer: Sealer | None = None,
     ) -> None:
         super().__init__(follower.chain, past, seen)
         self._follower = follower
+        self._sealer = sealer
         self._trusted_proxies = trusted_proxies
         self._watermarks = ReceiptWatermarks()
         self._head_changed: asyncio.Future[None] | None = None
@@ -62,6 +71,13 @@ class PreconfView(ChainView):
     async def find_state_block(self, name: BlockId) -> RpcBlock | None:
         """Return the block whose state a tag, number or hash refers to for this caller."""
         return await self._resolve(name, resolve_state)
+
+    async def state_of(self, name: BlockId) -> tuple[Header, WorldState]:
+        """Return the header and state to read at. `pending` has the time that a client has requested."""
+        header, state = await super().state_of(name)
+        if self._sealer is not None and name == PENDING and (timestamp := self._sealer.requested_timestamp()):
+            header = msgspec.structs.replace(header, timestamp=timestamp)
+        return header, state
 
     def find_transaction(self, tx_hash: bytes) -> tuple[RpcBlock, int] | None:
         """Return the block and position of a transaction, searching sealed blocks before the open one; or None."""
@@ -109,6 +125,8 @@ class PreconfView(ChainView):
                 case UseOpenBlock():
                     return pending
                 case WaitForSeal(number):
+                    if self._sealer is not None:
+                        self._sealer.request_seal(number)
                     block_s = 0 if pending is None else pending.header.timestamp - head.header.timestamp
                     seconds = min(max(SEAL_WAIT_S, SEAL_WAIT_BLOCKS * block_s), SEAL_WAIT_S_MAX)
                     await self._wait_for_head_change(started_at + seconds - loop.time(), number)

@@ -208,6 +208,7 @@ class SimulatedCluster:
                 upstreams,
                 builder_stream,
                 self._options.rewindable,
+                execution.secret_path if isinstance(execution, RealExecution) and self._options.rewindable else "",
             )
             voted = partial(self._injector.on_voted, name)
             execution.add_clients(group)

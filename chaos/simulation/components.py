@@ -57,6 +57,8 @@ class GroupConfig(NamedTuple):
     upstream_op_node: bool
     builder_stream: str
     rewindable: bool
+    jwt_secret_path: str = ""
+    """The secret with which the conductor verifies `conductor_rewind`. Without one it lacks the method."""
 
     def address(self, component: str, port: int | str, group: str = "") -> str:
         """Return the address of a component's port in this group, or in `group` if given."""
@@ -94,6 +96,7 @@ def create_conductor(
         block_time_s=int(group.config.block_time_s),
         flashblock_time_ms=group.flashblock_ms,
         rewindable=group.rewindable,
+        jwt_secret_path=group.jwt_secret_path,
     )
     journal: Any = SimulatedJournal(raft)
     return Conductor(settings, NULL_LOGGER, create_platform(network, process, group.skew), journal)
@@ -126,6 +129,7 @@ def create_rollup_boost(network: Network, group: GroupConfig, process: Process, 
         builder_url=group.address("builder", ENGINE_PORT),
         builder_ws_url=group.builder_stream,
         flashblock_time_ms=group.flashblock_ms,
+        rewindable=group.rewindable,
     )
     return RollupBoost(settings, NULL_LOGGER, create_platform(network, process, group.skew))
 

@@ -72,9 +72,9 @@ class RealExecution:
         )
         genesis["config"] |= {"skipsLostTime": rewindable, "devChain": rewindable}
         self._genesis_path = str(self._root / GENESIS_FILE)
-        self._secret_path = str(self._root / JWT_FILE)
+        self.secret_path = str(self._root / JWT_FILE)
         Path(self._genesis_path).write_text(json.dumps(genesis))
-        Path(self._secret_path).write_text(JWT_SECRET.hex())
+        Path(self.secret_path).write_text(JWT_SECRET.hex())
         self.config = rollup_config_from_genesis(
             genesis, load_genesis(genesis)[1].hash, l1_view(0.0).first_block.id, timing.block_time_ms // 1000
         )
@@ -124,7 +124,7 @@ class RealExecution:
                 execution_urls=clients,
                 ingress_urls=(_url(INGRESS),),
                 conductor_urls=tuple(f"{group}/conductor:{RPC_PORT}" for group in rewound_groups),
-                rewind_op_node_urls=tuple(f"{group}/op-node:{RPC_PORT}" for group in rewound_groups),
+                op_node_urls=tuple(f"{group}/op-node:{RPC_PORT}" for group in rewound_groups),
                 flashblock_time_ms=self._timing.flashblock_time_ms,
             )
             self._add(name, EDGE, RpcNode, settings, skew)
@@ -149,7 +149,7 @@ class RealExecution:
         skew: list[float],
     ) -> None:
         def create(process: Process, disk: DataDirectory) -> Any:
-            own = msgspec.structs.replace(settings, data_dir=str(disk.path), jwt_secret_path=self._secret_path)
+            own = msgspec.structs.replace(settings, data_dir=str(disk.path), jwt_secret_path=self.secret_path)
             component = component_class(own, NULL_LOGGER, create_platform(self._network, process, skew))
             process.killing = partial(disk.killing, component)
             return component

@@ -29,10 +29,12 @@ from flashblocks.builder.events import (
     CandidateBuiltEvent,
     Event,
     FlashblockCommittedEvent,
+    FlushEvent,
     GetPayloadEvent,
     PayloadAttributesEvent,
     TickEvent,
 )
+from flashblocks.builder.pacing import CATCH_UP_LAG_S
 from flashblocks.builder.schedule import FlashblockTiming, is_in_first_half, trigger_times_s
 
 RECENT_PAYLOADS_MAX = 16
@@ -87,6 +89,8 @@ class BuilderCore:
                 return self._on_flashblock_committed(event, now_s)
             case GetPayloadEvent():
                 return self._end_job(CancelReason.RESOLVED) if self._is_current(event.payload_id) else []
+            case FlushEvent():
+                return self._on_flush(now_s)
             case TickEvent():
                 return self._advance(now_s)
 
@@ -159,6 +163,19 @@ class BuilderCore:
             BuildFlashblockAction(self.payload_id, self.index, share, self.shares, due_s, last, may_be_late),
             ScheduleTickAction(due_s),
         ]
+
+    def _on_flush(self, now_s: float) -> list[Action]:
+        """Move the next trigger to now. Later ones stay, so that the stream pauses for two intervals at most."""
+        if self.phase is not JobPhase.BUILDING:
+            return []
+        used = self.used_triggers
+        if not 0 < self.triggers[used] - now_s <= self._timing.flashblock_time_ms / 1000:
+            return []
+        self.triggers = (*self.triggers[:used], now_s, *self.triggers[used + 1 :])
+        self.has_candidate = self.failed = False
+        # The seal follows, so this flashblock gets the block's whole budget, and the fill time of one that is late.
+        due_s = now_s - CATCH_UP_LAG_S
+        return [BuildFlashblockAction(self.payload_id, self.index, self.shares, self.shares, due_s, False, True)]
 
     def _complete(self) -> list[Action]:
         """Stop building. A payload that is never requested is cancelled at its deadline."""

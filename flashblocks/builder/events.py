@@ -44,6 +44,10 @@ class GetPayloadEvent(BaseEvent, frozen=True):
     payload_id: bytes
 
 
+class FlushEvent(BaseEvent, frozen=True):
+    """A caller on a development chain waits for a transaction in the pool, so the next flashblock is due now."""
+
+
 class TickEvent(BaseEvent, frozen=True):
     """The time requested by ``ScheduleTickAction`` has come."""
 
@@ -54,5 +58,6 @@ Event = (
     | BuildFailedEvent
     | FlashblockCommittedEvent
     | GetPayloadEvent
+    | FlushEvent
     | TickEvent
 )

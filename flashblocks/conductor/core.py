@@ -33,6 +33,7 @@ from flashblocks.conductor.events import (
     FlashblockSubmittedEvent,
     LeadershipChangedEvent,
     OpNodeConnectionEvent,
+    OpNodeStatus,
     OpNodeStatusEvent,
     OverrideEndedEvent,
     OverrideStartedEvent,
@@ -86,6 +87,9 @@ class ConductorCore:
         random: Returns random numbers from 0 to 1.
         rewindable: Whether this is a development chain, on which no block is ever finalized.
     """
+
+    _head_seen = (b"", 0.0)
+    """The hash of the op-node's head, and when it was first reported."""
 
     def __init__(
         self,
@@ -251,6 +255,8 @@ class ConductorCore:
 
     def _on_state_change(self, change: StateChange, replayed: bool, now: float) -> None:
         self.router.on_state_change(change, replayed)
+        if replayed and isinstance(change, ChainRewound):
+            self._sync.request_pass()  # a follower outside the quorum gets the entry when it is already committed
         if replayed and not isinstance(change, SnapshotRestored):
             return
         if isinstance(change, ChainRewound):
@@ -313,10 +319,9 @@ class ConductorCore:
         status = event.status
         self.poller.on_op_node_status(event.request)
         if status is not None and self.op_node_up:
-            self.health.on_op_node_status(
-                now, status.head_number, status.head_timestamp, status.peers, status.safe_timestamp
-            )
-            self.watchdog.on_head(status.head_timestamp)
+            head_s, safe_s = self._head_times(status, now)
+            self.health.on_op_node_status(now, status.head_number, head_s, status.peers, safe_s)
+            self.watchdog.on_head(head_s)
             self.finalized_number = 0 if self._rewindable else status.finalized_number
             self.fork_schedule = status.fork_schedule
             self._reorgs.on_op_node_status(status, self.epoch)
@@ -326,6 +331,18 @@ class ConductorCore:
         # Under an override, the op-node may still be sequencing on blocks that this process lost when it restarted.
         may_adopt = self._reorgs.adopting or self.context.raft_status.overridden or not self.control.active
         self._on_sync_result(self._sync.on_status(event, self.epoch if may_adopt else None))
+
+    def _head_times(self, status: OpNodeStatus, now: float) -> tuple[float, float]:
+        """Return the times of the op-node's head and safe head.
+
+        A development chain's timestamps may be years from the clock, so its head counts from when it was first seen.
+        """
+        if not self._rewindable:
+            return status.head_timestamp, status.safe_timestamp
+        if status.head_hash != self._head_seen[0]:
+            self._head_seen = status.head_hash, now
+        seen_at = self._head_seen[1]
+        return seen_at, seen_at - (status.head_timestamp - status.safe_timestamp)
 
     def _on_op_node_result(self, event: Event, now: float) -> None:
         match event:

@@ -53,6 +53,7 @@ from flashblocks.op_node.events import (
     RequestFailedEvent,
     RequestSucceededEvent,
     RewindEvent,
+    SealRequestedEvent,
     StartRequestedEvent,
     StopRequestedEvent,
     TickEvent,
@@ -138,6 +139,8 @@ class OpNodeCore:
             case DepositsDroppedEvent(deposit_ids):
                 self.l1.remove_deposits(deposit_ids)
                 self.driver.forced.clear()
+            case SealRequestedEvent(seal_request):
+                self.driver.on_seal_request(now, seal_request)
             case HeadInvalidatedEvent():
                 self._rewinds.on_connection_lost()
                 self._refresh_head_at_s = now
@@ -340,13 +343,12 @@ class OpNodeCore:
             self._clear_in_flight(self._step)
             self._actions.append(CancelStepAction())
         self.labels.rewind_to(head)
-        self.driver.forced.clear()  # otherwise the deposits of a discarded open block would return
         # A payload of the discarded chain would be queued as a future block, and all its ancestors would be fetched.
         self.queue.clear()
         self.engine_sync.stop()
         while self._received_payloads:
             self._respond(self._received_payloads.popleft().token, "the chain was rewound")
-        self.driver.head = None  # forces a restart of the next block even if the head is unchanged
+        self.driver.on_rewind(self._now, head)
         self._set_head(head)
         for token in self._rewinds.finish():
             self._respond(token)

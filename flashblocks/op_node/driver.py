@@ -23,13 +23,15 @@ from flashblocks.op_node.actions import (
     StartBuildAction,
 )
 from flashblocks.op_node.attributes import next_attributes
+from flashblocks.op_node.dev_clock import DevClock, Slot
 from flashblocks.op_node.forced_deposits import ForcedDeposits
 from flashblocks.op_node.l1 import SimulatedL1
 from flashblocks.op_node.origin import NextOriginRequired, catch_up_origin, select_origin
 from flashblocks.op_node.references import L2BlockRef
 from flashblocks.op_node.rollup import MAX_SEQUENCER_DRIFT_S, RollupConfig
-from flashblocks.op_node.schedule import SEALING_DURATION_S, build_start_time, seal_start_time
+from flashblocks.op_node.schedule import SEALING_DURATION_S, build_start_time, seal_start_time, skip_missed_slots
 from flashblocks.wire.engine import Envelope, PayloadAttributes
+from flashblocks.wire.seal_request import SealRequest
 
 TEMPORARY_ERROR_S: Final = 1.0
 """Upstream op-node's delay after a temporary error.
@@ -83,6 +85,9 @@ class Phase(Enum):
 class SequencerDriver:
     """Builds consecutive blocks while active. `head` is the execution client's current head."""
 
+    dev_clock: DevClock | None = None
+    """The clock of a development chain; None on any other chain."""
+
     def __init__(self, config: RollupConfig, l1: SimulatedL1, sealing_duration_s: float = SEALING_DURATION_S) -> None:
         self._config = config
         self._l1 = l1
@@ -94,10 +99,8 @@ class SequencerDriver:
         """Building pauses when the head is this many blocks ahead of the safe head; 0 means no limit."""
         self.safe_number = 0
         self.recover_mode = False
-        self.skips_missed_slots = False
-        """Give the next block the current time, however old the head is. Used on rewindable development chains."""
         self.skip_gap_before = 0
-        """Do the same only while the next block is due before this Unix time, so that a gap is skipped once."""
+        """Skip missed slots while the next block is due before this Unix time, so that a gap is skipped once."""
         self.forced = ForcedDeposits(is_forked=config.genesis_number > 0)
         self._era = 0
         self._job = 0
@@ -185,28 +188,25 @@ class SequencerDriver:
     def _start_build(self, now: float, head: L2BlockRef) -> StartBuildAction | None:
         config = self._config
         resumed = self._open_block
-        time_ms = config.next_time_ms(head)
         step_s = config.block_interval_ms(head) / 1000
-        if self.skips_missed_slots or time_ms < self.skip_gap_before * 1000:
-            step_ms = config.block_interval_ms(head)
-            time_ms += max(0, int((now * 1000 + step_ms - time_ms) // step_ms)) * step_ms
         if resumed is None and 0 < self.max_safe_lag <= head.number - self.safe_number:
             self._due = now + step_s
             return None
+        time_ms, due_ms = self._next_slot(now, head)
         if resumed is None:
-            due = build_start_time(now, time_ms / 1000, step_s)
+            due = build_start_time(now, due_ms / 1000, step_s)
             if due > now:
                 self._due = due
                 return None
             try:
-                origin = select_origin(config, self._l1, head, now, time_ms)
+                origin = select_origin(config, self._l1, head, now, due_ms)  # L1 stays on the wall clock
             except NextOriginRequired:
                 self._due = now + TEMPORARY_ERROR_S
                 return None
-            may_skip = self.skips_missed_slots or self.skip_gap_before
-            lag_s = time_ms // 1000 - origin.block.timestamp
+            may_skip = self.dev_clock is not None or self.skip_gap_before
+            lag_s = due_ms // 1000 - origin.block.timestamp
             if lag_s > (SKIPPED_ORIGIN_LAG_S_MAX if may_skip else MAX_SEQUENCER_DRIFT_S):
-                origin = catch_up_origin(self._l1, origin, now, time_ms // 1000)
+                origin = catch_up_origin(self._l1, origin, now, due_ms // 1000)
             attributes = next_attributes(config, self._l1, head, origin, time_ms)
             transactions = attributes.transactions + self.forced.for_next_block(attributes.gas_limit)
             self._attributes = msgspec.structs.replace(attributes, transactions=transactions, era=self._era)
@@ -214,7 +214,34 @@ class SequencerDriver:
                 self._attributes = msgspec.structs.replace(self._attributes, no_tx_pool=True)
         else:
             self._attributes = resumed.attributes
+        if due_ms != time_ms:
+            self._attributes = msgspec.structs.replace(self._attributes, due_ms=due_ms)
         return StartBuildAction(self._job, head, self._attributes)
+
+    def _next_slot(self, now: float, head: L2BlockRef) -> Slot:
+        if self.dev_clock is not None and self._open_block is not None:
+            return self.dev_clock.resume_slot(now, head, round(self._open_block.attributes.time_s * 1000))
+        if self.dev_clock is not None:
+            return self.dev_clock.next_slot(now, self._era, head)
+        time_ms = self._config.next_time_ms(head)
+        if time_ms < self.skip_gap_before * 1000:
+            time_ms = skip_missed_slots(now, time_ms, self._config.block_interval_ms(head))
+        return Slot(time_ms, time_ms)
+
+    def on_seal_request(self, now: float, request: SealRequest) -> None:
+        """Follow a request on a development chain, starting with the block in progress."""
+        assert self.dev_clock is not None
+        self.dev_clock.add_request(now, request)
+        self._seal_if_requested(now)
+
+    def _seal_if_requested(self, now: float) -> None:
+        if self._phase is not Phase.SEAL or self.head is None or self._attributes is None:
+            return
+        if self._is_seal_requested(now, self.head.number + 1, self._attributes.timestamp):
+            self._due = now
+
+    def _is_seal_requested(self, now: float, number: int, timestamp: int) -> bool:
+        return self.dev_clock is not None and self.dev_clock.is_seal_requested(now, self._era, number, timestamp)
 
     def on_open_block(self, now: float, job: int, response: OpenBlock | NoOpenBlock | None) -> None:
         """Handle the conductor's response: resume the open block, or start a new one."""
@@ -233,11 +260,12 @@ class SequencerDriver:
         self._enter_phase(Phase.START, now)
 
     def on_build_started(self, now: float, job: int, payload_id: bytes) -> None:
-        """Schedule the seal for shortly before the block's timestamp."""
+        """Schedule the seal for shortly before the block is due, or for now if it was requested."""
         if not self._finish_step(job) or self._attributes is None:
             return
         self._payload_id = payload_id
-        self._enter_phase(Phase.SEAL, seal_start_time(now, self._attributes.time_s, self._sealing_duration_s))
+        self._enter_phase(Phase.SEAL, seal_start_time(now, self._attributes.due_s, self._sealing_duration_s))
+        self._seal_if_requested(now)
 
     def on_sealed(self, now: float, job: int, envelope: Envelope) -> None:
         """Store the payload that the engine returned and proceed to commit it."""
@@ -282,6 +310,8 @@ class SequencerDriver:
         if not self._finish_step(job):
             return
         self.head = head
+        if self.dev_clock is not None and self._is_seal_requested(now, head.number, head.timestamp):
+            self.dev_clock.on_sealed_on_demand(head)
         if self.stopping:
             self.abandon()
             return
@@ -308,10 +338,19 @@ class SequencerDriver:
         if self.head is not None and head.hash == self.head.hash:
             return
         self.head = head
+        if self.dev_clock is not None:
+            self.dev_clock.on_head(now, head)
         if self.stopping:
             self.abandon()
         elif self.active:
             self._restart(now)
+
+    def on_rewind(self, now: float, head: L2BlockRef) -> None:
+        """Forget the discarded chain. The next `on_head` restarts the block even if the head is unchanged."""
+        self.forced.clear()  # otherwise the deposits of a discarded open block would return
+        self.head = None
+        if self.dev_clock is not None:
+            self.dev_clock.on_rewind(now, self._era, head)
 
     def check(self) -> None:
         """Raise AssertionError if an invariant is broken."""

@@ -11,6 +11,7 @@ from typing import Any
 from flashblocks.core_types import BaseAction, BaseEvent
 from flashblocks.op_node.deposits import UserDeposit
 from flashblocks.wire.engine import Envelope
+from flashblocks.wire.seal_request import SealRequest
 
 
 class StartRequestedEvent(BaseEvent, frozen=True):
@@ -67,6 +68,12 @@ class DepositsDroppedEvent(BaseEvent, frozen=True):
     deposit_ids: tuple[bytes, ...]
 
 
+class SealRequestedEvent(BaseEvent, frozen=True):
+    """flashblocks_requestSeal was called on a development chain."""
+
+    seal_request: SealRequest
+
+
 class HeadInvalidatedEvent(BaseEvent, frozen=True):
     """The head must be read from the engine again, because the engine has connected or an operator asked for it."""
 
@@ -118,6 +125,7 @@ Event = (
     | DepositAddedEvent
     | DepositsForcedEvent
     | DepositsDroppedEvent
+    | SealRequestedEvent
     | HeadInvalidatedEvent
     | LeaderOverriddenEvent
     | RecoverModeSetEvent

@@ -36,11 +36,11 @@ def with_open_block_attributes(blocks: BlockRegistry, event: ForkchoiceUpdatedEv
     if event.attributes.era not in (0, payload_era(block.payload_id)):
         return event  # the open block was rewound, and the conductor is about to report it
     attributes = _block_attributes(block)
-    return (
-        event
-        if attributes is None
-        else msgspec.structs.replace(event, attributes=attributes, payload_id=block.payload_id)
-    )
+    if attributes is None:
+        return event
+    if event.attributes.due_ms:
+        attributes = msgspec.structs.replace(attributes, due_ms=event.attributes.due_ms)
+    return msgspec.structs.replace(event, attributes=attributes, payload_id=block.payload_id)
 
 
 def _block_attributes(block: BlockState) -> PayloadAttributes | None:

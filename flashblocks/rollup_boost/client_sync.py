@@ -143,7 +143,9 @@ def on_peer_event(
         case HeadPolledEvent():
             peer.on_poll_result(event.failure)
             if not event.failure and event.number:  # a chain that is still at genesis is not stale
-                peer.on_head_age(context.now - event.timestamp_s, context.config.max_unsafe_interval_s)
+                config = context.config
+                since_s = peer.head_seen_s(event.number, context.now) if config.rewindable else event.timestamp_s
+                peer.on_head_age(context.now - since_s, config.max_unsafe_interval_s)
         case EngineCallFinishedEvent():
             peer.on_call_result(event.failure)
             if not event.failure:

@@ -44,7 +44,7 @@ def next_build_time_s(context: CoreContext, block: BlockState) -> float | None:
     assert block.attributes is not None
     if block.fallback_in_progress:
         return context.now
-    last_s = block.attributes.time_s - BUILD_CUTOFF_S
+    last_s = block.attributes.due_s - BUILD_CUTOFF_S
     interval_s = context.config.flashblock_time_s
     if block.is_single_flashblock:
         # The only flashblock is built at the end of the slot. If the builder is merely late, getPayload fetches the

@@ -57,21 +57,23 @@ def slow_flashblock_deadline_s(context: CoreContext, block: BlockState) -> float
 def get_payload_deadline_s(context: CoreContext, block: BlockState) -> float | None:
     """Return the time until which getPayload must currently wait, or None if it can proceed."""
     until_s = slow_flashblock_deadline_s(context, block)
-    if until_s is None and _awaits_first_pool_flashblock(context, block):
+    if until_s is None and _awaits_early_flashblock(context, block):
         until_s = block.opened_s + FIRST_POOL_FLASHBLOCK_WAIT_S_MAX
     return until_s if until_s is not None and context.now < until_s else None
 
 
-def _awaits_first_pool_flashblock(context: CoreContext, block: BlockState) -> bool:
-    """Return whether a block that started late still expects its first flashblock with pool transactions."""
+def _awaits_early_flashblock(context: CoreContext, block: BlockState) -> bool:
+    """Return whether a block that is sealed right after its start still expects a flashblock.
+
+    A block that started late expects the first one with pool transactions. One that is sealed on demand needs index 0.
+    """
     attributes = block.attributes
-    if (
-        attributes is None
-        or attributes.no_tx_pool
-        or block.is_single_flashblock
-        or attributes.timestamp > block.opened_s
-    ):
+    if attributes is None or attributes.no_tx_pool or block.is_single_flashblock:
         return False
+    is_late = attributes.due_s <= block.opened_s
+    if not is_late and not attributes.due_ms:
+        return False
+    index = 1 if is_late else 0
     expected = block.sent_to_builder and not block.distrust_reason and context.builder.connected is not False
-    lacks = len(block.entries) < 2 or block.entries[1].stage is not FlashblockStage.COMMITTED
+    lacks = len(block.entries) <= index or block.entries[index].stage is not FlashblockStage.COMMITTED
     return expected and lacks and context.may_submit(block)

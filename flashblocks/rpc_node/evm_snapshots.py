@@ -7,6 +7,7 @@ from typing import Any, Final
 import msgspec
 
 from flashblocks.rpc_node.events import BlockRef
+from flashblocks.rpc_node.requested_time import RequestedTime
 
 SNAPSHOTS_MAX: Final = 10_000
 
@@ -26,10 +27,11 @@ class QueueContents(msgspec.Struct, frozen=True):
 
 
 class EvmSnapshot(msgspec.Struct, frozen=True):
-    """The head block and the contents of the queues at the time of an `evm_snapshot` call."""
+    """The head block, the contents of the queues and the requested time at the time of an `evm_snapshot` call."""
 
     block: BlockRef
     queued: QueueContents = msgspec.field(default_factory=QueueContents)
+    requested_time: RequestedTime = msgspec.field(default_factory=RequestedTime)
 
 
 class EvmSnapshots:

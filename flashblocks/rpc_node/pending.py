@@ -419,6 +419,11 @@ class PendingStateMachine:
         """The number of sealed blocks that no execution client has confirmed yet."""
         return max(0, self.head.number - self.confirmed.number)
 
+    @property
+    def needs_confirmation(self) -> bool:
+        """Whether the stream has used up half of the blocks by which it may run ahead of the execution clients."""
+        return 2 * self.unconfirmed_blocks >= self._max_unconfirmed_blocks * self._blocks_per_two_seconds
+
     def check(self) -> None:
         """Assert the invariants. An AssertionError is a bug in the state machine."""
         assert self._canonical[self.head.number] == self.head.hash

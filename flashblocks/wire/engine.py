@@ -40,6 +40,8 @@ class PayloadAttributes(msgspec.Struct, frozen=True, kw_only=True):
         eip1559_params: Denominator (u32) followed by elasticity (u32), since Holocene.
         min_base_fee: Minimum base fee in wei; None before Jovian.
         era: The rewind counter that goes into the payload id. Our extension; other clients ignore it.
+        due_ms: The Unix time at which the block is due, if a development chain's clock is shifted; else 0. Our
+            extension, which is not part of the payload id.
     """
 
     timestamp: int
@@ -52,11 +54,17 @@ class PayloadAttributes(msgspec.Struct, frozen=True, kw_only=True):
     eip1559_params: bytes = b"\0" * 8
     min_base_fee: int | None = None
     era: int = 0
+    due_ms: int = 0
 
     @property
     def time_s(self) -> float:
         """The block's Unix time in seconds, including the milliseconds from its timestamp deposit."""
         return block_timestamp_ms(self.timestamp, self.transactions) / 1000
+
+    @property
+    def due_s(self) -> float:
+        """The Unix time on the wall clock at which the block is due."""
+        return self.due_ms / 1000 if self.due_ms else self.time_s
 
     @property
     def is_single_flashblock(self) -> bool:
@@ -86,6 +94,8 @@ class PayloadAttributes(msgspec.Struct, frozen=True, kw_only=True):
             obj["minBaseFee"] = self.min_base_fee
         if self.era:
             obj["era"] = quantity(self.era)
+        if self.due_ms:
+            obj["dueMs"] = quantity(self.due_ms)
         return obj
 
     @classmethod
@@ -115,6 +125,7 @@ class PayloadAttributes(msgspec.Struct, frozen=True, kw_only=True):
             eip1559_params=to_bytes(fields.get("eip1559Params", "0x" + "00" * 8), 8, "eip1559Params"),
             min_base_fee=None if min_base_fee is None else to_int(min_base_fee, "minBaseFee", 64),
             era=to_int(fields.get("era", 0), "era", 5),
+            due_ms=to_int(fields.get("dueMs", 0), "dueMs", 64),
         )
 
 

@@ -12,6 +12,7 @@ from flashblocks.op_node.actions import (
     StartBuildAction,
 )
 from flashblocks.op_node.attributes import next_attributes
+from flashblocks.op_node.dev_clock import DevClock
 from flashblocks.op_node.driver import (
     COMMIT_REJECTIONS_MAX,
     PREFIX_RESEALS_MAX,
@@ -419,11 +420,11 @@ TestSequencerMachine = SequencerMachine.TestCase
 
 def test_rewindable_chain_skips_missed_slots() -> None:
     driver = started_driver(NOW + 101.0)
-    driver.skips_missed_slots = True
+    driver.dev_clock = DevClock(CONFIG)
     build = advance_to_build(driver, NOW + 101.0)
     assert build.head == GENESIS and build.attributes.timestamp == GENESIS_TIME + 102
     driver = started_driver(NOW + 100_000.0)
-    driver.skips_missed_slots = True
+    driver.dev_clock = DevClock(CONFIG)
     assert not advance_to_build(driver, NOW + 100_000.0).attributes.no_tx_pool, (
         "pool transactions are included immediately, even after hours"
     )

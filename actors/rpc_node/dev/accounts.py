@@ -61,7 +61,7 @@ class RpcAccounts:
         """Return whether the caller is an operator and may send unsigned transactions from the account."""
         return (self._auto_impersonate or account in self._impersonated) and self._operators.include_caller()
 
-    async def send_impersonated(self, filled: FilledTransaction) -> str:
+    async def send_impersonated(self, filled: FilledTransaction, timestamp: int = 0) -> str:
         """Send an impersonated account's transaction as a deposit, and return its hash once it has a receipt."""
         fields = filled.fields
         (tx_hash,) = await self._injector.inject(
@@ -71,7 +71,8 @@ class RpcAccounts:
                 value=fields.get("value", 0),
                 gas=fields["gas_limit"],
                 data=fields.get("data", b""),
-            )
+            ),
+            timestamp=timestamp,
         )
         return tx_hash
 

@@ -1,9 +1,9 @@
-"""The mining methods."""
+"""The mining methods of a chain that is not a development chain, which can only wait for its blocks."""
 
 from __future__ import annotations
 
 import asyncio
-from typing import Any
+from typing import Any, NoReturn
 
 from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.actors.rpc_node.dev.arguments import parse_quantity
@@ -38,9 +38,10 @@ class RpcMining:
 
     async def mine(self, blocks: Any = 1, interval: Any = None) -> None:
         """Wait until `blocks` more blocks are sealed."""
-        if interval is not None and parse_quantity(interval, "interval"):
-            raise RpcError(SERVER_ERROR, f"an interval or timestamp {NEEDS_DEV_CHAIN}")
         count = 1 if blocks is None else parse_quantity(blocks, "blocks")
+        # Hardhat always names an interval of 1, also for a single block.
+        if interval is not None and parse_quantity(interval, "interval") > (1 if count <= 1 else 0):
+            raise RpcError(SERVER_ERROR, f"an interval {NEEDS_DEV_CHAIN}")
         head = self._follower.chain.head
         limit = MINED_BLOCKS_MAX * (BLOCKS_IN_TWO_SECONDS if block_time_ms(head) is not None else 1)
         if count > limit:
@@ -59,18 +60,19 @@ class RpcMining:
     async def evm_mine(self, options: Any = None) -> str:
         """Wait for one block, or for `options["blocks"]` blocks. A timestamp option is rejected."""
         fields = options if isinstance(options, dict) else {"timestamp": options}
-        await self.mine(fields.get("blocks"), fields.get("timestamp"))
+        if fields.get("timestamp") is not None and parse_quantity(fields["timestamp"], "timestamp"):
+            raise RpcError(SERVER_ERROR, f"a timestamp {NEEDS_DEV_CHAIN}")
+        await self.mine(fields.get("blocks"))
         return "0x0"
 
     async def get_automine(self) -> bool:
-        """Return True: transactions are always included in a flashblock without a call to mine."""
-        return True
+        """Return False: `eth_sendTransaction` returns before its transaction is executed."""
+        return False
 
-    async def set_automine(self, on: Any) -> bool:
-        """Accept a request to enable automine, and reject one to disable it."""
-        if on is not True:
-            raise RpcError(SERVER_ERROR, UNSUPPORTED_METHODS["evm_setIntervalMining"])
-        return True
+    async def set_automine(self, on: Any) -> NoReturn:
+        """Reject the call: blocks are neither sealed for each transaction nor held back."""
+        reason = f"automine {NEEDS_DEV_CHAIN}" if on is True else UNSUPPORTED_METHODS["evm_setIntervalMining"]
+        raise RpcError(SERVER_ERROR, reason)
 
     def _on_update(self, update: ChainUpdate) -> None:
         if isinstance(update, HeadChanged):

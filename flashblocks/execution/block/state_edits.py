@@ -9,7 +9,7 @@ from typing import Annotated, Final
 import msgspec
 
 from flashblocks.execution.block.base_time import IMPLEMENTATION
-from flashblocks.execution.block.system_calls import BEACON_ROOTS_ADDRESS
+from flashblocks.execution.block.system_calls import BEACON_ROOTS_ADDRESS, HISTORY_CODE
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.primitives.keccak import hashed_address, hashed_slot
 from flashblocks.execution.primitives.transaction import Transaction, encode_deposit, intrinsic_and_floor_gas
@@ -42,7 +42,9 @@ class StateEdit(msgspec.Struct, frozen=True, omit_defaults=True):
         """Raise InvalidTransaction if the edit could make later blocks invalid."""
         if self.address in _RESERVED:
             raise InvalidTransaction(f"0x{self.address.hex()} is reserved for the chain's own use")
-        if self.address in _CALLED_BY_EVERY_BLOCK and (self.code is not None or self.slots):
+        # OpenZeppelin's tests install and remove the EIP-2935 contract, and a block is valid with or without it.
+        keeps_code = self.code is None or (self.address == HISTORY_ADDRESS and self.code in (HISTORY_CODE, b""))
+        if self.address in _CALLED_BY_EVERY_BLOCK and (not keeps_code or self.slots):
             raise InvalidTransaction(f"every block depends on the code and storage of 0x{self.address.hex()}")
 
     def to_deposit(self, salt: bytes) -> bytes:

@@ -42,7 +42,7 @@ async def test_rewind_waits_for_lagging_ingresses_and_clients():
         jwt_secret=None,
         platform=REAL_PLATFORM,
     )
-    rewinding = RpcRewind(follower, queues, genesis, [], None, REAL_PLATFORM)
+    rewinding = RpcRewind(follower, queues, None, genesis, [], None, REAL_PLATFORM)
     await rewinding._wait_for_propagation(EPOCH, FIRST_REWOUND_NUMBER)
     assert responses == {"ingress": [], "client": []}
     await rewinding.close()

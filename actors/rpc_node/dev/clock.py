@@ -1,0 +1,110 @@
+"""The time methods of a development chain. They make no block: the next transaction or mined block takes the time."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+from flashblocks.actors.links.jsonrpc.server import Method
+from flashblocks.actors.rpc_node.dev.arguments import parse_quantity
+from flashblocks.actors.rpc_node.follower import PreconfFollower
+from flashblocks.actors.rpc_node.sealer import Sealer
+from flashblocks.execution.rpc.serialization import RpcBlock
+from flashblocks.rpc_node.requested_time import RequestedTime
+from flashblocks.wire.jsonrpc import INVALID_PARAMS, SERVER_ERROR, RpcError
+from flashblocks.wire.seal_request import TIMESTAMP_BITS
+
+TIMESTAMP_MAX = 1 << (TIMESTAMP_BITS - 1)
+"""The latest time that may be requested. The other half of the range is left for the chain to run on."""
+
+
+class RpcClock:
+    """Holds the time that a client requests, and starts the block that has it."""
+
+    def __init__(
+        self, follower: PreconfFollower, sealer: Sealer, discard_empty_block: Callable[[], Awaitable[None]]
+    ) -> None:
+        self._follower = follower
+        self._sealer = sealer
+        self._discard_empty_block = discard_empty_block
+        self._lock = asyncio.Lock()
+
+    def operator_methods(self) -> dict[str, Method]:
+        """Return the RPC handlers by method name."""
+        return {
+            "evm_increaseTime": self.increase_time,
+            "evm_setNextBlockTimestamp": self.set_next_block_timestamp,
+            "evm_setTime": self.set_time,
+        }
+
+    async def increase_time(self, seconds: Any) -> int:
+        """evm_increaseTime: move the clock forward, and return the sum of all increases."""
+        self._hold(self._sealer.requested_time.increased(parse_quantity(seconds, "seconds")))
+        return self._sealer.requested_time.total_s
+
+    async def set_next_block_timestamp(self, timestamp: Any) -> None:
+        """evm_setNextBlockTimestamp: give the block of the next transaction, or the next mined one, this time."""
+        wanted = parse_quantity(timestamp, "timestamp")
+        head_time = self._follower.chain.head.header.timestamp
+        if wanted < head_time:
+            raise RpcError(INVALID_PARAMS, f"Timestamp error: {wanted} is lower than previous block's timestamp")
+        if wanted == head_time and not self._sealer.has_subsecond_blocks:
+            raise RpcError(
+                INVALID_PARAMS, f"Timestamp error: {wanted} is the previous block's timestamp; use a later one"
+            )
+        self._hold(self._sealer.requested_time.at(wanted))
+
+    async def set_time(self, timestamp: Any) -> int:
+        """evm_setTime: like `evm_setNextBlockTimestamp`, and return the seconds by which the clock moves."""
+        await self.set_next_block_timestamp(timestamp)
+        return self._sealer.requested_timestamp() - self._follower.chain.head.header.timestamp
+
+    def _hold(self, requested: RequestedTime) -> None:
+        check_timestamp(requested.next_timestamp(self._follower.chain.head.header.timestamp))
+        self._sealer.requested_time = requested
+
+    async def apply(self) -> RpcBlock | None:
+        """Start the block with the requested time and return it, or return None if no time is requested."""
+        async with self._lock:  # a concurrent send must not overtake the jump
+            timestamp = await self._take(gap_s=0)
+            return await self._sealer.advance_to(timestamp) if timestamp else None
+
+    async def take_for_deposit(self) -> int:
+        """Return the requested time, or 0, for a deposit. A deposit is not in the open block but in the one after."""
+        async with self._lock:
+            return await self._take(gap_s=1)
+
+    async def replace_open_block(self, timestamp: int) -> None:
+        """Give the open block another timestamp, unless a client has a preconfirmation from it."""
+        with self._sealer.timestamp_after_rewind(timestamp):
+            await self._discard_empty_block()
+
+    async def next_block(self) -> RpcBlock:
+        """Return the open block once there is one, or the head if blocks are never open."""
+        sealer = self._sealer
+        await sealer.wait_until(lambda: sealer.has_subsecond_blocks or self._follower.pending() is not None)
+        return sealer.newest_block()
+
+    async def _take(self, gap_s: int) -> int:
+        """Use up the requested time. If it is exact, the open block is then at least `gap_s` before it."""
+        requested = self._sealer.requested_time
+        timestamp = self._sealer.requested_timestamp()
+        self._sealer.requested_time = requested.applied()
+        if not requested.timestamp:
+            return timestamp
+        latest = timestamp if self._sealer.has_subsecond_blocks else timestamp - gap_s
+        if (await self.next_block()).header.timestamp > latest > self._follower.chain.head.header.timestamp:
+            await self.replace_open_block(latest)
+        if (reached := (await self.next_block()).header.timestamp) > latest:
+            raise RpcError(
+                SERVER_ERROR,
+                f"the chain is at timestamp {reached}, too late for a block at {timestamp}; request a later time",
+            )
+        return timestamp
+
+
+def check_timestamp(timestamp: int) -> None:
+    """Raise RpcError if a block cannot have this timestamp."""
+    if timestamp > TIMESTAMP_MAX:
+        raise RpcError(INVALID_PARAMS, f"Timestamp error: {timestamp} is above {TIMESTAMP_MAX}; the unit is seconds")

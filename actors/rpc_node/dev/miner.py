@@ -1,0 +1,146 @@
+"""Automine and the mining methods of a development chain."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+from flashblocks.actors.execution.reads import RpcReads
+from flashblocks.actors.links.jsonrpc.server import Method
+from flashblocks.actors.rpc_node.cluster_queues import ClusterQueues
+from flashblocks.actors.rpc_node.dev.arguments import parse_quantity
+from flashblocks.actors.rpc_node.dev.clock import RpcClock, check_timestamp
+from flashblocks.actors.rpc_node.follower import PreconfFollower
+from flashblocks.actors.rpc_node.sealer import Sealer
+from flashblocks.actors.rpc_node.sender import RpcSender
+from flashblocks.execution.primitives.transaction import Transaction, decode_transaction
+from flashblocks.rpc_node.sent_transactions import SentTransactions
+from flashblocks.rpc_node.unsupported_methods import UNSUPPORTED_METHODS
+from flashblocks.wire.hexadecimal import data, to_int
+from flashblocks.wire.jsonrpc import INVALID_PARAMS, SERVER_ERROR, RpcError
+
+MINED_BLOCKS_MAX = 10_000
+
+
+class RpcMiner:
+    """Seals a block for each `eth_sendTransaction`, and as many as a client asks for."""
+
+    def __init__(
+        self,
+        follower: PreconfFollower,
+        reads: RpcReads,
+        sender: RpcSender,
+        sent: SentTransactions,
+        queues: ClusterQueues,
+        sealer: Sealer,
+        discard_empty_block: Callable[[], Awaitable[None]],
+    ) -> None:
+        self.clock = RpcClock(follower, sealer, discard_empty_block)
+        self._chain = follower.chain
+        self._reads = reads
+        self._sender = sender
+        self._sent = sent
+        self._queues = queues
+        self._sealer = sealer
+        self._lock = asyncio.Lock()  # so that the counts of concurrent calls add up
+
+    def methods(self) -> dict[str, Method]:
+        """Return the handlers that any client may call, by method name."""
+        return {
+            "anvil_getAutomine": self.get_automine,
+            "evm_setAutomine": self.set_automine,
+            "eth_sendRawTransaction": self.send_raw,
+            "eth_sendRawTransactionSync": self.send_raw_and_wait,
+        }
+
+    def operator_methods(self) -> dict[str, Method]:
+        """Return the handlers that only operators may call, by method name."""
+        return {"anvil_mine": self.mine, "evm_mine": self.evm_mine, **self.clock.operator_methods()}
+
+    async def get_automine(self) -> bool:
+        """anvil_getAutomine."""
+        return True
+
+    async def set_automine(self, on: Any) -> bool:
+        """evm_setAutomine: accept a request to enable automine, and reject one to disable it."""
+        if on is not True:
+            raise RpcError(SERVER_ERROR, UNSUPPORTED_METHODS["evm_setIntervalMining"])
+        return True
+
+    async def send_raw(self, raw: str) -> str:
+        """eth_sendRawTransaction, as on any chain but at the requested time."""
+        await self.clock.apply()
+        return await self._sender.send(raw)
+
+    async def send_raw_and_wait(self, raw: str, timeout_ms: Any = None) -> dict[str, Any]:
+        """eth_sendRawTransactionSync, as on any chain but at the requested time."""
+        await self.clock.apply()
+        return await self._sender.send_and_wait(raw, timeout_ms)
+
+    async def automine(self, tx_hash: bytes) -> None:
+        """Seal the block with a transaction that was just sent, unless it waits for another nonce or a lower fee."""
+        transaction = self._sent.get(tx_hash)  # None once it is sealed or dropped
+        if transaction is not None:
+            own = [each for known in self._sent.hashes_by_nonce(transaction.sender) if (each := self._sent.get(known))]
+            await self._sealer.seal_through(await self._preconfirm(own))
+
+    async def mine(self, blocks: Any = None, interval: Any = None) -> None:
+        """anvil_mine: seal `blocks` blocks, `interval` seconds apart."""
+        count = _parse_count(blocks)
+        interval_s = 0 if interval is None else parse_quantity(interval, "interval")
+        async with self._lock:
+            await self._mine(count, interval_s)
+
+    async def evm_mine(self, options: Any = None) -> str:
+        """evm_mine: seal one block, or `options["blocks"]` blocks, of which the last has the given timestamp."""
+        fields = options if isinstance(options, dict) else {"timestamp": options}
+        count = _parse_count(fields.get("blocks"))
+        is_timed = fields.get("timestamp") is not None
+        async with self._lock:
+            if is_timed and count:
+                first_time = parse_quantity(fields["timestamp"], "timestamp") - (count - 1)
+                await self.clock.set_next_block_timestamp(max(0, first_time))
+            await self._mine(count, 1 if is_timed else 0)
+        return "0x0"
+
+    async def _mine(self, count: int, interval_s: int) -> None:
+        if not count:
+            return
+        sealer = self._sealer
+        head = self._chain.head
+        check_timestamp((sealer.requested_timestamp() or head.header.timestamp) + count * interval_s)
+        first = await self.clock.apply()
+        queued = await self._queues.transactions()
+        filled_number = await self._preconfirm([decode_transaction(raw) for raw in queued])
+        is_spaced = first is None and interval_s > 1  # Hardhat always names an interval of 1, also for a single block
+        if is_spaced:
+            first_time = head.header.timestamp + interval_s
+            if not sealer.has_subsecond_blocks and (await self.clock.next_block()).header.timestamp != first_time:
+                await self.clock.replace_open_block(first_time)
+            if sealer.has_subsecond_blocks or count == 1:
+                first = await sealer.advance_to(first_time)
+        number = max(head.number + count if first is None else first.number + count - 1, filled_number)
+        if not interval_s or count == 1:
+            await sealer.seal_through(number)
+            return
+        start = (head if is_spaced and first is None else first or await self.clock.next_block()).header
+        await sealer.seal_through(number, start.timestamp + (number - start.number) * interval_s, interval_s)
+
+    async def _preconfirm(self, transactions: list[Transaction]) -> int:
+        """Have those transactions published that can be, and return the number of their last block, or 0."""
+        base_fee = self._sealer.newest_block().header.base_fee_per_gas
+        senders = dict.fromkeys(each.sender for each in transactions)
+        first_gap = {sender: to_int(await self._reads.nonce(data(sender), "pending")) for sender in senders}
+        for each in transactions:
+            if each.max_fee_per_gas < base_fee:
+                first_gap[each.sender] = min(first_gap[each.sender], each.nonce)
+        ready = [each.hash for each in transactions if each.nonce < first_gap[each.sender]]
+        return await self._sealer.preconfirm(ready, self._sent.drop_reason)
+
+
+def _parse_count(blocks: Any) -> int:
+    count = 1 if blocks is None else parse_quantity(blocks, "blocks")
+    if count > MINED_BLOCKS_MAX:
+        raise RpcError(INVALID_PARAMS, f"at most {MINED_BLOCKS_MAX} blocks at a time, because each one is replicated")
+    return count

@@ -1,0 +1,202 @@
+"""Sealing on demand: requests to a development chain's op-nodes and builders, and waits for their blocks.
+
+The rpc-node does not know the leader, so it asks every group, and repeats a request until its own chain shows the
+result. A request names an absolute height or time (`wire.seal_request`), so a failover neither loses nor doubles it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from typing import Any
+
+import msgspec
+
+from flashblocks.actors.component.tasks import Tasks
+from flashblocks.actors.links.client_list import ClientList
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
+from flashblocks.actors.links.platform import Platform
+from flashblocks.actors.rpc_node.follower import PreconfFollower
+from flashblocks.execution.rpc.serialization import RpcBlock, block_time_ms
+from flashblocks.rpc_node.chain_updates import ChainRewound, ChainUpdate, FlashblockAppended, HeadChanged
+from flashblocks.rpc_node.requested_time import RequestedTime
+from flashblocks.wire.hexadecimal import data
+from flashblocks.wire.jsonrpc import METHOD_NOT_FOUND, SERVER_ERROR, RpcError
+from flashblocks.wire.keys import Secret
+from flashblocks.wire.payload_id import era_for_rewind_count, payload_era
+from flashblocks.wire.seal_request import FLUSH_METHOD, REQUEST_LIFETIME_S, SEAL_METHOD, SealRequest
+
+RESPONSE_S_MAX = 1.0
+REPEAT_S = REQUEST_LIFETIME_S / 4
+STALL_S_MAX = 30.0
+"""How long a call waits while the chain does not change."""
+DEPOSIT_BLOCKS_MAX = 3  # a deposit that takes longer is queued only at an op-node that is not the leader
+INCLUSION_FLASHBLOCKS_MAX = 25
+"""Flashblocks after which a transaction is no longer awaited. By then the ingress has sent it again."""
+
+
+class Sealer:
+    """Has blocks sealed ahead of their slots, and waits until this node has them.
+
+    Attributes:
+        requested_time: The change of the clock that the next transaction or mined block applies.
+    """
+
+    def __init__(
+        self,
+        follower: PreconfFollower,
+        op_node_urls: Sequence[str],
+        execution_urls: Sequence[str],
+        jwt_secret: Secret | None,
+        platform: Platform,
+    ) -> None:
+        def connect(url: str) -> RpcClient:
+            return platform.rpc_client(url, jwt_secret=jwt_secret, timeout_s=RESPONSE_S_MAX)
+
+        self.requested_time = RequestedTime()
+        self.tasks = Tasks()
+        self._follower = follower
+        self._chain = follower.chain
+        self._clients = {
+            SEAL_METHOD: ClientList(op_node_urls, connect),
+            FLUSH_METHOD: ClientList(execution_urls, connect),
+        }
+        self._without_method: set[str] = set()  # the URLs of fallback ELs and of external binaries
+        self._era = 0
+        self._flashblocks = 0
+        self._changed = asyncio.Event()
+        follower.listeners.append(self._on_update)
+
+    async def close(self) -> None:
+        """Stop sending and close the connections."""
+        await self.tasks.close()
+        await asyncio.gather(*(clients.close() for clients in self._clients.values()))
+
+    async def set_urls(self, op_node_urls: Sequence[str], execution_urls: Sequence[str]) -> None:
+        """Ask these groups from now on."""
+        await self._clients[SEAL_METHOD].set_urls(op_node_urls)
+        await self._clients[FLUSH_METHOD].set_urls(execution_urls)
+
+    @property
+    def has_subsecond_blocks(self) -> bool:
+        """Whether blocks are single flashblocks, so that none is ever published while it is open."""
+        return block_time_ms(self._chain.head) is not None
+
+    def newest_block(self) -> RpcBlock:
+        """Return the open block, or the head if none is open."""
+        return self._follower.pending() or self._chain.head
+
+    def requested_timestamp(self) -> int:
+        """Return the timestamp that a client has requested for the next block, or 0."""
+        return self.requested_time.next_timestamp(self._chain.head.header.timestamp)
+
+    def request_seal(self, number: int) -> None:
+        """Ask once for the blocks up to this height, without waiting."""
+        self._broadcast(SEAL_METHOD, SealRequest(era=self._era, number=number).to_json())
+
+    async def seal_through(self, number: int, timestamp: int = 0, interval_s: int = 0) -> None:
+        """Seal the blocks up to this height. With `timestamp`, they are `interval_s` apart and end at that time."""
+        with self._requesting(SealRequest(era=0, number=number, timestamp=timestamp, interval_s=interval_s)):
+            await self.wait_until(lambda: self._chain.head.number >= number)
+
+    async def advance_to(self, timestamp: int) -> RpcBlock:
+        """Seal the blocks before this time, and return the newest block once it has that time or a later one."""
+        if all(client.url in self._without_method for client in self._clients[SEAL_METHOD]):
+            raise RpcError(SERVER_ERROR, "external op-nodes cannot change the time; start the chain without them")
+        with self._requesting(SealRequest(era=0, timestamp=timestamp)):
+            await self.wait_until(lambda: self.newest_block().header.timestamp >= timestamp)
+        return self.newest_block()
+
+    @contextmanager
+    def timestamp_after_rewind(self, timestamp: int) -> Iterator[None]:
+        """Request this timestamp for the first block after the rewind that is made in the context."""
+        request = SealRequest(era=era_for_rewind_count(self._era + 1), timestamp=timestamp)
+        with self._requesting(request, keep_era=True):
+            yield
+
+    async def seal_deposit(self, tx_hash: bytes, timestamp: int = 0) -> bool:
+        """Seal the block that takes a forced deposit, at `timestamp` if given. Return False if no block takes it."""
+        if timestamp:
+            await self.advance_to(timestamp)
+        for _ in range(DEPOSIT_BLOCKS_MAX):
+            head = self._chain.head
+            if (number := self._number_of(tx_hash)) is not None:
+                await self.seal_through(number)
+                return True
+            await self.seal_through(head.number + 1)
+        return self._chain.find_transaction(tx_hash) is not None
+
+    async def preconfirm(self, tx_hashes: Sequence[bytes], is_dropped: Callable[[bytes], object]) -> int:
+        """Have pool transactions published now. Return the number of the last block with any of them, or 0."""
+        give_up_at = self._flashblocks + INCLUSION_FLASHBLOCKS_MAX
+        waiting = list(tx_hashes)
+        flushed_on = None
+
+        def is_done() -> bool:
+            nonlocal waiting, flushed_on
+            waiting = [each for each in waiting if self._number_of(each) is None and not is_dropped(each)]
+            if waiting and flushed_on is not self._chain.head:  # once per block
+                flushed_on = self._chain.head
+                self._broadcast(FLUSH_METHOD, data(waiting[-1]))
+            return not waiting or self._flashblocks >= give_up_at
+
+        await self.wait_until(is_done)
+        return max((self._number_of(each) or 0 for each in tx_hashes), default=0)
+
+    async def wait_until(self, condition: Callable[[], bool]) -> None:
+        """Wait for a condition on the chain. Raise RpcError if the chain stalls or is rewound first."""
+        epoch = self._follower.rewind_epoch
+        try:
+            while not condition():
+                async with asyncio.timeout(STALL_S_MAX):
+                    await self._changed.wait()
+                if self._follower.rewind_epoch != epoch:
+                    raise RpcError(SERVER_ERROR, "the chain was rewound during this call")
+        except TimeoutError:
+            raise RpcError(
+                SERVER_ERROR, "the chain is not advancing; check the cluster with: flashblocks status"
+            ) from None
+
+    def _number_of(self, tx_hash: bytes) -> int | None:
+        pending = self._follower.pending()
+        if pending is not None and pending.find(tx_hash) is not None:
+            return pending.number
+        found = self._chain.find_transaction(tx_hash)
+        return None if found is None else found[0].number
+
+    @contextmanager
+    def _requesting(self, request: SealRequest, *, keep_era: bool = False) -> Iterator[None]:
+        async def repeat() -> None:
+            while True:
+                current = request if keep_era else msgspec.structs.replace(request, era=self._era)
+                self._broadcast(SEAL_METHOD, current.to_json())
+                await asyncio.sleep(REPEAT_S)
+
+        task = self.tasks.spawn(repeat(), "seal request")
+        try:
+            yield
+        finally:
+            if task is not None:
+                task.cancel()
+
+    def _broadcast(self, method: str, parameter: Any) -> None:
+        for client in self._clients[method]:
+            if client.url not in self._without_method:
+                self.tasks.spawn(self._send(client, method, parameter), method)
+
+    async def _send(self, client: RpcClient, method: str, parameter: Any) -> None:
+        try:
+            with suppress(RpcNoResponse):  # a process that does not respond is not the leader for long
+                await client.call(method, parameter)
+        except RpcRejected as rejected:
+            if rejected.code == METHOD_NOT_FOUND:
+                self._without_method.add(client.url)
+
+    def _on_update(self, update: ChainUpdate) -> None:
+        if isinstance(update, FlashblockAppended):
+            self._era = payload_era(update.snapshot.payload_id)
+            self._flashblocks += 1
+        if isinstance(update, FlashblockAppended | HeadChanged | ChainRewound):
+            self._changed.set()
+            self._changed = asyncio.Event()

@@ -1,0 +1,109 @@
+"""The clock of a development chain, whose blocks are sealed on demand and whose timestamps can jump.
+
+A block has a timestamp, which the EVM sees, and a due time on the wall clock, at which it is sealed unless a request
+ends it sooner. They are equal until a request or a rewind shifts the clock. The shift needs no replication: a follower
+sets its clock by the heads that it imports.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from flashblocks.op_node.references import L2BlockRef
+from flashblocks.op_node.rollup import RollupConfig
+from flashblocks.op_node.schedule import skip_missed_slots
+from flashblocks.wire.seal_request import REQUEST_LIFETIME_S, SealRequest
+
+REQUESTS_MAX: Final = 64
+HEAD_LEAD_MS_MAX: Final = 250
+"""How far a head may be ahead of the clock without moving it. A block is sealed shortly before it is due."""
+HEAD_LAG_MS_MAX: Final = 3000
+"""How far heads may be behind the clock without moving it, because a follower imports them late."""
+STEADY_MS_MIN: Final = 2000
+STEADY_SPREAD_MS_MAX: Final = 1000
+"""Heads whose lag stays within this for `STEADY_MS_MIN` are new. Old ones, imported in a catch-up, lag ever less."""
+SECOND_MS: Final = 1000
+
+
+class Slot(NamedTuple):
+    """A block's timestamp and the wall clock time at which the block is due, in Unix milliseconds."""
+
+    time_ms: int
+    due_ms: int
+
+
+class DevClock:
+    """Chooses the slots of a development chain's blocks. `offset_ms` is the chain's time minus the wall clock's."""
+
+    def __init__(self, config: RollupConfig) -> None:
+        self._config = config
+        self.offset_ms = 0
+        self._expiry_by_request: dict[SealRequest, float] = {}
+        self._steady = (0, 0)
+        """The offset that recent heads have had, and the Unix time in milliseconds since when."""
+        self._restart_after = b""
+        """The hash of a block that was sealed on demand or rewound to, from which the schedule starts anew."""
+
+    def add_request(self, now: float, request: SealRequest) -> None:
+        """Follow a request for `REQUEST_LIFETIME_S`."""
+        live = [(each, expiry) for each, expiry in self._expiry_by_request.items() if expiry > now]
+        self._expiry_by_request = dict([*live[-REQUESTS_MAX:], (request, now + REQUEST_LIFETIME_S)])
+
+    def is_seal_requested(self, now: float, era: int, number: int, timestamp: int) -> bool:
+        """Return whether the block with this number and timestamp is to be sealed now."""
+        return any(request.ends(number, timestamp) for request in self._requests(now, era))
+
+    def on_head(self, now: float, head: L2BlockRef) -> None:
+        """Set the clock by a new head: forward at once, and back once heads have steadily been behind it."""
+        self._advance_to(now, head)
+        offset_ms = head.time_ms - _to_ms(now)
+        steady_offset_ms, since_ms = self._steady
+        if not since_ms or abs(offset_ms - steady_offset_ms) > STEADY_SPREAD_MS_MAX:
+            self._steady = (offset_ms, _to_ms(now))
+        elif _to_ms(now) - since_ms >= STEADY_MS_MIN and offset_ms < self.offset_ms - HEAD_LAG_MS_MAX:
+            self.offset_ms = offset_ms
+
+    def _advance_to(self, now: float, head: L2BlockRef) -> None:
+        if head.time_ms - self.offset_ms > _to_ms(now) + HEAD_LEAD_MS_MAX:
+            self.offset_ms = head.time_ms - _to_ms(now)
+
+    def on_sealed_on_demand(self, head: L2BlockRef) -> None:
+        """Give the next block a full slot, and the earliest timestamp, which leaves every later one to a request."""
+        self._restart_after = head.hash
+
+    def on_rewind(self, now: float, era: int, head: L2BlockRef) -> None:
+        """Set the clock back to the new head, or to the wall clock at genesis. `era` is the one that has ended."""
+        is_genesis = head.number == self._config.genesis_number
+        self.offset_ms = 0 if is_genesis else head.time_ms - _to_ms(now)
+        self._restart_after = b"" if is_genesis else head.hash
+        self._expiry_by_request = {each: at for each, at in self._expiry_by_request.items() if each.era != era}
+
+    def next_slot(self, now: float, era: int, head: L2BlockRef) -> Slot:
+        """Return the slot of the block after `head`, and set the clock by it."""
+        self._advance_to(now, head)
+        step_ms = self._config.block_interval_ms(head)
+        regular_ms = self._config.next_time_ms(head)
+        number = head.number + 1
+        requests = self._requests(now, era)
+        times_ms = [time_ms for each in requests if (time_ms := each.timestamp_of(number) * SECOND_MS) > head.time_ms]
+        is_sealed_at_once = any(number <= each.number for each in requests)
+        if not times_ms and not is_sealed_at_once and head.hash != self._restart_after:
+            time_ms = skip_missed_slots(now + self.offset_ms / 1000, regular_ms, step_ms)
+            return Slot(time_ms, time_ms - self.offset_ms)
+        time_ms = min(times_ms, default=regular_ms - max(0, step_ms - SECOND_MS))
+        # A sub-second block has one flashblock, which is not published until the block is due.
+        due_ms = _to_ms(now) + (0 if is_sealed_at_once and step_ms < SECOND_MS else step_ms)
+        self.offset_ms = time_ms - due_ms
+        return Slot(time_ms, due_ms)
+
+    def resume_slot(self, now: float, head: L2BlockRef, time_ms: int) -> Slot:
+        """Return the slot of a block that another leader opened after `head`. It has at most one block time left."""
+        self.offset_ms = max(self.offset_ms, time_ms - _to_ms(now) - self._config.block_interval_ms(head))
+        return Slot(time_ms, time_ms - self.offset_ms)
+
+    def _requests(self, now: float, era: int) -> list[SealRequest]:
+        return [each for each, expiry in self._expiry_by_request.items() if each.era == era and expiry > now]
+
+
+def _to_ms(time_s: float) -> int:
+    return int(time_s * 1000)

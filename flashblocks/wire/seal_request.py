@@ -1,0 +1,61 @@
+"""The parameter of `flashblocks_requestSeal`, with which an rpc-node asks for a development chain's blocks."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+import msgspec
+
+from flashblocks.wire.hexadecimal import quantity, to_int, to_object
+
+SEAL_METHOD: Final = "flashblocks_requestSeal"
+FLUSH_METHOD: Final = "flashblocks_flushTransaction"
+"""Asks a development chain's builder to publish a transaction, given by hash, ahead of the next flashblock's time."""
+REQUEST_LIFETIME_S: Final = 1.0
+"""How long an op-node follows a request that is not repeated."""
+TIMESTAMP_BITS: Final = 40
+"""Beyond the year 36,000, and small enough for a float to hold the milliseconds exactly."""
+
+
+class SealRequest(msgspec.Struct, frozen=True, kw_only=True):
+    """A height and a time for the chain to reach now. Both are absolute, so a repeated request does nothing more.
+
+    Attributes:
+        era: The rewind counter. A request from before a rewind does not apply after it.
+        number: Blocks up to this height are sealed without waiting for their slots.
+        timestamp: The Unix time of block `number`, or of the next block if that one is sealed; 0 means any time.
+        interval_s: The time between the blocks up to `number`.
+    """
+
+    era: int
+    number: int = 0
+    timestamp: int = 0
+    interval_s: int = 0
+
+    def timestamp_of(self, number: int) -> int:
+        """Return the requested Unix time of block `number`."""
+        return self.timestamp - max(0, self.number - number) * self.interval_s
+
+    def ends(self, number: int, timestamp: int) -> bool:
+        """Return whether the block with this number and timestamp is to be sealed now."""
+        return number <= self.number or timestamp < self.timestamp
+
+    def to_json(self) -> dict[str, Any]:
+        """Serialize the request."""
+        return {
+            "era": quantity(self.era),
+            "number": quantity(self.number),
+            "timestamp": quantity(self.timestamp),
+            "interval": quantity(self.interval_s),
+        }
+
+    @classmethod
+    def from_json(cls, obj: Any) -> SealRequest:
+        """Parse a request. Raises WireError."""
+        fields = to_object(obj, "request")
+        return cls(
+            era=to_int(fields.get("era"), "era", 5),
+            number=to_int(fields.get("number"), "number", 64),
+            timestamp=to_int(fields.get("timestamp"), "timestamp", TIMESTAMP_BITS),
+            interval_s=to_int(fields.get("interval"), "interval", TIMESTAMP_BITS),
+        )

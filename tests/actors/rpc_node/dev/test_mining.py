@@ -1,0 +1,275 @@
+"""Automine, mining and time on a simulated development chain, also while its leader fails."""
+
+import asyncio
+from itertools import pairwise
+
+import pytest
+
+from flashblocks.actors.links.jsonrpc.client import RpcRejected
+from flashblocks.chaos.simulation.execution_layer import GENESIS_TIME_S
+from flashblocks.conductor.health import UnhealthyReason
+from tests.actors.rpc_node.dev.simulated_chain import RECIPIENT, SENDER, run_on_dev_chain
+
+YEAR_S = 365 * 86_400
+RETURN_TIMESTAMP = {"data": "0x425f5260205ff3"}  # init code: TIMESTAMP, MSTORE, RETURN
+STRANGER = "0x" + "22" * 20
+BOTH_BLOCK_TIMES = pytest.mark.parametrize("subsecond", [False, True], ids=["2s", "200ms"])
+
+
+async def send_raw(chain, node=0, **fields):
+    request = {"from": SENDER, "to": RECIPIENT, "value": "0x1", **fields}
+    return await chain.nodes[node].call(
+        "eth_sendRawTransaction", (await chain.nodes[node].call("eth_signTransaction", request))["raw"]
+    )
+
+
+async def mined_time(chain, *params):
+    await chain.call("evm_mine", *params)
+    return (await chain.block())["timestamp"]
+
+
+async def idle_until_next_block(chain):
+    """Return the next block that the clock seals, once the one after it is open."""
+    number = (await chain.block())["number"]
+    while (head := await chain.block())["number"] == number:  # noqa: ASYNC110 – there is no notification
+        await asyncio.sleep(0.05)
+    await asyncio.sleep(0.1)
+    return head
+
+
+def test_automine_seals_one_block_per_transaction_without_waiting_for_a_slot():
+    async def scenario(chain):
+        assert await chain.call("hardhat_getAutomine") is True
+        first = (await chain.block())["number"]
+        began = chain.now
+        for count in range(1, 4):
+            block = await chain.block_of(await chain.transfer())
+            assert (block["number"], await chain.received()) == (first + count, count)
+        assert chain.now - began < 0.3
+        await chain.transfer(nonce="0x4")
+        assert (await chain.block())["number"] == first + 3, "a nonce gap mines nothing"
+        await chain.transfer(nonce="0x3")
+        assert await chain.received() == 5
+
+        receipt = await chain.call("eth_getTransactionReceipt", await send_raw(chain))
+        assert int(receipt["blockHash"], 16) == 0, "a raw transaction is preconfirmed"
+        assert (await chain.block())["number"] == int(receipt["blockNumber"], 16)
+        assert chain.now - began < 1.0, "a read that needs the block has it sealed"
+
+    run_on_dev_chain(scenario)
+
+
+def test_mining_takes_counts_intervals_timestamps_and_what_was_accepted():
+    async def scenario(chain):
+        start = await chain.block()
+        await send_raw(chain, node=1)
+        await send_raw(chain, nonce="0x9")
+        assert await chain.call("evm_mine") == "0x0"
+        assert await chain.received() == 1
+        await chain.call("anvil_mine", 0)
+        began = chain.now
+        await chain.call("hardhat_mine", "0x14", "0x1")
+        assert chain.now - began < 1.0
+        head = await chain.block()
+        assert head["number"] == start["number"] + 21
+
+        await chain.call("anvil_mine", 3, 10)
+        assert (await chain.block())["number"] == head["number"] + 3
+        times = [(await chain.block(head["number"] + n))["timestamp"] for n in range(4)]
+        assert [later - earlier for earlier, later in pairwise(times)] == [10, 10, 10]
+        assert await mined_time(chain, times[-1] + 100) == times[-1] + 100
+        assert await mined_time(chain, {"timestamp": times[-1] + 200, "blocks": 3}) == times[-1] + 200
+
+        for method, *params, message in [
+            ("anvil_mine", 10_001, "at most 10000 blocks"),
+            ("anvil_mine", -1, "blocks"),
+            ("anvil_mine", 2, 1 << 60, "the unit is seconds"),
+            ("evm_mine", times[0], "lower than previous"),
+            ("evm_setNextBlockTimestamp", times[-1] + 200, "use a later one"),
+            ("evm_increaseTime", hex(1 << 64), "the unit is seconds"),
+            ("evm_increaseTime", True, "expected a quantity"),
+        ]:
+            with pytest.raises(RpcRejected, match=message):
+                await chain.call(method, *params)
+        assert await mined_time(chain) == times[-1] + 201, "a rejected call changes nothing"
+
+    run_on_dev_chain(scenario)
+
+
+def test_time_is_exact_and_a_revert_restores_it():
+    async def scenario(chain):
+        head = await chain.block()
+        assert await mined_time(chain, head["timestamp"] + 1) == head["timestamp"] + 1, "before the open block's time"
+        start = head["timestamp"] + 1
+        snapshot = await chain.call("evm_snapshot")
+
+        assert await chain.call("evm_increaseTime", 60) == 60
+        assert await chain.call("evm_increaseTime", hex(YEAR_S)) == YEAR_S + 60
+        assert int(await chain.call("eth_call", RETURN_TIMESTAMP, "latest"), 16) == start
+        assert int(await chain.call("eth_call", RETURN_TIMESTAMP, "pending"), 16) == start + YEAR_S + 60
+        assert await mined_time(chain) == start + YEAR_S + 60
+
+        wanted = start + 2 * YEAR_S
+        await chain.call("evm_setNextBlockTimestamp", wanted)
+        assert (await idle_until_next_block(chain))["timestamp"] < wanted, "an empty block does not use it up"
+        assert (await chain.block_of(await chain.transfer()))["timestamp"] == wanted
+        await chain.call("anvil_impersonateAccount", STRANGER)
+        await chain.call("evm_setNextBlockTimestamp", wanted + 50)
+        sent = await chain.transfer(**{"from": STRANGER, "value": "0x0"})
+        assert (await chain.block_of(sent))["timestamp"] == wanted + 50
+
+        await chain.call("evm_increaseTime", 1000)
+        assert await chain.call("evm_revert", snapshot)
+        assert await chain.call("evm_increaseTime", 0) == 0
+        assert await mined_time(chain) == start + 1
+
+    run_on_dev_chain(scenario)
+
+
+@pytest.mark.long
+def test_subsecond_blocks_have_automine_mining_and_time():
+    async def scenario(chain):
+        await chain.block_of(await chain.transfer())
+        wanted = (await chain.block())["timestamp"] + YEAR_S
+        await chain.call("evm_setNextBlockTimestamp", wanted)
+        assert (await chain.block_of(await chain.transfer()))["timestamp"] == wanted
+        assert await mined_time(chain, wanted + 1) == wanted + 1
+        head = await chain.block()
+        began = chain.now
+        await chain.call("anvil_mine", 100)
+        assert (await chain.block())["number"] == head["number"] + 100 and chain.now - began < 3
+        head = await chain.block()
+        await chain.call("anvil_mine", 3, 10)
+        assert (await chain.block())["timestamp"] == head["timestamp"] + 30
+
+    run_on_dev_chain(scenario, subsecond=True)
+
+
+@pytest.mark.long
+def test_send_is_rejected_if_the_clock_has_passed_the_requested_time():
+    async def scenario(chain):
+        await chain.call("evm_setNextBlockTimestamp", (await chain.block())["timestamp"] + 3)
+        await asyncio.sleep(6)
+        with pytest.raises(RpcRejected, match="too late for a block at"):
+            await chain.transfer()
+        await chain.transfer()
+        assert await chain.received() == 1
+
+    run_on_dev_chain(scenario)
+
+
+@pytest.mark.long
+@BOTH_BLOCK_TIMES
+@pytest.mark.parametrize("shift", ["ahead", "behind"])
+def test_shifted_clock_keeps_the_cadence_the_leader_and_l1(shift, subsecond):
+    async def scenario(chain):
+        if shift == "ahead":
+            await mined_time(chain, GENESIS_TIME_S + 4 * YEAR_S)
+        else:
+            snapshot = await chain.call("evm_snapshot")
+            await asyncio.sleep(20)
+            await chain.call("evm_revert", snapshot)
+        leader = chain.leader
+        start = await chain.block()
+        await asyncio.sleep(30.1)
+        head = await chain.block()
+        assert head["number"] - start["number"] == pytest.approx(150 if subsecond else 15, abs=1)
+        assert head["timestamp"] - start["timestamp"] == pytest.approx(30, abs=1)
+        assert chain.leader == leader
+        for group in chain.cluster.groups:
+            assert chain.component(f"{group}/conductor").control.core.control.health.healthy
+        op_node = chain.component(f"{leader}/op-node").core
+        assert op_node.l1.head_number(GENESIS_TIME_S + chain.now) - op_node.head.l1_origin.number <= 1
+
+    run_on_dev_chain(scenario, groups=3, subsecond=subsecond)
+
+
+@pytest.mark.long
+@BOTH_BLOCK_TIMES
+def test_leader_that_answers_but_builds_nothing_is_replaced_after_a_jump_of_years(subsecond):
+    async def scenario(chain):
+        jumped = await mined_time(chain, GENESIS_TIME_S + 4 * YEAR_S)
+        await asyncio.sleep(6)
+        leader = chain.leader
+        chain.component(f"{leader}/op-node").core.driver.max_safe_lag = 1
+        await asyncio.sleep(6)
+        assert chain.leader != leader
+        assert 0 < (await chain.block_of(await chain.transfer()))["timestamp"] - jumped < 20
+
+    run_on_dev_chain(scenario, groups=3, subsecond=subsecond)
+
+
+@pytest.mark.long
+def test_stalled_chain_is_reported_after_a_jump_of_years():
+    async def scenario(chain):
+        await mined_time(chain, GENESIS_TIME_S + 4 * YEAR_S)
+        await asyncio.sleep(3)
+        leader = chain.leader
+        for group in chain.cluster.groups:
+            chain.component(f"{group}/op-node").core.driver.max_safe_lag = 1
+        reasons = set()
+        for _ in range(100):
+            await asyncio.sleep(0.1)
+            others = [chain.component(f"{group}/conductor") for group in chain.cluster.groups if group != leader]
+            reasons |= {each.control.core.control.health.unhealthy_reason for each in others}
+        assert UnhealthyReason.CHAIN_STALLED in reasons
+
+    run_on_dev_chain(scenario, groups=3)
+
+
+async def automine_once(chain, head):
+    await chain.block_of(await chain.transfer())
+    return 1, 0
+
+
+async def mine_once(chain, head):
+    await send_raw(chain)
+    await chain.call("anvil_mine", 20, 1000)
+    assert (await chain.block())["number"] >= head["number"] + 20
+    return 1, 20_000
+
+
+async def increase_time_once(chain, head):
+    await chain.call("evm_increaseTime", YEAR_S)
+    await chain.call("evm_mine")
+    return 0, YEAR_S
+
+
+async def set_timestamp_once(chain, head):
+    await chain.call("evm_setNextBlockTimestamp", head["timestamp"] + YEAR_S)
+    assert await mined_time(chain) == head["timestamp"] + YEAR_S
+    return 0, YEAR_S
+
+
+async def send_at_timestamp_once(chain, head):
+    await chain.call("evm_setNextBlockTimestamp", head["timestamp"] + YEAR_S)
+    assert (await chain.block_of(await chain.transfer()))["timestamp"] == head["timestamp"] + YEAR_S
+    return 1, YEAR_S
+
+
+async def revert_once(chain, head):
+    snapshot = await chain.call("evm_snapshot")
+    await mined_time(chain, head["timestamp"] + YEAR_S)
+    await chain.call("evm_revert", snapshot)
+    return 0, 0
+
+
+@pytest.mark.long
+@BOTH_BLOCK_TIMES
+@pytest.mark.parametrize(
+    "method", [automine_once, mine_once, increase_time_once, set_timestamp_once, send_at_timestamp_once, revert_once]
+)
+def test_method_takes_effect_once_if_the_leader_is_killed_before_during_or_after_it(method, subsecond):
+    async def scenario(chain):
+        for kill_after_s in (0.0, 0.005, 0.01, 0.02, 0.04, 0.5):
+            head = await chain.block()
+            before = await chain.received()
+            chain.kill_leader(kill_after_s)
+            transfers, jump_s = await method(chain, head)
+            await asyncio.sleep(7)
+            await chain.assert_groups_agree()
+            assert await chain.received() == before + transfers, kill_after_s
+            elapsed_s = (await chain.block())["timestamp"] - head["timestamp"] - jump_s
+            assert 0 < elapsed_s < 20, (kill_after_s, elapsed_s)
+
+    run_on_dev_chain(scenario, groups=3, subsecond=subsecond)
