@@ -1,7 +1,8 @@
 """Independent stream subscribers that record exactly what they receive, without repairing gaps or duplicates.
 
 A subscriber connects to a proxy or directly to a conductor. It reads either JSON text, like any consumer, or binary
-frames, which carry the leader epoch. It starts at the stream's current position and stays connected.
+frames, which carry the leader epoch. It starts at the stream's current position, and after a proxy's restart
+resumes where it left off.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ class Subscriber:
         def on_link(up: bool) -> None:
             self._record(ConnectionChanged(time.time(), self.name, up))
 
-        async for message in stream_messages([self.url], frames=self._frames, on_link=on_link):
+        async for message in stream_messages([self.url], frames=self._frames, resume=self._edge, on_link=on_link):
             self._record_message(time.time(), message)
 
     def _record_message(self, at: float, message: StreamMessage) -> None:

@@ -26,7 +26,7 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
         metavar="SECONDS",
         type=float,
         default=TIMEOUT_S_DEFAULT,
-        help="how long a restarted group or component may take to become healthy",
+        help="how long a restarted group or component may stay unhealthy without making progress",
     )
 
 

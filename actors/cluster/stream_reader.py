@@ -43,7 +43,8 @@ async def stream_messages(
     Args:
         urls: Stream URLs, tried in rotation.
         frames: Whether to request binary frames. A server that does not support them sends JSON.
-        resume: Whether a new connection continues after the last binary frame received.
+        resume: Whether a new connection continues after the last flashblock received. A server that sends JSON
+            instead of the requested frames is another program, and is not asked to.
         on_link: Called with True on connect, and with False on disconnect or a failed attempt.
     """
     position = _Position()
@@ -60,7 +61,8 @@ async def stream_messages(
                 async for message in connection:
                     if message:  # upstream's proxies send empty messages as pings
                         decoded = _decode_message(message, foreign)
-                        position.advance(decoded)
+                        if foreign is None or not frames:
+                            position.advance(decoded)
                         yield decoded
         except (OSError, ConnectionClosed, InvalidHandshake, TimeoutError):
             pass
@@ -69,14 +71,14 @@ async def stream_messages(
 
 
 class _Position:
-    """The position in a stream of binary frames at which a new connection resumes."""
+    """The position in a stream at which a new connection resumes."""
 
     def __init__(self) -> None:
         self._next: tuple[int, int] | None = None
         self._rewind_epoch = 0
 
     def advance(self, message: StreamMessage) -> None:
-        if isinstance(message, FlashblockFrame):
+        if isinstance(message, FlashblockFrame | ExternalFlashblock):
             self._next = (message.number, message.index + 1)
         elif isinstance(message, RewindFrame) and message.epoch > self._rewind_epoch:
             self._rewind_epoch = message.epoch

@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable, Collection, Set
 from functools import partial
 from typing import Any
 
+from flashblocks.actors.cluster.catch_up import CatchUpDeadline
 from flashblocks.actors.cluster.client import ClusterClient, ClusterError, Group
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.operations.cluster import ManagedCluster
@@ -71,14 +72,15 @@ async def wait_until(
     """Wait until *problem* has returned "" for *steady_s*, reporting progress.
 
     Raises:
-        ClusterError: If *what* has a problem after *timeout_s*.
+        ClusterError: If *what* has a problem after *timeout_s* in which no client's sync advanced.
     """
     now = asyncio.get_running_loop().time
-    started_at = reported_at = failed_at = now()
+    deadline = CatchUpDeadline(cluster, timeout_s)
+    reported_at = failed_at = now()
     while (found := await problem()) or now() - failed_at < steady_s:
         if found:
             failed_at = now()
-        if found and now() - started_at >= timeout_s:
+        if found and await deadline.has_expired():
             raise ClusterError(f"{what} is not healthy after {timeout_s:.0f} s: {found}")
         if found and now() - reported_at >= PROGRESS_PERIOD_S:
             reported_at = now()
