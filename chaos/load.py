@@ -209,9 +209,7 @@ class LoadGenerator:
     async def _submit(self, raw: bytes, *, is_resend: bool) -> None:
         """Submit a transaction once. It counts as accepted if the node has it, or an earlier attempt used its nonce."""
         try:
-            # Wait for a connection before the call's timeout starts, or queued calls would all time out.
-            async with self._connection_slots:
-                await self._rpc.call("eth_sendRawTransaction", _hex(raw))
+            await self._rpc.call("eth_sendRawTransaction", _hex(raw))
         except RpcRejected as error:
             is_included = is_resend and NONCE_USED_ERROR in str(error)
             if not is_included and not any(text in str(error) for text in ALREADY_KNOWN_ERRORS):
@@ -239,6 +237,11 @@ class LoadGenerator:
         task.add_done_callback(self._tasks.discard)
 
     async def _send(self, number: int, due: float) -> None:
+        # Wait for a connection first. Otherwise queued calls would all time out, or follow a nonce rejected meanwhile.
+        async with self._connection_slots:
+            await self._sign_and_submit(number, due)
+
+    async def _sign_and_submit(self, number: int, due: float) -> None:
         sender, other = self._senders.sender_and_recipient(number)
         if self._token is not None and self._options.mix[number % len(self._options.mix)] == ERC20:
             data = erc20.transfer_calldata(bytes.fromhex(other.address[2:]), 1)

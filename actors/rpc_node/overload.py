@@ -32,6 +32,7 @@ class OverloadGuard:
         self._shedder = LoadShedder()
         self._held = HeldTransactions()
         self._waiting = SentTransactions(seconds_max=WAITING_S_MAX)
+        self._forwarding_s = 0.0  # of the latest transaction
         follower.listeners.append(self._on_update)
 
     def check_undecoded(self, raw: bytes, client_ip: str) -> None:
@@ -52,11 +53,13 @@ class OverloadGuard:
             self._held.release(transaction.sender, transaction.nonce + 1)
         if message is not None:
             raise RpcError(LIMIT_EXCEEDED, message)
+        started_at = self._now()
         try:
             await send(transaction, client_ip)
         except RpcError:
             self._waiting.discard(transaction.hash)
             raise
+        self._forwarding_s = self._now() - started_at
 
     def on_dropped(self, tx_hash: bytes) -> None:
         """Stop tracking a transaction that an ingress dropped."""
@@ -64,6 +67,7 @@ class OverloadGuard:
 
     def _admit(self, transaction: Transaction, client_ip: str) -> str | None:
         now = self._now()
+        self._shedder.record_forwarded(now, self._forwarding_s, len(self._waiting))
         queued = self._waiting.nonces(transaction.sender)
         message = self._shedder.admit(now, client_ip, transaction.nonce, queued, lambda: self._next_nonce(transaction))
         if message is None:

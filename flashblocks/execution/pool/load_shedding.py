@@ -20,8 +20,10 @@ from flashblocks.execution.primitives.transaction import peek_nonce
 
 BACKLOG_S_MAX = 0.8
 """The longest acceptable time to clear the current backlog at the measured completion rate."""
-TARGET_WAIT_S = 0.4
-"""The wait that shedding aims for. It is compared with the shortest wait, as low-tip transactions may wait longer."""
+LATE_WAIT_S = 0.4
+"""A longer wait may mean overload. It is compared with the shortest wait, as low-tip transactions may wait longer."""
+TARGET_WAIT_S = 0.6
+"""The shortest wait that shedding aims for. It leaves a queue even when a busy machine slows down every stage."""
 SHED_AFTER_S = 0.5
 RECOVER_AFTER_S = 2.0  # shedding stops after this long without a rejection
 BURST_TRANSACTIONS_MAX = 1_024
@@ -80,7 +82,7 @@ class LoadShedder:
         self._completions: deque[tuple[float, int]] = deque()  # (time, number of transactions)
         self._arrivals = deque[float](maxlen=BURST_TRANSACTIONS_MAX)
         self._late_since_s: float | None = None
-        self._last_rejection_s = float("-inf")
+        self._measured_at_s = self._last_rejection_s = float("-inf")
         self._shedding = False
         self._tokens = 0.0
         self._last_refill_s = 0.0
@@ -95,11 +97,12 @@ class LoadShedder:
             return
         shortest_wait_s = min(waited_s)
         count = len(waited_s)
+        self._measured_at_s = now
         self._completions.append((now, count))
         while self._completions[0][0] <= now - RATE_WINDOW_S:
             self._completions.popleft()
         completed_per_s = sum(each for _, each in self._completions) / RATE_WINDOW_S
-        if shortest_wait_s <= TARGET_WAIT_S or waiting <= BACKLOG_S_MAX * completed_per_s:
+        if shortest_wait_s <= LATE_WAIT_S or waiting <= BACKLOG_S_MAX * completed_per_s:
             self._late_since_s = None
         elif self._late_since_s is None:
             self._late_since_s = now
@@ -108,16 +111,23 @@ class LoadShedder:
         elif self._late_since_s is not None and (
             waiting > BURST_TRANSACTIONS_MAX or (now >= self._late_since_s + SHED_AFTER_S and not self._is_burst(now))
         ):
-            self._shedding = True
-            self._last_rejection_s = now
-            self._tokens = 0.0
+            self._start_shedding(now)
         earned_tokens = TARGET_WAIT_S / max(shortest_wait_s, TARGET_WAIT_S / ADMISSION_RATIO_MAX) * count
         self._overdraft = OVERDRAFT_S * completed_per_s
         self._tokens = min(self._tokens, self._overdraft) + earned_tokens
 
+    def record_forwarded(self, now: float, took_s: float, waiting: int) -> None:
+        """Record how long the latest transaction took to reach a pool; `waiting` is the number not yet completed.
+
+        A node that is saturated by arrivals sees completions too late, if at all.
+        """
+        if took_s > LATE_WAIT_S and waiting > BURST_TRANSACTIONS_MAX and not self.is_shedding(now):
+            self._measured_at_s = now
+            self._start_shedding(now)
+
     def is_shedding(self, now: float) -> bool:
         """Return whether admissions are currently limited."""
-        return self._shedding and now < self._completions[-1][0] + MEASUREMENT_AGE_S_MAX
+        return self._shedding and now < self._measured_at_s + MEASUREMENT_AGE_S_MAX
 
     def rejects_undecoded(self, now: float, client: str, raw: bytes) -> bool:
         """Return whether a transaction can be rejected with BUSY_MESSAGE without decoding it. If not, call `admit`."""
@@ -172,6 +182,11 @@ class LoadShedder:
         self._rejected.add(now, (client, nonce))
         self._throttled.add(now, (client, nonce))
         self._throttled.add(now, (client, nonce + 1))
+
+    def _start_shedding(self, now: float) -> None:
+        self._shedding = True
+        self._last_rejection_s = now
+        self._tokens = -self._overdraft  # the backlog is too long already
 
     def _is_burst(self, now: float) -> bool:
         arrivals = self._arrivals

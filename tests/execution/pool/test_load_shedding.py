@@ -184,6 +184,13 @@ def test_twice_the_capacity_waits_at_most_two_seconds(taken: int) -> None:
     assert waited[int(0.99 * len(waited))] <= 2.0
 
 
+@pytest.mark.parametrize(("took_s", "waiting", "sheds"), [(0.5, 1_025, True), (0.5, 1_000, False), (0.1, 9_000, False)])
+def test_saturated_node_sheds_before_anything_completes(took_s: float, waiting: int, sheds: bool) -> None:
+    shedder = LoadShedder()
+    shedder.record_forwarded(0.0, took_s, waiting)
+    assert [offer(shedder, 0.0, 0) for _ in range(100)][-1] == (UNDECODED if sheds else None)
+
+
 def test_shedding_stops_when_measurements_are_stale() -> None:
     shedder = active_shedder(included=1)
     queued = send_until_rejected(shedder, 3.8, 0)
@@ -219,13 +226,13 @@ def test_rejects_nonces_after_a_rejected_one_when_the_overload_is_over() -> None
 
 def test_admits_nonces_that_queued_transactions_wait_for() -> None:
     shedder = LoadShedder()
-    assert offer(shedder, 0.0, 102, account=100) is None
+    assert offer(shedder, 0.0, 302, account=300) is None
     for step in range(20):
         shedder.record_completed(step * 0.2, [5.0] * 50, 2_000)
     rejected = send_until_rejected(shedder, 3.8, 0).stop
-    assert {offer(shedder, 3.8, nonce, account=rejected) for nonce in range(rejected, 100)} == {UNDECODED}
-    assert offer(shedder, 3.8, 101, [102], 100) is None
-    assert offer(shedder, 3.8, 100, [101, 102], 100) is None
+    assert {offer(shedder, 3.8, nonce, account=rejected) for nonce in range(rejected, 300)} == {UNDECODED}
+    assert offer(shedder, 3.8, 301, [302], 300) is None
+    assert offer(shedder, 3.8, 300, [301, 302], 300) is None
 
 
 def test_rejected_sender_is_not_decoded_and_new_senders_have_a_reserve() -> None:
