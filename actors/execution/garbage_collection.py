@@ -21,8 +21,8 @@ FULL_COLLECTION_EVERY_CONNECTIONS = 4096
 """A closed connection leaves about 12 KB in reference cycles."""
 POLL_INTERVAL_S = 1.0
 COLLECTION_INTERVAL_S_MAX = 10.0  # applies even when no blocks arrive
-YOUNG_OBJECTS_MAX = 8_000
-"""A collection visits each new trie node once. This many take about 4 ms; a large state can add 40,000 in a block."""
+YOUNG_OBJECTS_MAX = 4_000
+"""A collection visits each new trie node once. This many take about 3 ms; a large state can add 40,000 in a block."""
 NEVER = 1 << 30
 YOUNG_GENERATION = 1
 OLD_GENERATION = 2

@@ -57,6 +57,7 @@ class Client(Model):
         self.storage, self.chain = open_chain(genesis, self.directory.parent, LOG, use_thread=False, **self.options)
         self.storage.is_checkpoint_requested = lambda: self.chain.head.number % 3 == 0
         self.storage.on_error = self.errors.append
+        self.storage.needed_from = lambda chain: chain.head.number - self.options["keep_blocks"]  # all are finalized
 
     def check_all(self):
         """Check that the store is a prefix of the expected chain, and return the number of its head."""
