@@ -37,6 +37,8 @@ COMMANDS = {
     "drop": ("flashblocks.cli.drop", "remove stuck transactions from every pool and stop resending them"),
     "rewind": ("flashblocks.cli.rewind", "discard all blocks after a given one, to recover from a bad block"),
     "rotate-secrets": ("flashblocks.cli.rotate_secrets", "replace the secrets while the chain runs"),
+    "backup": ("flashblocks.cli.backup", "copy a running chain from a follower, and verify the copy"),
+    "restore": ("flashblocks.cli.restore", "make a data directory from a backup"),
     "trace": ("flashblocks.cli.trace", "show where the time of a transaction, block or failover was spent"),
     "incident": ("flashblocks.cli.incident", "show each conductor's events and actions around the last leader change"),
     "metrics": ("flashblocks.cli.metrics", "print all components' metrics, or their Prometheus scrape targets"),

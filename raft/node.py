@@ -97,7 +97,7 @@ class RaftNode:
         self._leadership_callbacks: list[LeadershipCallback] = []
         self._fault_callbacks: list[FaultCallback] = []
         self._on_leader_loss: LeaderLossCallback = lambda term, loss: None
-        self._genesis = StateMachine(settings.genesis_number, settings.genesis_hash).state
+        self._genesis = StateMachine(settings.genesis_number, settings.genesis_hash, settings.restored_head).state
         self._loop: asyncio.AbstractEventLoop | None = None
         self._consensus: Consensus | None = None
         self._journal: Journal | None = None

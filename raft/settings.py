@@ -68,6 +68,8 @@ class RaftSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
     """The secret from which the TLS certificates are derived. The transport follows its rotation."""
     genesis_number: int
     genesis_hash: bytes
+    restored_head: tuple[int, bytes] | None = None
+    """The number and hash of the block on which the log begins, if the chain was restored from a backup."""
     listen: str | None = None
     """The "host:port" to bind, if it differs from this node's address in `peers`."""
 

@@ -171,7 +171,7 @@ class Consensus(RejoinMixin, ElectionMixin, RestoreMixin, SyncObj):  # type: ign
         self._journal = journal
         self._listener = listener
         self._init_rejoin_state()
-        self.state_machine = StateMachine(settings.genesis_number, settings.genesis_hash)
+        self.state_machine = StateMachine(settings.genesis_number, settings.genesis_hash, settings.restored_head)
         self._ticked_at = self._deadline = monotonic()
         self.leader_watch = LeaderWatch(settings.node_id)
         self._leader_contact_at = -1e9

@@ -42,6 +42,7 @@ from flashblocks.wire.genesis_outline import is_large_file
 
 SECRET_BYTES = 32
 PRIVATE_MODE = 0o600
+INCOMPLETE_FILE = "INCOMPLETE"  # marks a directory that a backup or a restore has not finished
 
 
 class CustomGenesis(msgspec.Struct, frozen=True):
@@ -125,6 +126,8 @@ def check_chain(data_dir: Path, options: ClusterOptions) -> bool:
     Raises:
         ChainMismatch: If the stored chain has a different chain id or block time, or a newer data format.
     """
+    if reason := describe_unfinished_restore(data_dir):
+        raise ChainMismatch(reason)
     for marker in data_dir.glob(f"*/*/chain/{FORMAT_FILE}"):
         try:
             check_format(marker)
@@ -141,6 +144,12 @@ def check_chain(data_dir: Path, options: ClusterOptions) -> bool:
         if chain[key] != value:
             raise ChainMismatch(f"{data_dir} holds a chain with {key} {chain[key]}, not {value}")
     return (data_dir / ROLLUP_FILE).exists()
+
+
+def describe_unfinished_restore(data_dir: Path) -> str:
+    """Return an error message if a restore into *data_dir* was interrupted, or else an empty string."""
+    is_unfinished = (data_dir / INCOMPLETE_FILE).exists()
+    return f"the restore into {data_dir} did not finish; run `flashblocks restore` again" if is_unfinished else ""
 
 
 _ChainFiles = tuple[dict[str, Any], dict[str, Any], tuple[dict[str, Any], WorldState] | None]

@@ -10,6 +10,9 @@ from typing import Any, NamedTuple
 from flashblocks.actors.cluster.requests import find_handler
 
 HOST_HANDLERS: dict[str, str] = {
+    "start-copy": "flashblocks.actors.operations.backup_source:start_copy",
+    "read-copy": "flashblocks.actors.operations.backup_source:read_copy",
+    "stop-copy": "flashblocks.actors.operations.backup_source:stop_copy",
     "inspect-installation": "flashblocks.actors.operations.installation:inspect_installation",
     "read-start-error": "flashblocks.actors.operations.installation:read_start_error",
 }

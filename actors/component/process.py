@@ -18,6 +18,7 @@ from flashblocks.actors.component.chain_files import read_run_id
 from flashblocks.actors.component.crash_report import record_crashes
 from flashblocks.actors.component.log_levels import parse_log_level
 from flashblocks.actors.component.registry import EXTERNAL_COMPONENT, PROGRAM_KEY, locate_component
+from flashblocks.actors.component.restored_data import copy_restored_data
 from flashblocks.tracing.context import set_run_name
 from flashblocks.tracing.logs import Logger, forward_standard_library, get_logger
 
@@ -67,6 +68,7 @@ def create_component(component: str, values: Mapping[str, Any], log: Logger) -> 
         set_run_name(run)
     module, name = locate_component(component)
     settings = settings_loader.load(settings_type(component), values)
+    copy_restored_data(component, settings, log)
     instance: Component = getattr(importlib.import_module(module), name)(settings, log)
     return instance
 

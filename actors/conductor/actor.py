@@ -14,6 +14,7 @@ from typing import Any
 from prometheus_client import CollectorRegistry
 
 from flashblocks.actors.component.chain_files import read_genesis_hash, read_genesis_number, read_jwt_secret
+from flashblocks.actors.component.restored_data import read_restored_head
 from flashblocks.actors.component.secret_files import follow_secret
 from flashblocks.actors.component.switches import SwitchStore
 from flashblocks.actors.conductor.adoption import BlockAdopter
@@ -326,6 +327,7 @@ def create_raft_supervisor(settings: Settings, log: Logger) -> RaftSupervisor:
         password=follow_secret(Path(settings.raft_password_path), read_password),
         genesis_number=read_genesis_number(settings.genesis_path),
         genesis_hash=read_genesis_hash(settings.genesis_hash, settings.genesis_path),
+        restored_head=read_restored_head(settings.genesis_path),
         listen=f"{settings.raft_host or settings.host}:{settings.raft_port}",
     )
     raft_settings = scale_for_round_trip(base_settings, settings.round_trip_ms)

@@ -11,7 +11,7 @@ import asyncio
 import contextlib
 import os
 import time
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -313,6 +313,23 @@ async def send_request(name: str, actor: str, request: str, arguments: Mapping[s
     if error:
         raise ClusterError(error)
     return result
+
+
+def run_on_hosts(addresses: Sequence[str], function: Callable[..., None], *arguments: Any, timeout_s: float) -> None:
+    """Run *function* as a task on each host, and wait for all. Raise `ClusterError` if it fails on one."""
+    task = ray.remote(_call)
+    shared = ray.put((function, arguments))
+    calls = [task.options(num_cpus=0, max_retries=0, resources=_pinned_to(each)).remote(shared) for each in addresses]
+    ray.wait(calls, num_returns=len(calls), timeout=timeout_s)
+    for address, call in zip(addresses, calls, strict=True):
+        try:
+            ray.get(call, timeout=0)
+        except ray.exceptions.RayError as error:
+            raise ClusterError(f"{address}: {getattr(error, 'cause', 'the host did not respond')}") from None
+
+
+def _call(call: tuple[Callable[..., None], Sequence[Any]]) -> None:
+    call[0](*call[1])
 
 
 def kill_actor(handle: Any) -> None:

@@ -111,11 +111,14 @@ ApplyResult = tuple[CommandResult, tuple[StateChange, ...]]
 
 
 class StateMachine:
-    """Validate and apply committed commands. The genesis number and hash are the initial head."""
+    """Validate and apply committed commands. The initial head is the genesis block, or a backup's last block."""
 
-    def __init__(self, genesis_number: int, genesis_hash: bytes) -> None:
+    def __init__(
+        self, genesis_number: int, genesis_hash: bytes, restored_head: tuple[int, bytes] | None = None
+    ) -> None:
         self._genesis = genesis_number, genesis_hash
-        self._state = ReplicatedState(0, "", genesis_number, genesis_hash, None, (), recent_hashes=(genesis_hash,))
+        number, block_hash = restored_head or self._genesis
+        self._state = ReplicatedState(0, "", number, block_hash, None, (), recent_hashes=(block_hash,))
         self._sealed_bytes = 0
 
     @property

@@ -11,6 +11,7 @@ from typing import Any
 import structlog
 
 from flashblocks.actors.cluster.data_directory import prepare_data_directory
+from flashblocks.actors.cluster.endpoints import describe_endpoints
 from flashblocks.actors.cluster.plan import ClusterOptions, build_plan
 from flashblocks.actors.cluster.ports import ClusterPorts, cluster_ports
 from flashblocks.actors.component.chain_files import read_chain_id
@@ -28,6 +29,7 @@ class InProcessCluster:
     def __init__(self, components: dict[str, Any], tasks: dict[str, asyncio.Task[None]], rpc_url: str) -> None:
         self.components = components
         self._tasks = tasks
+        self.endpoints: dict[str, Any] = {}
         self.rpc_url = rpc_url
         self.rpc = RpcClient(rpc_url, timeout_s=60.0)
 
@@ -63,7 +65,8 @@ async def in_process_cluster(data_dir: Path, now: int, **options: Any) -> AsyncI
     tasks: dict[str, asyncio.Task[None]] = {}
     async with AsyncExitStack() as stack:
         ports = _free_ports(shape, stack)
-        for plan in build_plan(chosen, ports, data_dir):
+        plans = build_plan(chosen, ports, data_dir)
+        for plan in plans:
             component = create_component(plan.component, plan.settings, structlog.get_logger())
             components[plan.actor_name] = component
             await component.start()
@@ -72,6 +75,7 @@ async def in_process_cluster(data_dir: Path, now: int, **options: Any) -> AsyncI
             stack.push_async_callback(_cancel_and_wait, task)
         rpc = ports.rpc_nodes[0]
         system = InProcessCluster(components, tasks, f"http://127.0.0.1:{rpc}")
+        system.endpoints = describe_endpoints(chosen, plans, pids={}, restarts={}, data_dir=data_dir, chain={})
         stack.push_async_callback(system.rpc.close)
         yield system
 

@@ -175,6 +175,11 @@ class Database:
         except OSError as error:
             raise store_error(self.path, error) from error
 
+    def row_count(self) -> int:
+        """Return the number of rows."""
+        with self._map_lock:
+            return self._environment.stat()["entries"]
+
     def release_pages(self) -> None:
         """Unmap the pages that were read. The kernel still caches them, but no longer counts them for this process."""
         if self._reads >= RELEASE_AFTER_READS and self._write_lock.acquire(blocking=False):
@@ -241,6 +246,33 @@ class Database:
         if isinstance(error, lmdb.DiskError) or shutil.disk_usage(self.path.parent).free < LOW_DISK_BYTES:
             return store_error(self.path, OSError(errno.ENOSPC, ""))
         return StoreError(f"{self.path}: {error}; check the disk")
+
+
+class DatabaseSnapshot:
+    """The current content of a database that another process keeps writing. The methods raise StoreError or OSError."""
+
+    def __init__(self, path: Path) -> None:
+        self.size_bytes = path.stat().st_size
+        """An upper bound of what `write_to` writes."""
+        self._path = path
+        try:
+            self._environment = lmdb.Environment(
+                str(path), _with_headroom(self.size_bytes), subdir=False, readonly=True, lib_version=0
+            )
+            self._transaction = self._environment.begin()
+        except lmdb.Error as error:
+            raise StoreError(f"{path}: {error}") from error
+
+    def write_to(self, file: int) -> None:
+        """Write the content to a file descriptor, as a database without free pages."""
+        try:
+            self._environment.copyfd(file, compact=True, txn=self._transaction)
+        except lmdb.Error as error:
+            raise StoreError(f"{self._path}: {error}") from error
+
+    def close(self) -> None:
+        """Let the writer reuse the pages. Idempotent."""
+        self._environment.close()
 
 
 def delete_database(path: Path) -> None:

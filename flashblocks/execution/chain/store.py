@@ -25,6 +25,7 @@ from flashblocks.execution.state.world import StateDiff
 
 DATA_FORMAT = 4
 FORMAT_FILE = "FORMAT"
+SEGMENT_PATTERN = "blocks-" + "[0-9]" * 8 + ".log"
 SEGMENT_MAGIC = b"FBCHAIN2"
 SEGMENT_SIZE_BYTES_MAX = 64 << 20
 RECORD_SIZE_BYTES_MAX = 256 << 20  # far above any block; a larger length on disk means corruption
@@ -314,7 +315,7 @@ class ChainStore:
         os.close(self._files.pop(segment))
 
     def _open_segments(self) -> None:
-        paths = sorted(self.directory.glob("blocks-" + "[0-9]" * 8 + ".log"))
+        paths = sorted(self.directory.glob(SEGMENT_PATTERN))
         if not paths:
             self._start_segment()
             return

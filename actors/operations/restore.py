@@ -1,0 +1,138 @@
+"""Restore a backup into a new data directory, on this machine or on every host of a Ray cluster."""
+
+from __future__ import annotations
+
+import os
+import secrets
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import msgspec
+import orjson
+
+from flashblocks.actors.cluster.errors import ClusterError
+from flashblocks.actors.cluster.placement import read_hosts
+from flashblocks.actors.cluster.plan import RAFT_PASSWORD_FILE, ClusterOptions
+from flashblocks.actors.component.chain_files import CHAIN_FILE, FORK_FILE, RUN_ID_BYTES
+from flashblocks.actors.component.restored_data import RestorePoint
+from flashblocks.actors.component.startup_progress import ProgressReporter
+from flashblocks.actors.fork.reader import ForkFile
+from flashblocks.actors.fork.store import PACE_FILE, default_directory
+from flashblocks.actors.hosts.start import MissingRayToken, checked_driver_environment
+from flashblocks.actors.operations.backup_files import (
+    BackupManifest,
+    BackupSummary,
+    NewDirectory,
+    read_manifest,
+    read_verified,
+)
+
+HOST_CALL_S_MAX = 300.0  # long enough to flush a large chain to disk
+
+
+class Hosts(NamedTuple):
+    """The hosts to restore on. `call(addresses, function, *arguments)` runs a function on some of them."""
+
+    addresses: list[str]
+    sequencers: list[str]
+    call: Callable[..., None]
+
+
+THIS_MACHINE = Hosts([], [], lambda addresses, function, *arguments: function(*arguments))
+
+
+def restore(backup: Path, data_dir: Path, ray_address: str | None, progress: Callable[[str], None]) -> dict[str, Any]:
+    """Write a data directory from which `up` continues the backup's chain, and return the backup's summary.
+
+    Raises:
+        ClusterError: If the backup is damaged, or a directory is not empty or cannot be written. Nothing is left in it.
+    """
+    directory = NewDirectory(data_dir.absolute())
+    try:
+        manifest = read_manifest(backup)
+        if directory.path.resolve().is_relative_to(backup.resolve()):
+            raise ClusterError(f"{data_dir} is inside the backup; choose another directory")
+        chain = _restored_chain(_read_file(backup, manifest, CHAIN_FILE), manifest.summary)
+        replaced = {CHAIN_FILE: orjson.dumps(chain, option=orjson.OPT_INDENT_2)}
+        if FORK_FILE in manifest.files:
+            replaced[FORK_FILE] = _with_local_cache(_read_file(backup, manifest, FORK_FILE))
+        with _connect(ray_address) as hosts:
+            progress(f"restoring block {manifest.summary.number} to {directory.path}")
+            try:
+                hosts.call(hosts.addresses, directory.begin)
+                _copy_files(backup, manifest, replaced, directory, hosts, progress)
+                hosts.call(hosts.addresses, directory.finish)
+            except BaseException:
+                with suppress(ClusterError, OSError):  # the next attempt empties the directory
+                    hosts.call(hosts.addresses, directory.discard)
+                raise
+    except OSError as error:
+        raise ClusterError(f"{error.filename or data_dir}: {error.strerror}") from None
+    summary = msgspec.to_builtins(manifest.summary)
+    return {"data_dir": str(directory.path), "hosts": hosts.addresses, **summary, "block_time_s": chain["block_time_s"]}
+
+
+def _copy_files(
+    backup: Path,
+    manifest: BackupManifest,
+    replaced: dict[str, bytes],
+    directory: NewDirectory,
+    hosts: Hosts,
+    progress: Callable[[str], None],
+) -> None:
+    report = ProgressReporter(lambda report: progress(f"{report.task}, {report.percent} %"))
+    total = sum(each.size_bytes for each in manifest.files.values())
+    done = 0
+    for name, digest in manifest.files.items():
+        for chunk in [replaced[name]] if name in replaced else read_verified(backup, name, digest):
+            hosts.call(
+                hosts.sequencers if name == RAFT_PASSWORD_FILE else hosts.addresses, directory.append, name, chunk
+            )
+            done += len(chunk)
+            report("verifying and copying", done, total)
+
+
+def _read_file(backup: Path, manifest: BackupManifest, name: str) -> bytes:
+    return b"".join(read_verified(backup, name, manifest.files[name]))
+
+
+def _restored_chain(content: bytes, summary: BackupSummary) -> dict[str, Any]:
+    """Return ``chain.json`` for the restored chain. Its new run id keeps it apart from the chain that was backed up."""
+    point = RestorePoint(summary.number, summary.hash, archives_reindex=not summary.archive and not summary.pruned)
+    return {**orjson.loads(content), "run": secrets.token_hex(RUN_ID_BYTES), "restored": msgspec.to_builtins(point)}
+
+
+def _with_local_cache(content: bytes) -> bytes:
+    """Return ``fork.json`` with this user's cache directory, unless the original cache is on this machine."""
+    file = msgspec.json.decode(content, type=ForkFile)
+    if os.access(file.directory, os.W_OK):
+        return content
+    root = default_directory()
+    directory = root.joinpath(*Path(file.directory).parts[-2:])
+    return msgspec.json.encode(msgspec.structs.replace(file, directory=str(directory), pace_path=str(root / PACE_FILE)))
+
+
+@contextmanager
+def _connect(ray_address: str | None) -> Iterator[Hosts]:
+    if ray_address is None:
+        yield THIS_MACHINE
+        return
+    try:
+        os.environ.update(checked_driver_environment())  # Ray reads it when it is imported
+    except MissingRayToken as error:
+        raise ClusterError(str(error)) from None
+    from flashblocks.actors.hosts import ray_cluster
+
+    try:
+        with ray_cluster.connect(ray_address, ClusterOptions().name):
+            hosts = [host for host in read_hosts(ray_cluster.nodes()) if host.sequencer or host.edge]
+            sequencers = [host.address for host in hosts if host.sequencer]
+            if not sequencers:
+                raise ClusterError("this Ray cluster has no sequencer host yet; check `ray status`")
+            call = partial(ray_cluster.run_on_hosts, timeout_s=HOST_CALL_S_MAX)
+            yield Hosts([host.address for host in hosts], sequencers, call)
+    except ConnectionError as error:
+        raise ClusterError(f"cannot connect to Ray at {ray_address}: {error}") from None

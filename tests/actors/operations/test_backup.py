@@ -1,0 +1,193 @@
+"""A backup of a store that is being written holds all its blocks, and only an intact one is restored."""
+
+import asyncio
+import json
+import os
+import shutil
+import stat
+from pathlib import Path
+
+import pytest
+
+from flashblocks.actors.cluster.data_directory import INCOMPLETE_FILE, ChainMismatch, check_chain
+from flashblocks.actors.cluster.errors import ClusterError
+from flashblocks.actors.cluster.host_requests import HostPaths, handle_host_request
+from flashblocks.actors.cluster.plan import ClusterOptions
+from flashblocks.actors.operations import backup_source
+from flashblocks.actors.operations.backup import STORE_DIRECTORY, back_up
+from flashblocks.actors.operations.backup_files import NewDirectory
+from flashblocks.actors.operations.restore import restore
+from flashblocks.cli.main import main
+from flashblocks.execution.chain.database import ACCOUNT_NODES, BLOCKS, DATABASE_FILE
+from flashblocks.execution.chain.store import StoreCorrupt
+from flashblocks.execution.chain.verification import verify_store
+from tests.execution.chain.test_state_store import Model, small_limits  # noqa: F401
+
+
+class Stores:
+    """A cluster of stored chains without components. Group 0 leads, and `on_read` runs before each chunk is read."""
+
+    def __init__(self, data_dir: Path, groups: int, **options) -> None:
+        self.data_dir = data_dir
+        self.models = [Model(data_dir / f"sequencer-{index}/fallback-el/chain", **options) for index in range(groups)]
+        self.lines = []
+        self.progress = self.lines.append
+        self.on_read = lambda: None
+        chain = {"chain_id": 901, "block_time_s": 2, "genesis_hash": "0x" + self.models[0].genesis.hash.hex()}
+        files = {"chain.json": json.dumps(chain), "genesis.json": "{}", "jwt.hex": "jwt", "raft-password": "raft"}
+        for name, content in files.items():
+            (data_dir / name).write_text(content)
+
+    def endpoints(self):
+        return {"others": []}
+
+    def groups(self):
+        actors = ("conductor", "fallback-el")
+        return [
+            {"name": f"sequencer-{index}", "actors": {actor: {"rpc": index} for actor in actors}}
+            for index in range(len(self.models))
+        ]
+
+    async def status(self, index, component=""):
+        return {"component": component, "role": "follower" if index else "leader", "number": await self.head(index)}
+
+    async def head(self, index):
+        return self.models[index].chain.head.number
+
+    async def is_in_sync(self, group):
+        return True
+
+    async def ask_host(self, host, request, timeout_s=0, **arguments):
+        result = await handle_host_request(HostPaths(self.data_dir, self.data_dir), request, arguments)
+        if request == "read-copy":
+            self.on_read()
+        return result
+
+
+@pytest.fixture
+def stores(tmp_path: Path):
+    made = []
+
+    def make(groups=1, blocks=8, **options):
+        made.append(Stores(tmp_path / "data", groups, **options))
+        for model in made[0].models:
+            model.extend(blocks)
+        return made[0]
+
+    yield make
+    for model in made[0].models:
+        model.storage.close()
+    assert not backup_source._readers
+
+
+def contents(directory: Path):
+    return {str(path.relative_to(directory)): path.read_bytes() for path in directory.rglob("*") if path.is_file()}
+
+
+async def test_backup_is_private_and_only_an_intact_one_is_restored(stores, tmp_path: Path, capsys):
+    backup = tmp_path / "backup"
+    target = tmp_path / "restored"
+    cluster = stores(groups=2, blocks=4)
+    summary = await back_up(cluster, backup)
+    assert (summary["source"], summary["number"], summary["secrets"]) == ("sequencer-1/fallback-el", 4, ())
+    assert {stat.S_IMODE(path.stat().st_mode) for path in (backup, *backup.rglob("*"))} == {0o600, 0o700}
+    with pytest.raises(ClusterError, match="is not an empty directory"):
+        await back_up(cluster, backup)
+
+    intact = contents(backup)
+    assert not any(name.endswith(("jwt.hex", "raft-password")) for name in intact)
+    for name, content in intact.items():
+        middle = len(content) // 2
+        for damaged in (content[:middle] + bytes([content[middle] ^ 1]) + content[middle + 1 :], content[:-2], None):
+            (backup / name).unlink() if damaged is None else (backup / name).write_bytes(damaged)
+            with pytest.raises(ClusterError, match=r"the backup is damaged|is not a backup"):
+                restore(backup, target, None, print)
+            assert not list(target.glob("*"))
+        (backup / name).write_bytes(content)
+
+    capsys.readouterr()
+    assert main(["restore", str(backup), "--data-dir", str(target)]) == 0
+    output = capsys.readouterr().out
+    assert "blocks 0 to 4" in output and "later blocks and preconfirmations are not in it" in output
+    assert "no secrets are included" in output and f"flashblocks up --data-dir {target}" in output
+    restored = contents(target)
+    assert main(["restore", str(backup), "--data-dir", str(target), "--json"]) == 1
+    assert "is not an empty directory" in json.loads(capsys.readouterr().out)["error"]
+    assert contents(target) == restored and contents(backup) == intact
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("options", [{}, {"archive": True, "forked": True}, {"keep_blocks": 10, "archive": True}])
+async def test_backup_is_consistent_while_the_store_is_written_and_pruned(stores, tmp_path: Path, options):
+    cluster = stores(blocks=40, **options)
+    (model,) = cluster.models
+    cluster.on_read = lambda: model.extend(7)
+    summary = await back_up(cluster, tmp_path / "backup", include_secrets=True)
+    assert summary["number"] == 40 < model.chain.head.number and summary["pruned"] == ("keep_blocks" in options)
+    assert summary["secrets"] == ("jwt.hex", "raft-password") and "no healthy follower" in cluster.lines[0]
+    restore(tmp_path / "backup", tmp_path / "restored", None, print)
+    assert (tmp_path / "restored/jwt.hex").read_text() == "jwt"
+    model.directory = tmp_path / "restored" / STORE_DIRECTORY
+    del model.expected[41:]
+    model.reopen()
+    model.check(summary["earliest"] if "archive" in options else 38)
+    model.extend(5)
+    model.check(45)
+
+
+@pytest.mark.long
+async def test_damaged_follower_is_skipped(stores, tmp_path: Path):
+    cluster = stores(groups=2)
+    with (cluster.models[1].directory / "blocks-00000000.log").open("r+b") as file:
+        file.seek(700)
+        file.write(b"damage")
+    assert (await back_up(cluster, tmp_path / "backup"))["source"] == "sequencer-0/fallback-el"
+    assert "corrupt record" in cluster.lines[2]
+    os.truncate(cluster.models[0].directory / "blocks-00000000.log", 700)
+    with pytest.raises(ClusterError, match="the copy from sequencer-0/fallback-el failed"):
+        await back_up(cluster, tmp_path / "second")
+    assert not list((tmp_path / "second").iterdir())
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("stage", ["copying", "verifying"])
+async def test_interrupted_backup_leaves_nothing_and_can_be_repeated(stores, tmp_path: Path, stage):
+    cluster = stores()
+    running = asyncio.create_task(back_up(cluster, tmp_path / "backup"))
+    if stage == "copying":
+        cluster.on_read = running.cancel
+    else:
+        cluster.progress = lambda line: line.startswith(stage) and running.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await running
+    assert not list((tmp_path / "backup").iterdir())
+    assert (await back_up(cluster, tmp_path / "backup"))["number"] == 8
+
+
+def test_directory_of_a_killed_command_is_unusable_until_another_takes_over(tmp_path: Path):
+    killed = NewDirectory(tmp_path)
+    killed.begin()
+    killed.append("files/chain.json", b"{")
+    with pytest.raises(ChainMismatch, match="did not finish"):
+        check_chain(tmp_path, ClusterOptions())
+    with pytest.raises(ClusterError, match="was not finished"):
+        restore(tmp_path, tmp_path.with_suffix(".restored"), None, print)
+    second = NewDirectory(tmp_path)
+    second.begin()
+    killed.discard()
+    with pytest.raises(ClusterError, match="another command is writing"):
+        killed.finish()
+    assert list(contents(tmp_path)) == [INCOMPLETE_FILE]
+    second.finish()
+    assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.parametrize("table", [BLOCKS, ACCOUNT_NODES])
+def test_verification_finds_missing_rows(stores, tmp_path: Path, table):
+    (model,) = stores(blocks=6).models
+    database = model.storage.files.database
+    lost = [key for key, _ in database.scan(table) if key != BLOCKS + model.chain.head.hash[:16]]
+    database.write(deleted=[key for key in lost if not key.startswith(b"y.")])
+    shutil.copytree(model.directory, tmp_path / "copy", ignore=shutil.ignore_patterns(f"{DATABASE_FILE}-lock"))
+    with pytest.raises(StoreCorrupt, match=r"is missing|does not descend"):
+        verify_store(tmp_path / "copy", lambda *_: None)
