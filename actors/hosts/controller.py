@@ -29,6 +29,7 @@ from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.actors.cluster.installations import Installations, take_inventory
 from flashblocks.actors.cluster.plan import GENESIS_FILE, JWT_FILE, RAFT_PASSWORD_FILE, ComponentPlan
 from flashblocks.actors.cluster.ports import CONTROLLER_PORT
+from flashblocks.actors.cluster.preparation import extend_deadline
 from flashblocks.actors.cluster.ray_actor import STOP_S_MAX, settings_digest
 from flashblocks.actors.cluster.requests import Handler
 from flashblocks.actors.cluster.run_directory import STATE_FILE
@@ -443,10 +444,13 @@ class Controller:
         async with self._recreating:
             self._handles |= await asyncio.to_thread(cluster.recreate, stale)
         self._registry.mark_restarting(stale)
-        async with asyncio.timeout(ROLLOUT_S_MAX):
+        async with asyncio.timeout(ROLLOUT_S_MAX) as deadline:
             await asyncio.sleep(CATCH_UP_S)  # a report may predate the restart
-            while not all(each.actor_name in self._registry.serving for each in components):  # noqa: ASYNC110 – updated by host reports
+            while not all(each.actor_name in self._registry.serving for each in components):
+                before = [self._registry.preparing.get(each.actor_name) for each in components]
                 await asyncio.sleep(CATCH_UP_S)
+                if before != [self._registry.preparing.get(each.actor_name) for each in components]:
+                    extend_deadline(deadline, ROLLOUT_S_MAX)  # a migration or a genesis import is advancing
         self._emit("renewed", host=address)
 
     async def _running_settings_digest(self, each: ComponentPlan) -> str:

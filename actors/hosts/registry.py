@@ -42,7 +42,7 @@ class ProcessRegistry:
         self.serving: set[str] = set()
         self.reachable: set[str] = set()  # host addresses
         self._plan = plan
-        self._preparing: dict[str, StartupProgress] = {}
+        self.preparing: dict[str, StartupProgress] = {}
         self._last_pids: dict[str, int] = {}  # the last nonzero pid of each actor
 
     @property
@@ -65,8 +65,8 @@ class ProcessRegistry:
             if each.host == address:
                 events += self._update_component(each, *report.actors.get(each.pid_file_name, (0, False)))
         for name, progress in report.preparing.items():
-            if self._preparing.get(name) != progress:
-                self._preparing[name] = progress
+            if self.preparing.get(name) != progress:
+                self.preparing[name] = progress
                 events.append(ProgressEvent(PREPARING_EVENT, event_details(name, progress)))
         return events
 
