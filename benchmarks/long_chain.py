@@ -34,6 +34,7 @@ from flashblocks.execution.chain.persistence import ChainPersistence
 from flashblocks.execution.chain.store import ChainStore
 from flashblocks.execution.primitives.receipt import Log, bloom_bits
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction
+from flashblocks.execution.state.ordered_trie import ordered_root
 from flashblocks.op_node.deposits import L1Info, encode_l1_info
 from flashblocks.wire.base_time import BLOCK_TIME_MS, MILLIS_PARTS, encode_base_time
 from flashblocks.wire.engine import PayloadAttributes
@@ -43,7 +44,8 @@ CONTRACT = b"\x70" * 20
 EVENT = Log(CONTRACT, (b"\x11" * 32,), b"")
 CHECKPOINT_BLOCKS = 8_192
 TAIL_BLOCKS = 64  # after the last checkpoint: half of a client's interval
-GENESIS = load_genesis(default_genesis(jovian_time=0, karst_time=0, denim_time=0))
+GENESIS_JSON = default_genesis(jovian_time=0, karst_time=0, denim_time=0)
+GENESIS = load_genesis(GENESIS_JSON)
 L1 = L1Info(
     number=1,
     timestamp=GENESIS[1].header.timestamp,
@@ -95,15 +97,22 @@ def clone_block(block: ChainBlock, parent: ChainBlock, *, event: bool) -> ChainB
     second, part_ms = block_time(number)
     logs = (EVENT,) if event else ()
     base_time: Transaction = decode_transaction(encode_base_time(number, part_ms))
+    transactions = (block.transactions[0], base_time)
+    bloom = bloom_bits(logs).to_bytes(256, "big")
+    last_receipt = msgspec.structs.replace(block.receipts[1], logs=logs, bloom=bloom, tx_hash=base_time.hash)
+    receipts = (block.receipts[0], last_receipt)
+    assert block.state is not None
     header = msgspec.structs.replace(
         block.header,
         number=number,
         timestamp=second,
         parent_hash=parent.hash,
-        logs_bloom=bloom_bits(logs).to_bytes(256, "big"),
+        state_root=block.state.root,
+        transactions_root=ordered_root([each.raw for each in transactions]),
+        receipts_root=ordered_root([each.consensus_rlp() for each in receipts]),
+        logs_bloom=bloom,
     )
-    receipts = (block.receipts[0], msgspec.structs.replace(block.receipts[1], logs=logs, tx_hash=base_time.hash))
-    return ChainBlock(header, (block.transactions[0], base_time), receipts, block.state)
+    return ChainBlock(header, transactions, receipts, block.state)
 
 
 def write_chain(directory: Path, blocks: int) -> None:
