@@ -40,6 +40,7 @@ from flashblocks.chaos.incident_drills import incident_drills
 from flashblocks.chaos.operator_faults import StandaloneOverride
 from flashblocks.chaos.parameter_faults import clock_jump, slow_disk
 from flashblocks.chaos.store_drills import store_drills
+from flashblocks.chaos.sync_drills import sync_drills
 from flashblocks.chaos.target import DrillError, remote_hosts_skip_reason
 from flashblocks.chaos.upgrade_day import single_flashblock_skip_reason
 
@@ -415,6 +416,7 @@ DRILLS: tuple[Drill, ...] = (
     *_commit_stage_drills(),
     *_host_drills(),
     *store_drills(),
+    *sync_drills(),
     *incident_drills(),
 )
 CATALOGUE: dict[str, Drill] = {drill.name: drill for drill in DRILLS}

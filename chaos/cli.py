@@ -247,7 +247,8 @@ def _run_drills(
     found: list[tuple[str, list[HistoryEvent], DrillResult]] = []
     skipped: list[str] = []
     store = ResultStore((options.report or Path(f"drill-{os.getpid()}").absolute()) / subdirectory)
-    with drill_cluster(options.name, print_progress, options.block_time, getattr(options, "fork", "")) as chain:
+    pruned = any(drill.needs_pruned_chain for drill in drills)
+    with drill_cluster(options.name, print_progress, options.block_time, getattr(options, "fork", ""), pruned) as chain:
         logs = Path(chain.endpoints["log_dir"])
         try:
             for drill in drills:

@@ -54,6 +54,8 @@ class Drill(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the drill kills a process that is never restarted, so that no other drill can follow on the cluster."""
     slow: bool = False
     """Whether the drill takes over a minute, which excludes it from `drill run all`."""
+    needs_pruned_chain: bool = False
+    """Whether a temporary cluster must have pruned its first blocks before the drill starts."""
     preconditions: tuple[Callable[[DrillTarget], str | None], ...] = ()
     """Checks that each return why the drill cannot run on this machine or cluster, or None if it can."""
 

@@ -12,6 +12,9 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from types import FrameType
 
+import msgspec
+
+from flashblocks.actors.cluster.data_directory import prepare_data_directory
 from flashblocks.actors.cluster.plan import ClusterOptions
 from flashblocks.actors.cluster.run_directory import RunDirectory, running_clusters
 from flashblocks.actors.cluster.start import start
@@ -20,10 +23,13 @@ from flashblocks.actors.component.host_health import with_host_problems
 from flashblocks.actors.hosts.signalling import connect_to_hosts
 from flashblocks.chaos.chain import START_S_MAX, Chain
 from flashblocks.chaos.full_disk import mount_group_disks
+from flashblocks.chaos.sync_drills import wait_until_pruned
 from flashblocks.chaos.target import DrillError, DrillTarget
 
 TEMPORARY_CLUSTER_NAME = "drill"
 FAR_FUTURE_S = 365 * 86_400
+KEEP_BLOCKS = 64
+PRUNED_CHAIN_AGE_S = 3_600
 
 
 @contextlib.contextmanager
@@ -32,11 +38,13 @@ def drill_cluster(
     print_progress: Callable[[str], None],
     block_time_s: float = ClusterOptions().block_time_s,
     fork: str = "",
+    pruned: bool = False,
 ) -> Iterator[Chain]:
     """Yield the cluster to run drills on, starting a temporary one if none is running.
 
     A temporary cluster has the block time `block_time_s`, is configured so that it can later activate the upgrade
-    `fork`, and is stopped on exit. Inside the context, SIGTERM acts like Ctrl-C.
+    `fork`, has deleted its first blocks if `pruned`, and is stopped on exit. Inside the context,
+    SIGTERM acts like Ctrl-C.
 
     Raises:
         DrillError: If the named cluster is not running, or several are running and none is named.
@@ -50,7 +58,7 @@ def drill_cluster(
         _sigterm_as_sigint(),
         contextlib.nullcontext(running[name or next(iter(running))])
         if running
-        else _temporary_cluster(print_progress, block_time_s, fork) as directory,
+        else _temporary_cluster(print_progress, block_time_s, fork, pruned) as directory,
         open_chain(directory) as chain,
     ):
         yield chain
@@ -85,7 +93,9 @@ def _sigterm_as_sigint() -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def _temporary_cluster(print_progress: Callable[[str], None], block_time_s: float, fork: str) -> Iterator[RunDirectory]:
+def _temporary_cluster(
+    print_progress: Callable[[str], None], block_time_s: float, fork: str, pruned: bool
+) -> Iterator[RunDirectory]:
     """Run a temporary cluster with fault points and, if mounting is permitted, a separate disk for each group."""
     print_progress("starting a cluster for the drill …")
     # Denim's 200 ms blocks get a tenth of the gas limit, so a chain that will activate it starts with a higher limit.
@@ -98,20 +108,40 @@ def _temporary_cluster(print_progress: Callable[[str], None], block_time_s: floa
         points.mkdir()
         stack.enter_context(mount_group_disks(data, options.groups))
         stack.enter_context(_set_environment_variable(FAULT_POINTS_VARIABLE, str(points)))
-        started = start(options, data, time.time())
-        try:
-            deadline = time.monotonic() + START_S_MAX
-            while not started.directory.endpoints.exists():
-                errors = [event["error"] for event in started.progress.read_new() if event["event"] == "failed"]
-                if errors or started.has_exited() or time.monotonic() > deadline:
-                    raise DrillError(
-                        f"the cluster did not start: {' '.join(errors) or with_host_problems('no response', data)}"
-                    )
-                time.sleep(0.1)
-            yield started.directory
-        finally:
-            print_progress("stopping the drill's cluster …")
-            started.stop()
+        if pruned:
+            options = _prepare_pruned_chain(options, data, print_progress)
+        with _running(options, data) as directory:
+            try:
+                yield directory
+            finally:
+                print_progress("stopping the drill's cluster …")
+
+
+def _prepare_pruned_chain(options: ClusterOptions, data: Path, print_progress: Callable[[str], None]) -> ClusterOptions:
+    """Run a chain from the past, whose blocks are finalized at once, until it prunes. Return the options to resume."""
+    print_progress("building blocks until the first ones are pruned …")
+    options = msgspec.structs.replace(options, keep_blocks=KEEP_BLOCKS)
+    prepare_data_directory(data, options, int(time.time()) - PRUNED_CHAIN_AGE_S)
+    with _running(options, data) as directory, open_chain(directory) as chain:
+        chain.loop.run(wait_until_pruned(chain.target, START_S_MAX))
+    return msgspec.structs.replace(options, skip_gap_before=int(time.time()))
+
+
+@contextlib.contextmanager
+def _running(options: ClusterOptions, data: Path) -> Iterator[RunDirectory]:
+    started = start(options, data, time.time())
+    try:
+        deadline = time.monotonic() + START_S_MAX
+        while not started.directory.endpoints.exists():
+            errors = [event["error"] for event in started.progress.read_new() if event["event"] == "failed"]
+            if errors or started.has_exited() or time.monotonic() > deadline:
+                raise DrillError(
+                    f"the cluster did not start: {' '.join(errors) or with_host_problems('no response', data)}"
+                )
+            time.sleep(0.1)
+        yield started.directory
+    finally:
+        started.stop()
 
 
 @contextlib.contextmanager

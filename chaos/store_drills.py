@@ -96,7 +96,8 @@ def _data_dir(target: DrillTarget, victim: Victim) -> Path:
     return Path(target.endpoints()["data_dir"]) / victim.group / victim.actor
 
 
-def _pruning_skip_reason(target: DrillTarget) -> str | None:
+def pruning_skip_reason(target: DrillTarget) -> str | None:
+    """Return a skip reason unless the cluster prunes."""
     path = RunDirectory(target.endpoints()["name"]).options
     if path.exists() and orjson.loads(path.read_bytes())["options"].get("keep_blocks"):
         return None
@@ -141,7 +142,7 @@ def store_drills() -> list[Drill]:
             title=f"crash the leader's fallback EL in the middle of {work}",
             row="kill at any point of a write to the chain store",
             fault=crash(point),
-            preconditions=(*needs, _pruning_skip_reason) if point == DURING_PRUNING else needs,
+            preconditions=(*needs, pruning_skip_reason) if point == DURING_PRUNING else needs,
         )
         for point, work in (
             (DURING_CHECKPOINT, "a checkpoint"),
