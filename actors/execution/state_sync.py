@@ -101,17 +101,19 @@ class StateSync:
         self._pruned_since_s: float | None = None
         self._history = HistoryDownload(persistence, chain)
         self._missing_blocks = self._history.missing_blocks()
+        self._peers_earliest = 0  # blocks below it are known to be pruned everywhere
         self._pivot_number: int | None = None
         self._synced = asyncio.Event()
         self._write_lock = asyncio.Lock()
 
     def describe(self) -> dict[str, Any]:
         """Return the fields of `flashblocks_status`."""
+        obtainable = self._chain.earliest_number - self._peers_earliest
         return {
             "state_sync_percent": None if self.progress is None else self.progress.percent,
             "state_sync_bytes": None if self.progress is None else self.progress.size_bytes,
             "state_sync_block": self._pivot_number,
-            "missing_history_blocks": self._missing_blocks or 0,
+            "missing_history_blocks": max(0, min(self._missing_blocks or 0, obtainable)),
         }
 
     # State
@@ -205,7 +207,10 @@ class StateSync:
             self._synced.clear()
             if self._missing_blocks is None:
                 await self._synced.wait()
-            for url, info in (await self._ask_peers()).items():
+            peers = await self._ask_peers()
+            is_certain = len(peers) == len(self._peers.urls) or self._persistence.files.retention.keep_blocks
+            self._peers_earliest = min((info.earliest for info in peers.values()), default=0) if is_certain else 0
+            for url, info in peers.items():
                 try:
                     while self._missing_blocks is not None and await self._download_blocks(url, info):
                         pass
@@ -254,6 +259,9 @@ class StateSync:
                 ranked.append((self._failures[url], info.sequencing, self._platform.random_float(), url, info))
             elif not isinstance(info, PEER_ERRORS):
                 raise info
+            elif isinstance(info, RpcRejected) and not self._failures[url]:
+                self._failures[url] += 1
+                self._log.warning("peer does not serve state sync", url=url, error=str(info))
         return {url: info for *_, url, info in sorted(ranked)}
 
     async def _call(self, url: str, kind: type[T], method: str, *params: str, timeout_s: float = RESPONSE_S_MAX) -> T:

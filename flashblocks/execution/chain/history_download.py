@@ -20,6 +20,7 @@ from flashblocks.execution.state.ordered_trie import ordered_root
 
 CHUNK_BLOCKS_MAX = 128
 CHUNK_BYTES = 256 << 10
+BYTES_PER_CHANGE = 80  # of an account or a slot in a state diff
 
 
 class _Gap(msgspec.Struct, frozen=True):
@@ -44,7 +45,7 @@ def read_blocks(files: ChainFiles, block_hash: bytes, count: int) -> Iterator[St
         block = files.read_block(block_hash)
         if block is None or size >= CHUNK_BYTES:
             return
-        size += len(block.block) + sum(map(len, block.receipts))
+        size += len(block.block) + sum(map(len, block.receipts)) + BYTES_PER_CHANGE * block.diff.change_count
         block_hash = block.parent_hash
         yield block
 

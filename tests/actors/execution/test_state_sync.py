@@ -44,8 +44,11 @@ def small_limits(monkeypatch):
 
 @pytest.fixture(scope="module")
 def source():
-    """A block factory, and blocks with contracts, storage and logs."""
-    genesis = default_genesis()
+    return build_source(default_genesis())
+
+
+def build_source(genesis):
+    """Return a block factory, and blocks with contracts, storage and logs."""
     genesis["alloc"] = {key: each for key, each in genesis["alloc"].items() if "code" not in each or "0beac02" in key}
     forge = BlockFactory(genesis)
     header, state, blocks = forge.block.header, forge.state, []
@@ -172,6 +175,7 @@ async def test_client_joins_pruned_peers(world, tmp_path, source, settings, own_
     new = await clients.start("new", own_blocks, **settings)
     assert (await clients.follow())["state_sync_block"] >= earliest > own_blocks + 1
     await until(lambda: new.component.client.live.chain.earliest_number == earliest)
+    assert new.component.status()["missing_history_blocks"] == 0
     with pytest.raises(RpcRejected) as rejected:
         await clients.driver("new").rpc.call("eth_getBlockByNumber", hex(earliest - 1), False)
     assert rejected.value.code == PRUNED_HISTORY
@@ -200,6 +204,18 @@ async def test_client_executes_every_block_if_near_or_without_offer(world, tmp_p
     await clients.start("a", BLOCKS, every=every)
     await clients.start("new", own_blocks)
     assert (await clients.follow())["state_sync_block"] is None
+
+
+@long
+@on_virtual_clock
+async def test_chain_that_begins_at_a_later_block_syncs(world, tmp_path):
+    clients = Clients(world, tmp_path, build_source({**default_genesis(), "number": hex(1_000)}), ("a", "new"))
+    await clients.start("a", BLOCKS)
+    new = await clients.start("new")
+    assert (await clients.follow())["state_sync_block"] > 1_000
+    chain = new.component.client.live.chain
+    await until(lambda: chain.earliest_number == 1_000)
+    assert chain.by_number(1_001).hash == clients.blocks[0].header.hash
 
 
 def flip_last_bit(raw):

@@ -1,14 +1,16 @@
 """A store that synced from a peer behaves like one that executed every block, through breaks, pruning and restarts."""
 
+from contextlib import suppress
 from itertools import count
 
 import pytest
 
 from flashblocks.execution.chain import history_download, state_download, sync_pivot
 from flashblocks.execution.chain.block import ChainBlock
-from flashblocks.execution.chain.database import DATABASE_FILE
+from flashblocks.execution.chain.database import DATABASE_FILE, Database
 from flashblocks.execution.chain.history_download import HistoryDownload, read_blocks
 from flashblocks.execution.chain.state_download import DownloadProgress, InvalidChunk, StateDownload, read_chunk
+from flashblocks.execution.chain.store import StoreFull
 from flashblocks.execution.chain.sync_pivot import install_pivot, offer_pivot
 from tests.execution.chain.test_state_store import REACH_BLOCKS, Model, content, small_limits  # noqa: F401
 
@@ -150,6 +152,38 @@ def test_abandoned_download_does_not_harm_later_checkpoints(models, seed):
     client.extend(60)
     for number in range(len(client.expected)):
         client.check(number)
+
+
+@pytest.mark.long
+def test_failure_at_any_write_loses_nothing(models, monkeypatch):
+    peer = models()
+    peer.extend(24)
+    write = Database.write
+    for failing in count():
+        client = models()
+        client.extend(4)
+        writes = count()
+
+        def failing_write(database, rows=(), deleted=(), *, writes=writes, failing=failing):
+            if (rows or deleted) and next(writes) == failing:
+                raise StoreFull("no space left")
+            write(database, rows, deleted)
+
+        with monkeypatch.context() as patch, suppress(StoreFull):
+            patch.setattr(Database, "write", failing_write)
+            sync(client, peer)
+            download_history(client, peer)
+        client.reopen()
+        if client.chain.head.number == 4:
+            sync(client, peer)
+        download_history(client, peer)
+        for number in (1, 4, 10, client.chain.head.number):
+            assert client.chain.by_number(number).hash == peer.expected[number][0]
+        client.extend(8)
+        client.check(client.chain.head.number)
+        if next(writes) <= failing:
+            break
+    assert failing > 5
 
 
 def test_altered_nodes_and_code_are_detected(models):
