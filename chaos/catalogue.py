@@ -39,6 +39,7 @@ from flashblocks.chaos.full_disk import FullDisk
 from flashblocks.chaos.incident_drills import incident_drills
 from flashblocks.chaos.operator_faults import StandaloneOverride
 from flashblocks.chaos.parameter_faults import clock_jump, slow_disk
+from flashblocks.chaos.rotation_drills import rotation_drills
 from flashblocks.chaos.store_drills import store_drills
 from flashblocks.chaos.sync_drills import sync_drills
 from flashblocks.chaos.target import DrillError, remote_hosts_skip_reason
@@ -418,6 +419,7 @@ DRILLS: tuple[Drill, ...] = (
     *store_drills(),
     *sync_drills(),
     *incident_drills(),
+    *rotation_drills(),
 )
 CATALOGUE: dict[str, Drill] = {drill.name: drill for drill in DRILLS}
 ALL = "all"

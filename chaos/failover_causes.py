@@ -39,6 +39,8 @@ EXPECTED_CAUSES: Final[dict[str, Causes]] = {
     **dict.fromkeys(("*-conductor", "*-group", "kill-at-*", "kill-among-paused", "flood*", "upgrade-day"), LOST),
     **dict.fromkeys(("*-dead", "override-without-majority", "*-journal"), LOST),
     **dict.fromkeys(("partition-leader", "leader-*", "everybody-alone"), LOST),
+    "rotate-secrets": NO_FAILOVER,
+    "rotate-secrets-leader-killed": LOST,
     "two-sick-leaders": _failure_of("op-node"),
     "builder-*": _failure_of("builder"),
     **dict.fromkeys(("*-chain", "*-database", "store-dies-*"), _failure_of("builder", "fallback-el")),
