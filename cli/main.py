@@ -39,6 +39,7 @@ COMMANDS = {
     "rotate-secrets": ("flashblocks.cli.rotate_secrets", "replace the secrets while the chain runs"),
     "backup": ("flashblocks.cli.backup", "copy a running chain from a follower, and verify the copy"),
     "restore": ("flashblocks.cli.restore", "make a data directory from a backup"),
+    "scale": ("flashblocks.cli.scale", "change the number of groups, proxies and rpc-nodes of a running cluster"),
     "trace": ("flashblocks.cli.trace", "show where the time of a transaction, block or failover was spent"),
     "incident": ("flashblocks.cli.incident", "show each conductor's events and actions around the last leader change"),
     "metrics": ("flashblocks.cli.metrics", "print all components' metrics, or their Prometheus scrape targets"),

@@ -87,7 +87,9 @@ def describe_upgrades(snapshot: Mapping[str, Any], now: float) -> str:
 
 
 def role(status: Mapping[str, Any]) -> str:
-    """Return a component's reported role (leader, follower, sequencer), or "" if it has none."""
+    """Return a component's reported role (leader, follower, non-voter, sequencer), or "" if it has none."""
+    if status.get("role") == "follower" and status.get("raft", {}).get("voter") is False:
+        return "non-voter"
     return str(status.get("role") or "")
 
 

@@ -37,6 +37,7 @@ from flashblocks.cli import access_options, fork_options
 from flashblocks.cli.discovery import read_endpoints
 from flashblocks.cli.init_process import limit_shutdown_time
 from flashblocks.cli.output import CommandError, print_json, print_line, print_notice, print_or_discard
+from flashblocks.cli.scale import COUNTS, format_size
 from flashblocks.cli.start_progress import FirstFlashblockDetector, StartProgress, progress_events
 from flashblocks.execution.block.genesis_files import UPGRADES
 from flashblocks.wire.forwarded_for import is_loopback
@@ -460,6 +461,9 @@ async def _run_cluster(
             *format_exposed_ports(options.host, endpoints, options.insecure_dev_access),
         ):
             write_line(line)
+    size = format_size(*(len(endpoints[kind]) for kind in COUNTS))
+    if size != format_size(*(getattr(options, kind) for kind in COUNTS)):
+        print_notice(f"the cluster keeps the size to which it was scaled, {size}; change it with: flashblocks scale")
     for line in access_options.format_development_access(options):
         show(line)
     if first_at is not None:

@@ -160,7 +160,8 @@ class RejoinMixin:
         if term is not None and not self._journal.has_stored_vote:
             self._forfeit_votes_up_to(term)
         empty = self._journal.last_index <= EMPTY_LOG_INDEX and self._peer_log_statuses.all_empty(others)
-        if empty or not others:
+        # A log that is still being refilled may end at a time when this member was the only voter.
+        if empty or (not others and len(self._settings.peers) == 1):
             self._forfeit_votes_up_to(self._peer_log_statuses.highest_term())
             self._finish_rejoin()
             # First start: the first member campaigns first, because a cluster starts that member's group first.

@@ -135,6 +135,39 @@ def place_components(hosts: Sequence[Host], *, groups: int, proxies: int, rpc_no
     return msgspec.structs.replace(placed, remarks=remarks)
 
 
+def resize_placement(
+    placement: Placement, hosts: Sequence[Host], *, groups: int, proxies: int, rpc_nodes: int, ingresses: int
+) -> Placement:
+    """Return *placement* at another size. Nothing moves, and each new instance goes to the least used of *hosts*.
+
+    Raises:
+        PlacementError: If no live host has the role that a new instance needs.
+    """
+    sequencers = [host.address for host in hosts if host.sequencer]
+    edges = [host.address for host in hosts if host.edge]
+    edge_addresses = edges or list(reversed(sequencers))
+    placed = msgspec.structs.replace(
+        placement,
+        groups=_resize(placement.groups, groups, sequencers, SEQUENCER),
+        proxies=_resize(placement.proxies, proxies, edge_addresses, EDGE),
+        rpc_nodes=_resize(placement.rpc_nodes, rpc_nodes, edge_addresses, EDGE),
+        ingresses=_resize(placement.ingresses, ingresses, edge_addresses, EDGE),
+    )
+    eligible = edges if placement.keeper_kind == EDGE else sequencers
+    keepers = dict.fromkeys((*placement.keepers, *(address for address in placed.hosts() if address in eligible)))
+    remarks = tuple(_placement_warnings(placed, hosts, edges, groups))
+    return msgspec.structs.replace(placed, keepers=tuple(keepers), remarks=remarks)
+
+
+def _resize(placed: Sequence[str], count: int, addresses: Sequence[str], role: str) -> tuple[str, ...]:
+    found = list(placed[:count])
+    while len(found) < count:
+        if not addresses:
+            raise PlacementError(f"no live host has the role {role!r}; start one with: flashblocks ray start …")
+        found.append(min(addresses, key=found.count))
+    return tuple(found)
+
+
 def describe_missing_hosts(hosts: Sequence[Host], *, groups: int) -> str:
     """Describe the hosts still needed for one per group plus an edge host; return "" if none are."""
     sequencers = sum(1 for host in hosts if host.sequencer)

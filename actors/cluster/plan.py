@@ -76,6 +76,10 @@ class ClusterOptions(msgspec.Struct, frozen=True, kw_only=True):
     proxies: int = 2
     rpc_nodes: int = 1
     ingresses: int = 1
+    joining_groups: int = 0
+    """How many of the last groups ``flashblocks scale`` is adding or removing. They are not configured as voters."""
+    size_revision: int = 0
+    """How often the size has changed; 0 if the cluster was never scaled."""
     block_time_s: int | float = 2
     """Whole seconds, or 0.2 for single-flashblock blocks every 200 ms."""
     flashblock_time_ms: int = 200
@@ -163,6 +167,16 @@ class ClusterOptions(msgspec.Struct, frozen=True, kw_only=True):
         if beyond:
             has = "there is only group 0" if self.groups == 1 else f"there are groups 0 to {self.groups - 1}"
             raise OptionsError(f"--{component} {choice}: {has} (--groups {self.groups})")
+
+    @property
+    def counts(self) -> dict[str, int]:
+        """The numbers of groups and instances, as the keyword arguments of the port and placement functions."""
+        return {
+            "groups": self.groups,
+            "proxies": self.proxies,
+            "rpc_nodes": self.rpc_nodes,
+            "ingresses": self.ingresses,
+        }
 
     @property
     def single_flashblock_blocks(self) -> bool:
@@ -254,13 +268,7 @@ class _PlanBuilder:
         self.ports = ports
         self.data_dir = data_dir
         self.is_placed = placement is not None
-        self.placement = placement or local_placement(
-            options.host,
-            groups=options.groups,
-            proxies=options.proxies,
-            rpc_nodes=options.rpc_nodes,
-            ingresses=options.ingresses,
-        )
+        self.placement = placement or local_placement(options.host, **options.counts)
 
     @property
     def _has_external_conductors(self) -> bool:
@@ -379,13 +387,17 @@ class _PlanBuilder:
         members = [
             (f"sequencer-{index}", self.placement.groups[index], ports) for index, ports in enumerate(self.ports.groups)
         ]
+        raft = {name: f"{address}:{ports.conductor_raft}" for name, address, ports in members}
+        joining = [name for name, _, _ in members[self.options.groups - self.options.joining_groups :]]
+        joining_peers = {name: raft.pop(name) for name in joining if name != instance}
         settings = {
             **self._genesis_settings(),
             **self._admin_settings(),
             "rpc_port": own.conductor_rpc,
             "ws_port": own.conductor_ws,
             "raft_port": own.conductor_raft,
-            "raft_peers": {name: f"{address}:{ports.conductor_raft}" for name, address, ports in members},
+            "raft_peers": raft,
+            **({"raft_joining_peers": joining_peers} if self.options.size_revision else {}),
             "raft_password_path": str(self.data_dir / RAFT_PASSWORD_FILE),
             "peer_urls": {name: http_url(address, ports.conductor_rpc) for name, address, ports in members},
             "op_node_url": http_url(host, own.op_node_rpc),

@@ -109,14 +109,23 @@ class LocalRayCluster:
         """Return the plans of all actors."""
         return list(self._plans.values())
 
+    def remove_actors(self, names: Collection[str]) -> None:
+        """Kill the actors *names* for good, and wait until their names are free."""
+        self._kill(names)
+        for name in names:
+            del self._actors[name], self._plans[name]
+
     def recreate(self, names: Collection[str]) -> None:
         """Kill the actors *names* and create them again."""
+        self._kill(names)
+        self.recreate_missing(names)
+
+    def _kill(self, names: Collection[str]) -> None:
         for name in names:
             ray.kill(self._actors[name])
         deadline = time.monotonic() + GONE_S_MAX
         while set(names) & set(ray.util.list_named_actors()) and time.monotonic() < deadline:
             time.sleep(REGISTER_POLL_S)
-        self.recreate_missing(names)
 
     async def stop_components(self, timeout_s: float, names: Collection[str] | None = None) -> None:
         """Stop the components *names*, by default all, gracefully. Wait at most *timeout_s*."""

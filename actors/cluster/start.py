@@ -15,6 +15,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
 import msgspec
@@ -44,6 +45,7 @@ from flashblocks.actors.cluster.run_directory import (
     ports_of_running_clusters,
     run_root,
 )
+from flashblocks.actors.cluster.size import read_stored_size, with_stored_size
 from flashblocks.tracing.cluster_variables import cluster_variables
 
 DETACH_MESSAGE = b"detach"
@@ -60,6 +62,7 @@ class LaunchSpec(msgspec.Struct, frozen=True, kw_only=True):
     data_dir: str
     command_at: float  # Unix time in seconds at which the user's command started
     prepare_chain: bool = True
+    ports: ClusterPorts | None = None
 
 
 class LocalClusterHandle:
@@ -126,6 +129,7 @@ def start(
     Raises:
         OptionsError, AlreadyRunning, DirectoryInUse, NoFreePorts, ChainMismatch, OSError: If the cluster cannot start.
     """
+    options = with_stored_size(options, None if data_dir is None else read_stored_size(data_dir))
     options.check()
     if options.dashboard and (remedy := missing_dashboard_extra()):
         raise OptionsError(remedy)
@@ -144,7 +148,7 @@ def start(
                 install_chain(data)
             if custom is not None or options.upgrades or not check_chain(data, options):
                 prepare_data_directory(data, options, int(command_at), custom, progress)
-            spec = LaunchSpec(options=options, plan=plan, data_dir=str(data), command_at=command_at)
+            spec = LaunchSpec(options=options, plan=plan, data_dir=str(data), command_at=command_at, ports=ports)
             if data_lock is None and not temporary:
                 data.mkdir(parents=True, exist_ok=True)
                 data_lock = lock_data_directory(data)
@@ -161,8 +165,7 @@ def start(
 
 def _reserve_ports(claim: NameClaim, options: ClusterOptions, data_dir: Path, temporary: bool) -> ClusterPorts:
     """Choose free ports and record them in ``state.json`` before another starter can choose the same."""
-    hosts = {LOOPBACK, options.host, *(["::1"] if can_listen("::1", 0) else [])}  # `localhost` may mean either
-    with _ports_lock():
+    with ports_lock():
         ports = choose_ports(
             groups=options.groups,
             proxies=options.proxies,
@@ -170,13 +173,19 @@ def _reserve_ports(claim: NameClaim, options: ClusterOptions, data_dir: Path, te
             ingresses=options.ingresses,
             standard_first=options.name == ClusterOptions().name,
             reserved=ports_of_running_clusters(),
-            is_free=lambda port: all(can_listen(host, port) for host in hosts),
+            is_free=partial(is_port_free, options.host),
         )
         if options.jaeger:
             jaeger = choose_jaeger_ports(ports_of_running_clusters(), lambda port: can_listen(LOOPBACK, port))
             ports = msgspec.structs.replace(ports, jaeger=jaeger)
         write_state(claim, data_dir, temporary, ports.all_ports())
     return ports
+
+
+def is_port_free(host: str, port: int) -> bool:
+    """Return whether *port* can be bound on *host* and on loopback."""
+    hosts = {LOOPBACK, host, *(["::1"] if can_listen("::1", 0) else [])}  # `localhost` may mean either
+    return all(can_listen(each, port) for each in hosts)
 
 
 def write_state(claim: NameClaim, data_dir: Path, temporary: bool, ports: Sequence[int]) -> None:
@@ -271,7 +280,7 @@ def _signal_supervisor(directory: RunDirectory, number: signal.Signals) -> bool:
 
 
 @contextmanager
-def _ports_lock() -> Iterator[None]:
+def ports_lock() -> Iterator[None]:
     """Serialize port selection across starters. The lock is on the run root itself, so no file is left."""
     descriptor = os.open(run_root(), os.O_RDONLY | os.O_DIRECTORY)
     try:

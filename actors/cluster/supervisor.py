@@ -27,8 +27,11 @@ import orjson
 
 from flashblocks.actors.cluster import data_directory
 from flashblocks.actors.cluster.endpoints import describe_endpoints
+from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.actors.cluster.fork_workers import ForkedWorkers
+from flashblocks.actors.cluster.host_requests import HostPaths
 from flashblocks.actors.cluster.local_rollout import LocalRollout
+from flashblocks.actors.cluster.local_scaling import resized_spec, store_spec
 from flashblocks.actors.cluster.operator_config import OPERATOR_CONFIG_FILE, operator_config
 from flashblocks.actors.cluster.plan import ComponentPlan, count_needed_for_first_block
 from flashblocks.actors.cluster.preparation import watching_preparations
@@ -39,6 +42,7 @@ from flashblocks.actors.cluster.reaper import descendants, find_descendants_by_n
 from flashblocks.actors.cluster.request_server import RequestServer
 from flashblocks.actors.cluster.requests import Handler
 from flashblocks.actors.cluster.run_directory import ENDPOINTS_FILE, RunDirectory, clean_after_crash
+from flashblocks.actors.cluster.size import ClusterSize, describe_resize, instances_of, not_in, remove_instances
 from flashblocks.actors.cluster.start import DETACH_MESSAGE, LaunchSpec
 from flashblocks.actors.cluster.stored_secrets import LocalSecrets
 from flashblocks.actors.component.host_health import describe_host_problems, with_host_problems
@@ -85,6 +89,8 @@ class Supervisor:
         self._without_process: set[str] = set()  # actor names
         self._actor_exited = asyncio.Event()
         self._watchers: set[asyncio.Task[None]] = set()
+        self._actor_watchers: dict[str, asyncio.Task[None]] = {}  # by actor name
+        self._resizing = asyncio.Lock()
         self._rollout: LocalRollout | None = None
         self._secrets = LocalSecrets(self._data_dir, lambda: self._spec.plan)
         self._request_server = RequestServer(directory, self._data_dir, self.requests)
@@ -95,6 +101,8 @@ class Supervisor:
         return {
             **self._rollout.requests(),
             **self._secrets.requests(),
+            "size": self._size,
+            "resize": self._resize,
         }
 
     async def run(self) -> int:
@@ -175,8 +183,48 @@ class Supervisor:
             await self._in_ray_thread(lambda: self._cluster.create_actors(plan))
         serving = [asyncio.Event() for _ in plan]
         for each, event in zip(plan, serving, strict=True):
-            self._start_watcher(self._watch_actor(each, event))
+            self._actor_watchers[each.actor_name] = self._start_watcher(self._watch_actor(each, event))
         return asyncio.gather(*(event.wait() for event in serving))
+
+    async def _size(self) -> Any:
+        async with self._resizing:
+            return msgspec.to_builtins(ClusterSize.of(self._spec.options))
+
+    async def _resize(self, size: dict[str, int], dry_run: bool = False) -> dict[str, list[str]]:
+        """Record the new *size*, from which the running components learn, and start or remove the others."""
+        async with self._resizing:
+            spec = resized_spec(self._spec, ClusterSize(**size))
+            added, removed = not_in(spec.plan, self._spec.plan), not_in(self._spec.plan, spec.plan)
+            if not dry_run:
+                if self._is_gcs_lost:
+                    raise ClusterError("Ray's GCS has died, so no actor can start or stop; run `down` and `up` first")
+                store_spec(self._directory, spec)
+                self._spec = spec
+                await self._remove_actors(removed)
+                await self._add_actors([_with_genesis_hash(each, self._chain["genesis_hash"]) for each in added])
+            return describe_resize(added, removed)
+
+    async def _add_actors(self, plan: Sequence[ComponentPlan]) -> None:
+        await self._in_ray_thread(partial(self._cluster.create_actors, plan))
+        started = asyncio.Event()
+        started.set()  # one that cannot start is restarted like one that crashed, and does not stop the cluster
+        for each in plan:
+            self._actor_watchers[each.actor_name] = self._start_watcher(self._watch_actor(each, started))
+
+    async def _remove_actors(self, plan: Sequence[ComponentPlan]) -> None:
+        names = [each.actor_name for each in plan]
+        pids = [self._pids.pop(name) for name in names if name in self._pids]
+        for name in names:
+            self._actor_watchers.pop(name).cancel()
+            self._without_process.discard(name)
+            self._restarts.pop(name, None)
+        self._write_endpoints()
+        if names:
+            await self._cluster.stop_components(STOP_COMPONENTS_S_MAX, names)
+            await self._in_ray_thread(partial(self._cluster.remove_actors, names))
+            await self._run_shutdown_step(asyncio.gather(*map(wait_for_exit, pids)))
+            paths = HostPaths(self._data_dir, self._directory.path)
+            await asyncio.to_thread(remove_instances, paths, instances_of(plan))
 
     async def _start_ray(self) -> None:
         """Start Ray, retrying because its fixed 30 s startup timeout can expire on a busy machine.
@@ -311,10 +359,11 @@ class Supervisor:
             "ray-lost", process=process, pid=pid, remark="components that crash will no longer be restarted"
         )
 
-    def _start_watcher(self, watcher: Coroutine[Any, Any, None]) -> None:
+    def _start_watcher(self, watcher: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         task = asyncio.create_task(watcher)
         self._watchers.add(task)
         task.add_done_callback(self._on_watcher_done)
+        return task
 
     def _on_watcher_done(self, task: asyncio.Task[None]) -> None:
         self._watchers.discard(task)

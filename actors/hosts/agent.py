@@ -31,7 +31,9 @@ from flashblocks.actors.cluster.ray_actor import read_pid_file
 from flashblocks.actors.cluster.reaper import remove_path
 from flashblocks.actors.cluster.requests import respond
 from flashblocks.actors.cluster.run_directory import ENDPOINTS_FILE, PID_FILES_DIRECTORY, STATE_FILE, RunState
+from flashblocks.actors.cluster.size import SIZE_FILE, encode_settings, encode_size
 from flashblocks.actors.cluster.stored_secrets import read_secrets, without_secrets, write_secrets
+from flashblocks.actors.component.address_updates import SETTINGS_FILE
 from flashblocks.actors.component.chain_files import CHAIN_FILE
 from flashblocks.actors.hosts.registry import HostReport
 from flashblocks.actors.hosts.spec import DATA_FILES, FORK_FILES, SPEC_FILE, ClusterSpec, newest_spec
@@ -116,6 +118,9 @@ class HostAgent:
             # A reboot clears /tmp. With this copy, the host can recover even if no other host comes back.
             write_private(self._data_dir / SPEC_FILE, files[SPEC_FILE])
             self._spec = self._read_spec()
+            if self._spec is not None and self._spec.options.size_revision:
+                write_private(self._data_dir / SIZE_FILE, encode_size(self._spec.options, self._spec.placement))
+                write_private(self._run_dir / SETTINGS_FILE, encode_settings(self._spec.plan()))
         self._delivered_path.touch()
 
     def write_secrets(self, files: Mapping[str, bytes]) -> None:

@@ -27,13 +27,16 @@ from msgspec import Meta
 from flashblocks.actors.cluster import data_directory
 from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.actors.cluster.installations import Installations, take_inventory
+from flashblocks.actors.cluster.placement import read_hosts
 from flashblocks.actors.cluster.plan import GENESIS_FILE, JWT_FILE, RAFT_PASSWORD_FILE, ComponentPlan
 from flashblocks.actors.cluster.ports import CONTROLLER_PORT
 from flashblocks.actors.cluster.preparation import extend_deadline
 from flashblocks.actors.cluster.ray_actor import STOP_S_MAX, settings_digest
 from flashblocks.actors.cluster.requests import Handler
 from flashblocks.actors.cluster.run_directory import STATE_FILE
+from flashblocks.actors.cluster.size import ClusterSize, describe_resize, instances_of, not_in
 from flashblocks.actors.cluster.stored_secrets import external_jwt_readers, merge_secrets, without_secrets
+from flashblocks.actors.component.chain_files import CHAIN_FILE
 from flashblocks.actors.component.options import DataDir, Group, LogLevel, Name
 from flashblocks.actors.hosts.endpoints import describe_hosts, listen_addresses
 from flashblocks.actors.hosts.lease import OperationLease
@@ -113,6 +116,8 @@ class Controller:
         port = CONTROLLER_PORT + self._spec.port_offset
         self._server = endpoints_server(self._address, port, self._handle_endpoints, log)
         self._agents: dict[str, Any] = {}
+        self._tasks = asyncio.TaskGroup()
+        self._host_watchers: dict[str, asyncio.Task[None]] = {}
         self._handles: dict[str, Any] = {}
         self._files_by_host: dict[str, dict[str, bytes]] = {}  # the files that each host reported, by address
         self._files: dict[str, bytes] = {}
@@ -143,12 +148,13 @@ class Controller:
             self._emit("failed", error=text)
             await asyncio.sleep(FAILED_PAUSE_S)  # give the CLI time to read the failure and tear the cluster down
             raise  # otherwise Ray restarts the controller, which tries again
-        async with asyncio.TaskGroup() as tasks:
-            for address in self._agents:
-                tasks.create_task(self._watch_host(address))
+        async with self._tasks as tasks:
+            self._update_host_watchers()
             tasks.create_task(self._publish_endpoints())
             tasks.create_task(self._recreate_killed_actors())
-            if self._spec.version > 1:
+            if self._spec.was_scaled_last:  # the previous controller may have died while removing instances
+                tasks.create_task(self._remove_unplanned_actors())
+            elif self._spec.version > 1:
                 self._may_restart_components = True
                 tasks.create_task(self._roll_out())
 
@@ -185,6 +191,8 @@ class Controller:
             "inventory": self._inventory,
             "restart": self._restart,
             "adopt": self._adopt,
+            "size": self._size,
+            "resize": self._resize,
         }
 
     async def _current_endpoints(self) -> bytes:
@@ -246,8 +254,66 @@ class Controller:
     async def _store_installations(self, installations: Installations) -> None:
         """Record *installations* in a new spec version. A host that does not respond gets it when it returns."""
         self._spec = msgspec.structs.replace(self._spec, version=self._spec.version + 1, installations=installations)
-        sending = (asyncio.wait_for(self._deliver(address), SILENT_S_MAX) for address in self._registry.reachable)
+        await self._deliver_to(self._registry.reachable)
+
+    async def _deliver_to(self, addresses: Collection[str]) -> None:
+        sending = (asyncio.wait_for(self._deliver(address), SILENT_S_MAX) for address in addresses)
         await asyncio.gather(*sending, return_exceptions=True)
+
+    async def _size(self) -> Any:
+        await self._current_endpoints()  # raises until the hosts have reported
+        async with self._recreating:
+            return msgspec.to_builtins(ClusterSize.of(self._spec.options))
+
+    async def _resize(self, size: dict[str, int], dry_run: bool = False) -> dict[str, list[str]]:
+        """Deliver a spec of the new *size*, from which the running components learn, and start or remove the others."""
+        await self._current_endpoints()
+        if self._may_restart_components:
+            raise ClusterError("the controller is still applying a change of hosts; try again when all hosts are up")
+        async with self._recreating:
+            spec = self._spec.with_size(ClusterSize(**size), read_hosts(await asyncio.to_thread(self._ray.nodes)))
+            plan = spec.plan()
+            added, removed = not_in(plan, self._plan), not_in(self._plan, plan)
+            result = describe_resize(
+                added, removed, sorted(set(spec.placement.remarks) - set(self._spec.placement.remarks))
+            )
+            if dry_run:
+                return result
+            agents = await asyncio.to_thread(self._ensure_agents, spec)
+            if problems := await _find_host_problems({each.host: agents[each.host] for each in added}, added):
+                raise ClusterError(f"the new components cannot start: {problems}")
+            for address in agents.keys() - self._agents.keys():
+                stored = await _await_result(agents[address].fetch.remote())
+                if stored.get(CHAIN_FILE) not in (None, self._files[CHAIN_FILE]):
+                    raise ClusterError(f"{spec.data_dir} on {address} holds another chain; remove it first")
+            self._spec = spec
+            self._plan = plan
+            self._registry.set_plan(plan)
+            self._agents |= agents
+            self._update_host_watchers()
+            await self._deliver_to({*self._registry.reachable, *(each.host for each in added)})
+            self._handles |= await asyncio.to_thread(self._ray.ClusterActors(spec).ensure_components, added)
+            await self._remove_instances(removed)
+            self._agents = agents
+            self._update_host_watchers()
+            await self._remove_unplanned_actors()
+            self._changed.set()
+            return result
+
+    async def _remove_instances(self, plan: list[ComponentPlan]) -> None:
+        """Stop the actors of *plan*, and delete their data on the hosts that respond."""
+        handles = {each.actor_name: self._handles.pop(each.actor_name) for each in plan}
+        await asyncio.to_thread(self._ray.call_all, handles, "stop", timeout_s=STOP_S_MAX)
+        await asyncio.to_thread(self._ray.ClusterActors(self._spec).kill, handles)
+        agents = {each.host: self._agents[each.host] for each in plan}
+        request = ("remove-instances", {"instances": instances_of(plan)})
+        await asyncio.to_thread(self._ray.call_all, agents, "request", *request, timeout_s=SILENT_S_MAX)
+
+    async def _remove_unplanned_actors(self) -> None:
+        _, _, components = await asyncio.to_thread(self._ray.actors_by_role, self._spec.options.name)
+        unplanned = components.keys() - {each.actor_name for each in self._plan}
+        await asyncio.to_thread(self._ray.ClusterActors(self._spec).kill, unplanned)
+        await asyncio.to_thread(self._ray.retire_removed_hosts, self._spec)
 
     # Bootstrap
 
@@ -314,21 +380,9 @@ class Controller:
 
     async def _check_hosts(self, answered: Collection[str]) -> None:
         """Before the first start, raise `CannotStart` if a host has unusable directories or busy ports."""
-        wanted: dict[str, list[tuple[str, int]]] = {address: [] for address in answered}
-        for each in self._spec.plan():
-            if each.host in wanted:
-                wanted[each.host] += listen_addresses(each)
-
-        async def check(address: str) -> list[str]:
-            agent = self._agents[address]
-            reason = await _await_result(agent.prepare.remote())
-            busy = await _await_result(agent.busy_addresses.remote(wanted[address]))
-            return [*([f"{address}: {reason}"] if reason else []), *(f"{each} is in use" for each in busy)]
-
-        found = await asyncio.gather(*(check(address) for address in wanted))
-        problems = [problem for each in found for problem in each]
-        if problems:
-            raise CannotStart("; ".join(problems) + " (to use other ports, pass --port-offset)")
+        agents = {address: self._agents[address] for address in answered}
+        if problems := await _find_host_problems(agents, self._spec.plan()):
+            raise CannotStart(f"{problems} (to use other ports, pass --port-offset)")
 
     def _files_for(self, address: str, files: Mapping[str, bytes]) -> dict[str, bytes]:
         """Return a host's share of *files*. Only hosts that run Raft get the Raft password."""
@@ -343,6 +397,14 @@ class Controller:
         self._emit("delivered", address=address)
 
     # Monitoring
+
+    def _update_host_watchers(self) -> None:
+        for address in self._host_watchers.keys() - self._agents.keys():
+            self._host_watchers.pop(address).cancel()
+            self._registry.reachable.discard(address)
+            self._sent_endpoints.pop(address, None)
+        for address in self._agents.keys() - self._host_watchers.keys():
+            self._host_watchers[address] = self._tasks.create_task(self._watch_host(address))
 
     async def _watch_host(self, address: str) -> None:
         """Monitor one host until cancelled: track its processes and reachability, and redeliver missing files."""
@@ -515,6 +577,18 @@ Keeper = Controller
 async def _await_result(reference: Any) -> Any:
     """Await the result of a Ray call to an agent, for at most `START_S_MAX`."""
     return await asyncio.wait_for(asyncio.wrap_future(reference.future()), START_S_MAX)
+
+
+async def _find_host_problems(agents: Mapping[str, Any], plan: list[ComponentPlan]) -> str:
+    """Describe the unusable directories and busy ports that keep the hosts of *agents* from running *plan*."""
+
+    async def check(address: str) -> list[str]:
+        wanted = [socket for each in plan if each.host == address for socket in listen_addresses(each)]
+        reason = await _await_result(agents[address].prepare.remote())
+        busy = await _await_result(agents[address].busy_addresses.remote(wanted))
+        return [*([f"{address}: {reason}"] if reason else []), *(f"{each} is in use" for each in busy)]
+
+    return "; ".join(problem for found in await asyncio.gather(*map(check, agents)) for problem in found)
 
 
 def complete_files(

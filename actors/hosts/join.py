@@ -22,16 +22,19 @@ from flashblocks.actors.cluster.placement import (
     describe_missing_hosts,
     place_components,
     read_hosts,
+    resize_placement,
 )
 from flashblocks.actors.cluster.plan import JWT_FILE
 from flashblocks.actors.cluster.progress import ProgressWriter
 from flashblocks.actors.cluster.run_directory import RunDirectory
+from flashblocks.actors.cluster.size import StoredSize, with_stored_size
 from flashblocks.actors.hosts import ray_cluster
 from flashblocks.actors.hosts.spec import REQUEST_FILE, SEED_FILES_DIRECTORY, SPEC_FILE, ClusterSpec, JoinRequest
 
 HOSTS_POLL_S = 1.0
 CONTROLLER_SILENT_S_MAX = 120.0
 SECRET_S_MAX = 10.0
+STORED_SIZE_S_MAX = 60.0
 
 
 class AlreadyDeployed(Exception):
@@ -53,16 +56,25 @@ def wait_for_hosts(request: JoinRequest, progress: ProgressWriter) -> list[Host]
         time.sleep(HOSTS_POLL_S)
 
 
-def build_spec(request: JoinRequest, directory: RunDirectory, hosts: Sequence[Host]) -> ClusterSpec:
-    """Build the cluster spec for *request* on *hosts*. Raise `PlacementError` if they cannot run it."""
-    options = request.options
-    placement = place_components(
-        hosts,
-        groups=options.groups,
-        proxies=options.proxies,
-        rpc_nodes=options.rpc_nodes,
-        ingresses=options.ingresses,
-    )
+def find_stored_size(request: JoinRequest, hosts: Sequence[Host]) -> StoredSize | None:
+    """Return the size to which the cluster in the hosts' data directories was last scaled, if it ever was."""
+    addresses = [] if request.temporary_data else [host.address for host in hosts if host.sequencer or host.edge]
+    sizes = ray_cluster.read_stored_sizes(addresses, request.data_dir, STORED_SIZE_S_MAX) if addresses else []
+    return max(sizes, key=lambda stored: stored.revision, default=None)
+
+
+def build_spec(
+    request: JoinRequest, directory: RunDirectory, hosts: Sequence[Host], stored: StoredSize | None = None
+) -> ClusterSpec:
+    """Build the cluster spec for *request* on *hosts*. Raise `PlacementError` if they cannot run it.
+
+    A cluster that was scaled keeps its *stored* size and, if Ray has all its hosts, its placement.
+    """
+    options = with_stored_size(request.options, stored)
+    if stored and stored.placement and set(stored.placement.hosts()) <= {host.address for host in hosts}:
+        placement = resize_placement(stored.placement, hosts, **options.counts)
+    else:
+        placement = place_components(hosts, **options.counts)
     return ClusterSpec(
         marker=request.marker,
         options=options,
@@ -84,7 +96,13 @@ def join(request: JoinRequest, directory: RunDirectory, progress: ProgressWriter
             f"this Ray cluster already has actors of a cluster named {request.options.name!r}; "
             f"stop it with: flashblocks down --name {request.options.name} --address {request.address}"
         )
-    spec = build_spec(request, directory, wait_for_hosts(request, progress))
+    hosts = wait_for_hosts(request, progress)
+    stored = find_stored_size(request, hosts)
+    if stored is not None and stored.size.groups > request.options.groups:
+        hosts = wait_for_hosts(
+            msgspec.structs.replace(request, options=with_stored_size(request.options, stored)), progress
+        )
+    spec = build_spec(request, directory, hosts, stored)
     placement = spec.placement
     progress.emit("placed", hosts=list(placement.hosts()), remarks=list(placement.remarks))
     write_private(directory.path / SPEC_FILE, msgspec.json.encode(spec))

@@ -29,6 +29,7 @@ from flashblocks.actors.cluster.plan import LOG_DIRECTORY, ComponentPlan
 from flashblocks.actors.cluster.ray_actor import actor_class
 from flashblocks.actors.cluster.ray_environment import NAMESPACE, namespace_of
 from flashblocks.actors.cluster.run_directory import PID_FILES_DIRECTORY
+from flashblocks.actors.cluster.size import StoredSize, read_stored_size
 from flashblocks.actors.hosts.agent import HostAgent, delivered_file_name
 from flashblocks.actors.hosts.spec import CONTROLLER_NAME, ClusterSpec
 from flashblocks.tracing.cluster_variables import cluster_variables
@@ -296,6 +297,18 @@ def call_all(actors: Mapping[str, Any], method: str, *arguments: Any, timeout_s:
         except Exception:  # the actor or its host is gone
             continue
     return found
+
+
+def read_stored_sizes(addresses: Collection[str], data_dir: str, timeout_s: float) -> list[StoredSize]:
+    """Return the sizes that the hosts *addresses* store in *data_dir*, as far as they respond in time."""
+    read = ray.remote(read_stored_size)
+    calls = [read.options(num_cpus=0, resources=_pinned_to(each)).remote(Path(data_dir)) for each in addresses]
+    done, _ = ray.wait(calls, num_returns=len(calls), timeout=timeout_s)
+    found = []
+    for call in done:
+        with contextlib.suppress(ray.exceptions.RayError):  # every host of the cluster has a copy
+            found.append(ray.get(call))
+    return [stored for stored in found if stored is not None]
 
 
 async def send_request(name: str, actor: str, request: str, arguments: Mapping[str, Any]) -> Any:

@@ -55,6 +55,14 @@ class ProcessRegistry:
         """Whether every component has a recorded pid, even if that is 0."""
         return len(self.pids) == len(self._plan)
 
+    def set_plan(self, plan: Sequence[ComponentPlan]) -> None:
+        """Replace the plan, and forget the components that it no longer has."""
+        self._plan = plan
+        for name in self.pids.keys() - {each.actor_name for each in plan}:
+            self.serving.discard(name)
+            for by_name in (self.pids, self.restarts, self._last_pids):
+                by_name.pop(name, None)
+
     def on_report(self, address: str, report: HostReport) -> list[ProgressEvent]:
         """Record a report from the host at *address* and return the resulting events."""
         events = []

@@ -7,14 +7,15 @@ the cluster.
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 import msgspec
 
 from flashblocks.actors.cluster.endpoints import ACCOUNTS_FILE
+from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.actors.cluster.installations import Installations
-from flashblocks.actors.cluster.placement import Placement
+from flashblocks.actors.cluster.placement import Host, Placement, PlacementError, resize_placement
 from flashblocks.actors.cluster.plan import (
     GENESIS_FILE,
     JWT_FILE,
@@ -26,6 +27,7 @@ from flashblocks.actors.cluster.plan import (
 from flashblocks.actors.cluster.ports import CONTROLLER_PORT, ClusterPorts, placed_ports
 from flashblocks.actors.cluster.ray_environment import namespace_of
 from flashblocks.actors.cluster.run_directory import RunState
+from flashblocks.actors.cluster.size import ClusterSize, resized_options
 from flashblocks.actors.component.chain_files import CHAIN_FILE, FORK_FILE
 
 SPEC_FILE = "order.json"
@@ -60,7 +62,7 @@ class JoinRequest(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ClusterSpec(msgspec.Struct, frozen=True, kw_only=True):
-    """The desired state of a multi-host cluster. Replacing a host creates the next version."""
+    """The desired state of a multi-host cluster. Scaling or replacing a host creates the next version."""
 
     version: int = 1
     marker: str  # random id of this run of the cluster
@@ -74,6 +76,8 @@ class ClusterSpec(msgspec.Struct, frozen=True, kw_only=True):
     command_at: float  # Unix time in seconds
     otlp_url: str = ""
     installations: Installations = Installations()
+    was_scaled_last: bool = False
+    """Whether the addresses last changed by scaling, which restarts nothing, and not by replacing a host."""
 
     @property
     def namespace(self) -> str:
@@ -109,7 +113,22 @@ class ClusterSpec(msgspec.Struct, frozen=True, kw_only=True):
     def with_host_replaced(self, old: str, new: str) -> ClusterSpec:
         """Return the next version, with host *old* replaced by *new*. Raise `PlacementError` if that is invalid."""
         placement = self.placement.with_host_replaced(old, new)
-        return msgspec.structs.replace(self, version=self.version + 1, placement=placement)
+        revision = self.options.size_revision  # a stored size includes the placement
+        options = msgspec.structs.replace(self.options, size_revision=revision and revision + 1)
+        return msgspec.structs.replace(
+            self, version=self.version + 1, options=options, placement=placement, was_scaled_last=False
+        )
+
+    def with_size(self, size: ClusterSize, hosts: Sequence[Host]) -> ClusterSpec:
+        """Return the next version, with new instances on the live *hosts*. Raise `ClusterError` if that is invalid."""
+        options = resized_options(self.options, size)
+        try:
+            placement = resize_placement(self.placement, hosts, **options.counts)
+        except PlacementError as error:
+            raise ClusterError(str(error)) from None
+        return msgspec.structs.replace(
+            self, version=self.version + 1, options=options, placement=placement, was_scaled_last=True
+        )
 
 
 def newest_spec(specs: list[ClusterSpec], marker: str) -> ClusterSpec | None:

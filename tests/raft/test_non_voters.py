@@ -1,8 +1,10 @@
 """Non-voting members, on five real Raft nodes with a virtual clock and an in-memory network."""
 
+import shutil
+
 import pytest
 
-from flashblocks.raft.membership import MemberChange
+from flashblocks.raft.membership import MemberChange, encode_change
 from flashblocks.raft.syncobj import SUCCESS
 from flashblocks.replicated_state.state_machine import Accepted
 from tests.raft.member import next_append
@@ -102,3 +104,16 @@ def test_leadership_is_not_transferred_to_a_non_voter(world):
     leader.consensus.transfer_leadership(demoted.name, lambda result, reason: reasons.append(reason))
     assert reasons != [SUCCESS]
     assert append(world, leader)
+
+
+def test_wiped_member_does_not_lead_alone_when_its_partly_refilled_log_has_no_other_voter(world):
+    wiped, *others = elect(world)
+    for node in world.nodes.values():
+        node.crash()
+    shutil.rmtree(wiped.settings.data_dir)
+    wiped.start()
+    for index, node in enumerate(others, start=2):
+        wiped.consensus._journal.add(encode_change(MemberChange(node.name, address_of(node.name), False)), index, 1)
+    assert wiped.consensus.membership.voters == {wiped.name}
+    run(world, 1.0, with_faults=False)
+    assert wiped.consensus.rejoining

@@ -1,0 +1,116 @@
+"""The size of a cluster: how ``flashblocks scale`` changes the options, and how the next ``up`` finds it again."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+
+import msgspec
+
+from flashblocks.actors.cluster.errors import ClusterError
+from flashblocks.actors.cluster.host_requests import HostPaths
+from flashblocks.actors.cluster.placement import Placement
+from flashblocks.actors.cluster.plan import ClusterOptions, ComponentPlan, OptionsError
+from flashblocks.actors.cluster.run_directory import PID_FILES_DIRECTORY
+
+SIZE_FILE = "size.json"
+FIXED_PEER_BINARIES = ("op-node", "conductor", "batcher")
+"""The external binaries that take the groups' addresses as arguments, and so cannot learn of a change."""
+
+
+class ClusterSize(msgspec.Struct, frozen=True, kw_only=True):
+    """The fields of `ClusterOptions` that scaling changes."""
+
+    groups: int
+    proxies: int
+    rpc_nodes: int
+    joining_groups: int = 0
+
+    @classmethod
+    def of(cls, options: ClusterOptions) -> ClusterSize:
+        """Return the size that *options* describe."""
+        return msgspec.convert(options, cls, from_attributes=True)
+
+    @property
+    def voters(self) -> int:
+        """The number of groups that are configured as voters. They come first."""
+        return self.groups - self.joining_groups
+
+
+class StoredSize(msgspec.Struct, frozen=True, kw_only=True):
+    """The content of `SIZE_FILE` in the data directory. Among the hosts' copies, the highest `revision` is current."""
+
+    revision: int
+    size: ClusterSize
+    placement: Placement | None = None
+
+
+def resized_options(options: ClusterOptions, size: ClusterSize) -> ClusterOptions:
+    """Return the options of a running cluster at another *size*. Raise `ClusterError` if it cannot have that size."""
+    if size.groups != options.groups and (fixed := [name for name in FIXED_PEER_BINARIES if options.seats.get(name)]):
+        raise ClusterError(f"--groups cannot change: the external {fixed[0]} learns the groups only when it starts")
+    resized = _with_size(options, size, options.size_revision + 1)
+    try:
+        resized.check()
+    except OptionsError as error:
+        raise ClusterError(str(error)) from None
+    return resized
+
+
+def _with_size(options: ClusterOptions, size: ClusterSize, revision: int) -> ClusterOptions:
+    ingresses = options.ingresses or min(1, size.rpc_nodes)  # an rpc-node needs one
+    return msgspec.structs.replace(options, **msgspec.structs.asdict(size), ingresses=ingresses, size_revision=revision)
+
+
+def encode_size(options: ClusterOptions, placement: Placement | None = None) -> bytes:
+    """Return the content of `SIZE_FILE` for a cluster that has been scaled to *options*."""
+    stored = StoredSize(revision=options.size_revision, size=ClusterSize.of(options), placement=placement)
+    return msgspec.json.encode(stored)
+
+
+def read_stored_size(data_dir: Path) -> StoredSize | None:
+    """Return the size to which the cluster in *data_dir* was scaled, or None. Raise `OptionsError` if it is damaged."""
+    path = data_dir / SIZE_FILE
+    try:
+        return msgspec.json.decode(path.read_bytes(), type=StoredSize)
+    except (FileNotFoundError, NotADirectoryError):
+        return None
+    except msgspec.DecodeError as error:
+        raise OptionsError(f"{path} is damaged ({error}); delete it, and pass the cluster's size as options") from None
+
+
+def with_stored_size(options: ClusterOptions, stored: StoredSize | None) -> ClusterOptions:
+    """Return the options of ``up`` with the stored size, which wins because the Raft log holds the same members."""
+    return options if stored is None else _with_size(options, stored.size, stored.revision)
+
+
+def encode_settings(plan: Iterable[ComponentPlan]) -> bytes:
+    """Return the file from which running components learn their current addresses; see `AddressWatcher`."""
+    return msgspec.json.encode({each.actor_name: each.settings for each in plan})
+
+
+def not_in(plan: Sequence[ComponentPlan], other: Sequence[ComponentPlan]) -> list[ComponentPlan]:
+    """Return the components of *plan* that *other* does not have."""
+    names = {each.actor_name for each in other}
+    return [each for each in plan if each.actor_name not in names]
+
+
+def instances_of(plan: Iterable[ComponentPlan]) -> list[str]:
+    """Return the names of the groups and other instances in *plan*."""
+    return sorted({each.instance for each in plan})
+
+
+def describe_resize(
+    started: Sequence[ComponentPlan], stopped: Sequence[ComponentPlan], remarks: Iterable[str] = ()
+) -> dict[str, list[str]]:
+    """Return a manager's response to a "resize" request."""
+    return {"started": instances_of(started), "stopped": instances_of(stopped), "remarks": list(remarks)}
+
+
+def remove_instances(host: HostPaths, instances: Sequence[str]) -> None:
+    """Delete the data and pid files of stopped *instances* on this host. Their logs are kept."""
+    for instance in instances:
+        shutil.rmtree(host.data_dir / instance, ignore_errors=True)
+        for path in (host.run_dir / PID_FILES_DIRECTORY).glob(f"{instance}.*"):
+            path.unlink(missing_ok=True)
