@@ -42,6 +42,7 @@ from flashblocks.wire.genesis_outline import is_large_file
 
 SECRET_BYTES = 32
 PRIVATE_MODE = 0o600
+BACKUP_MANIFEST_FILE = "backup.json"
 INCOMPLETE_FILE = "INCOMPLETE"  # marks a directory that a backup or a restore has not finished
 
 
@@ -126,7 +127,7 @@ def check_chain(data_dir: Path, options: ClusterOptions) -> bool:
     Raises:
         ChainMismatch: If the stored chain has a different chain id or block time, or a newer data format.
     """
-    if reason := describe_unfinished_restore(data_dir):
+    if reason := describe_needed_restore(data_dir):
         raise ChainMismatch(reason)
     for marker in data_dir.glob(f"*/*/chain/{FORMAT_FILE}"):
         try:
@@ -146,8 +147,10 @@ def check_chain(data_dir: Path, options: ClusterOptions) -> bool:
     return (data_dir / ROLLUP_FILE).exists()
 
 
-def describe_unfinished_restore(data_dir: Path) -> str:
-    """Return an error message if a restore into *data_dir* was interrupted, or else an empty string."""
+def describe_needed_restore(data_dir: Path) -> str:
+    """Return an error message if *data_dir* is a backup or an interrupted restore, or else an empty string."""
+    if (data_dir / BACKUP_MANIFEST_FILE).exists() and not (data_dir / CHAIN_FILE).exists():
+        return f"{data_dir} is a backup; make a data directory from it with `flashblocks restore`"
     is_unfinished = (data_dir / INCOMPLETE_FILE).exists()
     return f"the restore into {data_dir} did not finish; run `flashblocks restore` again" if is_unfinished else ""
 

@@ -22,7 +22,7 @@ from typing import Any
 
 import msgspec
 
-from flashblocks.actors.cluster.data_directory import describe_unfinished_restore, write_private
+from flashblocks.actors.cluster.data_directory import describe_needed_restore, write_private
 from flashblocks.actors.cluster.host_requests import HostPaths, handle_host_request
 from flashblocks.actors.cluster.plan import GENESIS_FILE, JWT_FILE, LOG_DIRECTORY
 from flashblocks.actors.cluster.ports import can_listen
@@ -67,7 +67,7 @@ class HostAgent:
         The run directory of an earlier cluster with the same name is removed. Persistent data directories are kept.
         """
         try:
-            if reason := describe_unfinished_restore(self._data_dir):
+            if reason := describe_needed_restore(self._data_dir):
                 return reason
             state = self._read_state()
             if state is not None and not state.ray_address and state.marker != self._marker:

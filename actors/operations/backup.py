@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from flashblocks.actors.cluster.client import EXECUTION_CLIENTS, POLL_S, Group
+from flashblocks.actors.cluster.data_directory import BACKUP_MANIFEST_FILE
 from flashblocks.actors.cluster.endpoints import ACCOUNTS_FILE
 from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.actors.cluster.plan import GENESIS_FILE, JWT_FILE, RAFT_PASSWORD_FILE
@@ -28,7 +29,6 @@ from flashblocks.actors.op_node.l1_checkpoints import CHECKPOINTS_FILE
 from flashblocks.actors.operations.backup_files import (
     CHUNK_BYTES,
     FILES_DIRECTORY,
-    MANIFEST_FILE,
     BackupManifest,
     BackupSummary,
     FileDigest,
@@ -73,7 +73,7 @@ async def back_up(cluster: ManagedCluster, destination: Path, *, include_secrets
     If a client's copy fails or turns out to be damaged, another group is tried.
 
     Raises:
-        ClusterError: If there is no backup. The directory is then as it was, or empty.
+        ClusterError: If there is no backup. Nothing is left in the directory.
     """
     directory = NewDirectory(destination)
     failure = "no built-in execution client responds; see `flashblocks status`"
@@ -87,7 +87,7 @@ async def back_up(cluster: ManagedCluster, destination: Path, *, include_secrets
                     failure = f"the copy from {source.name} failed: {error}"
                     cluster.progress(failure)
                     continue
-                directory.append(MANIFEST_FILE, msgspec.json.format(msgspec.json.encode(manifest)) + b"\n")
+                directory.append(BACKUP_MANIFEST_FILE, msgspec.json.format(msgspec.json.encode(manifest)) + b"\n")
                 directory.finish()
                 size_bytes = sum(each.size_bytes for each in manifest.files.values())
                 return {"path": str(directory.path), **msgspec.to_builtins(manifest.summary), "size_bytes": size_bytes}

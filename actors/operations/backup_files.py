@@ -18,15 +18,15 @@ from secrets import token_hex
 
 import msgspec
 
-from flashblocks.actors.cluster.data_directory import INCOMPLETE_FILE, PRIVATE_MODE
+from flashblocks.actors.cluster.data_directory import BACKUP_MANIFEST_FILE, INCOMPLETE_FILE, PRIVATE_MODE
 from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.execution.chain.store import sync_path
 
 BACKUP_FORMAT = 1
-MANIFEST_FILE = "backup.json"
 FILES_DIRECTORY = "files"
 CHUNK_BYTES = 4 << 20
 PRIVATE_DIRECTORY_MODE = 0o700
+CREATED = "created"  # in the marker of a directory that did not exist before
 IGNORED_ENTRY = "lost+found"  # in the root of a file system
 
 
@@ -71,11 +71,11 @@ class _Format(msgspec.Struct):
 
 def read_manifest(backup: Path) -> BackupManifest:
     """Read a backup's manifest. Raises ClusterError if it is missing, damaged or from a later release."""
-    path = backup / MANIFEST_FILE
+    path = backup / BACKUP_MANIFEST_FILE
     if (backup / INCOMPLETE_FILE).exists():
         raise ClusterError(f"the backup in {backup} was not finished; run `flashblocks backup` again")
     if not path.is_file():
-        raise ClusterError(f"{backup} is not a backup: it has no {MANIFEST_FILE}")
+        raise ClusterError(f"{backup} is not a backup: it has no {BACKUP_MANIFEST_FILE}")
     try:
         content = path.read_bytes()
         if (found := msgspec.json.decode(content, type=_Format).format) > BACKUP_FORMAT:
@@ -126,9 +126,10 @@ class NewDirectory:
         marker = self.path / INCOMPLETE_FILE
         if self.path.exists() and not marker.exists() and (not self.path.is_dir() or self._entries()):
             raise ClusterError(f"{self.path} is not an empty directory; choose a new or empty one")
+        was_created = not self.path.exists() or CREATED in self._marker_words()
         self.path.mkdir(parents=True, exist_ok=True)
         self.path.chmod(PRIVATE_DIRECTORY_MODE)
-        marker.write_text(self.owner)
+        marker.write_text(f"{self.owner} {CREATED if was_created else ''}")
         self._clear()
 
     def append(self, name: str, content: bytes) -> None:
@@ -151,10 +152,13 @@ class NewDirectory:
         sync_path(self.path)
 
     def discard(self) -> None:
-        """Empty the directory, unless it is finished or was never begun by this command."""
-        if self._is_owner():
+        """Undo `begin`, unless the directory is finished or was never begun by this command."""
+        words = self._marker_words()
+        if self.owner in words:
             self._clear()
             (self.path / INCOMPLETE_FILE).unlink()
+            if CREATED in words:
+                self.path.rmdir()
 
     def _entries(self) -> list[Path]:
         return [path for path in self.path.iterdir() if path.name not in (INCOMPLETE_FILE, IGNORED_ENTRY)]
@@ -166,10 +170,10 @@ class NewDirectory:
             else:
                 path.unlink()
 
-    def _is_owner(self) -> bool:
+    def _marker_words(self) -> list[str]:
         marker = self.path / INCOMPLETE_FILE
-        return marker.is_file() and marker.read_text() == self.owner
+        return marker.read_text().split() if marker.is_file() else []
 
     def _check_owner(self) -> None:
-        if not self._is_owner():
+        if self.owner not in self._marker_words():
             raise ClusterError(f"another command is writing to {self.path}")

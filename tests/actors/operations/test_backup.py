@@ -93,6 +93,8 @@ async def test_backup_is_private_and_only_an_intact_one_is_restored(stores, tmp_
     assert {stat.S_IMODE(path.stat().st_mode) for path in (backup, *backup.rglob("*"))} == {0o600, 0o700}
     with pytest.raises(ClusterError, match="is not an empty directory"):
         await back_up(cluster, backup)
+    with pytest.raises(ChainMismatch, match="is a backup; make a data directory from it"):
+        check_chain(backup, ClusterOptions())
 
     intact = contents(backup)
     assert not any(name.endswith(("jwt.hex", "raft-password")) for name in intact)
@@ -102,7 +104,7 @@ async def test_backup_is_private_and_only_an_intact_one_is_restored(stores, tmp_
             (backup / name).unlink() if damaged is None else (backup / name).write_bytes(damaged)
             with pytest.raises(ClusterError, match=r"the backup is damaged|is not a backup"):
                 restore(backup, target, None, print)
-            assert not list(target.glob("*"))
+            assert not target.exists()
         (backup / name).write_bytes(content)
 
     capsys.readouterr()
@@ -146,7 +148,7 @@ async def test_damaged_follower_is_skipped(stores, tmp_path: Path):
     os.truncate(cluster.models[0].directory / "blocks-00000000.log", 700)
     with pytest.raises(ClusterError, match="the copy from sequencer-0/fallback-el failed"):
         await back_up(cluster, tmp_path / "second")
-    assert not list((tmp_path / "second").iterdir())
+    assert not (tmp_path / "second").exists()
 
 
 @pytest.mark.long
@@ -160,7 +162,7 @@ async def test_interrupted_backup_leaves_nothing_and_can_be_repeated(stores, tmp
         cluster.progress = lambda line: line.startswith(stage) and running.cancel()
     with pytest.raises(asyncio.CancelledError):
         await running
-    assert not list((tmp_path / "backup").iterdir())
+    assert not (tmp_path / "backup").exists()
     assert (await back_up(cluster, tmp_path / "backup"))["number"] == 8
 
 
