@@ -174,7 +174,7 @@ class Consensus(RejoinMixin, ElectionMixin, RestoreMixin, SyncObj):  # type: ign
         self.state_machine = StateMachine(settings.genesis_number, settings.genesis_hash, settings.restored_head)
         self._ticked_at = self._deadline = monotonic()
         self.leader_watch = LeaderWatch(settings.node_id)
-        self._leader_contact_at = -1e9
+        self._leader_contact_at = self._appended_at = -1e9
         self._replayed_to = journal[-1][1] if len(journal) else 0
         self._last_report: tuple[tuple[int, int] | None, float] = None, 0.0
         self._leader_commit_index: int | None = None
@@ -260,6 +260,8 @@ class Consensus(RejoinMixin, ElectionMixin, RestoreMixin, SyncObj):  # type: ign
         self.transport.set_leader(None if leader is None else leader.id)
         if self._SyncObj__raftState != LEADER:
             wait = min(wait if leader is None else FOLLOWER_WAIT_S, max(0.0, self._deadline - now))
+        elif self._SyncObj__otherNodes:  # a single voter commits in the next tick, without a response to wake it
+            wait = self._leader_wait_s(now)
         if self._journal.entry_bytes > self._settings.compaction_bytes:
             self._SyncObj__forceLogCompaction = True
         if may_campaign:
@@ -270,6 +272,14 @@ class Consensus(RejoinMixin, ElectionMixin, RestoreMixin, SyncObj):  # type: ign
         self.doTick(wait)
         if self._SyncObj__raftElectionDeadline == NEVER:
             self._SyncObj__raftElectionDeadline = self._deadline
+
+    def _leader_wait_s(self, now: float) -> float:
+        """Return the time until a heartbeat is one tick overdue, or until a follower's response is."""
+        settings = self._settings
+        is_due = now > self._appended_at + settings.append_entries_period_s  # then this tick sends it
+        heartbeat_at = (now if is_due else self._appended_at) + settings.append_entries_period_s
+        timeouts = (at + settings.leader_fallback_timeout_s for at in self._SyncObj__lastResponseTime.values())
+        return float(min([heartbeat_at + settings.tick_period_s, *(at for at in timeouts if at > now)])) - now
 
     def _discount_own_stall(self, stalled_s: float) -> None:
         """Exclude this thread's own stall from the followers' response times, if this leader still has a quorum."""
@@ -465,7 +475,9 @@ class Consensus(RejoinMixin, ElectionMixin, RestoreMixin, SyncObj):  # type: ign
         """
         if message["type"] == "next_node_idx" and self._is_duplicate_report(message):
             return None
-        if message["type"] != "append_entries":
+        if message["type"] == "append_entries":
+            self._appended_at = monotonic()
+        else:
             self._journal.sync()
         if message["type"] == "next_node_idx":
             return {**message, "term": self._SyncObj__raftCurrentTerm}

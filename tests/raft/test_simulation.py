@@ -80,6 +80,17 @@ def test_idle_followers_respond_at_bounded_rate(tmp_path, monkeypatch):
         assert all(25 <= results[name] <= 5 / REPORT_INTERVAL_S for name in NAMES if name != leader.name), results
 
 
+def test_leader_sleeps_until_a_heartbeat_or_a_response_is_overdue(tmp_path, monkeypatch):
+    with create_world(tmp_path, 0, monkeypatch) as world:
+        world.proposes = False
+        consensus = wait_for_claimed_leader(world).consensus
+        responded_at = consensus._SyncObj__lastResponseTime
+        now = consensus._appended_at
+        responded_at.update(dict.fromkeys(responded_at, now))
+        waits_s = [consensus._leader_wait_s(now + after_s) for after_s in (0.0, 0.04, 0.06, 0.29, 0.31)]
+        assert waits_s == pytest.approx([0.07, 0.03, 0.07, 0.01, 0.07])
+
+
 def test_claim_is_reported_as_live_after_longer_log_was_truncated(tmp_path, monkeypatch):
     with create_world(tmp_path, 0, monkeypatch) as world:
         world.proposes = False
