@@ -46,7 +46,7 @@ LIBRARIES = (
         "17.4",
         "17.5",
         {
-            "websockets/asyncio/connection.py": "connection_exc recv_messages keepalive_task process_event send_data",
+            "websockets/asyncio/connection.py": "connection_exc recv_messages process_event send_data",
             "websockets/asyncio/messages.py": "frames queue",
             "websockets/asyncio/server.py": "handler_tasks",
             "websockets/protocol.py": "parser parser_exc handshake_exc reader",

@@ -16,6 +16,7 @@ from websockets.typing import Subprotocol
 
 from flashblocks.actors.links.websocket.broadcast import BroadcastGroup
 from flashblocks.actors.links.websocket.connections import (
+    PING_TIMEOUT_REASON,
     BadQuery,
     Query,
     Routes,
@@ -377,7 +378,7 @@ class SubscriberServer:
             self._unregister(connection)
             self.counters.closed_connections += 1
             sent = connection.protocol.close_sent
-            if sent is not None and sent.reason == "keepalive ping timeout":
+            if sent is not None and sent.reason == PING_TIMEOUT_REASON:
                 self.counters.client_pong_disconnects += 1
 
     def _register(self, connection: ProxyConnection, query: Query) -> None:

@@ -23,7 +23,6 @@ from websockets.datastructures import Headers
 from websockets.frames import CloseCode, Frame, Opcode
 from websockets.http11 import Request, Response
 from websockets.protocol import Event, State
-from websockets.typing import DataLike
 
 from flashblocks.actors.links.memory_budget import ClosedConnections, strip_exception
 from flashblocks.wire.jwt import BEARER_PREFIX, REVOKED_MESSAGE, Authorization, TokenRenewal
@@ -34,6 +33,7 @@ WRITE_BATCH_MESSAGES = 16  # queued messages written before yielding to the even
 HANDSHAKES_MAX = 256
 """Limit on connections with an unfinished handshake; one more evicts the oldest."""
 READ_BYTES_MAX = 96 * 1024  # with asyncio's default of 256 KiB, libc maps fresh memory for every read
+PING_TIMEOUT_REASON = "keepalive ping timeout"
 ACCEPT_LOOP_ITERATIONS = 3
 """Event loop iterations between accepting a socket and its `connection_made`, plus one as a margin."""
 REVOCATION_CHECK_S = 1.0
@@ -210,52 +210,64 @@ def release_buffers(connection: Connection) -> None:
 class IdlePingConnection(Connection):
     """A connection that sends a keepalive ping only after receiving nothing for a ping interval.
 
-    By default `websockets` pings on every interval and from both ends: 88 times a second in an idle five-group cluster.
+    The keepalive task of `websockets` pings on every interval and from both ends, 88 times a second in an idle
+    five-group cluster, and takes several event loop iterations for each ping. Here one timer replaces it, and any
+    received data counts as a pong.
     """
 
     idle_intervals = 1.0  # idle time before a ping, in ping intervals
-    _received_at = float("-inf")
-    _idle_future: asyncio.Future[None] | None = None  # awaited by the keepalive task before it pings
-    _timer: asyncio.TimerHandle | None = None
+
+    def __init__(self, *args: Any, ping_interval: float | None, **kwargs: Any) -> None:
+        super().__init__(*args, ping_interval=None, **kwargs)
+        self._idle_s_max = None if ping_interval is None else self.idle_intervals * ping_interval
+        self._received_at = self.loop.time()
+        self._awaits_pong = False
+        self._timer: asyncio.TimerHandle | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Set up the connection and limit the size of each socket read."""
+        """Set up the connection, limit the size of each socket read, and start the idle timer."""
         super().connection_made(transport)
         if hasattr(transport, "max_size"):
             transport.max_size = READ_BYTES_MAX
+        if self._idle_s_max is not None:
+            self._timer = self.loop.call_later(self._idle_s_max, self._check_idle, self._idle_s_max)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """Handle the disconnect and stop the timer."""
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        super().connection_lost(exc)
 
     def data_received(self, data: bytes) -> None:
         """Process incoming data and restart the idle timer."""
-        self._received_at = self.loop.time()
+        now = self._received_at = self.loop.time()
         super().data_received(data)
-        if self._timer is not None and self._timer.when() < self._received_at + self._idle_timeout_s / 2:
-            self._timer.cancel()  # rescheduling now is cheaper than a spurious wake-up
-            self._check_idle()
+        timer = self._timer
+        idle_s_max = self._idle_s_max
+        if timer is None or idle_s_max is None or self.protocol.state is not State.OPEN:
+            return
+        if self._awaits_pong or timer.when() < now + idle_s_max / 2:  # cheaper than a spurious wake-up
+            self._awaits_pong = False
+            timer.cancel()
+            self._timer = self.loop.call_at(now + idle_s_max, self._check_idle, idle_s_max)
 
-    async def ping(self, data: DataLike | None = None) -> Awaitable[float]:
-        """Send a ping. Pings from the library's keepalive task first wait until the connection is idle."""
-        if asyncio.current_task() is self.keepalive_task:
-            self._idle_future = self.loop.create_future()
-            self._check_idle()
-            try:
-                await self._idle_future
-            finally:
-                if self._timer is not None:
-                    self._timer.cancel()
-                self._timer = self._idle_future = None
-        return await super().ping(data)
-
-    @property
-    def _idle_timeout_s(self) -> float:
-        return self.idle_intervals * (self.ping_interval or 0.0)
-
-    def _check_idle(self) -> None:
-        due = self._received_at + self._idle_timeout_s
-        self._timer = None
-        if due > self.loop.time():
-            self._timer = self.loop.call_at(due, self._check_idle)
-        elif self._idle_future is not None and not self._idle_future.done():
-            self._idle_future.set_result(None)
+    def _check_idle(self, idle_s_max: float) -> None:
+        """Ping an idle peer, and close the connection if that ping or the closing handshake is unanswered."""
+        state = self.protocol.state
+        if state is State.OPEN and self._awaits_pong:
+            self.protocol.fail(CloseCode.INTERNAL_ERROR, PING_TIMEOUT_REASON)
+            self.send_data()
+        if state in (State.CLOSING, State.CLOSED) or self._awaits_pong:
+            self._timer = self.loop.call_later(self.close_timeout or 0.0, self.transport.abort)
+            return
+        wait_s = idle_s_max if state is State.CONNECTING else self._received_at + idle_s_max - self.loop.time()
+        if wait_s <= 0:
+            self.protocol.send_ping(b"")
+            self.send_data()
+            self._awaits_pong = self.ping_timeout is not None
+            wait_s = idle_s_max if self.ping_timeout is None else self.ping_timeout
+        self._timer = self.loop.call_later(wait_s, self._check_idle, idle_s_max)
 
 
 class LinkClientConnection(IdlePingConnection, ClientConnection):
