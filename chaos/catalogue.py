@@ -12,6 +12,7 @@ from pathlib import Path
 
 from flashblocks.actors.component import fault_points
 from flashblocks.chaos import fault_point_faults, full_disk, network
+from flashblocks.chaos.dev_methods import dev_methods_drill
 from flashblocks.chaos.drill import Drill, FaultContext
 from flashblocks.chaos.expectation import (
     BOUND_CONDUCTOR,
@@ -420,6 +421,7 @@ DRILLS: tuple[Drill, ...] = (
     *sync_drills(),
     *incident_drills(),
     *rotation_drills(),
+    dev_methods_drill(),
 )
 CATALOGUE: dict[str, Drill] = {drill.name: drill for drill in DRILLS}
 ALL = "all"

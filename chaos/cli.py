@@ -248,7 +248,9 @@ def _run_drills(
     skipped: list[str] = []
     store = ResultStore((options.report or Path(f"drill-{os.getpid()}").absolute()) / subdirectory)
     pruned = any(drill.needs_pruned_chain for drill in drills)
-    with drill_cluster(options.name, print_progress, options.block_time, getattr(options, "fork", ""), pruned) as chain:
+    dev = all(drill.needs_dev_chain for drill in drills)
+    fork = getattr(options, "fork", "")
+    with drill_cluster(options.name, print_progress, options.block_time, fork, pruned, dev) as chain:
         logs = Path(chain.endpoints["log_dir"])
         try:
             for drill in drills:

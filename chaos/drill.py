@@ -54,6 +54,8 @@ class Drill(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the drill kills a process that is never restarted, so that no other drill can follow on the cluster."""
     slow: bool = False
     """Whether the drill takes over a minute, which excludes it from `drill run all`."""
+    needs_dev_chain: bool = False
+    """Whether the drill needs a development chain. A temporary cluster is one only if all its drills need that."""
     needs_pruned_chain: bool = False
     """Whether a temporary cluster must have pruned its first blocks before the drill starts."""
     preconditions: tuple[Callable[[DrillTarget], str | None], ...] = ()

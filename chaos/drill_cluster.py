@@ -39,12 +39,13 @@ def drill_cluster(
     block_time_s: float = ClusterOptions().block_time_s,
     fork: str = "",
     pruned: bool = False,
+    dev: bool = False,
 ) -> Iterator[Chain]:
     """Yield the cluster to run drills on, starting a temporary one if none is running.
 
     A temporary cluster has the block time `block_time_s`, is configured so that it can later activate the upgrade
-    `fork`, has deleted its first blocks if `pruned`, and is stopped on exit. Inside the context,
-    SIGTERM acts like Ctrl-C.
+    `fork`, has deleted its first blocks if `pruned`, is a development chain if `dev`, and is stopped on exit. Inside
+    the context, SIGTERM acts like Ctrl-C.
 
     Raises:
         DrillError: If the named cluster is not running, or several are running and none is named.
@@ -58,7 +59,7 @@ def drill_cluster(
         _sigterm_as_sigint(),
         contextlib.nullcontext(running[name or next(iter(running))])
         if running
-        else _temporary_cluster(print_progress, block_time_s, fork, pruned) as directory,
+        else _temporary_cluster(print_progress, block_time_s, fork, pruned, dev) as directory,
         open_chain(directory) as chain,
     ):
         yield chain
@@ -94,13 +95,15 @@ def _sigterm_as_sigint() -> Iterator[None]:
 
 @contextlib.contextmanager
 def _temporary_cluster(
-    print_progress: Callable[[str], None], block_time_s: float, fork: str, pruned: bool
+    print_progress: Callable[[str], None], block_time_s: float, fork: str, pruned: bool, dev: bool
 ) -> Iterator[RunDirectory]:
     """Run a temporary cluster with fault points and, if mounting is permitted, a separate disk for each group."""
     print_progress("starting a cluster for the drill …")
     # Denim's 200 ms blocks get a tenth of the gas limit, so a chain that will activate it starts with a higher limit.
     upgrades = {fork: int(time.time()) + FAR_FUTURE_S} if fork == "denim" else {}
-    options = ClusterOptions(name=TEMPORARY_CLUSTER_NAME, page=False, block_time_s=block_time_s, upgrades=upgrades)
+    options = ClusterOptions(
+        name=TEMPORARY_CLUSTER_NAME, page=False, block_time_s=block_time_s, upgrades=upgrades, rewindable=dev
+    )
     with contextlib.ExitStack() as stack:
         root = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="flashblocks-drill-")))
         points = root / "points"

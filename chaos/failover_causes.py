@@ -41,6 +41,7 @@ EXPECTED_CAUSES: Final[dict[str, Causes]] = {
     **dict.fromkeys(("partition-leader", "leader-*", "everybody-alone"), LOST),
     "rotate-secrets": NO_FAILOVER,
     "rotate-secrets-leader-killed": LOST,
+    "dev-methods": LOST,
     "two-sick-leaders": _failure_of("op-node"),
     "builder-*": _failure_of("builder"),
     **dict.fromkeys(("*-chain", "*-database", "store-dies-*"), _failure_of("builder", "fallback-el")),

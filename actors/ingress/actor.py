@@ -80,7 +80,15 @@ class Ingress:
         self._journal = OutboxJournal(Path(settings.data_dir) / "outbox") if settings.data_dir else None
         secret = read_jwt_secret(settings.jwt_secret_path)
         clients = settings.execution_urls or settings.target_urls
-        self._chain = ChainTracker(settings.stream_urls, clients, self, log, platform, derive_stream_secret(secret))
+        self._chain = ChainTracker(
+            settings.stream_urls,
+            clients,
+            self,
+            log,
+            platform,
+            derive_stream_secret(secret),
+            is_dev_chain=settings.rewindable,
+        )
         self._overload = LoadShedder()
         self._public_names = _public_names(settings.target_urls)
         self._targets = ClientList(

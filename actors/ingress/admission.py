@@ -112,8 +112,6 @@ class AdmissionController:
         traceparent = CALLER_RECORDS_ROOT if traced else caller.traceparent
         request = _Request(transaction, started_at, traceparent, client_ip, reply)
         parameters = self._chain.block_parameters
-        if self._settings.rewindable:
-            self._chain.expire_if_far_behind(transaction)
         account = self._chain.cached_account(transaction.sender)
         if parameters is None or account is None:
             self._tasks.spawn(self._fetch_state_and_validate(request), "validate")

@@ -16,9 +16,10 @@ from flashblocks.actors.links.client_list import ClientList
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import ExecutionPeers, expect_object
 from flashblocks.actors.links.platform import Platform
+from flashblocks.execution.block.state_edits import state_edits_in
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.ingress.accounts import AccountCache
-from flashblocks.ingress.validation import NONCES_AHEAD_MAX, AccountState, BlockParameters
+from flashblocks.ingress.validation import AccountState, BlockParameters
 from flashblocks.tracing.logs import Logger
 from flashblocks.wire.external_stream import decompress_message
 from flashblocks.wire.flashblock import Flashblock, decode_body
@@ -33,6 +34,8 @@ BLOCK_POLL_S = 0.5
 BLOCKS_PER_STEP_MAX = 32
 SEEN_FLASHBLOCKS_MAX = 512
 BLOCK_HASHES_MAX = 256
+DEV_STREAMED_BLOCKS = 64
+"""A development chain seals on demand, so the client that is asked for an account may be many blocks behind."""
 
 
 class ChainListener(Protocol):
@@ -65,14 +68,18 @@ class ChainTracker:
         log: Logger,
         platform: Platform,
         own_secret: Secret | None = None,
+        *,
+        is_dev_chain: bool = False,
     ) -> None:
+        self._is_dev_chain = is_dev_chain
+        self._streamed_blocks = DEV_STREAMED_BLOCKS if is_dev_chain else 1
         self.block_parameters: BlockParameters | None = None
         self.sealed_number: int | None = None
         self.stream_number = -1
         self._listener = listener
         self._log = log
         self._now = platform.monotonic
-        self._accounts = AccountCache()
+        self._accounts = AccountCache(streamed_blocks=self._streamed_blocks)
         self._peers = ExecutionPeers(execution_urls, platform.rpc_client, platform.monotonic)
         self._stream_tasks = Tasks()
         self._streams = ClientList(
@@ -119,12 +126,6 @@ class ChainTracker:
     def cached_account(self, sender: bytes) -> AccountState | None:
         """Return the sender's cached state, or None."""
         return self._accounts.get(sender, self._now())
-
-    def expire_if_far_behind(self, transaction: Transaction) -> None:
-        """Have the sender fetched again if its cached nonce would reject the transaction, as after anvil_setNonce."""
-        account = self.cached_account(transaction.sender)
-        if account is not None and transaction.nonce >= account.nonce + NONCES_AHEAD_MAX:
-            self._accounts.expire(transaction.sender)
 
     async def get_account(self, sender: bytes) -> AccountState | None:
         """Return the sender's state from the cache or an execution client, or None if the fetch fails.
@@ -230,7 +231,7 @@ class ChainTracker:
         if self.sealed_number is not None:
             self.sealed_number = min(self.sealed_number, number)
         self._block_hashes = {each: block_hash for each, block_hash in self._block_hashes.items() if each <= number}
-        self._accounts = AccountCache()
+        self._accounts = AccountCache(streamed_blocks=self._streamed_blocks)
 
     def _on_foreign_message(self, message: str | bytes) -> None:
         with contextlib.suppress(WireError):
@@ -247,6 +248,10 @@ class ChainTracker:
                 self.block_parameters.chain_id, base.gas_limit, base.base_fee_per_gas
             )
         self._accounts.on_flashblock(number, flashblock.metadata.new_account_balances)
+        if self._is_dev_chain and flashblock.index == 0:
+            for edit in state_edits_in(flashblock.diff.transactions):
+                if edit.nonce is not None:
+                    self._accounts.on_nonce_raised(edit.address, edit.nonce)
         hashes = tuple(flashblock.metadata.receipts) or tuple(keccak256(raw) for raw in flashblock.diff.transactions)
         for tx_hash in hashes:
             transaction = self._listener.get_queued(tx_hash)

@@ -30,7 +30,7 @@ from flashblocks.actors.execution.genesis_import import load_genesis_file
 from flashblocks.actors.execution.historical_states import HistoricalStateReader
 from flashblocks.actors.execution.pre_fork_proxy import PreForkProxy
 from flashblocks.actors.execution.reads import RpcReads
-from flashblocks.actors.fork.reader import ForkFile, open_reader
+from flashblocks.actors.fork.reader import open_reader
 from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.limits import CallLimits
@@ -45,7 +45,9 @@ from flashblocks.actors.rpc_node.dev.method_table import rejecting_methods, with
 from flashblocks.actors.rpc_node.dev.miner import RpcMiner
 from flashblocks.actors.rpc_node.dev.mining import RpcMining
 from flashblocks.actors.rpc_node.dev.node_info import RpcNodeInfo
+from flashblocks.actors.rpc_node.dev.pool import RpcPool
 from flashblocks.actors.rpc_node.dev.state import RpcState
+from flashblocks.actors.rpc_node.dev.state_dump import RpcStateDump
 from flashblocks.actors.rpc_node.follower import PreconfFollower
 from flashblocks.actors.rpc_node.fork_deposits import ForkDeposits
 from flashblocks.actors.rpc_node.keys import RpcKeys, UnlockAccounts, unlocked_accounts
@@ -326,7 +328,7 @@ class RpcNode:
             )
         )
         keys = RpcKeys(accounts, filler, self._sender, run, development, self._miner)
-        test_methods, commands = self._test_methods(development, reads, calls, fork)
+        test_methods, commands = self._test_methods(development, keys, view, reads, calls)
         self.server = platform.rpc_server(
             settings.host,
             settings.port,
@@ -356,21 +358,24 @@ class RpcNode:
         )
 
     def _test_methods(
-        self, accounts: RpcAccounts | None, reads: RpcReads, calls: RpcCalls, fork: ForkFile | None
+        self, accounts: RpcAccounts | None, keys: RpcKeys, view: PreconfView, reads: RpcReads, calls: RpcCalls
     ) -> tuple[dict[str, Method], dict[str, Method]]:
         """Return the test methods for any client, and those for operators, which take precedence."""
         public = self._rewinding.methods()
         commands = self._rewinding.methods() if self.settings.conductor_urls else {}
         if accounts is not None:
             public |= rejecting_methods()
-            public |= RpcNodeInfo(self.follower, reads, fork).methods()
+            public |= RpcNodeInfo(self.follower, reads, self._reader.file if self._reader else None).methods()
             public |= RpcMining(self.follower).methods()
             commands |= accounts.operator_methods()
-        if self.settings.conductor_urls and self.settings.state_edits and self.follower.chain.spec.is_dev_chain:
-            commands |= RpcState(reads, calls, self._deposit_injector).operator_methods()
         if self._miner is not None:
-            public |= self._miner.methods()
-            commands |= self._miner.operator_methods()
+            pool = RpcPool(view, reads, self._sent, self._queues, self._sealer)
+            dump = RpcStateDump(view, self._background, self.settings.genesis_path)
+            public |= self._miner.methods() | pool.methods()
+            commands |= self._miner.operator_methods() | pool.operator_methods() | dump.operator_methods()
+            commands |= {} if accounts is None else {"eth_sendUnsignedTransaction": keys.send_unsigned}
+            if self.settings.state_edits and view.spec.is_dev_chain:
+                commands |= RpcState(reads, calls, self._deposit_injector, self._miner).operator_methods()
         return public, commands
 
     async def start(self) -> None:

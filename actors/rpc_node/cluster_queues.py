@@ -24,6 +24,7 @@ from flashblocks.wire.keys import Secret
 
 RESPONSE_S_MAX = 3.0
 NEW_ERA_S_MAX = 10.0
+DROP_S_MAX = 15.0
 POLL_INTERVAL_S = 0.05
 
 
@@ -82,6 +83,11 @@ class ClusterQueues:
         queues = await _call_all(self._op_nodes, "flashblocks_forcedDeposits")
         return {keccak256(to_bytes(raw)) for raws in queues.values() for raw in raws}
 
+    async def drop(self, method: str, *params: Any) -> None:
+        """Call an `admin_` drop method on every ingress and pool. Raise RpcError if one may keep the transactions."""
+        await asyncio.gather(*(_drop_at_ingress(ingress, method, params) for ingress in self.ingresses))
+        await asyncio.gather(*(_drop_at_pool(pool, method, params) for pool in self._pools))
+
     async def clear(self, kept: QueueContents) -> dict[str, int]:
         """Before a rewind, drop everything except the L1 deposits in `kept`, so that no later block includes it.
 
@@ -129,6 +135,29 @@ async def _call_all(clients: Iterable[RpcClient], method: str, *params: Any, if_
 
     results = await asyncio.gather(*map(call, clients))
     return {client.url: result for client, result in zip(clients, results, strict=True) if result is not None}
+
+
+async def _drop_at_ingress(ingress: RpcClient, method: str, params: Sequence[Any]) -> None:
+    """Retry until the ingress responds, because after a restart it forwards what is in its journal."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(DROP_S_MAX):
+            while True:
+                with suppress(RpcNoResponse):
+                    with suppress(RpcRejected):  # it could not reach a pool, which is called next
+                        await ingress.call(method, *params, timeout_s=DROP_S_MAX)
+                    return
+                await asyncio.sleep(POLL_INTERVAL_S)
+    raise RpcError(SERVER_ERROR, f"not dropped from {ingress.url}, which does not respond; try again")
+
+
+async def _drop_at_pool(pool: RpcClient, method: str, params: Sequence[Any]) -> None:
+    """Skip a pool that is down, because it restarts empty, but not one that hangs."""
+    try:
+        with suppress(RpcNoResponse):
+            async with asyncio.timeout(RESPONSE_S_MAX):
+                await pool.call(method, *params, timeout_s=DROP_S_MAX)
+    except (TimeoutError, RpcRejected) as error:
+        raise RpcError(SERVER_ERROR, f"not dropped from {pool.url}: {str(error) or 'no response'}") from None
 
 
 async def _send_bundles(builder: RpcClient, bundles: Sequence[Any], old_era: int) -> None:

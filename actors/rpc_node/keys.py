@@ -25,7 +25,7 @@ from flashblocks.execution.primitives.signing import sign_digest, sign_transacti
 from flashblocks.execution.rpc.arguments import parse_address
 from flashblocks.execution.state.world import WorldState
 from flashblocks.wire.forwarded_for import is_loopback
-from flashblocks.wire.hexadecimal import WireError, data, to_bytes
+from flashblocks.wire.hexadecimal import WireError, data, to_bytes, to_object
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, RpcError
 
 MESSAGE_BYTES_MAX = 256 * 1024
@@ -87,14 +87,24 @@ class RpcKeys:
         development = self._development
         miner = self._miner
         if development is not None and filled.sender not in self._keys and development.can_impersonate(filled.sender):
-            timestamp = 0 if miner is None else await miner.clock.take_for_deposit()
-            return await development.send_impersonated(filled, timestamp)
+            return await self._send_as_deposit(development, filled)
         send = self._sender.send if miner is None else miner.send_raw
         async with self._send_lock:  # so that concurrent calls get different nonces
             tx_hash = await send(data(await self._sign_filled(filled)))
         if miner is not None:
             await miner.automine(to_bytes(tx_hash))
         return tx_hash
+
+    async def send_unsigned(self, transaction: Any) -> str:
+        """eth_sendUnsignedTransaction: send from any account, as if it were impersonated. Only for operators."""
+        assert self._development is not None
+        if to_object(transaction, "transaction").get("from") is None:
+            raise RpcError(INVALID_PARAMS, "from: an unsigned transaction needs a sender")
+        return await self._send_as_deposit(self._development, await self._filler.fill(transaction, bytes(20)))
+
+    async def _send_as_deposit(self, development: RpcAccounts, filled: FilledTransaction) -> str:
+        timestamp = 0 if self._miner is None else await self._miner.clock.take_for_deposit()
+        return await development.send_impersonated(filled, timestamp)
 
     async def sign_transaction(self, transaction: Any) -> dict[str, Any]:
         """eth_signTransaction: fill in missing fields and sign, without sending."""

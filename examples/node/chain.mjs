@@ -6,7 +6,7 @@ const flashblocks = process.env.FLASHBLOCKS ?? "flashblocks"; // path to the CLI
 const run = promisify(execFile);
 
 /** Start a chain with the given `flashblocks up` options. It runs until `stop()` or until this process exits. */
-export async function startChain(options = ["--groups", "3", "--rewindable", "--no-page"]) {
+export async function startChain(options = ["--groups", "3", "--dev", "--no-page"]) {
   const name = `node-${process.pid}`;
   const up = spawn(flashblocks, ["up", "--name", name, "--json", ...options], { stdio: ["ignore", "pipe", "ignore"] });
   let text = "";

@@ -1,6 +1,7 @@
 """Cache of sender accounts: fetched from an execution client, then updated from the flashblock stream."""
 
-from collections import OrderedDict
+import math
+from collections import OrderedDict, deque
 
 from flashblocks.ingress.validation import AccountState
 
@@ -9,13 +10,18 @@ CACHE_AGE_S_MAX = 10.0  # refetch from an execution client after this long, even
 
 
 class AccountCache:
-    """Nonce and balance of recently seen accounts. Flashblocks update an entry; a fetch replaces it."""
+    """Nonce and balance of recently seen accounts. Flashblocks update an entry; a fetch replaces it.
 
-    def __init__(self, accounts_max: int = ACCOUNTS_MAX, age_s_max: float = CACHE_AGE_S_MAX) -> None:
+    The balances of the stream's newest `streamed_blocks` consecutive blocks take precedence over fetched ones.
+    """
+
+    def __init__(
+        self, accounts_max: int = ACCOUNTS_MAX, age_s_max: float = CACHE_AGE_S_MAX, streamed_blocks: int = 1
+    ) -> None:
         self._accounts_max = accounts_max
         self._age_s_max = age_s_max
         self._cached: OrderedDict[bytes, tuple[AccountState, float]] = OrderedDict()
-        self._open_balances: dict[bytes, int] = {}
+        self._streamed = deque[dict[bytes, int]](maxlen=streamed_blocks)  # balances by block, newest first
         self._open_number = -1
 
     def get(self, address: bytes, now: float) -> AccountState | None:
@@ -25,18 +31,15 @@ class AccountCache:
             return None
         return cached[0]
 
-    def expire(self, address: bytes) -> None:
-        """Forget a cached account."""
-        self._cached.pop(address, None)
-
     def update(self, address: bytes, account: AccountState, now: float) -> AccountState:
         """Cache the account state fetched from an execution client's latest block, and return the merged state.
 
-        The open block's balance from the stream takes precedence because it is newer. The nonce never decreases.
+        A balance from the stream takes precedence because it is newer. The nonce never decreases.
         """
         cached = self._cached.get(address)
         nonce = max(account.nonce, cached[0].nonce) if cached is not None else account.nonce
-        merged = AccountState(nonce, self._open_balances.get(address, account.balance))
+        balance = next((each[address] for each in self._streamed if address in each), account.balance)
+        merged = AccountState(nonce, balance)
         self._cached[address] = (merged, now)
         self._cached.move_to_end(address)
         if len(self._cached) > self._accounts_max:
@@ -48,9 +51,11 @@ class AccountCache:
         if number < self._open_number:
             return
         if number != self._open_number:
+            if number > self._open_number + 1:
+                self._streamed.clear()
             self._open_number = number
-            self._open_balances = {}
-        self._open_balances.update(balances)
+            self._streamed.appendleft({})
+        self._streamed[0].update(balances)
         for address, balance in balances.items():
             cached = self._cached.get(address)
             if cached is not None:
@@ -61,6 +66,12 @@ class AccountCache:
         cached = self._cached.get(address)
         if cached is not None and cached[0].nonce <= nonce:
             self._cached[address] = (AccountState(nonce + 1, cached[0].balance), cached[1])
+
+    def on_nonce_raised(self, address: bytes, nonce: int) -> None:
+        """Record the nonce that a state edit has set, also for an account that has yet to be fetched."""
+        if address not in self._cached:
+            self.update(address, AccountState(nonce, 0), -math.inf)
+        self.on_included(address, nonce - 1)
 
     def __len__(self) -> int:
         return len(self._cached)

@@ -18,6 +18,7 @@ from flashblocks.actors.fork.bootstrap import ForkOptions, prepare_fork
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.fees import SEQUENCER_FEE_VAULT
+from flashblocks.execution.block.genesis_files import read_alloc
 from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.execution.replay import load_fixture
 from flashblocks.wire.hexadecimal import data
@@ -243,6 +244,41 @@ async def test_dev_methods_work_on_untouched_accounts(tmp_path: Path):
             await user.call_int("eth_call", dict(zip(("to", "data"), exchange.balance_of(1, RECIPIENT), strict=True)))
             == 7
         )
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("block_time_s", [2, SINGLE_FLASHBLOCK_BLOCK_TIME_S])
+async def test_state_edits_keep_the_unfetched_state_of_an_account(tmp_path: Path, block_time_s: float):
+    exchange = live_exchange()
+    async with (
+        exchange.live as live,
+        forked_cluster(live, tmp_path, block_time_s=block_time_s, rewindable=True) as user,
+    ):
+
+        async def tokens(token: int, holder: str) -> int:
+            to, calldata = exchange.balance_of(token, holder)
+            return await user.call_int("eth_call", {"to": to, "data": calldata}, "latest")
+
+        pool = data(exchange.pool)
+        token, transfer = exchange.transfer(1, address_of(BOB), 7)
+        snapshot = await user.call("evm_snapshot")
+        reserve = await tokens(1, pool)
+        await user.call("anvil_dealERC20", pool, token, "0x0")
+        assert (reserve > 0, await tokens(1, pool)) == (True, 0), "a written zero must not count as unfetched"
+        await user.call("anvil_dealERC20", RECIPIENT, token, "0x9")
+        await user.call("eth_sendUnsignedTransaction", {"from": RECIPIENT, "to": token, "data": transfer})
+        assert await tokens(1, RECIPIENT) == 2
+        slot = next(each for each in range(16) if live.state.storage(exchange.pool, each))
+        await user.call("anvil_setCode", pool, "0x00")
+        await user.call("anvil_setStorageAt", pool, "0xff", data((5).to_bytes(32)))
+        await user.call("anvil_setBalance", pool, hex(2**256 - 1))
+        stored = await user.call_int("eth_getStorageAt", pool, hex(slot), "latest")
+        assert stored == live.state.storage(exchange.pool, slot)
+        dumped = read_alloc(await user.call("anvil_dumpState"))[pool]
+        assert (int(dumped["balance"], 16), dumped["code"], len(dumped["storage"])) == (2**256 - 1, "0x00", 1)
+        assert await user.call_int("eth_getTransactionCount", pool, "latest") == live.state.nonce(exchange.pool)
+        assert await user.call("evm_revert", snapshot)
+        assert await tokens(1, pool) == reserve
 
 
 async def test_pre_fork_queries_are_forwarded_and_unimported_state_has_no_proof(tmp_path: Path):

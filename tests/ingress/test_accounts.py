@@ -50,3 +50,15 @@ def test_cache_size_is_bounded() -> None:
         accounts.update(bytes([byte]) * 20, AccountState(0, 0), 0.0)
     assert len(accounts) == 2
     assert accounts.get(b"\x04" * 20, 0.0) is not None
+
+
+def test_recent_blocks_of_the_stream_override_a_lagging_execution_client():
+    cache = AccountCache(streamed_blocks=2)
+    address = b"\x01" * 20
+    cache.on_flashblock(5, {address: 9})
+    cache.on_nonce_raised(address, 70)
+    cache.on_flashblock(6, {})
+    assert cache.get(address, 0.0) is None, "the balance has yet to be fetched"
+    assert cache.update(address, AccountState(0, 0), 0.0) == AccountState(70, 9)
+    cache.on_flashblock(8, {})
+    assert cache.update(address, AccountState(0, 4), 0.0) == AccountState(70, 4), "a missed block may have changed it"

@@ -88,7 +88,9 @@ class RpcAccounts:
 
     async def set_auto_impersonate(self, on: Any) -> None:
         """Enable or disable impersonation of every account. Individually impersonated accounts are unaffected."""
-        self._auto_impersonate = on is True
+        if not isinstance(on, bool):
+            raise RpcError(INVALID_PARAMS, "expected true or false")
+        self._auto_impersonate = on
 
     # Balances and nonces
 

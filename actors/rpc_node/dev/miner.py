@@ -111,8 +111,7 @@ class RpcMiner:
         head = self._chain.head
         check_timestamp((sealer.requested_timestamp() or head.header.timestamp) + count * interval_s)
         first = await self.clock.apply()
-        queued = await self._queues.transactions()
-        filled_number = await self._preconfirm([decode_transaction(raw) for raw in queued])
+        filled_number = await self.preconfirm_accepted()
         is_spaced = first is None and interval_s > 1  # Hardhat always names an interval of 1, also for a single block
         if is_spaced:
             first_time = head.header.timestamp + interval_s
@@ -126,6 +125,10 @@ class RpcMiner:
             return
         start = (head if is_spaced and first is None else first or await self.clock.next_block()).header
         await sealer.seal_through(number, start.timestamp + (number - start.number) * interval_s, interval_s)
+
+    async def preconfirm_accepted(self) -> int:
+        """Have all accepted transactions published that can be, and return the number of their last block, or 0."""
+        return await self._preconfirm([decode_transaction(raw) for raw in await self._queues.transactions()])
 
     async def _preconfirm(self, transactions: list[Transaction]) -> int:
         """Have those transactions published that can be, and return the number of their last block, or 0."""

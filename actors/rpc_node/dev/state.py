@@ -10,6 +10,7 @@ from flashblocks.actors.execution.reads import RpcReads
 from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.actors.rpc_node.deposit_injector import DepositInjector
 from flashblocks.actors.rpc_node.dev.arguments import parse_quantity
+from flashblocks.actors.rpc_node.dev.miner import RpcMiner
 from flashblocks.execution.block.state_edits import NONCE_MAX, StateEdit
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.primitives.keccak import keccak256
@@ -26,10 +27,11 @@ TOKEN_SLOTS_MAX = 256
 class RpcState:
     """The state methods. Each returns once its edit is in a sealed block."""
 
-    def __init__(self, reads: RpcReads, calls: RpcCalls, injector: DepositInjector) -> None:
+    def __init__(self, reads: RpcReads, calls: RpcCalls, injector: DepositInjector, miner: RpcMiner) -> None:
         self._reads = reads
         self._calls = calls
         self._injector = injector
+        self._miner = miner
 
     def operator_methods(self) -> dict[str, Method]:
         """Return the RPC handlers by method name."""
@@ -54,7 +56,7 @@ class RpcState:
     async def set_nonce(self, account: Any, nonce: Any) -> None:
         """Raise a nonce."""
         wanted = parse_quantity(nonce, "nonce")
-        if not 0 <= wanted <= NONCE_MAX:
+        if wanted > NONCE_MAX:
             raise RpcError(INVALID_PARAMS, "nonce: expected a quantity below 2^63")
         if wanted < to_int(await self._reads.nonce(account, "pending")):
             raise RpcError(SERVER_ERROR, NONCE_TOO_LOW)
@@ -84,6 +86,7 @@ class RpcState:
     async def _set_getter_result(self, token: Any, getter: str, accounts: list[Any], amount: Any) -> None:
         """Find the slot whose value the getter returns, by overriding each slot that it reads, and set that slot."""
         wanted = _parse_word(amount, "amount")
+        await self._miner.preconfirm_accepted()  # one of them may create the token
         arguments = b"".join(parse_address(each).rjust(32, b"\0") for each in accounts)
         message = {"to": data(parse_address(token)), "data": data(keccak256(getter.encode())[:4] + arguments)}
         # The wanted amount alone proves nothing: the getter may return it already, or return 0 when it is paused.
@@ -112,6 +115,7 @@ class RpcState:
             edit.check_address()
         except InvalidTransaction as error:
             raise RpcError(INVALID_PARAMS, str(error)) from None
+        await self._miner.preconfirm_accepted()  # as with automine, earlier transactions run before the edit
         await self._injector.inject_edit(edit)
 
 

@@ -1,4 +1,4 @@
-// npm install; flashblocks up --rewindable, then: npx hardhat test --network flashblocks
+// npm install; flashblocks up --dev, then: npx hardhat test --network flashblocks
 const assert = require("node:assert/strict");
 const { ethers } = require("hardhat");
 const helpers = require("@nomicfoundation/hardhat-network-helpers");

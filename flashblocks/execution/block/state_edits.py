@@ -4,6 +4,7 @@ It runs no code and uses no gas. Its source hash is recorded in the storage of `
 included a second time, by an op-node that restarted and forgot it, changes nothing.
 """
 
+from collections.abc import Iterable
 from typing import Annotated, Final
 
 import msgspec
@@ -12,13 +13,19 @@ from flashblocks.execution.block.base_time import IMPLEMENTATION
 from flashblocks.execution.block.system_calls import BEACON_ROOTS_ADDRESS, HISTORY_CODE
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.primitives.keccak import hashed_address, hashed_slot
-from flashblocks.execution.primitives.transaction import Transaction, encode_deposit, intrinsic_and_floor_gas
+from flashblocks.execution.primitives.transaction import (
+    Transaction,
+    decode_transaction,
+    encode_deposit,
+    intrinsic_and_floor_gas,
+)
 from flashblocks.execution.state.block_state import HISTORY_ADDRESS
 from flashblocks.execution.state.code import Code
 from flashblocks.execution.state.fork_markers import FORK_ADDRESS
 from flashblocks.execution.state.journal import BALANCE_END, EDITOR_ADDRESS
 from flashblocks.execution.state.world import ABSENT_ACCOUNT, Account, WorldState
 from flashblocks.wire.base_time import BASE_TIME_PREDEPLOY
+from flashblocks.wire.flashblock_json import DEPOSIT_TYPE
 
 NONCE_MAX: Final = (1 << 63) - 1
 """Far from 2^64, because deposits raise a nonce without a check."""
@@ -64,6 +71,12 @@ def read_state_edit(deposit: Transaction) -> StateEdit | None:
         return msgspec.msgpack.decode(deposit.data, type=StateEdit)
     except (msgspec.DecodeError, RecursionError, UnicodeDecodeError):
         return None
+
+
+def state_edits_in(transactions: Iterable[bytes]) -> list[StateEdit]:
+    """Return the edits among a valid block's raw transactions."""
+    deposits = (decode_transaction(raw) for raw in transactions if raw[0] == DEPOSIT_TYPE and EDITOR_ADDRESS in raw)
+    return [edit for edit in map(read_state_edit, deposits) if edit is not None]
 
 
 def apply_state_edit(state: WorldState, edit: StateEdit, salt: bytes) -> WorldState:

@@ -12,6 +12,8 @@ from flashblocks.chaos.simulation.kernel import Process
 from flashblocks.chaos.simulation.platform import create_platform
 from flashblocks.chaos.simulation.real_execution import CLIENTS, ETH_RPC_PORT
 from flashblocks.execution.accounts import TEST_ACCOUNTS
+from flashblocks.execution.block.genesis import DEFAULT_CHAIN_ID
+from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.wire.hexadecimal import data
 
 NEVER = 1 << 40
@@ -49,6 +51,10 @@ class SimulatedChain:
         assert block["hash"] == receipt["blockHash"]
         return block
 
+    async def number(self, method: str, *params: Any) -> int:
+        """Call a method that returns a quantity or a word."""
+        return int(await self.call(method, *params), 16)
+
     async def received(self) -> int:
         """Return the number of transfers in sealed blocks."""
         return int(await self.call("eth_getBalance", RECIPIENT, hex((await self.block())["number"])), 16)
@@ -79,6 +85,13 @@ class SimulatedChain:
             for client in ("builder", "fallback-el"):
                 header = self.component(f"{group}/{client}").client.live.chain.by_number(head["number"]).header
                 assert (data(header.hash), data(header.state_root)) == (head["hash"], head["stateRoot"])
+
+
+def signed(account: int, nonce: int, **fields: Any) -> str:
+    """Return a signed transaction from a test account, by default a transfer to itself."""
+    sender = TEST_ACCOUNTS[account]
+    fields = {"to": sender.address, **fields}
+    return data(sign_transaction(sender.private_key, chain_id=DEFAULT_CHAIN_ID, nonce=nonce, **fields))
 
 
 def run_on_dev_chain(
