@@ -35,7 +35,7 @@ from flashblocks.actors.cluster.ray_actor import STOP_S_MAX, settings_digest
 from flashblocks.actors.cluster.requests import Handler
 from flashblocks.actors.cluster.run_directory import STATE_FILE
 from flashblocks.actors.cluster.size import ClusterSize, describe_resize, instances_of, not_in
-from flashblocks.actors.cluster.stored_secrets import external_jwt_readers, merge_secrets, without_secrets
+from flashblocks.actors.cluster.stored_secrets import SECRET_NAMES, external_jwt_readers, merge_secrets, without_secrets
 from flashblocks.actors.component.chain_files import CHAIN_FILE
 from flashblocks.actors.component.options import DataDir, Group, LogLevel, Name
 from flashblocks.actors.hosts.endpoints import describe_hosts, listen_addresses
@@ -602,16 +602,15 @@ def complete_files(
     Raises:
         ChainMismatch: If two hosts have different versions of a file.
     """
-    secrets = merge_secrets(files_by_host)
-    files_by_host = [without_secrets(files) | secrets for files in files_by_host]
     with tempfile.TemporaryDirectory(prefix="flashblocks-") as name:
         directory = Path(name)
         for file in (*DATA_FILES, *FORK_FILES):
             contents = {files[file] for files in files_by_host if file in files}
-            if len(contents) > 1:
+            if len(contents) > 1 and file not in SECRET_NAMES:  # those differ during a rotation
                 raise data_directory.ChainMismatch(f"the hosts have different versions of {file} in {spec.data_dir}")
             for content in contents:
                 (directory / file).write_bytes(content)
+        secrets = merge_secrets(files_by_host)
         chain = data_directory.prepare_data_directory(directory, spec.options, int(time.time()))
         names = (*DATA_FILES, *(file for file in FORK_FILES if (directory / file).exists()))
         return {file: (directory / file).read_bytes() for file in names} | secrets, chain

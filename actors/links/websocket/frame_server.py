@@ -245,8 +245,12 @@ class FrameServer:
         assert isinstance(connection, SubscriberConnection) and connection.request is not None
         connection.queue_messages_max = self._queue_messages_max
         header = get_header(connection.request, "Authorization")
-        connection.close_when_revoked(authenticate(self._secret or self._own_secret, header, time.time()))
-        peer = Peer(connection, parse_query(connection.request.path), self._is_internal(connection.request))
+        authorization = authenticate(self._secret or self._own_secret, header, time.time())
+        is_internal = authorization is not None and self._is_internal(connection.request)
+        peer = Peer(connection, parse_query(connection.request.path), is_internal)
+        if authorization is None and self._secret is not None and peer.frames:
+            return  # the token expired during the handshake, so a rotation could not end this connection
+        connection.close_when_revoked(authorization)
         # The backlog depends on untrusted input, so an error here closes only this connection. Errors in other
         # callbacks are bugs.
         backlog = [] if self._greet is None else list(self._greet(peer.query))

@@ -31,6 +31,12 @@ def test_keeps_existing_files_and_generates_the_rest() -> None:
     assert again["raft-password"] != files["raft-password"]
 
 
+def test_takes_the_secrets_of_the_host_that_is_furthest_in_a_rotation() -> None:
+    behind, _ = complete_files([], cluster_spec())
+    ahead = behind | {"jwt.hex": b"ab" * 32, "jwt.hex.previous": behind["jwt.hex"]}
+    assert complete_files([behind, ahead, behind], cluster_spec())[0] == ahead
+
+
 def test_rejects_hosts_with_different_chains() -> None:
     first, _ = complete_files([], cluster_spec())
     second, _ = complete_files([], cluster_spec())
