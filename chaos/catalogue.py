@@ -38,6 +38,7 @@ from flashblocks.chaos.faults import (
 from flashblocks.chaos.file_damage import FileDamage, corrupt_middle_byte, tear_last_record, wipe_directory
 from flashblocks.chaos.full_disk import FullDisk
 from flashblocks.chaos.incident_drills import incident_drills
+from flashblocks.chaos.operation_faults import rollout_drills
 from flashblocks.chaos.operator_faults import StandaloneOverride
 from flashblocks.chaos.parameter_faults import clock_jump, slow_disk
 from flashblocks.chaos.rotation_drills import rotation_drills
@@ -422,6 +423,7 @@ DRILLS: tuple[Drill, ...] = (
     *incident_drills(),
     *rotation_drills(),
     dev_methods_drill(),
+    *rollout_drills(),
 )
 CATALOGUE: dict[str, Drill] = {drill.name: drill for drill in DRILLS}
 ALL = "all"

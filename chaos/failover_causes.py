@@ -42,6 +42,8 @@ EXPECTED_CAUSES: Final[dict[str, Causes]] = {
     "rotate-secrets": NO_FAILOVER,
     "rotate-secrets-leader-killed": LOST,
     "dev-methods": LOST,
+    "rollout": PLANNED,
+    "rollout-leader-killed": PLANNED | LOST,
     "two-sick-leaders": _failure_of("op-node"),
     "builder-*": _failure_of("builder"),
     **dict.fromkeys(("*-chain", "*-database", "store-dies-*"), _failure_of("builder", "fallback-el")),
