@@ -89,6 +89,7 @@ class DrillRunner:
         self._print_progress(
             f"{run.run:3}/{self._options.count}  {run.fault} {'/'.join(filter(None, (run.group, run.actor)))}  "
             f"leader {run.leader} → {run.new_leader} (epoch {run.epoch})  "
-            f"next flashblock {run.gap_ms:.0f} ms  back in sync {run.restored_ms:.0f} ms"
+            f"next flashblock {run.gap_ms:.0f} ms  longest gap {run.silence_ms:.0f} ms  "
+            f"back in sync {run.restored_ms:.0f} ms"
             + "".join(f"  [{describe_failover(each)}]" for each in failovers)
         )

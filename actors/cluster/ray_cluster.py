@@ -21,6 +21,7 @@ CREATE_CONCURRENCY = 8
 REGISTER_S_MAX = 30.0  # matches Ray's own timeout
 REGISTER_POLL_S = 0.01
 GONE_S_MAX = 20.0
+GONE_POLL_S = 0.05
 
 
 class LocalRayCluster:
@@ -125,7 +126,7 @@ class LocalRayCluster:
             ray.kill(self._actors[name])
         deadline = time.monotonic() + GONE_S_MAX
         while set(names) & set(ray.util.list_named_actors()) and time.monotonic() < deadline:
-            time.sleep(REGISTER_POLL_S)
+            time.sleep(GONE_POLL_S)
 
     async def stop_components(self, timeout_s: float, names: Collection[str] | None = None) -> None:
         """Stop the components *names*, by default all, gracefully. Wait at most *timeout_s*."""
