@@ -90,6 +90,5 @@ class DrillRunner:
             f"{run.run:3}/{self._options.count}  {run.fault} {'/'.join(filter(None, (run.group, run.actor)))}  "
             f"leader {run.leader} → {run.new_leader} (epoch {run.epoch})  "
             f"next flashblock {run.gap_ms:.0f} ms  longest gap {run.silence_ms:.0f} ms  "
-            f"back in sync {run.restored_ms:.0f} ms"
-            + "".join(f"  [{describe_failover(each)}]" for each in failovers)
+            f"back in sync {run.restored_ms:.0f} ms" + "".join(f"  [{describe_failover(each)}]" for each in failovers)
         )
