@@ -12,6 +12,7 @@ from pathlib import Path
 
 from flashblocks.actors.component import fault_points
 from flashblocks.chaos import fault_point_faults, full_disk, network
+from flashblocks.chaos.backup_drills import backup_drills
 from flashblocks.chaos.dev_methods import dev_methods_drill
 from flashblocks.chaos.drill import Drill, FaultContext
 from flashblocks.chaos.expectation import (
@@ -421,6 +422,7 @@ DRILLS: tuple[Drill, ...] = (
     *store_drills(),
     *sync_drills(),
     *incident_drills(),
+    *backup_drills(),
     *rotation_drills(),
     dev_methods_drill(),
     *rollout_drills(),

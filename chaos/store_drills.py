@@ -142,6 +142,8 @@ def store_drills() -> list[Drill]:
             title=f"crash the leader's fallback EL in the middle of {work}",
             row="kill at any point of a write to the chain store",
             fault=crash(point),
+            slow=point == DURING_PRUNING,
+            needs_pruned_chain=point == DURING_PRUNING,
             preconditions=(*needs, pruning_skip_reason) if point == DURING_PRUNING else needs,
         )
         for point, work in (
