@@ -342,8 +342,8 @@ class RpcNode:
                 "web3_clientVersion": self._client_version,
                 "op_supportedCapabilities": self._capabilities,
                 "flashblocks_status": self._status,
-                **with_aliases(test_methods),
-                **restrict_to_operators(with_aliases(commands), secret, operator_addresses),
+                **test_methods,
+                **restrict_to_operators(commands, secret, operator_addresses),
             },
             name="rpc-node",
             log=log,
@@ -364,7 +364,6 @@ class RpcNode:
         public = self._rewinding.methods()
         commands = self._rewinding.methods() if self.settings.conductor_urls else {}
         if accounts is not None:
-            public |= rejecting_methods()
             public |= RpcNodeInfo(self.follower, reads, self._reader.file if self._reader else None).methods()
             public |= RpcMining(self.follower).methods()
             commands |= accounts.operator_methods()
@@ -376,7 +375,8 @@ class RpcNode:
             commands |= {} if accounts is None else {"eth_sendUnsignedTransaction": keys.send_unsigned}
             if self.settings.state_edits and view.spec.is_dev_chain:
                 commands |= RpcState(reads, calls, self._deposit_injector, self._miner).operator_methods()
-        return public, commands
+        rejections = {} if accounts is None else rejecting_methods()
+        return rejections | with_aliases(public), with_aliases(commands)
 
     async def start(self) -> None:
         """Bind the port and start serving. Proxies, execution clients and ingresses may come up later, in any order."""

@@ -96,6 +96,12 @@ def test_blocks_and_balances_are_intact_and_the_chain_continues(cluster: StoredC
     wait_until(lambda: int(cluster.call("eth_blockNumber"), 16) > int(last, 16), "a new block")
 
 
+def test_state_can_be_edited(cluster: StoredCluster) -> None:
+    account = "0x" + "ed" * 20
+    cluster.call("hardhat_setCode", account, "0x6001")
+    assert cluster.call("eth_getCode", account, "latest") == "0x6001"
+
+
 def test_config_files_of_later_releases_are_added(cluster: StoredCluster) -> None:
     assert {"rollup.json", "l1-chain.json"} <= {path.name for path in cluster.data_dir.iterdir()}
 

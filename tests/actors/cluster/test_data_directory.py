@@ -143,7 +143,19 @@ def test_upgrade_can_be_rescheduled_until_it_activates(tmp_path: Path) -> None:
 def test_written_genesis_loads_with_matching_rewind_config(tmp_path: Path, options: ClusterOptions) -> None:
     prepare_data_directory(tmp_path, options, 1_800_000_000)
     spec, _, _ = load_genesis(read_genesis(tmp_path / "genesis.json"))
-    assert spec.skips_lost_time is options.rewindable
+    assert spec.skips_lost_time is spec.is_dev_chain is options.rewindable
+
+
+def test_rewindable_chain_of_an_earlier_release_becomes_a_development_chain(tmp_path: Path) -> None:
+    options = ClusterOptions(rewindable=True)
+    prepare_data_directory(tmp_path, options, 1_800_000_000)
+    path = tmp_path / "genesis.json"
+    genesis = orjson.loads(path.read_text())
+    del genesis["config"]["devChain"]
+    path.write_bytes(orjson.dumps(genesis))
+    for later in (options, ClusterOptions()):  # its edits must stay valid in a run without --dev
+        prepare_data_directory(tmp_path, later, 1_800_000_100)
+        assert load_genesis(read_genesis(path))[0].is_dev_chain
 
 
 @pytest.mark.parametrize("block_time_s", [2, 0.2])
