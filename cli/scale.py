@@ -52,7 +52,7 @@ def describe(result: dict[str, Any]) -> str:
     lines = [f"the cluster has {size}" if size == before else f"scaled from {before} to {size}"]
     groups = result["groups"]
     if joining := result["joining_groups"]:
-        lines.append(f"only {groups - joining} of the groups vote; to finish, run: flashblocks scale --groups {groups}")
+        lines.append(f"only {groups - joining} of the groups vote; repeat the interrupted command to finish")
     elif groups % 2 == 0 and groups != result["before"]["groups"]:
         lines.append(f"{groups} groups survive no more failures than {groups - 1}; an odd number is better")
     return "\n".join(lines)

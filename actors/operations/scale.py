@@ -91,16 +91,17 @@ class _Scaler:
 
     async def resize(self, size: ClusterSize) -> None:
         """Have the manager start, stop and notify components, and wait until ``endpoints.json`` shows the result."""
-        if size == self._size:
-            return
-        result = await self._cluster.ask_manager("resize", RESIZE_S_MAX, size=msgspec.to_builtins(size))
-        self._size = size
-        for line in result["remarks"]:
+        if size != self._size:
+            self._report(await self._cluster.ask_manager("resize", RESIZE_S_MAX, size=msgspec.to_builtins(size)))
+            self._size = size
+        await wait_until(self._cluster, "the cluster", self._endpoints_problem, RESIZE_S_MAX)
+
+    def _report(self, resized: dict[str, list[str]]) -> None:
+        for line in resized["remarks"]:
             self._cluster.progress(line)
         for key, text in (("started", "starting"), ("stopped", "stopped; its data is deleted")):
-            for instance in result[key]:
+            for instance in resized[key]:
                 self._cluster.progress(f"{instance}: {text}")
-        await wait_until(self._cluster, "the cluster", self._endpoints_problem, RESIZE_S_MAX)
 
     async def _endpoints_problem(self) -> str:
         endpoints = self._cluster.endpoints()
