@@ -39,9 +39,10 @@ class PlainChannel(Channel):
     def encrypt(self, message: bytes) -> Iterator[bytes]:
         yield len(message).to_bytes(LENGTH_BYTES, "big") + message
 
-    def _read_messages(self) -> list[bytearray]:
-        self._plaintext += self._incoming.read()
-        return list(iter(self._take_message, None))
+    def _decrypt_into(self, buffer: memoryview) -> int:
+        data = self._incoming.read(len(buffer))
+        buffer[: len(data)] = data
+        return len(data)
 
 
 def run_plain_member(config_path: Path) -> None:

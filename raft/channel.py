@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import ssl
 from collections.abc import Iterator
-from typing import Final
+from typing import Final, cast
 
 from flashblocks.raft.certificates import Credentials, Identity, read_identity
 
@@ -17,9 +17,7 @@ MESSAGE_BYTES_MAX: Final = 96 * 1024 * 1024
 """Maximum message size: one full batch of log entries and its envelope."""
 HANDSHAKE_BYTES_MAX: Final = 8 * 1024
 """Maximum bytes from a peer that is not yet authenticated, which bounds the certificates that it can have parsed."""
-RECORD_BYTES_MAX: Final = 16 * 1024
-"""The maximum plaintext of a TLS record, so that one read returns a whole record."""
-CHUNK_BYTES: Final = 64 * 1024
+CHUNK_BYTES: Final = 128 * 1024
 """A large message is encrypted in chunks of this size, so that the peer can decrypt the first ones meanwhile."""
 PRE_TLS_HELLO: Final = b"FBRAF"
 """The first bytes from a member of release 0.1, as many as TLS reads before it fails."""
@@ -46,7 +44,10 @@ class Channel:
         context = credentials.client if initiator else credentials.server
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=not initiator)
         self._handshake_bytes = b""
-        self._plaintext = bytearray()
+        self._length = bytearray(LENGTH_BYTES)
+        self._message: bytearray | None = None
+        self._unfilled = memoryview(self._length)
+        """The rest of `_message` or, between messages, of `_length`."""
         if initiator:
             self._continue_handshake()
 
@@ -99,34 +100,36 @@ class Channel:
         self.peer = read_identity(certificate)
 
     def _read_messages(self) -> list[bytearray]:
+        """Decrypt each length and each message straight into a buffer of its size."""
         messages = []
-        while self._incoming.pending:
-            try:
-                record = self._tls.read(RECORD_BYTES_MAX)
-            except ssl.SSLWantReadError:
-                break
-            if not record:
-                raise ChannelError("peer ended the TLS session")
-            self._plaintext += record
-            while (message := self._take_message()) is not None:
-                messages.append(message)
+        while count := self._decrypt_into(self._unfilled):
+            self._unfilled = self._unfilled[count:]
+            if not self._unfilled and self._message is None:
+                self._begin_message()
+            if not self._unfilled and self._message is not None:
+                messages.append(self._message)
+                self._message = None
+                self._unfilled = memoryview(self._length)
         return messages
 
-    def _take_message(self) -> bytearray | None:
-        """Remove and return the first message if it is complete. The buffer becomes the message, to avoid a copy."""
-        buffer = self._plaintext
-        if len(buffer) < LENGTH_BYTES:
-            return None
-        length = int.from_bytes(buffer[:LENGTH_BYTES], "big")
+    def _begin_message(self) -> None:
+        length = int.from_bytes(self._length, "big")
         if length > MESSAGE_BYTES_MAX:
             raise ChannelError(f"message has {length} bytes, at most {MESSAGE_BYTES_MAX} allowed")
-        end = LENGTH_BYTES + length
-        if len(buffer) < end:
-            return None
-        self._plaintext = buffer[end:]
-        del buffer[end:]
-        del buffer[:LENGTH_BYTES]
-        return buffer
+        self._message = bytearray(length)
+        self._unfilled = memoryview(self._message)
+
+    def _decrypt_into(self, buffer: memoryview) -> int:
+        """Return the number of bytes decrypted; 0 if more input is needed."""
+        if not self._incoming.pending and not self._tls.pending():
+            return 0
+        try:
+            count = cast(int, self._tls.read(len(buffer), buffer))  # type: ignore[arg-type]
+        except ssl.SSLWantReadError:
+            return 0
+        if not count:
+            raise ChannelError("peer ended the TLS session")
+        return count
 
     def _explain(self, error: ssl.SSLError) -> ChannelError:
         if self._handshake_bytes.startswith(PRE_TLS_HELLO):

@@ -17,7 +17,7 @@ ERROR: Final = 4
 
 READ_BYTES_MAX: Final = 4 * 1024 * 1024
 """Maximum bytes read from one link before other links are served."""
-RECEIVE_BUFFER_BYTES: Final = 128 * 1024
+RECEIVE_BUFFER_BYTES: Final = 256 * 1024
 KEEPALIVE: Final = b""
 """The keepalive: an empty message."""
 

@@ -53,7 +53,7 @@ def test_both_ends_learn_the_peers_name_and_exchange_messages_over_tls_1_3():
 @settings(max_examples=15)
 @given(
     st.lists(
-        st.integers(0, 300) | st.integers(CHUNK_BYTES - 6, CHUNK_BYTES) | st.just(200_000), min_size=1, max_size=6
+        st.integers(0, 300) | st.integers(CHUNK_BYTES - 6, CHUNK_BYTES) | st.just(300_000), min_size=1, max_size=6
     ),
     st.lists(st.integers(1, 400_000), min_size=1, max_size=20),
 )
