@@ -43,6 +43,7 @@ from flashblocks.chaos.operation_faults import rollout_drills
 from flashblocks.chaos.operator_faults import StandaloneOverride
 from flashblocks.chaos.parameter_faults import clock_jump, slow_disk
 from flashblocks.chaos.rotation_drills import rotation_drills
+from flashblocks.chaos.scale_drills import scale_drills
 from flashblocks.chaos.store_drills import store_drills
 from flashblocks.chaos.sync_drills import sync_drills
 from flashblocks.chaos.target import DrillError, remote_hosts_skip_reason
@@ -426,6 +427,7 @@ DRILLS: tuple[Drill, ...] = (
     *rotation_drills(),
     dev_methods_drill(),
     *rollout_drills(),
+    *scale_drills(),
 )
 CATALOGUE: dict[str, Drill] = {drill.name: drill for drill in DRILLS}
 ALL = "all"

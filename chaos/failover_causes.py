@@ -46,6 +46,8 @@ EXPECTED_CAUSES: Final[dict[str, Causes]] = {
     "rollout-leader-killed": PLANNED | LOST,
     "backup": NO_FAILOVER,
     "backup-leader-killed": LOST,
+    "scale": PLANNED,
+    "scale-leader-killed": PLANNED | LOST,
     "two-sick-leaders": _failure_of("op-node"),
     "builder-*": _failure_of("builder"),
     **dict.fromkeys(("*-chain", "*-database", "store-dies-*"), _failure_of("builder", "fallback-el")),

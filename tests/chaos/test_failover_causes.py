@@ -17,7 +17,8 @@ def test_every_drill_that_may_change_the_leader_expects_a_cause():
     without_cause = {drill.name for drill in DRILLS if not expected_causes(drill.name)}
     unnoticed = {drill.name for drill in DRILLS if drill.expect is StreamExpectation.UNAFFECTED}
     clocks = {drill.name for drill in DRILLS if drill.name.startswith("clock-")}
-    unnoticed = {name for name in unnoticed if not name.endswith("-leader-killed")} - {"rollout"}  # it transfers
+    transferring = {"rollout", "scale"}
+    unnoticed = {name for name in unnoticed if not name.endswith("-leader-killed")} - transferring
     assert without_cause == unnoticed | clocks | {"rewind"}
 
 
