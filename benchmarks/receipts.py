@@ -1,11 +1,11 @@
-"""Measure how long client libraries with default settings take from sending a transaction to having its receipt.
+"""Measure how long client libraries with default settings take to send a transaction and get its receipt.
 
-    python benchmarks/receipts.py [--groups 5] [--tps 20] [--count 40] [--only viem,cast] [--block-times 2,0.2]
+    python benchmarks/receipts.py [--groups 5] [--tps 20] [--count 40] [--only viem,cast] [--block-times 2,0.2] [--dev]
 
-A cluster is started and put under load for each block time (2 s blocks made of flashblocks, and 200 ms blocks). A proxy
-between client and rpc-node records when each transaction is sent. Scripts print when they have the receipt; for tools
-such as `cast` the proxy records when it returned the last receipt. Without Node.js only web3.py is measured. `cast` and
-`forge` are taken from PATH.
+A cluster is started and put under load for each block time (2 s blocks of flashblocks, and 200 ms blocks). The time
+covers the client's whole call, including its look-ups of nonce, fees and gas. Scripts send one transaction at a time
+and print when they have each receipt. For tools such as `cast`, a proxy records the first request and the last receipt.
+Without Node.js only web3.py is measured. `cast` and `forge` are taken from PATH.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ import sys
 import tempfile
 import time
 from collections.abc import AsyncIterator
+from itertools import pairwise
 from pathlib import Path
 
 import aiohttp
@@ -31,35 +32,33 @@ FLASHBLOCKS = Path(sys.executable).with_name("flashblocks")
 ROOT = Path(__file__).parents[1]
 NODE_CLIENTS = ROOT / "tests" / "clients" / "node" / "waits.mjs"
 NAME = "receipts"
-SEND_METHODS = ("eth_sendRawTransaction", "eth_sendRawTransactionSync", "eth_sendTransaction")
 WEI = 10**18
 WARM_UP_S = 5
 TO = "0x" + "11" * 20
 WEB3 = """
 import sys, time
 from web3 import Web3
+from web3.middleware import SignAndSendRawMiddlewareBuilder
 w3 = Web3(Web3.HTTPProvider(sys.argv[1]))
 me = w3.eth.account.from_key(sys.argv[2])
+w3.middleware_onion.inject(SignAndSendRawMiddlewareBuilder.build(me), layer=0)
 for _ in range(int(sys.argv[3])):
-    tx = {"to": "0x" + "11" * 20, "value": 1, "gas": 21_000, "chainId": w3.eth.chain_id, "maxFeePerGas": 10**9,
-          "maxPriorityFeePerGas": 10**6, "nonce": w3.eth.get_transaction_count(me.address)}
-    w3.eth.wait_for_transaction_receipt(w3.eth.send_raw_transaction(me.sign_transaction(tx).raw_transaction))
+    sent = w3.eth.send_transaction({"from": me.address, "to": "0x" + "11" * 20, "value": 1})
+    w3.eth.wait_for_transaction_receipt(sent)
     print(time.time(), flush=True)
 """
 
 
 class TimingProxy:
-    """A transparent HTTP proxy that records each transaction's send time and when the last receipt was returned."""
+    """A transparent HTTP proxy that records when a client's first request came and its last receipt was returned."""
 
     def __init__(self, url: str) -> None:
         self._url = url
-        self.sent = list[float]()
-        self.receipt_at = 0.0
+        self.began_at = self.receipt_at = 0.0
 
     async def __call__(self, request: web.Request) -> web.Response:
         body = await request.read()
-        if any(f'"{method}"'.encode() in body for method in SEND_METHODS):
-            self.sent.append(time.time())
+        self.began_at = self.began_at or time.time()
         # Preserve a missing User-Agent, which is how the rpc-node recognises ethers.
         headers = {name: value for name, value in request.headers.items() if name in ("User-Agent", "Content-Type")}
         async with self._session.post(self._url, data=body, headers=headers) as response:
@@ -74,16 +73,14 @@ class TimingProxy:
 
 
 async def waits_ms(proxy: TimingProxy, command: list[str], project: Path, *, tool: bool = False) -> list[float]:
-    """Run a client and return its wait for each receipt in ms; with `tool`, only for the last one."""
-    proxy.sent.clear()
+    """Run a client and return the duration of each of its calls in ms; with `tool`, of the whole run."""
+    proxy.began_at = proxy.receipt_at = 0.0
     process = await asyncio.create_subprocess_exec(*command, stdout=subprocess.PIPE, cwd=project)
     stdout, _ = await process.communicate()
-    if process.returncode or not proxy.sent:
-        raise RuntimeError(f"{command[0]} failed or sent no transaction; see its output above")
-    if tool:
-        return [1000 * (proxy.receipt_at - proxy.sent[-1])]
-    had = [float(line) for line in stdout.decode().split()]
-    return [1000 * (after - before) for before, after in zip(proxy.sent, had, strict=True)]
+    if process.returncode or not proxy.receipt_at:
+        raise RuntimeError(f"{command[0]} failed or got no receipt; see its output above")
+    had = [proxy.receipt_at] if tool else [float(line) for line in stdout.decode().split()]
+    return [1000 * (after - before) for before, after in pairwise([proxy.began_at, *had])]
 
 
 def clients(url: str, key: str, count: int) -> dict[str, tuple[list[str], int]]:
@@ -147,6 +144,7 @@ def main() -> None:
     parser.add_argument(
         "--block-times", default="2,0.2", help="comma-separated block times, in seconds (default: %(default)s)"
     )
+    parser.add_argument("--dev", action="store_true", help="measure development chains, which seal blocks on demand")
     options = parser.parse_args()
     kinds = options.block_times.split(",")
     found = [on_cluster(block_time, options) for block_time in kinds]
@@ -163,7 +161,7 @@ def on_cluster(block_time: str, options: argparse.Namespace) -> dict[str, str]:
         project = Path(shutil.copytree(ROOT / "examples" / "foundry", Path(directory) / "foundry"))
         environment = {**os.environ, "FLASHBLOCKS_RUN_ROOT": directory}
         up = [FLASHBLOCKS, "up", "--name", NAME, "--groups", str(options.groups), "--no-page", "--detach", "--json"]
-        up += ["--block-time", block_time]
+        up += ["--block-time", block_time, *(["--dev"] if options.dev else [])]
         print(f"blocks of {block_time} s", file=sys.stderr, flush=True)
         try:
             endpoints = json.loads(subprocess.run(up, env=environment, check=True, stdout=subprocess.PIPE).stdout)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import itertools
 import time
 from typing import Any
@@ -50,6 +51,7 @@ from flashblocks.op_node.events import (
     RequestFailedEvent,
     RequestSucceededEvent,
     RewindEvent,
+    SealRequestedEvent,
     StartRequestedEvent,
     StopRequestedEvent,
     TickEvent,
@@ -59,8 +61,10 @@ from flashblocks.tracing.logs import Logger
 from flashblocks.wire.base_time import is_muted_empty_block
 from flashblocks.wire.engine import Envelope, PayloadAttributes
 from flashblocks.wire.hexadecimal import WireError, quantity, to_bytes, to_int
+from flashblocks.wire.seal_request import SealRequest
 
 CONDUCTOR_QUERY_S_MAX = 0.5
+SEAL_WAIT_S_MAX = 0.25
 NOT_FOUND_CODE = -32601
 STEP_LABELS: dict[type[SequencerStep], str] = {
     QueryOpenBlockAction: "AskOpenBlock",
@@ -103,6 +107,7 @@ class OpNodeDriver:
         self._pending_calls: dict[int, tuple[asyncio.Future[RespondAction], Headers]] = {}
         self._step: asyncio.Task[Any] | None = None
         self._timer: asyncio.TimerHandle | None = None
+        self._inserted = asyncio.Event()
         self._steps = Counter(
             "op_node_sequencer_steps", "Sequencer steps, by step and outcome", ["step", "outcome"], registry=registry
         )
@@ -152,6 +157,18 @@ class OpNodeDriver:
     async def force_deposits(self, transactions: tuple[bytes, ...]) -> RespondAction:
         """Queue these deposits for the next block."""
         return await self._dispatch_and_wait(DepositsForcedEvent(next(self._tokens), transactions))
+
+    async def request_seal(self, request: SealRequest) -> L2BlockRef | None:
+        """Pass on a development chain's request. Return the head if this op-node soon seals the requested block."""
+        self.dispatch(SealRequestedEvent(request))
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(SEAL_WAIT_S_MAX):
+                while self.core.driver.active and (head := self.core.head) is not None:
+                    if head.number >= request.number:
+                        return head
+                    self._inserted.clear()
+                    await self._inserted.wait()
+        return None
 
     async def _dispatch_and_wait(
         self, event: StartRequestedEvent | StopRequestedEvent | PayloadReceivedEvent | RewindEvent | DepositsForcedEvent
@@ -207,6 +224,8 @@ class OpNodeDriver:
         self._steps.labels(STEP_LABELS[type(step)], "done" if error is None else "failed").inc()
         self._trace.on_step_finished(step, time.perf_counter() - started, error)
         self.dispatch(event)
+        if isinstance(step, InsertPayloadAction):
+            self._inserted.set()
 
     async def _run_request(self, request: Request) -> None:
         token = request.received.token if isinstance(request, PAYLOAD_REQUESTS) else 0

@@ -22,7 +22,6 @@ from flashblocks.op_node.events import (
     LeaderOverriddenEvent,
     MaxSafeLagSetEvent,
     RecoverModeSetEvent,
-    SealRequestedEvent,
 )
 from flashblocks.op_node.l1 import L1Block
 from flashblocks.op_node.payload_queue import QUEUE_PAYLOADS_MAX
@@ -302,11 +301,12 @@ class OpNodeRpc:
         """Return the raw deposits that are queued for the next block."""
         return [data(raw) for raw in self._core.driver.forced.for_next_block()]
 
-    async def request_seal(self, request: Any) -> None:
-        """Seal a development chain's blocks up to a height or a time, if this op-node sequences within a second."""
+    async def request_seal(self, request: Any) -> dict[str, Any] | None:
+        """Seal a development chain's blocks up to a height or a time. The leader returns its head once it is there."""
         if self._core.driver.dev_clock is None:
             raise RpcError(SERVER_ERROR, "only an op-node with --rewindable seals blocks on demand")
-        self._driver.dispatch(SealRequestedEvent(SealRequest.from_json(request)))
+        head = await self._driver.request_seal(SealRequest.from_json(request))
+        return None if head is None else head.id.to_json()
 
     async def deposits(self, number: Any) -> list[dict[str, Any]]:
         """Return the deposits of L1 block `number` and later."""

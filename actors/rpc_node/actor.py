@@ -41,7 +41,7 @@ from flashblocks.actors.rpc_node.admin import RpcAdmin
 from flashblocks.actors.rpc_node.cluster_queues import ClusterQueues
 from flashblocks.actors.rpc_node.deposit_injector import DepositInjector
 from flashblocks.actors.rpc_node.dev.accounts import RpcAccounts
-from flashblocks.actors.rpc_node.dev.method_table import rejecting_methods, with_aliases
+from flashblocks.actors.rpc_node.dev.method_table import by_caller, rejecting_methods, with_aliases
 from flashblocks.actors.rpc_node.dev.miner import RpcMiner
 from flashblocks.actors.rpc_node.dev.mining import RpcMining
 from flashblocks.actors.rpc_node.dev.node_info import RpcNodeInfo
@@ -367,12 +367,13 @@ class RpcNode:
             public |= RpcNodeInfo(self.follower, reads, self._reader.file if self._reader else None).methods()
             public |= RpcMining(self.follower).methods()
             commands |= accounts.operator_methods()
-        if self._miner is not None:
+        if accounts is not None and self._miner is not None:
             pool = RpcPool(view, reads, self._sent, self._queues, self._sealer)
             dump = RpcStateDump(view, self._background, self.settings.genesis_path)
+            public |= by_caller(accounts.operators, self._miner.mining_methods(), dict(public))
             public |= self._miner.methods() | pool.methods()
-            commands |= self._miner.operator_methods() | pool.operator_methods() | dump.operator_methods()
-            commands |= {} if accounts is None else {"eth_sendUnsignedTransaction": keys.send_unsigned}
+            commands |= self._miner.clock.operator_methods() | pool.operator_methods() | dump.operator_methods()
+            commands |= {"eth_sendUnsignedTransaction": keys.send_unsigned}
             if self.settings.state_edits and view.spec.is_dev_chain:
                 commands |= RpcState(reads, calls, self._deposit_injector, self._miner).operator_methods()
         rejections = {} if accounts is None else rejecting_methods()

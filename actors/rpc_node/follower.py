@@ -241,10 +241,14 @@ class PreconfFollower:
             case RewindFrame():
                 self._enqueue(self.machine.on_rewind(now, frame))
             case SealedFrame():
-                self._enqueue(self.machine.on_sealed(now, BlockRef(frame.number, frame.block_hash)))
+                self.on_sealed(BlockRef(frame.number, frame.block_hash))
             case AnnounceGapFrame():
                 self._log.warning("gap announced", block=frame.number, first=frame.index_from, last=frame.index_to)
                 self._enqueue(self.machine.on_gap_announced(now, frame.number, frame.index_from))
+
+    def on_sealed(self, block: BlockRef) -> None:
+        """Seal the open block if it is this one, without waiting for the next block's first flashblock."""
+        self._enqueue(self.machine.on_sealed(self._now(), block))
 
     def _on_flashblock_frame(self, now: float, frame: FlashblockFrame) -> None:
         self.metrics.upstream.count("upstream_messages")

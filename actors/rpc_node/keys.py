@@ -88,9 +88,10 @@ class RpcKeys:
         miner = self._miner
         if development is not None and filled.sender not in self._keys and development.can_impersonate(filled.sender):
             return await self._send_as_deposit(development, filled)
-        send = self._sender.send if miner is None else miner.send_raw
+        if miner is not None:
+            await miner.clock.apply()
         async with self._send_lock:  # so that concurrent calls get different nonces
-            tx_hash = await send(data(await self._sign_filled(filled)))
+            tx_hash = await self._sender.send(data(await self._sign_filled(filled)))
         if miner is not None:
             await miner.automine(to_bytes(tx_hash))
         return tx_hash

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from typing import Any
 
 import msgspec
@@ -20,8 +20,9 @@ from flashblocks.actors.links.platform import Platform
 from flashblocks.actors.rpc_node.follower import PreconfFollower
 from flashblocks.execution.rpc.serialization import RpcBlock, block_time_ms
 from flashblocks.rpc_node.chain_updates import ChainRewound, ChainUpdate, FlashblockAppended, HeadChanged
+from flashblocks.rpc_node.events import BlockRef
 from flashblocks.rpc_node.requested_time import RequestedTime
-from flashblocks.wire.hexadecimal import data
+from flashblocks.wire.hexadecimal import data, to_bytes
 from flashblocks.wire.jsonrpc import METHOD_NOT_FOUND, SERVER_ERROR, RpcError
 from flashblocks.wire.keys import Secret
 from flashblocks.wire.payload_id import era_for_rewind_count, payload_era
@@ -34,6 +35,7 @@ STALL_S_MAX = 30.0
 DEPOSIT_BLOCKS_MAX = 3  # a deposit that takes longer is queued only at an op-node that is not the leader
 INCLUSION_FLASHBLOCKS_MAX = 25
 """Flashblocks after which a transaction is no longer awaited. By then the ingress has sent it again."""
+JUMP_FLASHBLOCKS_MAX = 100  # after which a leader that has not changed the time never will
 
 
 class Sealer:
@@ -65,6 +67,7 @@ class Sealer:
         self._without_method: set[str] = set()  # the URLs of fallback ELs and of external binaries
         self._era = 0
         self._flashblocks = 0
+        self._sealed_for_read = -1
         self._changed = asyncio.Event()
         follower.listeners.append(self._on_update)
 
@@ -91,9 +94,20 @@ class Sealer:
         """Return the timestamp that a client has requested for the next block, or 0."""
         return self.requested_time.next_timestamp(self._chain.head.header.timestamp)
 
-    def request_seal(self, number: int) -> None:
-        """Ask once for the blocks up to this height, without waiting."""
+    def next_timestamp(self) -> int:
+        """Return the timestamp that a transaction sent now would see, also just before the next block opens."""
+        earliest = self._chain.head.header.timestamp + (0 if self.has_subsecond_blocks else 1)
+        return self.requested_timestamp() or max(earliest, self.newest_block().header.timestamp)
+
+    def seal_for_read(self, number: int) -> None:
+        """Ask once for a block that a client's read waits for."""
+        self._sealed_for_read = number
         self._broadcast(SEAL_METHOD, SealRequest(era=self._era, number=number).to_json())
+
+    def on_raw_sent(self, tx_hash: bytes) -> None:
+        """Have a transaction published now if it follows such a read: its client sends one transaction at a time."""
+        if self._sealed_for_read == self._chain.head.number:
+            self._broadcast(FLUSH_METHOD, data(tx_hash))
 
     async def seal_through(self, number: int, timestamp: int = 0, interval_s: int = 0) -> None:
         """Seal the blocks up to this height. With `timestamp`, they are `interval_s` apart and end at that time."""
@@ -104,8 +118,15 @@ class Sealer:
         """Seal the blocks before this time, and return the newest block once it has that time or a later one."""
         if all(client.url in self._without_method for client in self._clients[SEAL_METHOD]):
             raise RpcError(SERVER_ERROR, "external op-nodes cannot change the time; start the chain without them")
+        give_up_at = self._flashblocks + JUMP_FLASHBLOCKS_MAX
+
+        def has_jumped() -> bool:
+            return self.newest_block().header.timestamp >= timestamp
+
         with self._requesting(SealRequest(era=0, timestamp=timestamp)):
-            await self.wait_until(lambda: self.newest_block().header.timestamp >= timestamp)
+            await self.wait_until(lambda: has_jumped() or self._flashblocks >= give_up_at)
+        if not has_jumped():
+            raise RpcError(SERVER_ERROR, "the leader does not change the time; start its op-node with --rewindable")
         return self.newest_block()
 
     @contextmanager
@@ -132,6 +153,8 @@ class Sealer:
         give_up_at = self._flashblocks + INCLUSION_FLASHBLOCKS_MAX
         waiting = list(tx_hashes)
         flushed_on = None
+        if waiting and self._follower.pending() is None:
+            self._broadcast(SEAL_METHOD, SealRequest(era=self._era).to_json())  # ends the op-node's pause after a jump
 
         def is_done() -> bool:
             nonlocal waiting, flushed_on
@@ -186,12 +209,17 @@ class Sealer:
                 self.tasks.spawn(self._send(client, method, parameter), method)
 
     async def _send(self, client: RpcClient, method: str, parameter: Any) -> None:
+        epoch = self._follower.machine.epoch
         try:
-            with suppress(RpcNoResponse):  # a process that does not respond is not the leader for long
-                await client.call(method, parameter)
+            head = await client.call(method, parameter)
+        except RpcNoResponse:
+            return  # a process that does not respond is not the leader for long
         except RpcRejected as rejected:
             if rejected.code == METHOD_NOT_FOUND:
                 self._without_method.add(client.url)
+            return
+        if head and self._follower.machine.epoch == epoch:  # after a rewind, an open block may have the same hash
+            self._follower.on_sealed(BlockRef(head["number"], to_bytes(head["hash"], 32)))
 
     def _on_update(self, update: ChainUpdate) -> None:
         if isinstance(update, FlashblockAppended):

@@ -73,10 +73,10 @@ class PreconfView(ChainView):
         return await self._resolve(name, resolve_state)
 
     async def state_of(self, name: BlockId) -> tuple[Header, WorldState]:
-        """Return the header and state to read at. `pending` has the time that a client has requested."""
+        """Return the header and state to read at. On a development chain, `pending` has the next block's time."""
         header, state = await super().state_of(name)
-        if self._sealer is not None and name == PENDING and (timestamp := self._sealer.requested_timestamp()):
-            header = msgspec.structs.replace(header, timestamp=timestamp)
+        if self._sealer is not None and name == PENDING:
+            header = msgspec.structs.replace(header, timestamp=self._sealer.next_timestamp())
         return header, state
 
     def find_transaction(self, tx_hash: bytes) -> tuple[RpcBlock, int] | None:
@@ -126,7 +126,7 @@ class PreconfView(ChainView):
                     return pending
                 case WaitForSeal(number):
                     if self._sealer is not None:
-                        self._sealer.request_seal(number)
+                        self._sealer.seal_for_read(number)
                     block_s = 0 if pending is None else pending.header.timestamp - head.header.timestamp
                     seconds = min(max(SEAL_WAIT_S, SEAL_WAIT_BLOCKS * block_s), SEAL_WAIT_S_MAX)
                     await self._wait_for_head_change(started_at + seconds - loop.time(), number)

@@ -22,6 +22,8 @@ HEAD_LAG_MS_MAX: Final = 3000
 STEADY_MS_MIN: Final = 2000
 STEADY_SPREAD_MS_MAX: Final = 1000
 """Heads whose lag stays within this for `STEADY_MS_MIN` are new. Old ones, imported in a catch-up, lag ever less."""
+PAUSE_AFTER_JUMP_S: Final = 0.1
+"""How long the next block's start waits for a request. Jumps come in series, and each must seal an open block first."""
 SECOND_MS: Final = 1000
 
 
@@ -41,6 +43,7 @@ class DevClock:
         self._expiry_by_request: dict[SealRequest, float] = {}
         self._steady = (0, 0)
         """The offset that recent heads have had, and the Unix time in milliseconds since when."""
+        self._jumped_to_ms = 0
         self._restart_after = b""
         """The hash of a block that was sealed on demand or rewound to, from which the schedule starts anew."""
 
@@ -67,9 +70,16 @@ class DevClock:
         if head.time_ms - self.offset_ms > _to_ms(now) + HEAD_LEAD_MS_MAX:
             self.offset_ms = head.time_ms - _to_ms(now)
 
-    def on_sealed_on_demand(self, head: L2BlockRef) -> None:
-        """Give the next block a full slot, and the earliest timestamp, which leaves every later one to a request."""
+    def on_inserted(self, now: float, era: int, head: L2BlockRef) -> float:
+        """Record a block that this op-node has sealed, and return when to start the next one if no request comes.
+
+        After a seal on demand, that block has a full slot and the earliest timestamp, so that any other is later.
+        """
+        if not self.is_seal_requested(now, era, head.number, head.timestamp):
+            return now
         self._restart_after = head.hash
+        is_next_requested = self.is_seal_requested(now, era, head.number + 1, head.timestamp)
+        return now + PAUSE_AFTER_JUMP_S if head.time_ms == self._jumped_to_ms and not is_next_requested else now
 
     def on_rewind(self, now: float, era: int, head: L2BlockRef) -> None:
         """Set the clock back to the new head, or to the wall clock at genesis. `era` is the one that has ended."""
@@ -94,6 +104,7 @@ class DevClock:
         # A sub-second block has one flashblock, which is not published until the block is due.
         due_ms = _to_ms(now) + (0 if is_sealed_at_once and step_ms < SECOND_MS else step_ms)
         self.offset_ms = time_ms - due_ms
+        self._jumped_to_ms = time_ms if times_ms and step_ms >= SECOND_MS else 0
         return Slot(time_ms, due_ms)
 
     def resume_slot(self, now: float, head: L2BlockRef, time_ms: int) -> Slot:

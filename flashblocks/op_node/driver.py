@@ -31,6 +31,7 @@ from flashblocks.op_node.references import L2BlockRef
 from flashblocks.op_node.rollup import MAX_SEQUENCER_DRIFT_S, RollupConfig
 from flashblocks.op_node.schedule import SEALING_DURATION_S, build_start_time, seal_start_time, skip_missed_slots
 from flashblocks.wire.engine import Envelope, PayloadAttributes
+from flashblocks.wire.payload_id import payload_era
 from flashblocks.wire.seal_request import SealRequest
 
 TEMPORARY_ERROR_S: Final = 1.0
@@ -232,16 +233,15 @@ class SequencerDriver:
         """Follow a request on a development chain, starting with the block in progress."""
         assert self.dev_clock is not None
         self.dev_clock.add_request(now, request)
+        if self._phase is Phase.START:
+            self._due = now
         self._seal_if_requested(now)
 
     def _seal_if_requested(self, now: float) -> None:
-        if self._phase is not Phase.SEAL or self.head is None or self._attributes is None:
+        if self.dev_clock is None or self._phase is not Phase.SEAL or self.head is None or self._attributes is None:
             return
-        if self._is_seal_requested(now, self.head.number + 1, self._attributes.timestamp):
+        if self.dev_clock.is_seal_requested(now, self._era, self.head.number + 1, self._attributes.timestamp):
             self._due = now
-
-    def _is_seal_requested(self, now: float, number: int, timestamp: int) -> bool:
-        return self.dev_clock is not None and self.dev_clock.is_seal_requested(now, self._era, number, timestamp)
 
     def on_open_block(self, now: float, job: int, response: OpenBlock | NoOpenBlock | None) -> None:
         """Handle the conductor's response: resume the open block, or start a new one."""
@@ -264,6 +264,8 @@ class SequencerDriver:
         if not self._finish_step(job) or self._attributes is None:
             return
         self._payload_id = payload_id
+        if self.dev_clock is not None:  # without the open-block query, only rollup-boost knows the era
+            self._era = payload_era(payload_id) or self._era
         self._enter_phase(Phase.SEAL, seal_start_time(now, self._attributes.due_s, self._sealing_duration_s))
         self._seal_if_requested(now)
 
@@ -310,13 +312,12 @@ class SequencerDriver:
         if not self._finish_step(job):
             return
         self.head = head
-        if self.dev_clock is not None and self._is_seal_requested(now, head.number, head.timestamp):
-            self.dev_clock.on_sealed_on_demand(head)
         if self.stopping:
             self.abandon()
             return
         self._clear()
-        self._enter_phase(Phase.START, now)
+        start_at = now if self.dev_clock is None else self.dev_clock.on_inserted(now, self._era, head)
+        self._enter_phase(Phase.START, start_at)
 
     def on_failed(self, now: float, job: int) -> None:
         """Handle a failure or unknown outcome of any step except a commit.

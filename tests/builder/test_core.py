@@ -17,6 +17,7 @@ from flashblocks.builder.events import (
     BuildFailedEvent,
     CandidateBuiltEvent,
     FlashblockCommittedEvent,
+    FlushEvent,
     GetPayloadEvent,
     PayloadAttributesEvent,
     TickEvent,
@@ -291,3 +292,12 @@ def test_takeover_publishes_missed_flashblock_immediately_or_keeps_the_cadence(f
     core = BuilderCore(FlashblockTiming(send_offset_ms=-30))
     build, _ = core.step(PayloadAttributesEvent(b"payload!", 100.0, False, followed, False), 98.85)
     assert (build.index, build.due_s, build.shares) == (followed + 1, pytest.approx(due_s), 10)
+
+
+def test_flush_publishes_one_flashblock_early_with_the_whole_budget() -> None:
+    core = BuilderCore(FlashblockTiming())
+    drive(core, core.step(PayloadAttributesEvent(A, T0 + 2, False, None, False), T0), T0, T0)
+    log = drive(core, core.step(FlushEvent(), T0 + 0.01), T0 + 0.01, T0 + 0.01)
+    assert (log[0].index, log[0].share) == (1, log[0].shares)
+    assert [action.index for action in log if isinstance(action, PublishAction)] == [1]
+    assert core.step(FlushEvent(), T0 + 0.02) == [], "repeated flushes would leave the rest of the block silent"

@@ -72,7 +72,6 @@ class DeveloperSuite:
         assert (first, False) in log_changes and (first, True) in log_changes and (fixture, True) not in log_changes
         assert self.deposit() == first, "the same transaction is valid again after the revert"
         wait_until(lambda: eth.get_block("latest")["number"] > newest["number"])
-        assert eth.get_block("latest")["timestamp"] > newest["timestamp"]
         assert len(heads.get_new_entries()) > eth.block_number, "block numbers repeat after the revert"
         assert self.rpc("anvil_reset") is None
         assert self.state() == (0, 0, 0)

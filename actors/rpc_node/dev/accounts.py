@@ -36,7 +36,7 @@ class RpcAccounts:
     def __init__(self, reads: RpcReads, injector: DepositInjector, operators: Operators) -> None:
         self._reads = reads
         self._injector = injector
-        self._operators = operators
+        self.operators = operators
         self._impersonated: dict[bytes, None] = {}
         self._auto_impersonate = False
 
@@ -59,7 +59,7 @@ class RpcAccounts:
 
     def can_impersonate(self, account: bytes) -> bool:
         """Return whether the caller is an operator and may send unsigned transactions from the account."""
-        return (self._auto_impersonate or account in self._impersonated) and self._operators.include_caller()
+        return (self._auto_impersonate or account in self._impersonated) and self.operators.include_caller()
 
     async def send_impersonated(self, filled: FilledTransaction, timestamp: int = 0) -> str:
         """Send an impersonated account's transaction as a deposit, and return its hash once it has a receipt."""

@@ -17,6 +17,8 @@ from flashblocks.wire.seal_request import TIMESTAMP_BITS
 
 TIMESTAMP_MAX = 1 << (TIMESTAMP_BITS - 1)
 """The latest time that may be requested. The other half of the range is left for the chain to run on."""
+OPEN_BLOCK_LEAD_S_MAX = 600
+"""A time this far after the head's is later than the open block's, which a jump therefore need not wait to see."""
 
 
 class RpcClock:
@@ -91,10 +93,11 @@ class RpcClock:
         requested = self._sealer.requested_time
         timestamp = self._sealer.requested_timestamp()
         self._sealer.requested_time = requested.applied()
-        if not requested.timestamp:
+        head_time = self._follower.chain.head.header.timestamp
+        if not requested.timestamp or timestamp > head_time + OPEN_BLOCK_LEAD_S_MAX:
             return timestamp
         latest = timestamp if self._sealer.has_subsecond_blocks else timestamp - gap_s
-        if (await self.next_block()).header.timestamp > latest > self._follower.chain.head.header.timestamp:
+        if (await self.next_block()).header.timestamp > latest > head_time:
             await self.replace_open_block(latest)
         if (reached := (await self.next_block()).header.timestamp) > latest:
             raise RpcError(

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, NoReturn
 
+from flashblocks.actors.links.jsonrpc.operator_methods import Operators
 from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.rpc_node.unsupported_methods import ALIASES, REJECTIONS
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
@@ -13,6 +14,20 @@ from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 def with_aliases(methods: Mapping[str, Method]) -> dict[str, Method]:
     """Return the handlers under their own names and under the other names that anvil accepts."""
     return {**methods, **{alias: methods[name] for alias, name in ALIASES.items() if name in methods}}
+
+
+def by_caller(
+    operators: Operators, for_operators: Mapping[str, Method], for_others: Mapping[str, Method]
+) -> dict[str, Method]:
+    """Return handlers that call the method of that name in one table or the other."""
+
+    def choosing(name: str) -> Method:
+        async def call(*params: Any) -> Any:
+            return await (for_operators if operators.include_caller() else for_others)[name](*params)
+
+        return call
+
+    return {name: choosing(name) for name in for_operators}
 
 
 def rejecting_methods() -> dict[str, Method]:

@@ -17,7 +17,7 @@ from flashblocks.actors.rpc_node.sender import RpcSender
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction
 from flashblocks.rpc_node.sent_transactions import SentTransactions
 from flashblocks.rpc_node.unsupported_methods import UNSUPPORTED_METHODS
-from flashblocks.wire.hexadecimal import data, to_int
+from flashblocks.wire.hexadecimal import data, to_bytes, to_int
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, SERVER_ERROR, RpcError
 
 MINED_BLOCKS_MAX = 10_000
@@ -54,9 +54,9 @@ class RpcMiner:
             "eth_sendRawTransactionSync": self.send_raw_and_wait,
         }
 
-    def operator_methods(self) -> dict[str, Method]:
-        """Return the handlers that only operators may call, by method name."""
-        return {"anvil_mine": self.mine, "evm_mine": self.evm_mine, **self.clock.operator_methods()}
+    def mining_methods(self) -> dict[str, Method]:
+        """Return the handlers that mine for operators, by method name. Other clients can only wait for blocks."""
+        return {"anvil_mine": self.mine, "evm_mine": self.evm_mine}
 
     async def get_automine(self) -> bool:
         """anvil_getAutomine."""
@@ -71,7 +71,9 @@ class RpcMiner:
     async def send_raw(self, raw: str) -> str:
         """eth_sendRawTransaction, as on any chain but at the requested time."""
         await self.clock.apply()
-        return await self._sender.send(raw)
+        tx_hash = await self._sender.send(raw)
+        self._sealer.on_raw_sent(to_bytes(tx_hash))
+        return tx_hash
 
     async def send_raw_and_wait(self, raw: str, timeout_ms: Any = None) -> dict[str, Any]:
         """eth_sendRawTransactionSync, as on any chain but at the requested time."""

@@ -109,6 +109,17 @@ async def test_named_proxy_cannot_impersonate(sequencer: SingleSequencer, proxy:
     assert ("result" in response) == is_operator, response
 
 
+async def test_chain_on_a_schedule_neither_claims_automine_nor_moves_time(sequencer: SingleSequencer) -> None:
+    async with following_rpc_node(sequencer, op_node_urls=("http://127.0.0.1:1",)) as node:
+        client = RpcClient(node.server.url)
+        assert await client.call("hardhat_getAutomine") is False
+        assert await client.call("hardhat_mine", "0x0", "0x1") is None, "Hardhat's interval is accepted"
+        for call in (("evm_setAutomine", True), ("anvil_mine", 2, 1), ("evm_mine", 1), ("evm_increaseTime", 1)):
+            with pytest.raises(RpcRejected, match="up --dev"):
+                await client.call(*call)
+        await client.close()
+
+
 async def test_a_transaction_without_a_chain_id_is_executed(wallet: RpcClient, sequencer: SingleSequencer) -> None:
     request = {"nonce": 0, "gasPrice": 10**9, "gas": 21_000, "to": "0x" + "11" * 20, "value": 1}
     raw = Account.sign_transaction(request, TEST_ACCOUNTS[0].private_key).raw_transaction

@@ -16,11 +16,9 @@ STRANGER = "0x" + "22" * 20
 BOTH_BLOCK_TIMES = pytest.mark.parametrize("subsecond", [False, True], ids=["2s", "200ms"])
 
 
-async def send_raw(chain, node=0, **fields):
-    request = {"from": SENDER, "to": RECIPIENT, "value": "0x1", **fields}
-    return await chain.nodes[node].call(
-        "eth_sendRawTransaction", (await chain.nodes[node].call("eth_signTransaction", request))["raw"]
-    )
+async def send_raw(call, **fields):
+    signed = await call("eth_signTransaction", {"from": SENDER, "to": RECIPIENT, "value": "0x1", **fields})
+    return await call("eth_sendRawTransaction", signed["raw"])
 
 
 async def mined_time(chain, *params):
@@ -51,19 +49,23 @@ def test_automine_seals_one_block_per_transaction_without_waiting_for_a_slot():
         await chain.transfer(nonce="0x3")
         assert await chain.received() == 5
 
-        receipt = await chain.call("eth_getTransactionReceipt", await send_raw(chain))
+        receipt = await chain.call("eth_getTransactionReceipt", await send_raw(chain.call))
         assert int(receipt["blockHash"], 16) == 0, "a raw transaction is preconfirmed"
         assert (await chain.block())["number"] == int(receipt["blockNumber"], 16)
         assert chain.now - began < 1.0, "a read that needs the block has it sealed"
+        sent = await send_raw(chain.call)
+        await asyncio.sleep(0.03)
+        assert sent in (await chain.block("pending"))["transactions"], "that client's next one is published early"
 
     run_on_dev_chain(scenario)
 
 
+@pytest.mark.long
 def test_mining_takes_counts_intervals_timestamps_and_what_was_accepted():
     async def scenario(chain):
         start = await chain.block()
-        await send_raw(chain, node=1)
-        await send_raw(chain, nonce="0x9")
+        await send_raw(chain.nodes[1].call)
+        await send_raw(chain.call, nonce="0x9")
         assert await chain.call("evm_mine") == "0x0"
         assert await chain.received() == 1
         await chain.call("anvil_mine", 0)
@@ -108,6 +110,9 @@ def test_time_is_exact_and_a_revert_restores_it():
         assert int(await chain.call("eth_call", RETURN_TIMESTAMP, "latest"), 16) == start
         assert int(await chain.call("eth_call", RETURN_TIMESTAMP, "pending"), 16) == start + YEAR_S + 60
         assert await mined_time(chain) == start + YEAR_S + 60
+        number = (await chain.block())["number"]
+        assert await mined_time(chain, start + YEAR_S + 1000) == start + YEAR_S + 1000
+        assert (await chain.block())["number"] == number + 1, "in a series of jumps, each takes one block"
 
         wanted = start + 2 * YEAR_S
         await chain.call("evm_setNextBlockTimestamp", wanted)
@@ -167,19 +172,20 @@ def test_shifted_clock_keeps_the_cadence_the_leader_and_l1(shift, subsecond):
             await mined_time(chain, GENESIS_TIME_S + 4 * YEAR_S)
         else:
             snapshot = await chain.call("evm_snapshot")
-            await asyncio.sleep(20)
+            await asyncio.sleep(12)
             await chain.call("evm_revert", snapshot)
         leader = chain.leader
+        op_node = chain.component(f"{leader}/op-node").core
+        first_origin = op_node.head.l1_origin.number
         start = await chain.block()
-        await asyncio.sleep(30.1)
+        await asyncio.sleep(14.4)
         head = await chain.block()
-        assert head["number"] - start["number"] == pytest.approx(150 if subsecond else 15, abs=1)
-        assert head["timestamp"] - start["timestamp"] == pytest.approx(30, abs=1)
+        assert head["number"] - start["number"] == pytest.approx(72 if subsecond else 7, abs=1)
+        assert head["timestamp"] - start["timestamp"] == pytest.approx(14, abs=1.5)
         assert chain.leader == leader
         for group in chain.cluster.groups:
             assert chain.component(f"{group}/conductor").control.core.control.health.healthy
-        op_node = chain.component(f"{leader}/op-node").core
-        assert op_node.l1.head_number(GENESIS_TIME_S + chain.now) - op_node.head.l1_origin.number <= 1
+        assert op_node.head.l1_origin.number - first_origin == pytest.approx(7, abs=1), "L1 follows the wall clock"
 
     run_on_dev_chain(scenario, groups=3, subsecond=subsecond)
 
@@ -223,7 +229,7 @@ async def automine_once(chain, head):
 
 
 async def mine_once(chain, head):
-    await send_raw(chain)
+    await send_raw(chain.call)
     await chain.call("anvil_mine", 20, 1000)
     assert (await chain.block())["number"] >= head["number"] + 20
     return 1, 20_000

@@ -1,0 +1,46 @@
+import msgspec
+import pytest
+
+from flashblocks.op_node.dev_clock import DevClock, Slot
+from flashblocks.wire.hexadecimal import WireError
+from flashblocks.wire.seal_request import REQUEST_LIFETIME_S, SealRequest
+from tests.op_node.chain import CONFIG, GENESIS, GENESIS_TIME
+
+NOW = float(GENESIS_TIME + 1000)
+YEAR_S = 365 * 86_400
+
+
+def head_at(timestamp: float, number: int = 5):
+    return msgspec.structs.replace(GENESIS, number=number, timestamp=int(timestamp), hash=number.to_bytes(32, "big"))
+
+
+def slot(time_s: float, due_s: float) -> Slot:
+    return Slot(int(time_s * 1000), int(due_s * 1000))
+
+
+def test_request_applies_only_in_its_era_and_lifetime() -> None:
+    clock = DevClock(CONFIG)
+    clock.add_request(NOW, SealRequest(era=1, number=6))
+    assert clock.is_seal_requested(NOW, 1, 6, int(NOW))
+    assert not clock.is_seal_requested(NOW, 1, 7, int(NOW))
+    assert not clock.is_seal_requested(NOW, 2, 6, int(NOW))
+    assert not clock.is_seal_requested(NOW + REQUEST_LIFETIME_S, 1, 6, int(NOW))
+
+
+def test_new_leader_continues_from_a_head_that_is_years_ahead() -> None:
+    assert DevClock(CONFIG).next_slot(NOW, 0, head_at(NOW + YEAR_S)) == slot(NOW + YEAR_S + 2, NOW + 2)
+
+
+@pytest.mark.parametrize(("import_s", "behind_s"), [(2.0, 100), (0.25, 0)], ids=["live", "catching up"])
+def test_follower_adopts_a_clock_that_is_behind_only_from_live_heads(import_s: float, behind_s: int) -> None:
+    clock = DevClock(CONFIG)
+    for count in range(9):
+        now = NOW + count * import_s
+        head = head_at(NOW - 100 + 2 * count, 5 + count)
+        clock.on_head(now, head)
+    assert clock.next_slot(now, 0, head) == slot(now + 2 - behind_s, now + 2)
+
+
+def test_request_with_a_timestamp_out_of_range_is_rejected() -> None:
+    with pytest.raises(WireError, match="timestamp"):
+        SealRequest.from_json(SealRequest(era=0, timestamp=1 << 63).to_json())
