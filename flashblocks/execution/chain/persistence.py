@@ -224,8 +224,7 @@ class ChainPersistence:
             self._complete_checkpoint(chain, written.result)
         if self._writing is not None or self.is_suspended:
             return False
-        is_costly = self._changes * self.files.nodes_per_change >= CHECKPOINT_EVERY_NODES
-        if not (is_costly or self._is_checkpoint_due() or self.is_checkpoint_requested()):
+        if not (self._is_checkpoint_due() or self.is_checkpoint_requested()):
             return False
         write = self._begin_checkpoint(chain)
         if self._background is None:
@@ -254,7 +253,8 @@ class ChainPersistence:
 
     def _is_checkpoint_due(self) -> bool:
         changes = max(self._changes, self.files.index.unwritten_entries // INDEX_ENTRIES_PER_CHANGE)
-        return self._blocks >= self._blocks_max or changes >= self._changes_max
+        nodes = self._changes * self.files.nodes_per_change
+        return self._blocks >= self._blocks_max or changes >= self._changes_max or nodes >= CHECKPOINT_EVERY_NODES
 
     def _begin_checkpoint(self, chain: Chain) -> Callable[[], None]:
         """Capture the head, and return the function that writes it."""
