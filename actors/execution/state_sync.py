@@ -134,9 +134,11 @@ class StateSync:
             return False
         peers = await self._ask_peers()
         next_number = max(self._chain.head.number, self._chain.genesis_number + 1)
-        can_replay = any(info.earliest <= next_number for info in peers.values())
+        ahead = [info for info in peers.values() if info.head > self._chain.head.number]  # others may be empty too
+        can_replay = any(info.earliest <= next_number for info in ahead)
         try:
-            return self._should_sync(highest, len(peers), can_replay) and await self._sync(highest, anchor, peers)
+            is_needed = bool(ahead) and self._should_sync(highest, len(peers), can_replay)
+            return is_needed and await self._sync(highest, anchor, peers)
         finally:
             self.progress = None
             self._check_at_s = self._platform.monotonic() + (REPLAY_RECHECK_S if can_replay else RETRY_S)
@@ -144,11 +146,11 @@ class StateSync:
     def _should_sync(self, highest: int, responses: int, can_replay: bool) -> bool:
         retention = self._persistence.files.retention
         needs_every_state = retention.archive and not retention.keep_blocks
-        if can_replay or not responses:
+        if can_replay:
             self._pruned_since_s = None
             head = self._chain.head.number
             far_blocks = min(max(head - self._chain.genesis_number, FAR_BLOCKS_MIN), FAR_BLOCKS_MAX)
-            return can_replay and not needs_every_state and highest - head > far_blocks
+            return not needs_every_state and highest - head > far_blocks
         now = self._platform.monotonic()
         if self._pruned_since_s is None:
             self._pruned_since_s = now

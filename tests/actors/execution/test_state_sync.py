@@ -169,13 +169,16 @@ async def test_empty_client_syncs_across_its_own_and_its_peers_death(world, tmp_
 )
 @on_virtual_clock
 async def test_client_joins_pruned_peers(world, tmp_path, source, settings, own_blocks):
-    clients = Clients(world, tmp_path, source, ("a", "new"))
+    clients = Clients(world, tmp_path, source)
     peer = await clients.start("a", BLOCKS, every=2, keep_blocks=6)
+    empty = await clients.start("b")  # it has pruned nothing, but cannot help
     earliest = peer.component.client.live.chain.earliest_number
     new = await clients.start("new", own_blocks, **settings)
     assert (await clients.follow())["state_sync_block"] >= earliest > own_blocks + 1
     await until(lambda: new.component.client.live.chain.earliest_number == earliest)
-    assert new.component.status()["missing_history_blocks"] == 0
+    assert empty.component.status()["number"] == 0
+    await clients.follow("b")
+    await until(lambda: new.component.status()["missing_history_blocks"] == 0)
     with pytest.raises(RpcRejected) as rejected:
         await clients.driver("new").rpc.call("eth_getBlockByNumber", hex(earliest - 1), False)
     assert rejected.value.code == PRUNED_HISTORY
