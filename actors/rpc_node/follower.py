@@ -52,6 +52,7 @@ from flashblocks.wire.external_stream import ExternalStreamDecoder
 from flashblocks.wire.frames import AnnounceGapFrame, FlashblockFrame, Frame, RewindFrame, SealedFrame
 from flashblocks.wire.hexadecimal import WireError
 from flashblocks.wire.keys import Secret
+from flashblocks.wire.payload_id import payload_era
 
 T = TypeVar("T")
 
@@ -92,6 +93,8 @@ class PreconfFollower:
 
     Attributes:
         rewind_epoch: The leader epoch of the last rewind that was applied to the local chain.
+        era: The rewind counter in the newest flashblock's payload id.
+        flashblock_count: The number of flashblocks executed, including single-flashblock blocks.
     """
 
     def __init__(
@@ -122,7 +125,7 @@ class PreconfFollower:
         if local.persistence is not None:
             self._state_sync = StateSync(self, self.chain, local.persistence, self.peers, secret, log, platform)
         self.sync = SyncStatus(lambda: self.chain.head.number, platform.monotonic, state_sync=self._state_sync)
-        self.rewind_epoch = 0
+        self.rewind_epoch = self.era = self.flashblock_count = 0
         self._now = platform.monotonic
         self._log = log
         self._trace = trace
@@ -345,6 +348,8 @@ class PreconfFollower:
             case ExecuteAction(arrival):
                 await self._execute_flashblock(arrival)
             case PublishAction(arrival):
+                self.era = payload_era(arrival.payload_id)
+                self.flashblock_count += 1
                 self._publisher.publish_flashblock(arrival)
             case SealAction(block, _, index):
                 self.metrics.upstream.observe("flashblocks_in_block", index + 1)

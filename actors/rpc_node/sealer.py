@@ -25,7 +25,7 @@ from flashblocks.rpc_node.requested_time import RequestedTime
 from flashblocks.wire.hexadecimal import data, to_bytes
 from flashblocks.wire.jsonrpc import METHOD_NOT_FOUND, SERVER_ERROR, RpcError
 from flashblocks.wire.keys import Secret
-from flashblocks.wire.payload_id import era_for_rewind_count, payload_era
+from flashblocks.wire.payload_id import era_for_rewind_count
 from flashblocks.wire.seal_request import FLUSH_METHOD, REQUEST_LIFETIME_S, SEAL_METHOD, SealRequest
 
 RESPONSE_S_MAX = 1.0
@@ -65,8 +65,6 @@ class Sealer:
             FLUSH_METHOD: ClientList(execution_urls, connect),
         }
         self._without_method: set[str] = set()  # the URLs of fallback ELs and of external binaries
-        self._era = 0
-        self._flashblocks = 0
         self._sealed_for_read = -1
         self._changed = asyncio.Event()
         follower.listeners.append(self._on_update)
@@ -102,7 +100,7 @@ class Sealer:
     def seal_for_read(self, number: int) -> None:
         """Ask once for a block that a client's read waits for."""
         self._sealed_for_read = number
-        self._broadcast(SEAL_METHOD, SealRequest(era=self._era, number=number).to_json())
+        self._broadcast(SEAL_METHOD, SealRequest(era=self._follower.era, number=number).to_json())
 
     def on_raw_sent(self, tx_hash: bytes) -> None:
         """Have a transaction published now if it follows such a read: its client sends one transaction at a time."""
@@ -118,13 +116,13 @@ class Sealer:
         """Seal the blocks before this time, and return the newest block once it has that time or a later one."""
         if all(client.url in self._without_method for client in self._clients[SEAL_METHOD]):
             raise RpcError(SERVER_ERROR, "external op-nodes cannot change the time; start the chain without them")
-        give_up_at = self._flashblocks + JUMP_FLASHBLOCKS_MAX
+        give_up_at = self._follower.flashblock_count + JUMP_FLASHBLOCKS_MAX
 
         def has_jumped() -> bool:
             return self.newest_block().header.timestamp >= timestamp
 
         with self._requesting(SealRequest(era=0, timestamp=timestamp)):
-            await self.wait_until(lambda: has_jumped() or self._flashblocks >= give_up_at)
+            await self.wait_until(lambda: has_jumped() or self._follower.flashblock_count >= give_up_at)
         if not has_jumped():
             raise RpcError(SERVER_ERROR, "the leader does not change the time; start its op-node with --rewindable")
         return self.newest_block()
@@ -132,7 +130,7 @@ class Sealer:
     @contextmanager
     def timestamp_after_rewind(self, timestamp: int) -> Iterator[None]:
         """Request this timestamp for the first block after the rewind that is made in the context."""
-        request = SealRequest(era=era_for_rewind_count(self._era + 1), timestamp=timestamp)
+        request = SealRequest(era=era_for_rewind_count(self._follower.era + 1), timestamp=timestamp)
         with self._requesting(request, keep_era=True):
             yield
 
@@ -150,11 +148,13 @@ class Sealer:
 
     async def preconfirm(self, tx_hashes: Sequence[bytes], is_dropped: Callable[[bytes], object]) -> int:
         """Have pool transactions published now. Return the number of the last block with any of them, or 0."""
-        give_up_at = self._flashblocks + INCLUSION_FLASHBLOCKS_MAX
+        give_up_at = self._follower.flashblock_count + INCLUSION_FLASHBLOCKS_MAX
         waiting = list(tx_hashes)
         flushed_on = None
         if waiting and self._follower.pending() is None:
-            self._broadcast(SEAL_METHOD, SealRequest(era=self._era).to_json())  # ends the op-node's pause after a jump
+            self._broadcast(
+                SEAL_METHOD, SealRequest(era=self._follower.era).to_json()
+            )  # ends the op-node's pause after a jump
 
         def is_done() -> bool:
             nonlocal waiting, flushed_on
@@ -162,7 +162,7 @@ class Sealer:
             if waiting and flushed_on is not self._chain.head:  # once per block
                 flushed_on = self._chain.head
                 self._broadcast(FLUSH_METHOD, data(waiting[-1]))
-            return not waiting or self._flashblocks >= give_up_at
+            return not waiting or self._follower.flashblock_count >= give_up_at
 
         await self.wait_until(is_done)
         return max((self._number_of(each) or 0 for each in tx_hashes), default=0)
@@ -192,7 +192,7 @@ class Sealer:
     def _requesting(self, request: SealRequest, *, keep_era: bool = False) -> Iterator[None]:
         async def repeat() -> None:
             while True:
-                current = request if keep_era else msgspec.structs.replace(request, era=self._era)
+                current = request if keep_era else msgspec.structs.replace(request, era=self._follower.era)
                 self._broadcast(SEAL_METHOD, current.to_json())
                 await asyncio.sleep(REPEAT_S)
 
@@ -222,9 +222,6 @@ class Sealer:
             self._follower.on_sealed(BlockRef(head["number"], to_bytes(head["hash"], 32)))
 
     def _on_update(self, update: ChainUpdate) -> None:
-        if isinstance(update, FlashblockAppended):
-            self._era = payload_era(update.snapshot.payload_id)
-            self._flashblocks += 1
         if isinstance(update, FlashblockAppended | HeadChanged | ChainRewound):
             self._changed.set()
             self._changed = asyncio.Event()

@@ -31,7 +31,6 @@ from flashblocks.op_node.references import L2BlockRef
 from flashblocks.op_node.rollup import MAX_SEQUENCER_DRIFT_S, RollupConfig
 from flashblocks.op_node.schedule import SEALING_DURATION_S, build_start_time, seal_start_time, skip_missed_slots
 from flashblocks.wire.engine import Envelope, PayloadAttributes
-from flashblocks.wire.payload_id import payload_era
 from flashblocks.wire.seal_request import SealRequest
 
 TEMPORARY_ERROR_S: Final = 1.0
@@ -264,8 +263,6 @@ class SequencerDriver:
         if not self._finish_step(job) or self._attributes is None:
             return
         self._payload_id = payload_id
-        if self.dev_clock is not None:  # without the open-block query, only rollup-boost knows the era
-            self._era = payload_era(payload_id) or self._era
         self._enter_phase(Phase.SEAL, seal_start_time(now, self._attributes.due_s, self._sealing_duration_s))
         self._seal_if_requested(now)
 

@@ -134,6 +134,7 @@ def test_time_is_exact_and_a_revert_restores_it():
 @pytest.mark.long
 def test_subsecond_blocks_have_automine_mining_and_time():
     async def scenario(chain):
+        await chain.call("evm_revert", await chain.call("evm_snapshot"))  # requests must name the new era
         await chain.block_of(await chain.transfer())
         wanted = (await chain.block())["timestamp"] + YEAR_S
         await chain.call("evm_setNextBlockTimestamp", wanted)
