@@ -75,9 +75,9 @@ def read_secrets(data_dir: Path) -> dict[str, bytes]:
     return {path.name: path.read_bytes() for path in paths if path.exists()}
 
 
-def write_secrets(data_dir: Path, files: Files) -> None:
-    """Make the secrets' files in *data_dir* those in *files*, durably, and remove the others."""
-    stored = read_secrets(data_dir)
+def write_secrets(data_dir: Path, files: Files, *, keep: Iterable[str] = ()) -> None:
+    """Make the secrets' files in *data_dir* those in *files*, durably. Remove the others, except those of *keep*."""
+    stored = without_secrets(read_secrets(data_dir), keep)
     wanted = [name + suffix for name in SECRET_NAMES for suffix in SUFFIXES if name + suffix in files]
     for name in wanted:
         if stored.get(name) != files[name]:

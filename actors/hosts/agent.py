@@ -32,7 +32,7 @@ from flashblocks.actors.cluster.reaper import remove_path
 from flashblocks.actors.cluster.requests import respond
 from flashblocks.actors.cluster.run_directory import ENDPOINTS_FILE, PID_FILES_DIRECTORY, STATE_FILE, RunState
 from flashblocks.actors.cluster.size import SIZE_FILE, encode_settings, encode_size
-from flashblocks.actors.cluster.stored_secrets import read_secrets, without_secrets, write_secrets
+from flashblocks.actors.cluster.stored_secrets import SECRET_NAMES, read_secrets, without_secrets, write_secrets
 from flashblocks.actors.component.address_updates import SETTINGS_FILE
 from flashblocks.actors.component.chain_files import CHAIN_FILE
 from flashblocks.actors.hosts.registry import HostReport
@@ -110,8 +110,8 @@ class HostAgent:
         reason = self.prepare() or self._chain_conflict(files)
         if reason:
             raise RuntimeError(reason)
-        if JWT_FILE in files:
-            self.write_secrets(files)
+        if JWT_FILE in files:  # an edge host may share its data directory with a host that needs the Raft password
+            write_secrets(self._data_dir, files, keep=set(SECRET_NAMES) - files.keys())
         for name, content in without_secrets(files).items():
             write_private((self._run_dir if name in RUN_FILES else self._data_dir) / name, content)
         if SPEC_FILE in files:

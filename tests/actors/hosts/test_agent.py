@@ -193,3 +193,9 @@ def test_reports_busy_port(agent: HostAgent) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         port = server.getsockname()[1]
         assert agent.busy_addresses([("127.0.0.1", port), ("127.0.0.1", 0)]) == [f"127.0.0.1:{port}"]
+
+
+def test_delivery_to_an_edge_host_keeps_the_raft_password_in_a_shared_directory(agent: HostAgent) -> None:
+    agent.deliver(FILES)
+    agent.deliver({name: content for name, content in FILES.items() if name != "raft-password"})
+    assert agent.fetch()["raft-password"] == FILES["raft-password"]
