@@ -37,7 +37,7 @@ class Cluster:
         pass
 
     def endpoints(self) -> dict:
-        return {"jwt_secret": "jwt.hex"}
+        return {"jwt_secret": "jwt.hex", "data_dir": str(self.directory.path.parent), "groups": []}
 
     def groups(self) -> list[dict]:
         return [{"name": name, "actors": {"conductor": {"rpc": name}}} for name in GROUPS]
