@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from enum import IntEnum
 from pathlib import Path
 from typing import NamedTuple
@@ -71,8 +72,11 @@ class StoredSecret(NamedTuple):
 
 def read_secrets(data_dir: Path) -> dict[str, bytes]:
     """Return the secrets' files that exist in *data_dir*."""
-    paths = (data_dir / (name + suffix) for name in SECRET_NAMES for suffix in SUFFIXES)
-    return {path.name: path.read_bytes() for path in paths if path.exists()}
+    found = {}
+    for file in (name + suffix for name in SECRET_NAMES for suffix in SUFFIXES):
+        with suppress(FileNotFoundError):  # a host that shares the directory may remove a file at any moment
+            found[file] = (data_dir / file).read_bytes()
+    return found
 
 
 def write_secrets(data_dir: Path, files: Files, *, keep: Iterable[str] = ()) -> None:

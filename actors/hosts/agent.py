@@ -124,8 +124,13 @@ class HostAgent:
         self._delivered_path.touch()
 
     def write_secrets(self, files: Mapping[str, bytes]) -> None:
-        """Replace this host's secrets with those in *files*."""
-        write_secrets(self._data_dir, files)
+        """Replace this host's secrets with those in *files*.
+
+        An edge host gets no Raft password. It keeps the stored one only if it shares its data directory with a group;
+        a copy left by a removed group would conflict with the rotated password.
+        """
+        has_group = any(self._data_dir.glob("sequencer-*"))
+        write_secrets(self._data_dir, files, keep=set(SECRET_NAMES) - files.keys() if has_group else ())
 
     def write_endpoints(self, content: bytes) -> None:
         """Write the latest ``endpoints.json``, so that CLI commands work on every host of the cluster."""

@@ -13,6 +13,7 @@ import pytest
 
 from flashblocks.actors.cluster.ray_actor import format_pid_file
 from flashblocks.actors.cluster.run_directory import RunState
+from flashblocks.actors.cluster.stored_secrets import read_secrets
 from flashblocks.actors.hosts.agent import HostAgent, delivered_file_name
 from flashblocks.actors.hosts.registry import HostReport
 from flashblocks.actors.hosts.spec import ClusterSpec
@@ -199,3 +200,16 @@ def test_delivery_to_an_edge_host_keeps_the_raft_password_in_a_shared_directory(
     agent.deliver(FILES)
     agent.deliver({name: content for name, content in FILES.items() if name != "raft-password"})
     assert agent.fetch()["raft-password"] == FILES["raft-password"]
+
+
+@pytest.mark.parametrize("has_group", [True, False])
+def test_rotation_on_an_edge_host_keeps_the_raft_password_only_for_a_group_in_its_directory(
+    agent: HostAgent, tmp_path: Path, has_group: bool
+) -> None:
+    agent.deliver(FILES)
+    if has_group:
+        (tmp_path / "run/data/sequencer-0").mkdir()
+    agent.write_secrets({"jwt.hex": b"ab", "jwt.hex.next": b"12", "raft-password": b"cd", "raft-password.next": b"34"})
+    agent.write_secrets({"jwt.hex": b"12"})
+    password = {"raft-password": b"cd", "raft-password.next": b"34"} if has_group else {}
+    assert read_secrets(tmp_path / "run/data") == {"jwt.hex": b"12", **password}
