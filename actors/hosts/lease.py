@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import os
+import socket
 
 from flashblocks.actors.cluster.errors import ClusterError
 
 LEASE_S = 15.0
 RENEWAL_PERIOD_S = 2.0
+ALREADY_RUNNING = "another operation is running"
 
 
 class OperationLease:
@@ -31,6 +34,11 @@ class OperationLease:
             self._holder = ""
 
 
+def describe_holder(operation: str) -> str:
+    """Return the name under which this process holds the lease or lock for *operation*."""
+    return f"{operation} (pid {os.getpid()} on {socket.gethostname()})"
+
+
 def already_running(holder: str) -> ClusterError:
     """Return the error for an operation that must wait for *holder*."""
-    return ClusterError(f"another operation is running: {holder}; try again when it has finished")
+    return ClusterError(f"{ALREADY_RUNNING}: {holder}; try again when it has finished")

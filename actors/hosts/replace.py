@@ -8,8 +8,10 @@ Prints the controller's events as JSON lines, and exits when every reachable com
 from __future__ import annotations
 
 import sys
+import threading
 import time
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from typing import Any
 
 import msgspec
@@ -20,10 +22,12 @@ from flashblocks.actors.cluster.placement import PlacementError, read_hosts
 from flashblocks.actors.cluster.preparation import PREPARING_EVENT
 from flashblocks.actors.cluster.run_directory import STATE_FILE, RunDirectory
 from flashblocks.actors.hosts import ray_cluster
-from flashblocks.actors.hosts.spec import SPEC_FILE, ClusterSpec, decode_specs
+from flashblocks.actors.hosts.lease import ALREADY_RUNNING, RENEWAL_PERIOD_S, describe_holder
+from flashblocks.actors.hosts.spec import CONTROLLER_NAME, SPEC_FILE, ClusterSpec, decode_specs
 
 FETCH_S_MAX = 6.0  # the lost host never responds
 DELIVER_S_MAX = 6.0
+LEASE_RESPONSE_S_MAX = 6.0
 ROLLOUT_S_MAX = 600.0
 
 
@@ -60,15 +64,50 @@ def replace_host(name: str, old: str, new: str) -> None:
     controller, agents, _ = ray_cluster.actors_by_role(name)
     if controller is None:
         raise CannotReplace(f"no cluster named {name!r} is running in this Ray cluster")
-    spec = next_spec(agents, old, new)
+    with _holding_lease(controller):
+        spec = next_spec(agents, old, new)
+        _deliver_spec(name, agents, spec)
+        ray_cluster.restart_actor(controller)  # on restart, the controller adopts the newest spec on any host
+        print_rollout_events(controller, spec.version)
+
+
+@contextmanager
+def _holding_lease(controller: Any) -> Iterator[None]:
+    """Exclude other operations. Raise `CannotReplace` if one is running.
+
+    A controller that does not respond may have run on the lost host, and no operation can proceed without it.
+    """
+    holder = describe_holder("replace-host")
+    finished = threading.Event()
+
+    def ask(request: str) -> str:
+        actors = {CONTROLLER_NAME: controller} if hasattr(controller, "request") else {}  # release 0.1 has no lease
+        responses = ray_cluster.call_all(actors, "request", request, {"holder": holder}, timeout_s=LEASE_RESPONSE_S_MAX)
+        return "".join(error for _, error in responses.values())
+
+    def keep_renewing() -> None:
+        while not finished.wait(RENEWAL_PERIOD_S):
+            ask("renew-lease")
+
+    if (error := ask("renew-lease")).startswith(ALREADY_RUNNING):
+        raise CannotReplace(error)
+    renewing = threading.Thread(target=keep_renewing, daemon=True)
+    renewing.start()
+    try:
+        yield
+    finally:
+        finished.set()
+        renewing.join()
+        ask("release-lease")
+
+
+def _deliver_spec(name: str, agents: Mapping[str, Any], spec: ClusterSpec) -> None:
     files = {SPEC_FILE: msgspec.json.encode(spec), STATE_FILE: msgspec.json.encode(spec.run_state())}
     delivered = ray_cluster.call_all(agents, "deliver", files, timeout_s=DELIVER_S_MAX)
     print(orjson.dumps({"event": "ordered", "version": spec.version, "hosts": len(delivered)}).decode(), flush=True)
     directory = RunDirectory(name)
     if directory.is_multi_host():  # this machine may not be one of the cluster's hosts
         write_atomically(directory.state, msgspec.json.encode(spec.run_state()))
-    ray_cluster.restart_actor(controller)  # on restart, the controller adopts the newest spec on any host
-    print_rollout_events(controller, spec.version)
 
 
 def print_rollout_events(controller: Any, version: int) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import fcntl
-import os
 import socket
 import subprocess
 import sys
@@ -17,7 +16,7 @@ import orjson
 from flashblocks.actors.cluster.client import ClusterClient, ClusterError
 from flashblocks.actors.cluster.requests import RequestClient
 from flashblocks.actors.cluster.run_directory import RunDirectory
-from flashblocks.actors.hosts.lease import already_running
+from flashblocks.actors.hosts.lease import already_running, describe_holder
 from flashblocks.actors.hosts.start import MissingRayToken, checked_driver_environment
 
 REQUEST_S_MAX = 30.0
@@ -99,7 +98,7 @@ async def open_cluster(
     Raises:
         ClusterError: If the cluster cannot be reached, or another operation is running.
     """
-    holder = f"{operation} (pid {os.getpid()} on {socket.gethostname()})"
+    holder = describe_holder(operation)
     async with AsyncExitStack() as stack:
         if ray_address:
             requests = await stack.enter_async_context(_relay(directory.name, ray_address, holder))
