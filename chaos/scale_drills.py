@@ -7,6 +7,7 @@ import asyncio
 from flashblocks.actors.cluster.ports import GROUPS_MAX, PROXIES_MAX, RPC_NODES_MAX
 from flashblocks.chaos.drill import Drill
 from flashblocks.chaos.expectation import StreamExpectation
+from flashblocks.chaos.fault_point_faults import uses_external_binary
 from flashblocks.chaos.operation_faults import LEADER_S_MAX, OperationFault
 from flashblocks.chaos.target import DrillError, DrillTarget
 
@@ -51,7 +52,9 @@ def _scale_arguments(target: DrillTarget, added: int) -> list[str]:
     return ["scale", *(f"--{kind.replace('_', '-')}={len(endpoints[kind]) + added}" for kind in COUNTS_MAX)]
 
 
-def _size_skip_reason(target: DrillTarget) -> str | None:
+def _skip_reason(target: DrillTarget) -> str | None:
+    if any(uses_external_binary(target, component) for component in ("op-node", "conductor")):
+        return "an external op-node or conductor cannot learn of a new group"
     endpoints = target.endpoints()
     full = [kind for kind, count_max in COUNTS_MAX.items() if len(endpoints[kind]) >= count_max]
     return f"the cluster already has as many {full[0].replace('_', '-')} as it can" if full else None
@@ -66,7 +69,7 @@ def scale_drills() -> list[Drill]:
             row="operation: scale",
             fault=lambda context: ScaleUpAndDown(context.target, kill_leader=False),
             expect=StreamExpectation.UNAFFECTED,
-            preconditions=(_size_skip_reason,),
+            preconditions=(_skip_reason,),
         ),
         Drill(
             name="scale-leader-killed",
@@ -74,6 +77,6 @@ def scale_drills() -> list[Drill]:
             row="operation: scale",
             fault=lambda context: ScaleUpAndDown(context.target, kill_leader=True),
             expect=StreamExpectation.UNAFFECTED,
-            preconditions=(_size_skip_reason,),
+            preconditions=(_skip_reason,),
         ),
     ]
