@@ -446,7 +446,7 @@ class Consensus(RejoinMixin, ElectionMixin, RestoreMixin, SyncObj):  # type: ign
         _log.warning("members are now %s, voters %s (version %d)", dict(addresses), voters, self.membership.version)
 
     def _assign_suffrage(self) -> None:
-        """Tell PySyncObj which members vote, and which only receive the log.
+        """Divide the members into PySyncObj's voters and its read-only nodes, which only receive the log.
 
         A non-voter receives nothing until its own change is committed. A demoted member with the longest log would
         otherwise neither campaign nor vote for the members that still count it, and no leader could be elected.
