@@ -20,6 +20,8 @@ from flashblocks.execution.primitives.transaction import peek_nonce
 
 BACKLOG_S_MAX = 0.8
 """The longest acceptable time to clear the current backlog at the measured completion rate."""
+BACKLOG_TRANSACTIONS_MIN = 256
+"""A backlog up to this size is never overload, however long it waits: the machine may be slow or have stalled."""
 LATE_WAIT_S = 0.4
 """A longer wait may mean overload. It is compared with the shortest wait, as low-tip transactions may wait longer."""
 TARGET_WAIT_S = 0.6
@@ -84,6 +86,7 @@ class LoadShedder:
         self._late_since_s: float | None = None
         self._measured_at_s = self._last_rejection_s = float("-inf")
         self._shedding = False
+        self._backlog = 0  # the last reported number of waiting transactions, plus the admissions since
         self._tokens = 0.0
         self._last_refill_s = 0.0
         self._overdraft = 0.0
@@ -93,6 +96,7 @@ class LoadShedder:
 
     def record_completed(self, now: float, waited_s: Sequence[float], waiting: int) -> None:
         """Record the waits of transactions that just completed; `waiting` is the number still queued."""
+        self._backlog = waiting
         if not waited_s:
             return
         shortest_wait_s = min(waited_s)
@@ -121,13 +125,15 @@ class LoadShedder:
 
         A node that is saturated by arrivals sees completions too late, if at all.
         """
+        self._backlog = waiting
         if took_s > LATE_WAIT_S and waiting > BURST_TRANSACTIONS_MAX and not self.is_shedding(now):
             self._measured_at_s = now
             self._start_shedding(now)
 
     def is_shedding(self, now: float) -> bool:
         """Return whether admissions are currently limited."""
-        return self._shedding and now < self._measured_at_s + MEASUREMENT_AGE_S_MAX
+        is_measured = now < self._measured_at_s + MEASUREMENT_AGE_S_MAX
+        return self._shedding and is_measured and self._backlog > BACKLOG_TRANSACTIONS_MIN
 
     def rejects_undecoded(self, now: float, client: str, raw: bytes) -> bool:
         """Return whether a transaction can be rejected with BUSY_MESSAGE without decoding it. If not, call `admit`."""
@@ -157,6 +163,7 @@ class LoadShedder:
         is_shedding = self.is_shedding(now)
         missing = nonce if nonce - 1 in queued else account_nonce()
         if not is_shedding and missing >= nonce:
+            self._backlog += 1
             return None
         while missing < nonce and missing in queued:
             missing += 1
@@ -175,6 +182,7 @@ class LoadShedder:
             self._tokens -= 1.0
             self._throttled.discard((client, nonce))
             self._throttled.discard((client, nonce + 1))
+        self._backlog += 1
         return None
 
     def record_rejection(self, now: float, client: str, nonce: int) -> None:

@@ -8,6 +8,7 @@ import pytest
 
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from flashblocks.actors.rpc_node import sender
+from flashblocks.execution.pool import load_shedding
 from flashblocks.execution.pool.load_shedding import BUSY_MESSAGE, HOLD_S, NONCE_GAP_MESSAGE
 from flashblocks.execution.pool.validation import decode_for_pool
 from flashblocks.wire.hexadecimal import data
@@ -24,6 +25,7 @@ FLASHBLOCK_S = 0.2
 async def test_overload_is_rejected_before_decoding_and_strands_nothing(
     world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr(load_shedding, "BACKLOG_TRANSACTIONS_MIN", 16)  # the chain is scaled down too
     decoded = []
     monkeypatch.setattr(sender, "decode_for_pool", lambda raw: decoded.append(raw) or decode_for_pool(raw))
     sequencer, _, client = await start(world, tmp_path)

@@ -8,6 +8,7 @@ from heapq import heappop, heappush
 import pytest
 
 from flashblocks.execution.pool.load_shedding import (
+    BACKLOG_TRANSACTIONS_MIN,
     BUSY_MESSAGE,
     HOLD_S,
     NONCE_GAP_MESSAGE,
@@ -155,6 +156,30 @@ def test_no_rejections_below_capacity_or_after_brief_stall(silent_s: tuple[float
     assert sum(map(len, found)) == 200 * 20
 
 
+def test_small_backlog_is_admitted_in_any_order_however_slow_the_chain_is() -> None:
+    shedder = LoadShedder()
+    for step in range(20):
+        shedder.record_completed(step * 0.2, [5.0], 10)
+    burst = range(BACKLOG_TRANSACTIONS_MIN - 10, 0, -1)
+    assert {offer(shedder, 3.8, nonce, range(nonce + 1, burst.start + 1)) for nonce in burst[:100]} == {None}
+    assert {offer(shedder, 3.8, nonce, account=nonce) for nonce in burst[100:]} == {None}
+    assert [offer(shedder, 3.8, 1_000, account=1_000) for _ in range(50)][-1] == UNDECODED
+
+
+@pytest.mark.parametrize(("per_s", "latency_s"), [(5, 3.0), (100, 2.0), (300, 0.8)])
+def test_slow_pipeline_that_keeps_up_rejects_nothing(per_s: int, latency_s: float) -> None:
+    shedder = LoadShedder()
+    queue = deque[float]()
+    for number in range(10 * per_s):
+        now = number / per_s
+        if number % round(per_s * FLASHBLOCK_S) == 0:
+            due = sum(now - each > latency_s - FLASHBLOCK_S + 1e-6 for each in queue)
+            waited = [now - queue.popleft() for _ in range(due)]
+            shedder.record_completed(now, waited, len(queue))
+        assert offer(shedder, now, 0) is None
+        queue.append(now)
+
+
 def test_burst_of_1000_is_admitted() -> None:
     shedder = LoadShedder()
     assert all(offer(shedder, 0.0, nonce, range(nonce)) is None for nonce in range(1_000))
@@ -177,11 +202,17 @@ def test_burst_of_1000_is_admitted_even_if_it_is_read_slowly(coming: int, taken:
             shedder.record_completed(now, waited, len(queue))
 
 
-@pytest.mark.parametrize("taken", [100, 300, 500])
+@pytest.mark.parametrize("taken", [300, 500])
 def test_twice_the_capacity_waits_at_most_two_seconds(taken: int) -> None:
     waited = sorted(simulate_retrying_senders(10, 2 * taken, taken, seconds=10))
     assert len(waited) > 0.95 * taken * 10
     assert waited[int(0.99 * len(waited))] <= 2.0
+
+
+def test_slow_chain_waits_at_most_two_seconds_once_the_burst_allowance_is_used() -> None:
+    waited = simulate_retrying_senders(10, 400, 200, seconds=12)
+    assert len(waited) > 0.95 * 200 * 12
+    assert max(waited[-1_000:]) <= 2.0
 
 
 @pytest.mark.parametrize(("took_s", "waiting", "sheds"), [(0.5, 1_025, True), (0.5, 1_000, False), (0.1, 9_000, False)])
