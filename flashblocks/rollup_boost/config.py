@@ -16,7 +16,7 @@ class CoreConfig(msgspec.Struct, frozen=True):
         mode: The execution mode at startup.
         max_unsafe_interval_s: Age at which a client's head is stale; 0 disables the check.
         flashblock_time_s: Interval between flashblocks when the fallback EL builds them.
-        rewindable: Whether this is a development chain, whose timestamps do not tell a block's age.
+        rewindable: Whether this is a development chain, whose timestamps do not show a block's age.
     """
 
     commit_required: bool = True

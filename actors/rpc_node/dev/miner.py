@@ -16,9 +16,8 @@ from flashblocks.actors.rpc_node.sealer import Sealer
 from flashblocks.actors.rpc_node.sender import RpcSender
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction
 from flashblocks.rpc_node.sent_transactions import SentTransactions
-from flashblocks.rpc_node.unsupported_methods import UNSUPPORTED_METHODS
 from flashblocks.wire.hexadecimal import data, to_bytes, to_int
-from flashblocks.wire.jsonrpc import INVALID_PARAMS, SERVER_ERROR, RpcError
+from flashblocks.wire.jsonrpc import INVALID_PARAMS, RpcError
 
 MINED_BLOCKS_MAX = 10_000
 
@@ -49,7 +48,6 @@ class RpcMiner:
         """Return the handlers that any client may call, by method name."""
         return {
             "anvil_getAutomine": self.get_automine,
-            "evm_setAutomine": self.set_automine,
             "eth_sendRawTransaction": self.send_raw,
             "eth_sendRawTransactionSync": self.send_raw_and_wait,
         }
@@ -60,12 +58,6 @@ class RpcMiner:
 
     async def get_automine(self) -> bool:
         """anvil_getAutomine."""
-        return True
-
-    async def set_automine(self, on: Any) -> bool:
-        """evm_setAutomine: accept a request to enable automine, and reject one to disable it."""
-        if on is not True:
-            raise RpcError(SERVER_ERROR, UNSUPPORTED_METHODS["evm_setIntervalMining"])
         return True
 
     async def send_raw(self, raw: str) -> str:

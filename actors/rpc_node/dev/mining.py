@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Any, NoReturn
+from typing import Any
 
 from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.actors.rpc_node.dev.arguments import parse_quantity
@@ -69,10 +69,11 @@ class RpcMining:
         """Return False: `eth_sendTransaction` returns before its transaction is executed."""
         return False
 
-    async def set_automine(self, on: Any) -> NoReturn:
-        """Reject the call: blocks are neither sealed for each transaction nor held back."""
-        reason = f"automine {NEEDS_DEV_CHAIN}" if on is True else UNSUPPORTED_METHODS["evm_setIntervalMining"]
-        raise RpcError(SERVER_ERROR, reason)
+    async def set_automine(self, on: Any) -> bool:
+        """Accept True, because every chain includes transactions without a call to mine. Reject anything else."""
+        if on is not True:
+            raise RpcError(SERVER_ERROR, UNSUPPORTED_METHODS["evm_setIntervalMining"])
+        return True
 
     def _on_update(self, update: ChainUpdate) -> None:
         if isinstance(update, HeadChanged):

@@ -114,7 +114,8 @@ async def test_chain_on_a_schedule_neither_claims_automine_nor_moves_time(sequen
         client = RpcClient(node.server.url)
         assert await client.call("hardhat_getAutomine") is False
         assert await client.call("hardhat_mine", "0x0", "0x1") is None, "Hardhat's interval is accepted"
-        for call in (("evm_setAutomine", True), ("anvil_mine", 2, 1), ("evm_mine", 1), ("evm_increaseTime", 1)):
+        assert await client.call("evm_setAutomine", True) is True, "set-up hooks call it, and 0.1.0 accepted it"
+        for call in (("anvil_mine", 2, 1), ("evm_mine", 1), ("evm_increaseTime", 1)):
             with pytest.raises(RpcRejected, match="up --dev"):
                 await client.call(*call)
         await client.close()

@@ -12,7 +12,7 @@ from tests.actors.rpc_node.dev.simulated_chain import RECIPIENT, SENDER, run_on_
 
 YEAR_S = 365 * 86_400
 RETURN_TIMESTAMP = {"data": "0x425f5260205ff3"}  # init code: TIMESTAMP, MSTORE, RETURN
-STRANGER = "0x" + "22" * 20
+KEYLESS = "0x" + "22" * 20
 BOTH_BLOCK_TIMES = pytest.mark.parametrize("subsecond", [False, True], ids=["2s", "200ms"])
 
 
@@ -118,9 +118,9 @@ def test_time_is_exact_and_a_revert_restores_it():
         await chain.call("evm_setNextBlockTimestamp", wanted)
         assert (await idle_until_next_block(chain))["timestamp"] < wanted, "an empty block does not use it up"
         assert (await chain.block_of(await chain.transfer()))["timestamp"] == wanted
-        await chain.call("anvil_impersonateAccount", STRANGER)
+        await chain.call("anvil_impersonateAccount", KEYLESS)
         await chain.call("evm_setNextBlockTimestamp", wanted + 50)
-        sent = await chain.transfer(**{"from": STRANGER, "value": "0x0"})
+        sent = await chain.transfer(**{"from": KEYLESS, "value": "0x0"})
         assert (await chain.block_of(sent))["timestamp"] == wanted + 50
 
         await chain.call("evm_increaseTime", 1000)
