@@ -30,6 +30,12 @@ def add_operation_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--json", action="store_true", help="print the result as JSON; progress goes to stderr")
 
 
+def check_timeout(timeout_s: float) -> None:
+    """Raise a usage error unless the value of ``--timeout`` is positive."""
+    if not timeout_s > 0:
+        raise CommandError(f"--timeout {timeout_s:g}: must be positive", 2)
+
+
 def run_operation(
     options: argparse.Namespace, name: str, operation: Operation, describe: Callable[[dict[str, Any]], str]
 ) -> int:

@@ -6,7 +6,7 @@ import argparse
 import os
 from typing import Any
 
-from flashblocks.cli.operation import add_operation_options, run_operation
+from flashblocks.cli.operation import add_operation_options, check_timeout, run_operation
 from flashblocks.cli.output import CommandError
 
 TIMEOUT_S_DEFAULT = 120.0
@@ -34,8 +34,7 @@ def run(options: argparse.Namespace) -> int:
     """Restart every group and edge component in turn, printing progress."""
     from flashblocks.actors.operations.rollout import Rollout
 
-    if not options.timeout > 0:
-        raise CommandError(f"--timeout {options.timeout:g}: must be positive", 2)
+    check_timeout(options.timeout)
     if options.python == "":
         raise CommandError("--python: the path is empty", 2)
     # Symbolic links stay unresolved: a virtual environment's interpreter is a link to the system's.

@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 from typing import Any
 
-from flashblocks.cli.operation import add_operation_options, run_operation
+from flashblocks.cli.operation import add_operation_options, check_timeout, run_operation
 
 SYNC_S_MAX = 600.0
 COUNTS = {
@@ -37,6 +37,7 @@ def run(options: argparse.Namespace) -> int:
     """Scale the cluster and print its size."""
     from flashblocks.actors.operations.scale import scale
 
+    check_timeout(options.timeout)
     counts = {kind: count for kind in COUNTS if (count := getattr(options, kind)) is not None}
     return run_operation(options, "scale", lambda cluster: scale(cluster, counts, options.timeout), describe)
 

@@ -42,6 +42,7 @@ from flashblocks.wire.genesis_outline import is_large_file
 
 SECRET_BYTES = 32
 PRIVATE_MODE = 0o600
+PRIVATE_DIRECTORY_MODE = 0o700
 BACKUP_MANIFEST_FILE = "backup.json"
 INCOMPLETE_FILE = "INCOMPLETE"  # marks a directory that a backup or a restore has not finished
 

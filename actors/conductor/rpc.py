@@ -45,13 +45,12 @@ from flashblocks.wire.engine import Envelope
 from flashblocks.wire.flashblock import decode_body
 from flashblocks.wire.hexadecimal import data, quantity
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
+from flashblocks.wire.suffrage import NON_VOTER, VOTER
 
 PROXY_S_MAX = 5.0
 DIAL_S_MAX = 5.0
 PAUSE_S_MAX = 5.0
 MEMBERSHIP_S_MAX = 5.0
-VOTER = 0
-NON_VOTER = 1
 NO_ELIGIBLE_TARGET = (
     "all other members are paused or unhealthy; use conductor_transferLeaderToServer to force a transfer"
 )
@@ -205,7 +204,7 @@ class ConductorRpc:
     async def leader_with_id(self) -> dict[str, Any]:
         """Return the id and address of the leader as known to this node."""
         if self._override.requested:
-            return {"id": "N/A (Leader overridden)", "addr": "N/A", "suffrage": 0}
+            return {"id": "N/A (Leader overridden)", "addr": "N/A", "suffrage": VOTER}
         leader = self._raft.leader() or ""
         member = self._member(leader)
         return {"id": leader, "addr": "" if member is None else member.address, "suffrage": VOTER}

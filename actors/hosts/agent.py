@@ -22,7 +22,7 @@ from typing import Any
 
 import msgspec
 
-from flashblocks.actors.cluster.data_directory import describe_needed_restore, write_private
+from flashblocks.actors.cluster.data_directory import PRIVATE_DIRECTORY_MODE, describe_needed_restore, write_private
 from flashblocks.actors.cluster.host_requests import HostPaths, handle_host_request
 from flashblocks.actors.cluster.plan import GENESIS_FILE, JWT_FILE, LOG_DIRECTORY
 from flashblocks.actors.cluster.ports import can_listen
@@ -42,7 +42,6 @@ RUN_FILES = (SPEC_FILE, STATE_FILE, ENDPOINTS_FILE)
 DELIVERED_PREFIX = "delivered-"
 PID_FILES_POLL_S = 0.1
 CONTROLLER_SILENT_S_MAX = 5.0  # a running controller polls every 2 s
-PRIVATE_DIRECTORY_MODE = 0o700
 
 
 class HostAgent:

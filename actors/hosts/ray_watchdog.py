@@ -25,7 +25,7 @@ from typing import Any
 
 import msgspec
 
-from flashblocks.actors.cluster.data_directory import write_private
+from flashblocks.actors.cluster.data_directory import PRIVATE_DIRECTORY_MODE, PRIVATE_MODE, write_private
 from flashblocks.actors.cluster.ray_environment import RAY_PROCESSES
 from flashblocks.actors.cluster.reaper import PR_SET_CHILD_SUBREAPER, find_descendants_by_name, kill_descendants
 from flashblocks.actors.cluster.run_directory import is_locked
@@ -38,8 +38,6 @@ RESTART_PAUSE_S = 2.0
 START_S_MAX = 120.0
 STOP_S_MAX = 15.0
 POLL_S = 0.2
-PRIVATE_MODE = 0o600
-PRIVATE_DIRECTORY_MODE = 0o700
 STARTING = "starting"
 RUNNING = "running"
 

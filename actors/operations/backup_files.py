@@ -18,14 +18,18 @@ from secrets import token_hex
 
 import msgspec
 
-from flashblocks.actors.cluster.data_directory import BACKUP_MANIFEST_FILE, INCOMPLETE_FILE, PRIVATE_MODE
+from flashblocks.actors.cluster.data_directory import (
+    BACKUP_MANIFEST_FILE,
+    INCOMPLETE_FILE,
+    PRIVATE_DIRECTORY_MODE,
+    PRIVATE_MODE,
+)
 from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.execution.chain.store import sync_path
 
 BACKUP_FORMAT = 1
 FILES_DIRECTORY = "files"
 CHUNK_BYTES = 4 << 20
-PRIVATE_DIRECTORY_MODE = 0o700
 CREATED = "created"  # in the marker of a directory that did not exist before
 IGNORED_ENTRY = "lost+found"  # in the root of a file system
 
@@ -134,21 +138,38 @@ class NewDirectory:
 
     def append(self, name: str, content: bytes) -> None:
         """Append to a file, creating it if needed."""
+        path = self.path / name
+        self.write(name, path.stat().st_size if path.exists() else 0, content)
+
+    def write(self, name: str, offset: int, content: bytes) -> None:
+        """Write at *offset* of a file, creating it if needed. Repeating the call changes nothing."""
         self._check_owner()
         path = self.path / name
         path.parent.mkdir(parents=True, exist_ok=True)
-        with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, PRIVATE_MODE), "wb") as file:
+        with open(os.open(path, os.O_WRONLY | os.O_CREAT, PRIVATE_MODE), "wb") as file:
+            file.seek(offset)
             file.write(content)
 
     def finish(self) -> None:
         """Flush everything to disk, and remove the marker."""
+        self.flush()
+        self.remove_marker()
+
+    def flush(self) -> None:
+        """Make everything private, and flush it to disk."""
         self._check_owner()
         for entry in self._entries():
             for path in (*entry.rglob("*"), entry):
                 path.chmod(PRIVATE_DIRECTORY_MODE if path.is_dir() else PRIVATE_MODE)
                 sync_path(path)
         sync_path(self.path)
-        (self.path / INCOMPLETE_FILE).unlink()
+
+    def remove_marker(self) -> None:
+        """Mark the flushed directory as finished, unless a host that shares it has already done so."""
+        marker = self.path / INCOMPLETE_FILE
+        if marker.exists():
+            self._check_owner()
+            marker.unlink()
         sync_path(self.path)
 
     def discard(self) -> None:

@@ -12,12 +12,12 @@ from flashblocks.actors.cluster.client import ClusterClient, ClusterError, Group
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.operations.cluster import ManagedCluster
 from flashblocks.conductor.health import UnhealthyReason
+from flashblocks.wire.suffrage import VOTER
 
 IN_SYNC_S_MAX = 120.0
 POLL_S = 0.25
 PROGRESS_PERIOD_S = 5.0
 WITHOUT_BUILDER = UnhealthyReason.ROLLUP_BOOST_PARTIAL.name.lower()
-VOTER = 0  # op-conductor's `suffrage`
 
 
 def quorum_risk(voters: Set[str], available: Set[str], stopping: Set[str]) -> str:

@@ -61,13 +61,19 @@ def restore(backup: Path, data_dir: Path, ray_address: str | None, progress: Cal
             replaced[FORK_FILE] = _with_local_cache(_read_file(backup, manifest, FORK_FILE))
         with _connect(ray_address) as hosts:
             progress(f"restoring block {manifest.summary.number} to {directory.path}")
+            # Hosts may share the directory, so only one at a time creates or deletes its marker.
+            turns = [[address] for address in hosts.addresses] or [[]]
             try:
-                hosts.call(hosts.addresses, directory.begin)
+                for host in turns:
+                    hosts.call(host, directory.begin)
                 _copy_files(backup, manifest, replaced, directory, hosts, progress)
-                hosts.call(hosts.addresses, directory.finish)
+                hosts.call(hosts.addresses, directory.flush)
+                for host in turns:
+                    hosts.call(host, directory.remove_marker)
             except BaseException:
-                with suppress(ClusterError, OSError):  # the next attempt empties the directory
-                    hosts.call(hosts.addresses, directory.discard)
+                for host in turns:
+                    with suppress(ClusterError, OSError):  # the next attempt empties the directory
+                        hosts.call(host, directory.discard)
                 raise
     except OSError as error:
         raise ClusterError(f"{error.filename or data_dir}: {error.strerror}") from None
@@ -87,10 +93,11 @@ def _copy_files(
     total = sum(each.size_bytes for each in manifest.files.values())
     done = 0
     for name, digest in manifest.files.items():
+        addresses = hosts.sequencers if name == RAFT_PASSWORD_FILE else hosts.addresses
+        offset = 0
         for chunk in [replaced[name]] if name in replaced else read_verified(backup, name, digest):
-            hosts.call(
-                hosts.sequencers if name == RAFT_PASSWORD_FILE else hosts.addresses, directory.append, name, chunk
-            )
+            hosts.call(addresses, directory.write, name, offset, chunk)
+            offset += len(chunk)
             done += len(chunk)
             report("verifying and copying", done, total)
 

@@ -18,6 +18,7 @@ import msgspec
 
 from flashblocks.actors.cluster.client import EDGE_COMPONENTS, TRANSFER_S_MAX, ClusterError, iter_components
 from flashblocks.actors.cluster.installations import ComponentProcess, Inventory
+from flashblocks.actors.cluster.size import ClusterSize
 from flashblocks.actors.component.version import Version, version_of
 from flashblocks.actors.operations.cluster import ManagedCluster
 from flashblocks.actors.operations.health import (
@@ -57,6 +58,7 @@ class Rollout:
         """Restart everything and return a summary. Raises ClusterError at the first step that is unsafe or fails."""
         now = asyncio.get_running_loop().time
         started_at = now()
+        await self._check_size()
         inventory = await self._inventory()
         known = (inventory.python, *(each.python for each in inventory.components))
         self._python = next((each for each in known if _is_same_installation(each, self._python)), self._python)
@@ -86,6 +88,15 @@ class Rollout:
         }
 
     # Before the first restart
+
+    async def _check_size(self) -> None:
+        """Refuse after an interrupted `scale`: a group that is not a Raft member never becomes healthy."""
+        size = msgspec.convert(await self._cluster.ask_manager("size"), ClusterSize)
+        if size.joining_groups:
+            raise ClusterError(
+                f"only {size.voters} of the {size.groups} groups vote; first finish the interrupted scale: "
+                f"`flashblocks scale --groups {size.groups}` adds the rest, and `--groups {size.voters}` removes them"
+            )
 
     async def _select(self, inventory: Inventory) -> tuple[list[str], list[str], list[str]]:
         """Return the groups and edge components to restart, and those that an unfinished rollout has already moved."""

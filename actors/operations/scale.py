@@ -17,7 +17,8 @@ from flashblocks.actors.cluster.client import HTTP_OK, ClusterError, Group
 from flashblocks.actors.cluster.size import ClusterSize
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.operations.cluster import ManagedCluster
-from flashblocks.actors.operations.health import VOTER, check_quorum, group_problem, wait_until
+from flashblocks.actors.operations.health import check_quorum, group_problem, wait_until
+from flashblocks.wire.suffrage import VOTER
 
 STEP_S_MAX = 60.0
 LEADER_S_MAX = 10.0

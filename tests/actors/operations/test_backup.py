@@ -5,6 +5,7 @@ import json
 import os
 import shutil
 import stat
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
@@ -16,7 +17,7 @@ from flashblocks.actors.cluster.plan import ClusterOptions
 from flashblocks.actors.operations import backup_source
 from flashblocks.actors.operations.backup import STORE_DIRECTORY, back_up
 from flashblocks.actors.operations.backup_files import NewDirectory
-from flashblocks.actors.operations.restore import restore
+from flashblocks.actors.operations.restore import Hosts, restore
 from flashblocks.cli.main import main
 from flashblocks.execution.chain.database import ACCOUNT_NODES, BLOCKS, DATABASE_FILE
 from flashblocks.execution.chain.store import StoreCorrupt
@@ -166,6 +167,30 @@ async def test_interrupted_backup_leaves_nothing_and_can_be_repeated(stores, tmp
     assert (await back_up(cluster, tmp_path / "backup"))["number"] == 8
 
 
+async def test_restore_on_hosts_that_share_the_directory(stores, tmp_path: Path, monkeypatch):
+    def call(addresses, function, *arguments):
+        for _ in addresses:
+            function(*arguments)
+
+    hosts = Hosts(["a", "b", "edge"], ["a", "b"], call)
+    monkeypatch.setattr("flashblocks.actors.operations.restore._connect", lambda address: nullcontext(hosts))
+    monkeypatch.setattr("flashblocks.actors.operations.backup_files.CHUNK_BYTES", 1000)
+    backup = tmp_path / "backup"
+    target = tmp_path / "restored"
+    await back_up(stores(blocks=2), backup, include_secrets=True)
+    restore(backup, target, "auto", print)
+    restored = contents(target)
+    assert restored == {**contents(backup / "files"), "chain.json": restored["chain.json"]}
+    assert json.loads(restored["chain.json"])["chain_id"] == 901
+    with pytest.raises(ClusterError, match="is not an empty directory"):
+        restore(backup, target, "auto", print)
+    assert contents(target) == restored
+    (backup / "files/jwt.hex").write_text("damaged")
+    with pytest.raises(ClusterError, match="the backup is damaged"):
+        restore(backup, tmp_path / "second", "auto", print)
+    assert not (tmp_path / "second").exists()
+
+
 def test_directory_of_a_killed_command_is_unusable_until_another_takes_over(tmp_path: Path):
     killed = NewDirectory(tmp_path)
     killed.begin()
@@ -179,6 +204,8 @@ def test_directory_of_a_killed_command_is_unusable_until_another_takes_over(tmp_
     killed.discard()
     with pytest.raises(ClusterError, match="another command is writing"):
         killed.finish()
+    with pytest.raises(ClusterError, match="another command is writing"):
+        killed.remove_marker()
     assert list(contents(tmp_path)) == [INCOMPLETE_FILE]
     second.finish()
     assert not list(tmp_path.iterdir())

@@ -12,6 +12,7 @@ from flashblocks.actors.cluster.installations import Installations, take_invento
 from flashblocks.actors.cluster.plan import ClusterOptions, build_plan
 from flashblocks.actors.cluster.ports import choose_ports
 from flashblocks.actors.cluster.run_directory import RunDirectory
+from flashblocks.actors.cluster.size import ClusterSize
 from flashblocks.actors.component.version import Version
 from flashblocks.actors.operations.cluster import ManagedCluster
 from flashblocks.actors.operations.rollout import Rollout
@@ -50,6 +51,7 @@ class ModelCluster(ManagedCluster):
         self.started_at: dict[str, float] = defaultdict(float)
         self.leader = "sequencer-1"
         self.epoch = 1
+        self.size = ClusterSize.of(options)
         self.paused: set[str] = set()
         self.steps: list[str] = []
         self.on_restart = lambda instance: None
@@ -95,6 +97,8 @@ class ModelCluster(ManagedCluster):
         return msgspec.to_builtins(VERSIONS[arguments["python"]]) if request == "inspect-installation" else "a bug"
 
     async def ask_manager(self, request, /, timeout_s=0, names=(), python=""):
+        if request == "size":
+            return msgspec.to_builtins(self.size)
         if request == "restart":
             instance = names[0].partition("/")[0]
             assert instance != self.leader
@@ -156,6 +160,15 @@ async def test_stops_at_the_first_unhealthy_group_and_rolls_back_only_that():
         await Rollout(cluster, "/broken", timeout_s=9).run()
     assert (await Rollout(cluster, "/old").run())["restarted"] == ["sequencer-0"]
     assert cluster.steps == sequencers(0, 0)
+
+
+@on_virtual_clock
+async def test_unfinished_scale_is_refused_before_any_restart():
+    cluster = ModelCluster()
+    cluster.size = msgspec.structs.replace(cluster.size, joining_groups=2)
+    with pytest.raises(ClusterError, match=r"finish the interrupted scale: `flashblocks scale --groups 5`.*--groups 3"):
+        await Rollout(cluster).run()
+    assert not cluster.steps
 
 
 @pytest.mark.parametrize(

@@ -12,6 +12,7 @@ import pytest
 
 from flashblocks.actors.cluster.run_directory import run_root
 from flashblocks.actors.operations.scale import removal_risk
+from flashblocks.cli.main import main
 from tests.clients.first_transaction import first_transactions
 from tests.system.command_line import FLASHBLOCKS, flashblocks
 from tests.waiting import WAIT_S_MAX
@@ -25,6 +26,13 @@ def test_removal_is_refused_only_if_the_remaining_voters_have_no_quorum():
         "removing d, e would cost the quorum: the chain would need 2 of its 3 voters, and would have 1; "
         "first bring back b, c"
     )
+
+
+@pytest.mark.parametrize("command", ["scale", "rollout"])
+@pytest.mark.parametrize("timeout", ["0", "-1", "nan"])
+def test_timeout_must_be_positive(command, timeout, capsys):
+    assert main([command, "--name", NAME, "--timeout", timeout]) == 2
+    assert f"--timeout {timeout}: must be positive" in capsys.readouterr().err
 
 
 def run(*arguments: str, check: bool = True) -> subprocess.CompletedProcess[str]:
