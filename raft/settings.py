@@ -93,10 +93,10 @@ class RaftSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
 
     segment_bytes: int = 32 * 1024 * 1024
     free_space_bytes_min: int = 64 * 1024 * 1024
-    compaction_entries: int = 1_000
+    compaction_entries: int = 500
     compaction_bytes: int = 128 * 1024 * 1024
     compaction_interval_s: float = 300.0
-    trailing_entries: int = 250
+    trailing_entries: int = 125
     """Log entries kept before a snapshot, so that a briefly offline node can catch up without one."""
     trailing_bytes_max: int = 32 * 1024 * 1024
 

@@ -101,9 +101,9 @@ __all__ = [
 
 FLASHBLOCKS_PER_BLOCK_MAX: Final = 256
 
-RECENT_BLOCKS: Final = 64
-"""Sealed blocks that are kept up to `SEALED_BYTES_MAX`: two minutes, for a group to restart or a disk to be written."""
-OLDER_BYTES_MAX: Final = 8 * 1024 * 1024
+RECENT_BLOCKS: Final = 32
+"""Sealed blocks that are kept up to `SEALED_BYTES_MAX`: a minute, which is enough for a group to restart."""
+OLDER_BYTES_MAX: Final = 2 * 1024 * 1024
 """Older blocks are kept only while the window is smaller than this. Execution clients fetch the rest from peers."""
 
 

@@ -46,7 +46,7 @@ def test_defaults_are_consistent():
         ({"leader_fallback_timeout_s": 0.35}, "two nodes could act as leader"),
         ({"tick_period_s": 0.0}, "tick_period_s"),
         ({"election_stagger_s": -0.1}, "election_stagger_s"),
-        ({"compaction_entries": 250}, "trailing_entries"),
+        ({"compaction_entries": 125}, "trailing_entries"),
         ({"trailing_bytes_max": 2**40}, "trailing_bytes_max"),
         ({"segment_bytes": 0}, "segment_bytes"),
     ],
