@@ -94,7 +94,7 @@ from flashblocks.wire.jsonrpc import RpcError
 from tests.actors.execution.test_calls import CallHarness
 
 async def main():
-    port = CallHarness()
+    port = CallHarness(call_s_max=60.0)
     backend.load_interpreter()  # which takes over where there is no room for the engine
     resource.setrlimit(resource.RLIMIT_AS, (2**30, 2**30))
     for method, code in ((method, code) for method in ("eth_call", "eth_simulateV1") for code in CODES):
