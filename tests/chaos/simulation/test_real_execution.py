@@ -4,6 +4,7 @@ import os
 import subprocess
 import sys
 import tempfile
+from pathlib import Path
 
 import msgspec
 import pytest
@@ -78,10 +79,10 @@ def test_subscriber_that_missed_a_rewind_receives_the_rebuilt_block():
 @pytest.mark.extended
 def test_seed_replays_exactly_in_another_process_and_leaves_no_file(tmp_path, monkeypatch):
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
-    open_files = len(os.listdir("/proc/self/fd"))
     run = Selection(execution=REAL).create_cluster(1).run()
     assert run.report.violations == ()
-    assert len(os.listdir("/proc/self/fd")) == open_files, "is a class missing from FILE_OWNERS?"
+    open_files = [descriptor.resolve() for descriptor in Path("/proc/self/fd").iterdir()]
+    assert not [path for path in open_files if tmp_path in path.parents], "is a class missing from FILE_OWNERS?"
     assert not list(tmp_path.iterdir())
     code = (
         "import msgspec; from flashblocks.chaos.simulation.cli import Selection; "
