@@ -202,6 +202,10 @@ class RayProcessKilled(Fault):
         self._target = target
         self._process = process
 
+    async def prepare(self) -> None:
+        """End this process's connection to Ray, if an earlier drill made one: Ray exits a driver that loses its GCS."""
+        await asyncio.to_thread(ray_access.disconnect)
+
     async def inject(self) -> None:
         """Send SIGKILL to the Ray process. Raises DrillError if it is not found."""
         state = RunDirectory(self._target.endpoints_path.parent.name).read_state()
