@@ -29,7 +29,8 @@ async def test_backup_is_restored_on_every_host_and_the_chain_continues(deployme
     assert edge.file(f"{RESTORED}/jwt.hex").exists() and not edge.file(f"{RESTORED}/raft-password").exists()
     assert "is not an empty directory" in flashblocks(*restore, check=False)["error"]
 
-    options = ("--name", "restored", "--port-offset", "1000", "--groups", "3", "--proxies", "1", "--detach")
+    deployment.down()
+    options = ("--name", "restored", "--groups", "3", "--proxies", "1", "--detach")
     endpoints = flashblocks(*shlex.split(restored["command"])[1:], *options)
     client = RpcClient(endpoints["rpc"]["http"], timeout_s=UP_S_MAX)
     try:
@@ -39,3 +40,4 @@ async def test_backup_is_restored_on_every_host_and_the_chain_continues(deployme
     finally:
         await client.close()
         head.run("flashblocks", "down", "--name", "restored")
+        deployment.up()
