@@ -19,6 +19,8 @@ EXECUTION_RESULT_METHOD = "flashblocks_found"
 RESPONSE_S_MAX = 2.0
 DEPRIORITIZE_S = 5.0
 TRIES_MAX = 4
+"""Failures after which a call gives up. A peer that lacks the block is not counted: only one group may have it."""
+NOT_FOUND = "not found"
 
 BatchResponse = tuple[Any, dict[str, Any] | None]
 
@@ -99,7 +101,10 @@ class ExecutionPeers:
     async def call_many(self, calls: Sequence[tuple[str, Sequence[Any]]]) -> list[Any]:
         """Send all calls to a single peer, so that the results are consistent. Fail over and raise like `call`."""
         last: RpcRejected | RpcNoResponse = RpcNoResponse("no execution client is configured")
-        for url in self.round_robin()[:TRIES_MAX]:
+        lagging: list[str] = []
+        for asked, url in enumerate(self.round_robin()):
+            if asked - len(lagging) == TRIES_MAX:
+                break
             try:
                 responses = await call_batch(self._clients[url], calls)
             except (RpcNoResponse, RpcRejected) as error:
@@ -107,15 +112,17 @@ class ExecutionPeers:
                 last = error
                 continue
             if all(response is not None and response[1] is None for response in responses):
+                for each in lagging:
+                    self.deprioritize(each)
                 return [response[0] for response in responses if response is not None]
             rejection = next(
                 (response[1] for response in responses if response is not None and response[1] is not None), {}
             )
-            last = RpcRejected(
-                int((rejection or {}).get("code", 0)), str((rejection or {}).get("message", "no response"))
-            )
+            last = RpcRejected(int(rejection.get("code", 0)), str(rejection.get("message", "no response")))
             if last.code == PRUNED_HISTORY:
                 self.deprioritize(url)
+            elif NOT_FOUND in last.message:
+                lagging.append(url)
         raise last
 
     async def query_all(self, method: str, *params: Any, timeout_s: float) -> Any:

@@ -77,6 +77,34 @@ async def test_distinguishes_rejection_from_no_response(
         await ExecutionPeers([]).call("who")
 
 
+def peers_of_five_groups(error: dict[str, Any], asked: list[str]) -> ExecutionPeers:
+    """Return ten peers, of which all but the last respond with `error`."""
+
+    class Client:
+        def __init__(self, url, timeout_s):
+            self.url = url
+
+        async def post_json(self, *_):
+            asked.append(self.url)
+            return [{"id": 0, "result": "block"} if self.url == "9" else {"id": 0, "error": error}]
+
+    return ExecutionPeers([str(number) for number in range(10)], Client, lambda: 0.0)
+
+
+async def test_block_is_fetched_from_the_only_peer_that_has_it() -> None:
+    asked: list[str] = []
+    peers = peers_of_five_groups({"code": -32000, "message": "block not found"}, asked)
+    assert [await peers.call("debug_getRawBlock") for _ in range(30)] == ["block"] * 30
+    assert len(asked) == 30 + 9, "each lagging peer is asked once"
+
+
+async def test_other_rejections_end_the_call_after_four_peers() -> None:
+    asked: list[str] = []
+    with pytest.raises(RpcRejected, match="invalid argument"):
+        await peers_of_five_groups({"code": -32602, "message": "invalid argument"}, asked).call("debug_getRawBlock")
+    assert len(asked) == 4
+
+
 async def test_batch_returns_a_result_or_error_per_call(
     peers: ExecutionPeers, clients: list[FakeExecutionClient]
 ) -> None:
