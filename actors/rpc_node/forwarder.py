@@ -62,7 +62,7 @@ class TransactionForwarder:
         self._now = platform.monotonic
         self._links = {
             url: platform.forwarding_client(
-                url, partial(self._on_link_change, url), secret=secret, on_dropped=on_dropped, is_paced=True
+                url, partial(self._on_link_change, url), secret=secret, on_dropped=on_dropped
             )
             for url in (ingress.url for ingress in ingresses)
         }

@@ -20,6 +20,7 @@ from flashblocks.actors.rpc_node.forwarder import TransactionForwarder
 from flashblocks.actors.rpc_node.inclusion_waiters import InclusionWaiters
 from flashblocks.actors.rpc_node.overload import OverloadGuard
 from flashblocks.actors.rpc_node.pool_lookup import PoolLookup
+from flashblocks.actors.rpc_node.send_pacer import SendPacer
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.pool.pool import authorities_of
 from flashblocks.execution.pool.validation import FORK_STATE_UNAVAILABLE, decode_for_pool
@@ -86,6 +87,7 @@ class RpcSender:
         self._ingresses = [platform.rpc_client(url, timeout_s=INGRESS_RESPONSE_S_MAX) for url in ingress_urls]
         self._forwarder = TransactionForwarder(self._ingresses, peers, sent, self._on_dropped, secret, log, platform)
         self._overload = OverloadGuard(follower, platform.monotonic)
+        self._pacer = SendPacer()
         self._lookup = PoolLookup(sent, self._ingresses, peers)
         self._waiters = InclusionWaiters()
         self._nonce_queried_at = OrderedDict[bytes, float]()  # account → time of its last nonce query
@@ -114,7 +116,7 @@ class RpcSender:
     async def send(self, raw: str) -> str:
         """eth_sendRawTransaction."""
         client = CALLER.get().client_ip(self._trusted_proxies)
-        transaction = self._decode(raw, client)
+        transaction = await self._decode(raw, client)
         if self._fork_reader is not None:
             await self._fetch_accounts(self._fork_reader, transaction)
         await self._forward_and_record(transaction, client)
@@ -124,7 +126,7 @@ class RpcSender:
         """eth_sendRawTransactionSync (EIP-7966): return the receipt as soon as a flashblock or block includes it."""
         timeout_s = _parse_timeout_s(timeout_ms)
         client = CALLER.get().client_ip(self._trusted_proxies)
-        transaction = self._decode(raw, client)
+        transaction = await self._decode(raw, client)
         if self._fork_reader is not None:
             await self._fetch_accounts(self._fork_reader, transaction)
         if not self._waiters.has_capacity(client):
@@ -202,9 +204,13 @@ class RpcSender:
 
     # Helpers
 
-    def _decode(self, raw: str, client: str) -> Transaction:
-        """Decode a transaction and recover its sender. Raise RpcError if it is invalid or the node is overloaded."""
+    async def _decode(self, raw: str, client: str) -> Transaction:
+        """Decode a transaction with the next batch, and recover its sender.
+
+        Raises RpcError if it is invalid or the node is overloaded.
+        """
         encoded = to_bytes(raw)
+        await self._pacer.wait()
         try:
             self._overload.check_undecoded(encoded, client)
         except RpcError as error:

@@ -1,8 +1,7 @@
 """Persistent WebSocket for forwarding transactions between components in batches, with outcomes matched by number.
 
 One HTTP request per transaction and target would cost more than all the work of the pools. Transactions forwarded in
-one event loop iteration share a message. With `is_paced` the next message is delayed in proportion to the last one's
-size, so messages are few and large under load, while a single transaction hardly waits.
+one event loop iteration share a message.
 
 The link also detects failures: when the peer dies its kernel closes the socket, and `on_change` is called. A peer
 without this endpoint (a third-party builder) never connects, and the sender falls back to `eth_sendRawTransaction`.
@@ -44,8 +43,6 @@ CLOSE_S_MAX = 0.5
 RETRY_S_FIRST = 0.05
 RETRY_S_MAX = 0.5
 IN_FLIGHT_MAX = 8_192  # unacknowledged transactions per link, enforced at both ends
-PACE_S_PER_TRANSACTION = 0.01  # delay after a message, per transaction in it
-PACE_S_MAX = 0.03
 PLACEHOLDER_OUTCOME = ForwardResult(0)
 BUSY_MESSAGE = f"busy: {IN_FLIGHT_MAX} transactions are already in flight on this link"
 
@@ -101,10 +98,8 @@ class ForwardingClient:
         secret: Secret | None = None,
         on_dropped: Callable[[bytes, str], None] = lambda tx_hash, reason: None,
         on_building: Callable[[], None] = lambda: None,
-        is_paced: bool = False,
     ) -> None:
         self.url = url
-        self._is_paced = is_paced
         self._on_change = on_change
         self._on_dropped = on_dropped
         self._on_building = on_building
@@ -171,8 +166,6 @@ class ForwardingClient:
                 batch = self._queued[:count]
                 self._queued = self._queued[count:]
                 await self._websocket.send_bytes(encode(batch))
-                if self._is_paced:
-                    await asyncio.sleep(min(PACE_S_PER_TRANSACTION * count, PACE_S_MAX))
         except (ConnectionError, aiohttp.ClientError):
             pass  # the reader sees the failure too, and fails all transactions in flight
         finally:
