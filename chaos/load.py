@@ -38,6 +38,7 @@ TRANSFER = "transfer"
 ERC20 = "erc20"
 MIXES = (TRANSFER, ERC20)
 CONCURRENT_SENDS_MAX = 4_096
+OVERDUE_SENDS_MAX = 64  # started at once, before responses are read again
 CONNECTIONS_MAX = 900
 """Concurrent connections, as if each transaction came from its own wallet. A node allows 1,024 per address."""
 SEND_S_MAX = 5.0
@@ -136,6 +137,7 @@ class LoadGenerator:
         self._connection_slots = asyncio.Semaphore(CONNECTIONS_MAX)
         self._senders = SenderPool(endpoints["chain_id"], endpoints["accounts"])
         self._timings: dict[bytes, TransactionTiming] = {}
+        self._rejected: dict[tuple[Sender, int], bytes] = {}  # raw transactions by sender and released nonce
         self._counts: Counter[str] = Counter()
         self._errors: Counter[str] = Counter()
         self._tasks: set[asyncio.Task[None]] = set()
@@ -222,7 +224,8 @@ class LoadGenerator:
         number = 0
         while count is None or number < count:
             due = started_at + number / self._options.tps
-            await asyncio.sleep(max(0.0, due - time.time()))
+            if (early_s := due - time.time()) > 0 or number % OVERDUE_SENDS_MAX == 0:
+                await asyncio.sleep(early_s)
             self._start_sending(number, due)
             number += 1
         return time.time() - started_at
@@ -241,13 +244,18 @@ class LoadGenerator:
         async with self._connection_slots:
             await self._sign_and_submit(number, due)
 
+    def _sign(self, number: int, sender: Sender, recipient: bytes) -> tuple[bytes, int]:
+        """Return the sender's next transaction and its nonce. A rejected one is reused, because signing is costly."""
+        if sender.lowest_released_nonce is not None:
+            nonce = sender.take_nonce()
+            return self._rejected.pop((sender, nonce)), nonce
+        if self._token is not None and self._options.mix[number % len(self._options.mix)] == ERC20:
+            return sender.sign(to=self._token, data=erc20.transfer_calldata(recipient, 1), gas_limit=erc20.TRANSFER_GAS)
+        return sender.sign(to=recipient, value=1)
+
     async def _sign_and_submit(self, number: int, due: float) -> None:
         sender, other = self._senders.sender_and_recipient(number)
-        if self._token is not None and self._options.mix[number % len(self._options.mix)] == ERC20:
-            data = erc20.transfer_calldata(bytes.fromhex(other.address[2:]), 1)
-            raw, nonce = sender.sign(to=self._token, data=data, gas_limit=erc20.TRANSFER_GAS)
-        else:
-            raw, nonce = sender.sign(to=bytes.fromhex(other.address[2:]), value=1)
+        raw, nonce = self._sign(number, sender, bytes.fromhex(other.address[2:]))
         transaction = keccak256(raw)
         timing = self._timings[transaction] = TransactionTiming(sender, nonce, due)
         self._record_event(TransactionSent(time.time(), _hex(transaction)))
@@ -267,6 +275,7 @@ class LoadGenerator:
                 self._errors[_error_summary(error)] += 1
                 if NONCE_USED_ERROR not in str(error):
                     sender.release_nonce(nonce)
+                    self._rejected[sender, nonce] = raw
                 return
             timing.sent = time.time()
             self._counts["sent"] += 1

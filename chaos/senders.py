@@ -26,7 +26,7 @@ class Sender:
         self, *, to: bytes | None, value: int = 0, data: bytes = b"", gas_limit: int = TRANSFER_GAS
     ) -> tuple[bytes, int]:
         """Sign an EIP-1559 transaction and return its raw bytes and the nonce it consumed."""
-        nonce = self._next_nonce()
+        nonce = self.take_nonce()
         raw = sign_transaction(
             self._private_key,
             chain_id=self._chain_id,
@@ -49,7 +49,8 @@ class Sender:
         """The lowest nonce that was released and not used again, or None."""
         return self._released_nonces[0] if self._released_nonces else None
 
-    def _next_nonce(self) -> int:
+    def take_nonce(self) -> int:
+        """Consume and return the lowest released nonce, or else a new one."""
         if self._released_nonces:
             return heapq.heappop(self._released_nonces)
         self.nonce += 1
