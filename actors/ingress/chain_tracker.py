@@ -34,6 +34,8 @@ BLOCK_POLL_S = 0.5
 BLOCKS_PER_STEP_MAX = 32
 SEEN_FLASHBLOCKS_MAX = 512
 BLOCK_HASHES_MAX = 256
+STREAMED_BLOCKS = 16
+"""Blocks whose streamed balances are kept. A client that is in sync may be fifteen 200 ms blocks behind the stream."""
 DEV_STREAMED_BLOCKS = 64
 """A development chain seals on demand, so the client that is asked for an account may be many blocks behind."""
 
@@ -72,7 +74,7 @@ class ChainTracker:
         is_dev_chain: bool = False,
     ) -> None:
         self._is_dev_chain = is_dev_chain
-        self._streamed_blocks = DEV_STREAMED_BLOCKS if is_dev_chain else 1
+        self._streamed_blocks = DEV_STREAMED_BLOCKS if is_dev_chain else STREAMED_BLOCKS
         self.block_parameters: BlockParameters | None = None
         self.sealed_number: int | None = None
         self.stream_number = -1

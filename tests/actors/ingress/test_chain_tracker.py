@@ -1,4 +1,4 @@
-"""Tests of rewinds at the ingress: which ones take effect, and what happens to the transactions of rewound blocks."""
+"""The ingress's view of the chain: streamed balances, which rewinds take effect, and the rewound transactions."""
 
 import asyncio
 from collections.abc import Sequence
@@ -8,12 +8,12 @@ import pytest
 import structlog
 
 from flashblocks.actors.ingress.chain_tracker import ChainTracker
-from flashblocks.ingress.validation import decode_with_sender
+from flashblocks.ingress.validation import AccountState, decode_with_sender
 from flashblocks.wire.flashblock import Flashblock, FlashblockDiff, FlashblockMetadata, encode_body
 from flashblocks.wire.frames import Frame, RewindFrame, build_frame
 from flashblocks.wire.hexadecimal import data, to_bytes
 from tests.actors.execution.fake_client import signed_transfer_hex
-from tests.actors.ingress.simulated import client_of, spawn_ingress, spawn_pools
+from tests.actors.ingress.simulated import client_of, spawn_ingress, spawn_pools, url_of
 from tests.virtual_clock import World, on_virtual_clock
 
 
@@ -24,13 +24,16 @@ class Listener:
     def on_preconfirmed(self, context: str, number: int, index: int, hashes: Sequence[bytes]) -> None:
         self.calls.append(f"block {number}")
 
+    def on_sealed(self, number: int, hashes: Sequence[bytes]) -> None:
+        self.calls.append(f"sealed {number}")
+
     def on_rewind(self, number: int) -> None:
         self.calls.append(f"rewind {number}")
 
 
-def flashblock(number: int, *, epoch: int) -> Frame:
+def flashblock(number: int, *, epoch: int, balances: dict[bytes, int] | None = None) -> Frame:
     diff = FlashblockDiff(bytes(32), bytes(32), bytes(256), 0, bytes(32), (), bytes(32))
-    created = Flashblock(bytes(8), 1, None, diff, FlashblockMetadata(number, {}, {}))
+    created = Flashblock(bytes(8), 1, None, diff, FlashblockMetadata(number, balances or {}, {}))
     return build_frame(created, encode_body(created), bytes(32), epoch=epoch)
 
 
@@ -57,6 +60,19 @@ async def test_only_a_new_rewind_takes_effect(world: World, frames: list[Frame],
     await asyncio.sleep(1)
     assert listener.calls == expected
     assert tracker.rewind_epoch == 3
+
+
+@on_virtual_clock
+async def test_streamed_funding_counts_while_the_execution_client_is_a_few_blocks_behind(world: World) -> None:
+    stream = await world.start(world.platform.frame_server("127.0.0.1", 0))
+    urls = [f"ws://127.0.0.1:{stream.port}"], [url_of(pool) for pool in spawn_pools(world, 1)]
+    tracker = await world.start(ChainTracker(*urls, Listener(), structlog.get_logger(), world.platform))
+    await asyncio.sleep(1)
+    funded = b"\x77" * 20
+    for number in range(1, 16):
+        stream.publish(flashblock(number, epoch=1, balances={funded: 10**18} if number == 1 else None))
+    await asyncio.sleep(0.1)
+    assert await tracker.get_account(funded) == AccountState(0, 10**18)
 
 
 @pytest.mark.parametrize("rewindable", [False, True])
