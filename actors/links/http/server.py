@@ -69,6 +69,8 @@ class PostService(NamedTuple):
     """Timeout for the client to read a response."""
     headers: tuple[str, ...]
     """Extra header lines added to every response."""
+    reuses_handlers: bool
+    """Whether a handler may also serve the connection's next request, if that has the same head."""
 
 
 class FastPostProtocol(asyncio.Protocol):
@@ -93,6 +95,7 @@ class FastPostProtocol(asyncio.Protocol):
         self.transport: asyncio.Transport | None = None
         self.at_eof = False
         self._received = bytearray()
+        self._reusable: tuple[_Head, PostHandler] | None = None
         self._head_end = self._request_end = 0  # body offsets of a partially received request
         self._partial_body = service.request_budget.reserve(address, self._cancel_and_abort)
         self._body_timer: asyncio.TimerHandle | None = None
@@ -157,7 +160,7 @@ class FastPostProtocol(asyncio.Protocol):
             return
         head_end = received.find(b"\r\n\r\n") + 4
         head = (_parse_head_cached if head_end <= CACHED_HEAD_BYTES_MAX else _parse_head)(bytes(received[:head_end]))
-        handler = None if head is None else self._service.find_handler(transport, head.path, head.headers)
+        handler = None if head is None else self._find_handler(transport, head, head_end)
         if head is None or handler is None:
             self._hand_off_to_aiohttp()
             return
@@ -173,6 +176,14 @@ class FastPostProtocol(asyncio.Protocol):
         del received[:end]
         self._handler_task = self._loop.create_task(self._handle_request(handler, body))
         self._handler_tasks.add(self._handler_task)
+
+    def _find_handler(self, transport: asyncio.Transport, head: _Head, head_bytes: int) -> PostHandler | None:
+        if self._reusable is not None and self._reusable[0] is head:
+            return self._reusable[1]
+        handler = self._service.find_handler(transport, head.path, head.headers)
+        if handler is not None and self._service.reuses_handlers and head_bytes <= CACHED_HEAD_BYTES_MAX:
+            self._reusable = head, handler
+        return handler
 
     def _release_partial_body(self) -> None:
         if self._request_end:
@@ -255,6 +266,7 @@ class FastPostProtocol(asyncio.Protocol):
 
     def _detach(self) -> None:
         self.transport, self._received = None, bytearray()
+        self._reusable = None
         self._release_partial_body()
         if self._timer is not None:
             self._timer.cancel()

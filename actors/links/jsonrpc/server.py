@@ -213,6 +213,7 @@ class RpcServer:
             self._response_budget,
             *(limits.idle_s_max, limits.request_s_max, limits.answer_s_max),
             headers=tuple(f"{name}: {value}" for name, value in cors_headers(self._origins, {}).items()),
+            reuses_handlers=self._secret is None,  # a JWT expires
         )
         self._limiter = ConnectionLimiter(make_handler, service, limits.connections_max, limits.connections_per_ip_max)
         try:
