@@ -21,7 +21,7 @@ from flashblocks.actors.links.jsonrpc.caller import Caller
 from flashblocks.actors.links.platform import Platform
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.pool.load_shedding import HOLD_S, NONCE_GAP_MESSAGE, HeldTransactions, LoadShedder
-from flashblocks.execution.primitives.transaction import Transaction, peek_nonce
+from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.ingress import validation
 from flashblocks.ingress.outbox import Outbox
 from flashblocks.ingress.rate_limit import RateLimiter
@@ -189,8 +189,7 @@ class AdmissionController:
             rejection = IP_RATE_EXCEEDED
         else:
             return OVERLOADED if self._overload.rejects_undecoded(now, client_ip, raw) else None
-        if (nonce := peek_nonce(raw)) is not None:
-            self._overload.record_rejection(now, client_ip, nonce)
+        self._overload.record_undecoded_rejection(now, client_ip, raw)
         return rejection
 
     def _throttle(
@@ -200,7 +199,9 @@ class AdmissionController:
         if not is_retry and not _is_within_rate(self._per_sender, tx.sender, tx.raw, now):
             return SENDER_RATE_EXCEEDED
         queued = self._outbox.table.nonces(tx.sender)
-        message = self._overload.admit(now, request.client_ip, tx.nonce, queued, lambda: (account or tx).nonce)
+        message = self._overload.admit(
+            now, request.client_ip, tx.sender, tx.nonce, queued, lambda: (account or tx).nonce
+        )
         return None if message is None else Rejection(LIMIT_EXCEEDED, message, "overload")
 
     def _record_and_reply(self, request: _Request, rejection: Rejection | None) -> None:
@@ -212,7 +213,8 @@ class AdmissionController:
             )
             self._count_rejection(rejection)
             if rejection.cause in LIMIT_CAUSES:
-                self._overload.record_rejection(self._now(), request.client_ip, request.transaction.nonce)
+                tx = request.transaction
+                self._overload.record_rejection(self._now(), request.client_ip, tx.sender, tx.nonce)
         self._reply(request, rejection)
 
     def _reply(self, request: _Request, rejection: Rejection | None) -> None:

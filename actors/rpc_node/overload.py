@@ -69,7 +69,9 @@ class OverloadGuard:
         now = self._now()
         self._shedder.record_forwarded(now, self._forwarding_s, len(self._waiting))
         queued = self._waiting.nonces(transaction.sender)
-        message = self._shedder.admit(now, client_ip, transaction.nonce, queued, lambda: self._next_nonce(transaction))
+        message = self._shedder.admit(
+            now, client_ip, transaction.sender, transaction.nonce, queued, lambda: self._next_nonce(transaction)
+        )
         if message is None:
             self._waiting.add(transaction, now)
         return message

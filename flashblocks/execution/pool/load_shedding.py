@@ -9,19 +9,24 @@ A transaction behind a rejected nonce could not be included, so it is rejected t
 few senders for a while and the others not at all: the token bucket may be overdrawn slightly, but a sender that was
 rejected is admitted again only when the balance is positive.
 
-Recovering the sender costs more than the rest of a rejection, so rejections are remembered by client and nonce, which
-are known before decoding. If two senders share both, one may be rejected in place of the other, and can try again.
+Recovering the sender costs more than the rest of a rejection, so the overdraft is denied by client and nonce, which
+are known before decoding.
 """
 
-from collections import OrderedDict, deque
-from collections.abc import Callable, Collection, Hashable, Sequence
+from collections import deque
+from collections.abc import Callable, Collection, Sequence
+from itertools import pairwise
 
+from flashblocks.execution.pool.rejected_nonces import REJECTION_TTL_S, RecentKeys, RejectedNonces
 from flashblocks.execution.primitives.transaction import peek_nonce
 
 BACKLOG_S_MAX = 0.8
 """The longest acceptable time to clear the current backlog at the measured completion rate."""
 BACKLOG_TRANSACTIONS_MIN = 256
-"""A backlog up to this size is never overload, however long it waits: the machine may be slow or have stalled."""
+"""A backlog up to this size is overload only if it grows steadily: the machine may be slow or have stalled."""
+GROWING_BACKLOG_TRANSACTIONS_MIN = 64
+GROWING_FLASHBLOCKS_MIN = 5
+"""A backlog that this many consecutive flashblocks have each left larger grows steadily."""
 LATE_WAIT_S = 0.4
 """A longer wait may mean overload. It is compared with the shortest wait, as low-tip transactions may wait longer."""
 TARGET_WAIT_S = 0.6
@@ -44,34 +49,12 @@ NEW_SENDER_RESERVE = 16.0
 MEASUREMENT_AGE_S_MAX = 5.0
 """After this long without a completed transaction the wait is unknown, and shedding is suspended."""
 RATE_WINDOW_S = 1.0
-REMEMBERED_NONCES_MAX = 10_000
-REJECTION_TTL_S = 10.0  # a resent transaction may arrive through another node
 AWAITED_TTL_S = 60.0
 AWAITED_PER_GAP_MAX = 64
 HOLD_S = 0.5  # for the missing nonce to arrive
 HELD_TRANSACTIONS_MAX = 1_024
 BUSY_MESSAGE = "the chain is busy: transactions are arriving faster than it can include them; try again"
 NONCE_GAP_MESSAGE = "the chain is busy: an earlier nonce of this sender is missing; send it first, then try again"
-
-
-class _RecentKeys:
-    """A bounded set whose keys expire `ttl_s` after they were last added."""
-
-    def __init__(self, ttl_s: float) -> None:
-        self._ttl_s = ttl_s
-        self._added_at = OrderedDict[Hashable, float]()
-
-    def add(self, now: float, key: Hashable) -> None:
-        self._added_at[key] = now
-        self._added_at.move_to_end(key)
-        if len(self._added_at) > REMEMBERED_NONCES_MAX:
-            self._added_at.popitem(last=False)
-
-    def discard(self, key: Hashable) -> None:
-        self._added_at.pop(key, None)
-
-    def has(self, now: float, key: Hashable) -> bool:
-        return key in self._added_at and now < self._added_at[key] + self._ttl_s
 
 
 class LoadShedder:
@@ -87,12 +70,14 @@ class LoadShedder:
         self._measured_at_s = self._last_rejection_s = float("-inf")
         self._shedding = False
         self._backlog = 0  # the last reported number of waiting transactions, plus the admissions since
+        self._backlog_min: float = BACKLOG_TRANSACTIONS_MIN  # always admitted
+        self._left_waiting = deque[int](maxlen=GROWING_FLASHBLOCKS_MIN + 1)  # by the latest flashblocks
         self._tokens = 0.0
         self._last_refill_s = 0.0
         self._overdraft = 0.0
-        self._rejected = _RecentKeys(REJECTION_TTL_S)  # (client, nonce)
-        self._throttled = _RecentKeys(REJECTION_TTL_S)  # (client, nonce) that a rejected sender may send next
-        self._awaited = _RecentKeys(AWAITED_TTL_S)  # missing nonces that admitted transactions wait for
+        self._rejected = RejectedNonces()
+        self._throttled = RecentKeys(REJECTION_TTL_S)  # (client, nonce) that a rejected sender may send next
+        self._awaited = RecentKeys(AWAITED_TTL_S)  # missing nonces that admitted transactions wait for
 
     def record_completed(self, now: float, waited_s: Sequence[float], waiting: int) -> None:
         """Record the waits of transactions that just completed; `waiting` is the number still queued."""
@@ -116,6 +101,7 @@ class LoadShedder:
             waiting > BURST_TRANSACTIONS_MAX or (now >= self._late_since_s + SHED_AFTER_S and not self._is_burst(now))
         ):
             self._start_shedding(now)
+        self._update_backlog_min(waiting, completed_per_s)
         earned_tokens = TARGET_WAIT_S / max(shortest_wait_s, TARGET_WAIT_S / ADMISSION_RATIO_MAX) * count
         self._overdraft = OVERDRAFT_S * completed_per_s
         self._tokens = min(self._tokens, self._overdraft) + earned_tokens
@@ -133,7 +119,7 @@ class LoadShedder:
     def is_shedding(self, now: float) -> bool:
         """Return whether admissions are currently limited."""
         is_measured = now < self._measured_at_s + MEASUREMENT_AGE_S_MAX
-        return self._shedding and is_measured and self._backlog > BACKLOG_TRANSACTIONS_MIN
+        return self._shedding and is_measured and self._backlog > self._backlog_min
 
     def rejects_undecoded(self, now: float, client: str, raw: bytes) -> bool:
         """Return whether a transaction can be rejected with BUSY_MESSAGE without decoding it. If not, call `admit`."""
@@ -143,12 +129,19 @@ class LoadShedder:
         if nonce is not None:
             if self._awaited.has(now, nonce) or self._has_token(now, client, nonce, NEW_SENDER_RESERVE):
                 return False
-            self.record_rejection(now, client, nonce)
+            self._rejected.add_undecoded(now, client, nonce, raw)
+            self._throttle(now, client, nonce)
         self._last_rejection_s = now
         return True
 
     def admit(
-        self, now: float, client: str, nonce: int, queued: Collection[int], account_nonce: Callable[[], int]
+        self,
+        now: float,
+        client: str,
+        sender: bytes,
+        nonce: int,
+        queued: Collection[int],
+        account_nonce: Callable[[], int],
     ) -> str | None:
         """Admit a decoded transaction and return None, or return the message with which to reject it.
 
@@ -168,13 +161,13 @@ class LoadShedder:
         while missing < nonce and missing in queued:
             missing += 1
         if nonce > max(queued, default=-1):
-            if missing < nonce and (is_shedding or self._rejected.has(now, (client, missing))):
-                self._rejected.add(now, (client, missing))
-                self._rejected.add(now, (client, nonce))
+            if missing < nonce and (is_shedding or self._rejected.has(now, client, sender, missing)):
+                self._rejected.add(now, sender, missing)
+                self._rejected.add(now, sender, nonce)
                 return NONCE_GAP_MESSAGE
             if is_shedding and not self._has_token(now, client, nonce, 0.0 if queued else NEW_SENDER_RESERVE):
                 self._last_rejection_s = now
-                self.record_rejection(now, client, nonce)
+                self.record_rejection(now, client, sender, nonce)
                 return BUSY_MESSAGE
         for awaited in range(missing, nonce)[:AWAITED_PER_GAP_MAX]:
             self._awaited.add(now, awaited)
@@ -185,9 +178,18 @@ class LoadShedder:
         self._backlog += 1
         return None
 
-    def record_rejection(self, now: float, client: str, nonce: int) -> None:
+    def record_rejection(self, now: float, client: str, sender: bytes, nonce: int) -> None:
         """Record that a limit rejected a transaction, so that `admit` rejects those that would wait for it."""
-        self._rejected.add(now, (client, nonce))
+        self._rejected.add(now, sender, nonce)
+        self._throttle(now, client, nonce)
+
+    def record_undecoded_rejection(self, now: float, client: str, raw: bytes) -> None:
+        """Like `record_rejection`, for a transaction that was not decoded."""
+        if (nonce := peek_nonce(raw)) is not None:
+            self._rejected.add_undecoded(now, client, nonce, raw)
+            self._throttle(now, client, nonce)
+
+    def _throttle(self, now: float, client: str, nonce: int) -> None:
         self._throttled.add(now, (client, nonce))
         self._throttled.add(now, (client, nonce + 1))
 
@@ -195,6 +197,15 @@ class LoadShedder:
         self._shedding = True
         self._last_rejection_s = now
         self._tokens = -self._overdraft  # the backlog is too long already
+
+    def _update_backlog_min(self, waiting: int, completed_per_s: float) -> None:
+        """Once the backlog has grown steadily, lower the minimum to a second of throughput until shedding ends."""
+        self._left_waiting.append(waiting)
+        is_growing = sum(before < after for before, after in pairwise(self._left_waiting)) == GROWING_FLASHBLOCKS_MIN
+        if not self._shedding:
+            self._backlog_min = BACKLOG_TRANSACTIONS_MIN
+        elif is_growing:
+            self._backlog_min = min(max(completed_per_s, GROWING_BACKLOG_TRANSACTIONS_MIN), BACKLOG_TRANSACTIONS_MIN)
 
     def _is_burst(self, now: float) -> bool:
         arrivals = self._arrivals

@@ -4,32 +4,47 @@ from collections import deque
 from collections.abc import Collection
 from functools import partial
 from heapq import heappop, heappush
+from types import SimpleNamespace
 
 import pytest
 
+from flashblocks.execution.pool import rejected_nonces
 from flashblocks.execution.pool.load_shedding import (
     BACKLOG_TRANSACTIONS_MIN,
     BUSY_MESSAGE,
     HOLD_S,
     NONCE_GAP_MESSAGE,
-    REJECTION_TTL_S,
     HeldTransactions,
     LoadShedder,
 )
-from flashblocks.execution.primitives.rlp import encode, minimal_bytes
+from flashblocks.execution.pool.rejected_nonces import REJECTION_TTL_S
+from flashblocks.execution.primitives.rlp import decode_list, encode, minimal_bytes
 
 FLASHBLOCK_S = 0.2
 CLIENT = "192.0.2.1"
+SENDER = bytes(20)
 UNDECODED = "rejected before decoding"
 
 
+@pytest.fixture(autouse=True)
+def unsigned_transactions(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Read the sender from the transactions of `offer`, which are too many to sign."""
+    monkeypatch.setattr(rejected_nonces, "decode_transaction", lambda raw: SimpleNamespace(sender=decode_list(raw)[1]))
+
+
 def offer(
-    shedder: LoadShedder, now: float, nonce: int, queued: Collection[int] = (), account: int = 0, client: str = CLIENT
+    shedder: LoadShedder,
+    now: float,
+    nonce: int,
+    queued: Collection[int] = (),
+    account: int = 0,
+    client: str = CLIENT,
+    sender: bytes = SENDER,
 ) -> str | None:
     """Return None if the transaction is admitted, UNDECODED, or the message with which it is rejected."""
-    if shedder.rejects_undecoded(now, client, encode([minimal_bytes(nonce)])):
+    if shedder.rejects_undecoded(now, client, encode([minimal_bytes(nonce), sender])):
         return UNDECODED
-    return shedder.admit(now, client, nonce, queued, lambda: account)
+    return shedder.admit(now, client, sender, nonce, queued, lambda: account)
 
 
 def send_until_rejected(shedder: LoadShedder, now: float, first: int) -> range:
@@ -87,7 +102,8 @@ def simulate_retrying_senders(senders: int, offered_per_s: int, included_per_s: 
             rejections.append((now + retry_delay_s, sender, nonce))
 
     def retry(sender: int, nonce: int, arrived_at: float) -> None:
-        decide(sender, nonce, arrived_at, shedder.admit(now, CLIENT, nonce, waiting[sender], lambda: included[sender]))
+        message = shedder.admit(now, CLIENT, bytes([sender]), nonce, waiting[sender], lambda: included[sender])
+        decide(sender, nonce, arrived_at, message)
 
     for number in range(offered_per_s * seconds):
         now = number / offered_per_s
@@ -103,7 +119,7 @@ def simulate_retrying_senders(senders: int, offered_per_s: int, included_per_s: 
         else:
             nonce = signed[sender]
             signed[sender] += 1
-        message = offer(shedder, now, nonce, waiting[sender], included[sender])
+        message = offer(shedder, now, nonce, waiting[sender], included[sender], sender=bytes([sender]))
         if message == NONCE_GAP_MESSAGE and held.hold(bytes([sender]), nonce, partial(retry, sender, nonce, now)):
             hold_ends.append((now + HOLD_S, sender, nonce))
         else:
@@ -202,7 +218,7 @@ def test_burst_of_1000_is_admitted_even_if_it_is_read_slowly(coming: int, taken:
             shedder.record_completed(now, waited, len(queue))
 
 
-@pytest.mark.parametrize("taken", [300, 500])
+@pytest.mark.parametrize("taken", [100, 140, 300, 500])
 def test_twice_the_capacity_waits_at_most_two_seconds(taken: int) -> None:
     waited = sorted(simulate_retrying_senders(10, 2 * taken, taken, seconds=10))
     assert len(waited) > 0.95 * taken * 10
@@ -249,9 +265,10 @@ def test_rejects_nonce_after_gap_until_the_rejected_one_is_resent() -> None:
 def test_rejects_nonces_after_a_rejected_one_when_the_overload_is_over() -> None:
     shedder = active_shedder()
     rejected = send_until_rejected(shedder, 3.8, 0).stop
+    assert offer(shedder, 9.0, rejected + 1, account=rejected, sender=b"other") is None
     for step in range(1, 100):
         assert offer(shedder, 9.0 + step, rejected + step, account=rejected) == NONCE_GAP_MESSAGE
-    assert offer(shedder, 108.0, rejected + 1, account=rejected, client="192.0.2.2") is None
+    assert offer(shedder, 108.0, rejected + 1, account=rejected, sender=b"other") is None
     assert offer(shedder, 108.0 + REJECTION_TTL_S, rejected + 1, account=rejected) is None
 
 
