@@ -135,7 +135,7 @@ def stuck_after_fallback_blocks(*, brief_before=0, behind_s=0.0, has_builder=Tru
         if watchdog.is_stuck(now - 0.01):
             return count - 1
         watchdog.on_commit(now, own=True, fallback=not streams_every or count % streams_every != 0)
-        watchdog.on_head(now - behind_s)
+        watchdog.on_head(int(now - behind_s - 0.4))  # in whole seconds, and polled a little earlier
     return None
 
 
