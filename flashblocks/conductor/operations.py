@@ -23,7 +23,7 @@ from flashblocks.conductor.events import (
     TransferRequestedEvent,
     TransferResultEvent,
 )
-from flashblocks.conductor.health import Readiness
+from flashblocks.conductor.health import Readiness, UnhealthyReason
 from flashblocks.conductor.op_node_sync import OpNodeSync, SyncPhase, SyncResult
 
 ALREADY_RUNNING: Final = "sequencer already running"
@@ -61,6 +61,9 @@ class OperationRunner:
         """Start the operations that the control table prescribes, until one has to wait or none is needed."""
         control = self._control
         context = self._context
+        awaits_sync = self._start_phase in (StartPhase.AWAITING_PUSH, StartPhase.AWAITING_SYNC)
+        if awaits_sync and control.health.unhealthy_reason is UnhealthyReason.CONNECTION_DOWN:
+            self._finish(False)  # a push to a hung op-node takes ten seconds to time out
         while not control.is_steady and control.in_progress is None and not context.raft_status.override_changing:
             can_transfer = control.leader and not context.raft_status.overridden
             planned = control.next_operation(context.now, _ranked_candidates(context) if can_transfer else [])

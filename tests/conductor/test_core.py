@@ -433,6 +433,20 @@ def test_transfers_leadership_when_sequencer_start_times_out() -> None:
     assert harness.last_action(TransferLeadershipAction).target == OTHER
 
 
+def test_new_leader_does_not_wait_for_a_push_to_a_hung_op_node() -> None:
+    harness = CoreHarness()
+    harness.chain.add_blocks(1, flashblocks=1)
+    harness.dispatch(StateChangedEvent(BlockSealed(3, OTHER, *harness.chain.state_machine.head, False), False))
+    harness.elect()
+    assert PushBlockAction in harness.action_types()
+    harness.commit_claim()
+    harness.now += 0.8
+    harness.dispatch(RollupBoostHealthEvent(200))
+    harness.now += 0.1
+    harness.dispatch(TickEvent())
+    assert harness.last_action(TransferLeadershipAction).target == OTHER
+
+
 def test_pushes_sealed_block_to_follower_and_retries_on_failure() -> None:
     harness = CoreHarness()
     before = harness.chain.state_machine.head
