@@ -17,6 +17,7 @@ from flashblocks.actors.conductor.state_selector import StateSelector
 from flashblocks.actors.conductor.stream import StreamOutput
 from flashblocks.actors.conductor.trace import ConductorTrace
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse
+from flashblocks.actors.links.jsonrpc.server import OWN_HEALTH_PATH
 from flashblocks.conductor.actions import (
     Action,
     AdoptBlocksAction,
@@ -383,7 +384,7 @@ class ControlLoop:
     async def _query_rollup_boost(self, request: QueryRollupBoostAction) -> None:
         status = None
         try:
-            status, _ = await self._rollup_boost.get("/healthz")
+            status, _ = await self._rollup_boost.get(OWN_HEALTH_PATH)
         except RpcNoResponse as error:
             self._log.debug("rollup-boost health query failed", error=str(error))
         self.dispatch(RollupBoostHealthEvent(status, request))

@@ -59,7 +59,7 @@ from flashblocks.rollup_boost.events import (
     RewindEvent,
     TickEvent,
 )
-from flashblocks.rollup_boost.health import HEALTHY, STATUS_TEXTS
+from flashblocks.rollup_boost.health import HEALTHY, STATUS_TEXTS, Health, compute_health
 from flashblocks.rollup_boost.selection import ExecutionMode
 from flashblocks.tracing.logs import Logger
 from flashblocks.tracing.upstream_metrics import version_info
@@ -388,13 +388,23 @@ class RollupBoost:
             if not peer.frames:
                 self.stream.send(peer, frame)
 
+    def _own_health(self) -> Health:
+        """Return the health without the effects of a stalled chain."""
+        core = self.core
+        if core.health.status == HEALTHY:
+            return core.health
+        context = core.context
+        since_s = context.now - context.config.max_unsafe_interval_s
+        fallback_el, builder = (each.without_chain_age(since_s) for each in (context.fallback_el, context.builder))
+        return compute_health(core.mode, fallback_el, builder, stream_idle=core.health.stream_idle)
+
     def _health_frame(self) -> HealthFrame:
-        health = self.core.health
+        health = self._own_health()
         return HealthFrame(health.status, health.detail, health.stream_idle)
 
     def _probes(self) -> Probes:
-        status = self.core.health.status
-        return Probes(health=(status, STATUS_TEXTS[status]))
+        status, own = self.core.health.status, self._own_health().status
+        return Probes(health=(status, STATUS_TEXTS[status]), own_health=(own, STATUS_TEXTS[own]))
 
     # RPC methods
 

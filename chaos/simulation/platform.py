@@ -210,8 +210,7 @@ class RpcServer:
 
     def _serve(self, kind: str, request: Any, params: Sequence[Any] = (), caller: Caller = LOCAL_CALLER) -> Any:
         if kind == "probe":
-            probes = self._probes()
-            return probes.ready if request == "/readyz" else probes.health
+            return self._probes().response_to(request)
         return self._respond(kind, request, params, caller)
 
     async def _respond(self, kind: str, request: Any, params: Sequence[Any], caller: Caller) -> Any:

@@ -5,9 +5,12 @@ the last call, and the age of its head. The builder has a fourth: a violation, s
 violation is cleared by a later block without violations. One good flashblock is not enough, or a builder that
 misbehaves in every block would look healthy in between. A violation also expires, because a group that has lost
 leadership builds no blocks with which to clear it.
+
+When the chain stalls, every client's head grows old. /healthz reports that, as upstream's does, but the conductor gets
+the group's own health: otherwise no group would qualify to replace the leader that caused the stall.
 """
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import msgspec
 
@@ -44,6 +47,7 @@ class PeerHealth:
     has_seen_fresh_head: bool = False
     head_number: int = 0
     head_changed_s: float = 0.0
+    at_chain_head_s: float | None = None  # when a poll last found the client at the newest sealed block
 
     def on_connection(self, up: bool) -> None:
         """Record that the lifeline connection opened or closed. A new connection clears the last call failure."""
@@ -75,6 +79,11 @@ class PeerHealth:
             self.stale_reason = ""
         elif self.has_seen_fresh_head and age_s_max > 0:
             self.stale_reason = f"head is {age_s:.0f} s old"
+
+    def without_chain_age(self, since_s: float) -> "PeerHealth":
+        """Return these inputs without the head's age if the client was at the chain's head at `since_s` or later."""
+        follows_chain = self.at_chain_head_s is not None and self.at_chain_head_s >= since_s
+        return replace(self, stale_reason="") if follows_chain else self
 
     def record_violation(self, payload_id: bytes, violation: str, now: float) -> None:
         """Record a violation in this block. Only the first violation of a block is kept."""

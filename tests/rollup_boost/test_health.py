@@ -86,6 +86,10 @@ def test_staleness_counts_only_once_the_chain_has_moved() -> None:
     assert not peer.unhealthy_reason, "exactly the limit is fresh"
     peer.on_head_age(11, 10)
     assert peer.unhealthy_reason == "head is 11 s old"
+    assert peer.without_chain_age(since_s=90).unhealthy_reason
+    peer.at_chain_head_s = 95
+    assert not peer.without_chain_age(since_s=90).unhealthy_reason
+    assert peer.without_chain_age(since_s=96).unhealthy_reason, "it has fallen behind the chain since"
     peer.on_head_age(1, 10)
     assert not peer.unhealthy_reason
     peer.on_head_age(11, 0)

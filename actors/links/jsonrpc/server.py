@@ -74,11 +74,22 @@ TOKEN_ERROR_KEY = web.RequestKey("denied", str)
 """Request key for the reason that its JWT check failed; such a request may call only the open methods."""
 
 
+OWN_HEALTH_PATH = "/healthz?exclude=chain"  # other servers ignore the query
+
+
 class Probes(NamedTuple):
     """The HTTP status and short text returned by /healthz and /readyz."""
 
     health: tuple[int, str] = (200, "OK")
     ready: tuple[int, str] = (200, "OK")
+    own_health: tuple[int, str] | None = None
+    """The health without the effects of a stalled chain, if that can differ."""
+
+    def response_to(self, path_and_query: str) -> tuple[int, str]:
+        """Return the status and text for a request."""
+        if path_and_query == OWN_HEALTH_PATH and self.own_health is not None:
+            return self.own_health
+        return self.health if path_and_query.startswith("/healthz") else self.ready
 
 
 class WebSocketEndpoint(Protocol):
@@ -510,8 +521,7 @@ class RpcServer:
         return await self._upgrade(request, _discard_messages, LIFELINE_BYTES_MAX)
 
     async def _handle_probe(self, request: web.Request) -> web.Response:
-        probes = self._probes()
-        status, text = probes.health if request.path == "/healthz" else probes.ready
+        status, text = self._probes().response_to(request.path_qs)
         return web.Response(status=status, text=text)
 
     async def _handle_livez(self, request: web.Request) -> web.Response:
