@@ -18,6 +18,7 @@ from flashblocks.wire.keys import Keys, Secret
 NEXT_SUFFIX = ".next"
 PREVIOUS_SUFFIX = ".previous"
 REFRESH_S = 0.5
+COMPARED_BYTES_MAX = 4096  # a longer file is decoded on every reading
 
 _log = logging.getLogger(__name__)
 
@@ -34,6 +35,7 @@ class _SecretFile:
         self._read_at = time.monotonic()
         self._keys = self._read_keys()
         self._failure = ""
+        self._content: bytes | None = None  # what `_keys` was decoded from, if known
 
     def __call__(self) -> Keys:
         now = time.monotonic()
@@ -43,6 +45,10 @@ class _SecretFile:
         return self._keys
 
     def _refresh(self) -> None:
+        content = _read_outside_rotation(str(self._path))
+        if content is not None and content == self._content:
+            return
+        self._content = None
         try:
             self._keys = self._read_keys()
         except (OSError, ValueError) as error:
@@ -51,6 +57,8 @@ class _SecretFile:
             self._failure = str(error)
         else:
             self._failure = ""
+            if len(self._keys.accepted) == 1 and content == _read_outside_rotation(str(self._path)):
+                self._content = content
 
     def _read_keys(self) -> Keys:
         # A key moves from `.next` to the file to `.previous`. Reading in that order cannot miss one that is moving.
@@ -67,3 +75,18 @@ class _SecretFile:
             if os.path.exists(path):
                 raise
             return ()  # removed just now
+
+
+def _read_outside_rotation(path: str) -> bytes | None:
+    """Return a secret's file undecoded, which is cheap. Return None during a rotation, or if the file is unusable."""
+    if os.access(path + NEXT_SUFFIX, os.F_OK):
+        return None
+    try:
+        descriptor = os.open(path, os.O_RDONLY)
+        try:
+            content = os.read(descriptor, COMPARED_BYTES_MAX)
+        finally:
+            os.close(descriptor)
+    except OSError:
+        return None
+    return None if len(content) == COMPARED_BYTES_MAX or os.access(path + PREVIOUS_SUFFIX, os.F_OK) else content

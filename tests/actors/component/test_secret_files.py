@@ -40,6 +40,16 @@ def test_tokens_follow_the_three_phases(path, derive):
     assert signs_and_accepts() == (new, [new])
 
 
+def test_file_is_decoded_only_when_its_content_changes(path):
+    decoded = []
+    secret = secret_files.follow_secret(path, lambda file: decoded.append(file) or bytes.fromhex(file.read_text()))
+    assert {keys_of(secret).current for _ in range(10)} == {OLD}
+    assert len(decoded) == 2  # at startup and on the first refresh
+    path.write_text(NEW.hex())  # the same inode and size
+    assert {keys_of(secret) for _ in range(10)} == {Keys(NEW, (NEW,))}
+    assert len(decoded) == 3
+
+
 def test_unusable_file_keeps_the_last_keys_and_is_logged_once(path, caplog):
     secret = read_jwt_secret(str(path))
     path.write_text("half")
