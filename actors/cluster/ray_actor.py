@@ -140,6 +140,8 @@ class ComponentActor:
         log = get_logger(name, group, log_dir=Path(self._log_dir), level=self._log_level)
         forward_standard_library(log)
         record_crashes(self._settings, log)
+        if "uvloop" in sys.modules:  # Ray uses it if it is installed, but our links need asyncio's own transports
+            asyncio.set_event_loop_policy(None)
         try:
             asyncio.run(_host_component(lambda: self._create_component(log), lambda: self._on_started(log)))
         except BaseException as error:

@@ -21,9 +21,12 @@ from flashblocks.actors.component.registry import COMPONENTS, locate_component
 
 # The actor runs in a subprocess because it freezes the collector, takes over logging and exits on failure.
 HOST_SCRIPT = """
-import json, sys, time
+import asyncio, json, sys, time
 from flashblocks.actors.cluster.ray_actor import ComponentActor, read_pid_file
 from pathlib import Path
+# Ray installs uvloop's policy if it finds the package. The actor must not use that policy.
+sys.modules["uvloop"] = sys
+asyncio.set_event_loop_policy(type("Policy", (asyncio.DefaultEventLoopPolicy,), {"new_event_loop": None})())
 pid_file, port = sys.argv[1], int(sys.argv[2])
 actor = ComponentActor("tiny_component:Tiny", {"port": port}, sys.argv[3], "info", pid_file)
 deadline = time.monotonic() + 20
