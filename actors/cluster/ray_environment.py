@@ -13,6 +13,7 @@ from typing import Any
 NAMESPACE = "flashblocks"
 TOKEN_FILE = "ray-token"  # in the run directory of a single-machine cluster
 DASHBOARD_MODULES = ("aiohttp_cors", "grpc", "opencensus", "opentelemetry.exporter.prometheus", "pydantic")
+DASHBOARD_VARIABLES = ("RAY_task_events_report_interval_ms", "RAY_enable_metrics_collection", "RAY_event_stats")
 HEAD_ABSENT_S_MAX = 7 * 24 * 3600
 OBJECT_STORE_BYTES = 80 * 1024 * 1024  # Ray's minimum; no application data goes through the object store
 TOKEN_PATH_DEFAULT = "~/.ray/auth_token"  # Ray's default
@@ -81,9 +82,9 @@ def local_ray_environment(workers: int, token_path: Path, *, dashboard: bool = F
         # The raylet connects to itself before it listens, then sleeps for 1 s. Retry sooner, for the same 10 s total.
         "RAY_raylet_client_connect_timeout_milliseconds": "20",
         "RAY_raylet_client_num_connect_attempts": "500",
-        # Run fewer threads in each worker; only the dashboard uses task events.
+        # Run fewer threads in each worker; only the dashboard uses task events, metrics and handler timings.
         "RAY_worker_num_grpc_internal_threads": "1",
-        **({} if dashboard else {"RAY_task_events_report_interval_ms": "0"}),
+        **({} if dashboard else dict.fromkeys(DASHBOARD_VARIABLES, "0")),
     }
 
 
