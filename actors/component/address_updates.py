@@ -13,6 +13,7 @@ from typing import Any
 import msgspec
 
 from flashblocks.actors.component import settings as settings_loader
+from flashblocks.actors.component.aligned_timers import aligned_delay_s
 from flashblocks.actors.component.process import Component, create_component, settings_type
 from flashblocks.tracing.logs import Logger
 
@@ -71,7 +72,7 @@ class AddressWatcher:
 
     async def _watch(self, component: Any) -> None:
         while True:
-            await asyncio.sleep(POLL_S)
+            await asyncio.sleep(aligned_delay_s(POLL_S))
             values = self._read_if_modified()
             if values is not None and values != self._values:
                 changed = sorted(name for name, value in values.items() if value != self._values.get(name))

@@ -24,6 +24,7 @@ from websockets.frames import CloseCode, Frame, Opcode
 from websockets.http11 import Request, Response
 from websockets.protocol import Event, State
 
+from flashblocks.actors.component.aligned_timers import aligned_delay_s
 from flashblocks.actors.links.memory_budget import ClosedConnections, strip_exception
 from flashblocks.wire.jwt import BEARER_PREFIX, REVOKED_MESSAGE, Authorization, TokenRenewal
 
@@ -33,6 +34,8 @@ WRITE_BATCH_MESSAGES = 16  # queued messages written before yielding to the even
 HANDSHAKES_MAX = 256
 """Limit on connections with an unfinished handshake; one more evicts the oldest."""
 READ_BYTES_MAX = 96 * 1024  # with asyncio's default of 256 KiB, libc maps fresh memory for every read
+ALIGNED_PING_INTERVAL_S_MAX = 1.0
+"""Links with a short ping interval all ping at once, to share wake-ups. A proxy's many subscribers must not."""
 PING_TIMEOUT_REASON = "keepalive ping timeout"
 ACCEPT_LOOP_ITERATIONS = 3
 """Event loop iterations between accepting a socket and its `connection_made`, plus one as a margin."""
@@ -247,10 +250,12 @@ class IdlePingConnection(Connection):
         idle_s_max = self._idle_s_max
         if timer is None or idle_s_max is None or self.protocol.state is not State.OPEN:
             return
+        if self._awaits_pong and idle_s_max <= ALIGNED_PING_INTERVAL_S_MAX:
+            self._received_at = min(now, now + aligned_delay_s(idle_s_max) - idle_s_max)
         if self._awaits_pong or timer.when() < now + idle_s_max / 2:  # cheaper than a spurious wake-up
             self._awaits_pong = False
             timer.cancel()
-            self._timer = self.loop.call_at(now + idle_s_max, self._check_idle, idle_s_max)
+            self._timer = self.loop.call_at(self._received_at + idle_s_max, self._check_idle, idle_s_max)
 
     def _check_idle(self, idle_s_max: float) -> None:
         """Ping an idle peer, and close the connection if that ping or the closing handshake is unanswered."""
@@ -399,7 +404,8 @@ class SubscriberConnection(IdlePingConnection, ServerConnection):
         """Close the connection once the key of its token is rotated out, unless the client renews the token."""
         self._authorization = authorization
         if authorization is not None and not self.transport.is_closing():
-            self._revocation_timer = self.loop.call_later(REVOCATION_CHECK_S, self._check_revocation, authorization)
+            delay_s = aligned_delay_s(REVOCATION_CHECK_S)
+            self._revocation_timer = self.loop.call_later(delay_s, self._check_revocation, authorization)
 
     def _check_revocation(self, authorization: Authorization) -> None:
         if not authorization.revoked:
