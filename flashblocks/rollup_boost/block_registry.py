@@ -11,6 +11,9 @@ BLOCKS_KEPT_MAX = 32  # about six seconds of 200 ms blocks, which a new leader b
 class BlockRegistry:
     """Recent blocks by locally computed payload id. `current_id` is the block being built; empty before the first."""
 
+    _settled_count = 0
+    """How many of the oldest blocks are known to be settled."""
+
     def __init__(self) -> None:
         self.current_id = b""
         self._blocks: dict[bytes, BlockState] = {}
@@ -23,13 +26,31 @@ class BlockRegistry:
     def __iter__(self) -> Iterator[BlockState]:
         return iter(self._blocks.values())
 
+    def unsettled(self) -> list[BlockState]:
+        """Return the blocks that may not be settled, oldest first; usually one or two."""
+        return list(self._blocks.values())[self._settled_count :]
+
+    def skip_settled(self) -> None:
+        """Leave the oldest blocks out of `unsettled` if they are settled. Call this at the end of a step."""
+        for block in self.unsettled():
+            if not block.is_settled:
+                return
+            self._settled_count += 1
+
+    def rescan(self) -> None:
+        """Make `unsettled` return every block again, because a settled one may change."""
+        self._settled_count = 0
+
     def get(self, payload_id: bytes) -> BlockState | None:
         """Return the block with this locally computed payload id."""
-        return self._blocks.get(payload_id)
+        block = self._blocks.get(payload_id)
+        if block is not None and block.is_settled:
+            self.rescan()  # the caller may change it
+        return block
 
     def find(self, client_id: bytes) -> BlockState | None:
         """Return the block with this payload id, which may be a client's id or the locally computed one."""
-        return self._blocks.get(self._aliases.get(client_id, client_id))
+        return self.get(self._aliases.get(client_id, client_id))
 
     @property
     def current_block(self) -> BlockState | None:
@@ -38,7 +59,7 @@ class BlockRegistry:
 
     def open(self, payload_id: bytes, parent_hash: bytes, mode: ExecutionMode, now: float) -> BlockState:
         """Return the block with this id, creating it if necessary and evicting the oldest beyond the limit."""
-        block = self._blocks.get(payload_id)
+        block = self.get(payload_id)
         if block is None:
             block = self._blocks[payload_id] = BlockState(
                 payload_id, parent_hash, mode=mode, opened_s=now, last_flashblock_s=now
@@ -88,6 +109,7 @@ class BlockRegistry:
     def check(self) -> None:
         """Assert the invariants that hold between steps."""
         assert len(self) <= BLOCKS_KEPT_MAX
+        assert all(block.is_settled for block in list(self)[: self._settled_count])
         for block in self:
             block.check()
         numbers = [block.number for block in self if block.committed_count and not block.done]
@@ -95,5 +117,6 @@ class BlockRegistry:
 
     def _evict(self, payload_id: bytes) -> None:
         del self._blocks[payload_id]
+        self._settled_count = max(0, self._settled_count - 1)
         self._builder_ids.pop(payload_id, None)
         self._aliases = {alias: own_id for alias, own_id in self._aliases.items() if own_id != payload_id}

@@ -152,10 +152,15 @@ class BlockState:
         """Whether both the fallback EL and the builder have executed every flashblock."""
         return self.fallback_cursor.next_index == self.builder_cursor.next_index == len(self.entries)
 
+    @property
+    def is_settled(self) -> bool:
+        """Whether the block is done and fully executed, so that it needs no further action."""
+        return self.done and self.is_fully_executed
+
     def is_committed_as(self, block_hash: bytes) -> bool:
         """Return whether all flashblocks are committed and form the block with this hash."""
-        fully_committed = bool(self.entries) and self.committed_count == len(self.entries) and not self.rewound
-        return fully_committed and self.entries[-1].frame.block_hash == block_hash
+        has_hash = bool(self.entries) and self.entries[-1].frame.block_hash == block_hash
+        return has_hash and self.committed_count == len(self.entries) and not self.rewound
 
     @property
     def has_pending_submission(self) -> bool:

@@ -179,6 +179,8 @@ def _on_invalid(context: CoreContext, event: ApplyResultEvent, block: BlockState
 
 
 def _reset_cursors(context: CoreContext, target: EngineTarget, *, from_start: bool) -> None:
+    if from_start:
+        context.blocks.rescan()
     for block in context.blocks:
         cursor = _cursor(block, target)
         cursor.reset_backoff()
@@ -188,9 +190,8 @@ def _reset_cursors(context: CoreContext, target: EngineTarget, *, from_start: bo
 
 def _lacks_parent(context: CoreContext, target: EngineTarget, block: BlockState) -> bool:
     """Return whether the client has yet to execute the remaining flashblocks of the parent block."""
-    return any(
-        before.is_committed_as(block.parent_hash) and _has_remaining(target, before) for before in context.blocks
-    )
+    blocks = context.blocks.unsettled()
+    return any(before.is_committed_as(block.parent_hash) and _has_remaining(target, before) for before in blocks)
 
 
 def _cursor(block: BlockState, target: EngineTarget) -> ExecutionCursor:

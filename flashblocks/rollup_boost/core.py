@@ -6,7 +6,7 @@ execution mode or the rest of the block. Flashblocks committed by another leader
 clients, which keeps them in sync with the chain. If the builder produces no flashblocks, the fallback EL builds them
 (`fallback_building`).
 
-Every event ends in `_advance`, which scans all blocks and emits the actions that have become possible
+Every event ends in `_advance`, which scans the unsettled blocks and emits the actions that have become possible
 (level-triggered).
 """
 
@@ -170,6 +170,7 @@ class RollupBoostCore:
             case EngineCallFinishedEvent() | ClientConnectionEvent() | HeadPolledEvent():
                 client_sync.on_peer_event(context, event)
         self._advance()
+        self.blocks.skip_settled()
         self.story.record(now, event, None, context.actions)
         return context.actions
 
@@ -275,7 +276,7 @@ class RollupBoostCore:
         block = blocks.find(frame.payload_id)
         if block is None:
             block = blocks.open(frame.payload_id, frame.parent_hash, self.mode, context.now)
-        for other in blocks:
+        for other in blocks.unsettled():
             if other is not block and other.number is not None and other.number <= frame.number:
                 other.done = True
         if not block.commit(frame, context.now):
@@ -304,7 +305,7 @@ class RollupBoostCore:
             block.reset_submissions()
 
     def _on_sealed(self, number: int) -> None:
-        for block in self.blocks:
+        for block in self.blocks.unsettled():
             if block.number is not None and block.number <= number:
                 block.done = True
 
@@ -339,7 +340,7 @@ class RollupBoostCore:
     def _advance(self) -> None:
         context = self.context
         wake: list[float | None] = []
-        for block in self.blocks:
+        for block in self.blocks.unsettled():
             if block.done:
                 if not block.is_fully_executed:
                     wake += [client_sync.apply_remaining(context, target, block) for target in TARGETS]

@@ -1,3 +1,5 @@
+import pytest
+
 from flashblocks.rollup_boost.actions import (
     ApplyFlashblockAction,
     ReturnEnvelopeAction,
@@ -8,6 +10,8 @@ from flashblocks.rollup_boost.block_registry import BLOCKS_KEPT_MAX
 from flashblocks.rollup_boost.events import (
     ApplyResultEvent,
     ApplyStatus,
+    BlockSealedEvent,
+    ClientConnectionEvent,
     FlashblockCommittedEvent,
     GetPayloadEvent,
     PayloadIdReceivedEvent,
@@ -45,3 +49,15 @@ def test_number_of_blocks_is_bounded(harness: CoreHarness) -> None:
         flashblock = harness.samples.flashblock(0, number=number, identifier=number.to_bytes(8, "big"))
         harness.dispatch(FlashblockCommittedEvent(harness.samples.frame(flashblock)))
     assert len(harness.core.blocks) == BLOCKS_KEPT_MAX
+
+
+@pytest.mark.parametrize("change", ["commit", "reconnection"])
+def test_settled_block_is_skipped_until_it_changes(harness: CoreHarness, change: str) -> None:
+    identifier = harness.open_block()
+    harness.receive_validate_commit(0)
+    blocks = harness.core.blocks
+    assert [block.payload_id for block in blocks.unsettled()] == [identifier]
+    harness.dispatch(BlockSealedEvent(100))
+    assert blocks.unsettled() == []
+    actions = harness.commit(1) if change == "commit" else harness.dispatch(ClientConnectionEvent(EL, True))
+    assert [apply.target for apply in of_type(actions, ApplyFlashblockAction)] == [EL]
