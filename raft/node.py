@@ -345,7 +345,19 @@ class RaftNode:
 
     def members(self) -> list[Member]:
         """Return all members, sorted by name."""
-        return [self._member(name, address) for name, address in sorted(self._membership.addresses.items())]
+        consensus = self._consensus
+        membership = self._membership
+        addresses = sorted(membership.addresses.items())
+        if consensus is None or not self._running:
+            return [Member(name, address, name in membership.voters, False, None, None) for name, address in addresses]
+        matches = consensus.match_indices()
+        connected = consensus.transport.connected() | {self.node_id}
+        members = []
+        for name, address in addresses:
+            match = None if matches is None else matches.get(name, 0)
+            lag = None if matches is None or match is None else max(0, matches[self.node_id] - match)
+            members.append(Member(name, address, name in membership.voters, name in connected, match, lag))
+        return members
 
     @property
     def _membership(self) -> Membership:
@@ -383,20 +395,6 @@ class RaftNode:
                 return await committed
         except TimeoutError:
             return UnknownOutcome("timeout")
-
-    def _member(self, name: str, address: str) -> Member:
-        consensus = self._consensus
-        voter = name in self._membership.voters
-        if consensus is None or not self._running:
-            return Member(name, address, voter, False, None, None)
-        last = int(consensus.stats()["last_index"])
-        if name == self.node_id:
-            match: int | None = last if self.is_leader else None
-            connected = True
-        else:
-            match = consensus.match_index(name)
-            connected = name in consensus.transport.connected()
-        return Member(name, address, voter, connected, match, None if match is None else max(0, last - match))
 
     def status(self) -> dict[str, Any]:
         """Return a JSON-serializable status: role, leader, term, log positions and size, connected peers and fault."""

@@ -363,11 +363,12 @@ class Consensus(RejoinMixin, ElectionMixin, RestoreMixin, SyncObj):  # type: ign
         committed = self._leader_commit_index
         return self.leader_name() is not None and committed is not None and bool(applied >= committed)
 
-    def match_index(self, node: str) -> int | None:
-        """Return the highest index known to be replicated on a member, or None if not leader. Thread-safe."""
+    def match_indices(self) -> dict[str, int] | None:
+        """Return the highest index known to be replicated on each member, or None if not leader. Thread-safe."""
         if self.role() != LEADER:
             return None
-        return int(self._SyncObj__raftMatchIndex.get(self._nodes.get(node), 0))
+        matches = {node.id: index for node, index in self._SyncObj__raftMatchIndex.copy().items()}
+        return matches | {self._settings.node_id: self._journal.last_index}
 
     def stats(self) -> dict[str, Any]:
         """Return counters and log positions for the status. Thread-safe."""
