@@ -55,6 +55,7 @@ class ConductorTrace:
         self.monotonic = monotonic
         self._raft = raft
         self._node = node
+        self._streamed_epoch = 0  # of the newest flashblock
         self._proposed_at: dict[tuple[int, int], float] = {}
 
     def on_state_change(self, change: StateChange, replayed: bool) -> None:
@@ -67,12 +68,15 @@ class ConductorTrace:
             context = parse_frame_context(change.traceparent)
             if context is not None:
                 self.blocks.on_builder_sampling(change.number, context.build.sampled)
+            self._streamed_epoch = change.epoch
             self._on_committed(change, change.index)
         elif isinstance(change, BlockSealed):
             block = self._raft.replicated_state.sealed_block(change.number)
             payload_id = None if block is None else block.payload_id
             self.blocks.on_sealed(change.number, change.node, payload_id, change.block_hash, change.epoch, now)
-            self._on_committed(change, 0)
+            # Subscribers do not see the seal of a streamed block, so their gap begins at its last flashblock.
+            if change.fallback or change.epoch != self._streamed_epoch:
+                self._on_committed(change, 0)
         elif isinstance(change, EpochClaimed | ChainRewound) and change.node == self._node:
             self.failover.on_local_claim(change.epoch, self.monotonic())
 
