@@ -43,6 +43,7 @@ from flashblocks.conductor.actions import (
     TransferLeadershipAction,
 )
 from flashblocks.conductor.catch_up import envelope_of
+from flashblocks.conductor.context import NEVER
 from flashblocks.conductor.control_table import Operation
 from flashblocks.conductor.core import ConductorCore
 from flashblocks.conductor.events import (
@@ -67,6 +68,7 @@ from flashblocks.conductor.events import (
     TransferResultEvent,
 )
 from flashblocks.conductor.health import HealthLimits
+from flashblocks.conductor.health_poller import TICK_DELAY_S
 from flashblocks.conductor.operations import CONTROL_LOOP_TOKEN
 from flashblocks.raft.leader_loss import Cause, LeaderLoss
 from flashblocks.raft.node import LeadershipTransferred
@@ -74,6 +76,7 @@ from flashblocks.replicated_state.commands import Accepted, ChainRewound, EpochC
 from flashblocks.tracing.logs import Logger
 from flashblocks.wire.frames import FlashblockFrame, Frame, HealthFrame
 
+TICK_EARLY_S_MAX = 0.01  # events come in bursts, and only the first of a burst needs to move the timer
 REQUESTED = "requested by an operator"
 STANDALONE_PEER = LeaderLoss(Cause.TRANSFER, "", "another group led without a quorum")
 
@@ -127,15 +130,37 @@ class ControlLoop:
         self._transfers: dict[int, tuple[str, asyncio.Future[bool]]] = {}  # reason and result, by token
         self._stop_task: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
+        self._ticker: asyncio.TimerHandle | None = None  # set while `run_ticker` runs
+        self._tick_at = NEVER
         self._operation_started_at = 0.0
         self._health = self.core.control.health
 
     async def run_ticker(self) -> None:
-        """Send periodic ticks to the core until cancelled."""
-        while True:
-            await asyncio.sleep(self.core.tick_s)
+        """Send the core each tick that is due, until cancelled."""
+        try:
+            self._set_ticker()
+            await asyncio.Event().wait()
+        finally:
+            if self._ticker is not None:
+                self._ticker.cancel()
+                self._ticker = None
+
+    def _set_ticker(self) -> None:
+        due_at = min(self.core.tick_due_at, self._diagnosis.probe_due_at + TICK_DELAY_S)
+        if 0 <= due_at - self._tick_at < TICK_EARLY_S_MAX:
+            return
+        if self._ticker is not None:
+            self._ticker.cancel()
+        self._tick_at = due_at
+        self._ticker = asyncio.get_running_loop().call_at(due_at, self._tick)
+
+    def _tick(self) -> None:
+        self._tick_at = NEVER
+        try:
             self._diagnosis.probe_if_stalling(self._now())
             self.dispatch(TickEvent())
+        except Exception as bug:
+            self.tasks.fail(bug)
 
     async def close(self) -> None:
         """Cancel pending timers and tasks and close the connections."""
@@ -151,6 +176,8 @@ class ControlLoop:
             self._execute(action)
         self._stream.trace_published()
         self._record_state()
+        if self._ticker is not None:
+            self._set_ticker()
         return actions
 
     def _record_state(self) -> None:

@@ -7,6 +7,7 @@ from typing import Final
 
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse
+from flashblocks.conductor.context import NEVER
 from flashblocks.conductor.core import ConductorCore
 from flashblocks.conductor.health import UnhealthyReason
 from flashblocks.raft.leader_loss import CONDUCTOR, Cause, LeaderLoss
@@ -48,11 +49,16 @@ class Diagnosis:
         self._probed_deadline: float | None = None
         self._unanswered: set[str] = set()
 
+    @property
+    def probe_due_at(self) -> float:
+        """When the components must be probed, unless there is a commit first."""
+        deadline = self._core.watchdog.deadline
+        return NEVER if deadline is None or deadline == self._probed_deadline else deadline - self._lead_s
+
     def probe_if_stalling(self, now: float) -> None:
         """Probe the components once if the watchdog is about to fire."""
-        deadline = self._core.watchdog.deadline
-        if deadline is not None and deadline != self._probed_deadline and now >= deadline - self._lead_s:
-            self._probed_deadline = deadline
+        if now >= self.probe_due_at:
+            self._probed_deadline = self._core.watchdog.deadline
             self._unanswered = set(self._clients)
             for component in self._clients:
                 self._tasks.spawn(self._probe(component), "probe")

@@ -2,8 +2,8 @@
 
 Leadership changes, claims, closed sockets and commits are all events. The core is level-triggered: after each event it
 re-evaluates whether to claim an epoch, what the control table prescribes, and whether the op-node is in sync with the
-replicated state. No step between losing a leader and publishing the next flashblock waits for a timer. A slow tick only
-detects timeouts (unresponsive components, the watchdog).
+replicated state. No step between losing a leader and publishing the next flashblock waits for a timer. Ticks only start
+polls and detect timeouts (unresponsive components, the watchdog).
 
 `ConductorCore` routes each event to the parts that own the affected state. A failover passes through them in order:
 
@@ -62,7 +62,7 @@ from flashblocks.conductor.health import (
     Readiness,
     UnhealthyReason,
 )
-from flashblocks.conductor.health_poller import FOLLOWER_TICK_S, TICK_S, HealthPoller
+from flashblocks.conductor.health_poller import STEADY_TICK_S, TICK_DELAY_S, TICK_S, HealthPoller
 from flashblocks.conductor.lag import is_in_sync
 from flashblocks.conductor.op_node_sync import OpNodeSync, SyncResult
 from flashblocks.conductor.operations import OperationRunner, TransferQueue
@@ -90,6 +90,7 @@ class ConductorCore:
 
     _head_seen = (b"", 0.0)
     """The hash of the op-node's head, and when it was first reported."""
+    _evaluated_at = 0.0
 
     def __init__(
         self,
@@ -140,9 +141,17 @@ class ConductorCore:
         return self.router.publisher.epoch
 
     @property
-    def tick_s(self) -> float:
-        """Seconds until the next `TickEvent` is due."""
-        return FOLLOWER_TICK_S if self._is_idle_follower else TICK_S
+    def tick_due_at(self) -> float:
+        """When the next `TickEvent` is due. Any step may change this, since most events do a tick's work too."""
+        evaluated_at = self._evaluated_at
+        if not self.control.is_steady or self._epoch_claimer.needed:
+            return evaluated_at + TICK_S
+        due_at = evaluated_at + STEADY_TICK_S
+        polls = self.poller.deadlines(is_follower=not self.control.leader)
+        for deadline in (*polls, *self.health.deadlines, self.watchdog.deadline):
+            if deadline is not None and deadline >= evaluated_at:
+                due_at = min(due_at, deadline + TICK_DELAY_S)
+        return due_at
 
     @property
     def _is_idle_follower(self) -> bool:
@@ -392,6 +401,7 @@ class ConductorCore:
 
     def _advance(self, now: float) -> None:
         control = self.control
+        self._evaluated_at = now
         self._resume_after_rewind()
         self.health.on_committed_head(now, self.context.raft_status.replicated_state.head_number)
         control.on_health(self._evaluate_health(now))

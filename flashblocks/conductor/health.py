@@ -180,6 +180,12 @@ class HealthMonitor:
         """The number of the op-node's unsafe head; -1 until it is known."""
         return self._head_number
 
+    @property
+    def deadlines(self) -> tuple[float, float]:
+        """The times after which the op-node and rollup-boost count as unresponsive."""
+        silence_s_max = self._limits.silence_s_max
+        return self._op_node_responded_at + silence_s_max, self._rollup_boost_at + silence_s_max
+
     def evaluate(self, now: float) -> Health:
         """Return the health at `now`. Faults count immediately, recovery only after `recovery_s` without faults."""
         reason = self._unhealthy_reason(now)

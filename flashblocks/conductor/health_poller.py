@@ -13,9 +13,13 @@ from flashblocks.conductor.context import RequestSlot, StepContext
 from flashblocks.conductor.health import Health
 
 TICK_S: Final = 0.05
-"""Interval between the ticks that the I/O layer sends to the core."""
-FOLLOWER_TICK_S: Final = 0.1
-"""Tick interval on a follower, whose core also runs for every committed flashblock."""
+"""Tick interval while a control operation is needed or in progress."""
+STEADY_TICK_S: Final = 0.25
+"""Longest time without a tick or another event otherwise. A commit every 200 ms makes these ticks unnecessary."""
+TICK_DELAY_S: Final = TICK_S / 2
+"""How long after a deadline its tick comes, unless another event comes first."""
+FOLLOWER_POLL_DELAY_S: Final = 0.075
+"""Further delay of the tick for a follower's op-node poll, so that the poll shares the wake-up of a commit."""
 FOLLOWER_POLLS_PER_TIMEOUT: Final = 2
 """How many times a follower polls its op-node per response timeout, however short the check interval is."""
 IDLE_FRACTION_BEFORE_POLL: Final = 0.6
@@ -77,5 +81,9 @@ class HealthPoller:
             self._rollup_boost_due_at = self._next_due_at(self._interval_s)
             self.rollup_boost_query.send(QueryRollupBoostAction())
 
+    def deadlines(self, *, is_follower: bool) -> tuple[float, float]:
+        """Return the times after which the op-node and rollup-boost must be polled."""
+        return self._op_node_due_at + (FOLLOWER_POLL_DELAY_S if is_follower else 0.0), self._rollup_boost_due_at
+
     def _next_due_at(self, interval_s: float) -> float:
-        return self._context.now + interval_s - TICK_S / 2  # round to the nearest tick
+        return self._context.now + interval_s - TICK_DELAY_S

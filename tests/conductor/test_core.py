@@ -3,6 +3,7 @@
 from typing import Any
 
 import msgspec
+import pytest
 
 from flashblocks.conductor.actions import (
     Action,
@@ -51,7 +52,7 @@ from flashblocks.conductor.events import (
     TransferResultEvent,
 )
 from flashblocks.conductor.health import HealthLimits, Readiness, UnhealthyReason
-from flashblocks.conductor.health_poller import FOLLOWER_TICK_S
+from flashblocks.conductor.health_poller import TICK_S
 from flashblocks.conductor.lag import FOLLOWER_BATCH_INTERVAL_S
 from flashblocks.conductor.op_node_sync import SELF_INSERT_GRACE_S, STALL_S_MAX
 from flashblocks.conductor.operations import ALREADY_RUNNING, STALE_HEAD_ERRORS
@@ -149,8 +150,11 @@ class CoreHarness:
 
     def become_leader(self) -> None:
         self.elect()
+        claim = self.last_action(ProposeAction)
         self.commit_claim()
-        self.dispatch(StartSequencerResultEvent(self.last_action(StartSequencerAction), None))
+        start = self.last_action(StartSequencerAction)
+        self.dispatch(ProposalResultEvent(claim, Accepted()))
+        self.dispatch(StartSequencerResultEvent(start, None))
 
 
 def test_new_leader_claims_republishes_and_starts_without_timers() -> None:
@@ -291,15 +295,15 @@ def test_polls_idle_rollup_boost_before_its_timeout() -> None:
         """Return the idle time after which rollup-boost is polled, or None if it is not."""
         harness.dispatch(RollupBoostHealthEvent(200))
         started_at = harness.now
-        while harness.now < started_at + seconds:
-            harness.now += FOLLOWER_TICK_S
+        while harness.core.tick_due_at < started_at + seconds:
+            harness.now = harness.core.tick_due_at
             if QueryRollupBoostAction in {type(each) for each in harness.dispatch(TickEvent())}:
                 return harness.now - started_at
         return None
 
     assert [quiet_for_s(0.35) for _ in range(5)] == [None] * 5
     polled_after_s = quiet_for_s(5.0)
-    assert polled_after_s is not None and polled_after_s <= HealthLimits().silence_s_max - FOLLOWER_TICK_S
+    assert polled_after_s is not None and polled_after_s <= HealthLimits().silence_s_max - 0.25
     assert harness.core.health.evaluate(harness.now).unhealthy_reason is not UnhealthyReason.ROLLUP_BOOST_DOWN
     harness.now += HealthLimits().silence_s_max
     assert harness.core.health.evaluate(harness.now).unhealthy_reason in (
@@ -313,13 +317,50 @@ def test_follower_detects_hung_op_node_as_fast_as_leader() -> None:
     last = harness.now
     while harness.core.control.health.unhealthy_reason is not UnhealthyReason.CONNECTION_DOWN:
         harness.dispatch(RollupBoostHealthEvent(200))
-        harness.now += harness.core.tick_s
+        harness.now = harness.core.tick_due_at
         harness.dispatch(TickEvent())
         if QueryOpNodeAction in harness.action_types() and harness.now < 102.0:
             harness.report_op_node_status(harness.last_action(QueryOpNodeAction))
             last = harness.now
         assert harness.now < 110.0
-    assert harness.now - last <= HealthLimits().silence_s_max + 1.01 * FOLLOWER_TICK_S
+    assert harness.now - last <= HealthLimits().silence_s_max + TICK_S
+
+
+@pytest.mark.parametrize(("leads", "ticks_max", "polls_min"), [(False, 2, 24), (True, 41, 39)])
+def test_commits_replace_the_ticks_that_start_no_poll(leads: bool, ticks_max: int, polls_min: int) -> None:
+    harness = CoreHarness()
+    if leads:
+        harness.become_leader()
+    ticks = polls = 0
+    report_at = harness.now
+    for _ in range(50):
+        report_at += 0.2
+        while harness.now < report_at:
+            is_tick = harness.core.tick_due_at < report_at
+            harness.now = min(harness.core.tick_due_at, report_at)
+            harness.core.watchdog.on_commit(harness.now, own=leads)
+            harness.dispatch(TickEvent() if is_tick else RollupBoostHealthEvent(200))
+            ticks += is_tick
+            if query := harness.core.poller.op_node_query.request:
+                polls += 1
+                harness.report_op_node_status(query, active=leads)
+            assert harness.core.control.health.healthy
+    assert ticks <= ticks_max and polls >= polls_min
+
+
+def test_tick_follows_the_deadline_of_a_leader_that_commits_nothing() -> None:
+    harness = CoreHarness()
+    harness.become_leader()
+    while harness.core.control.health.healthy and harness.now < 102.0:
+        deadline = harness.core.watchdog.deadline
+        harness.now = harness.core.tick_due_at
+        harness.dispatch(RollupBoostHealthEvent(200))
+        if query := harness.core.poller.op_node_query.request:
+            harness.report_op_node_status(query, active=True)
+            harness.core.watchdog.on_head(100.0)
+    assert harness.core.control.health.unhealthy_reason is UnhealthyReason.NO_PROGRESS
+    assert deadline is not None and deadline < harness.now < deadline + TICK_S
+    assert harness.core.tick_due_at == harness.now + TICK_S, "an unhealthy leader retries without waiting for events"
 
 
 def test_transfers_leadership_before_stopping_sequencer() -> None:
