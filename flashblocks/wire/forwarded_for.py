@@ -78,11 +78,17 @@ def client_address(socket_address: str, forwarded_for: str, trusted: Container[s
     if isinstance(trusted, AddressAllowlist) and socket_address not in trusted:
         trusted.report_untrusted(socket_address)
     for entry in reversed(forwarded_for.split(",")):
-        hop = _parse_address(_without_port(entry.strip()))
+        hop = _hop_address(entry)
         if address not in trusted or hop is None:
             break
-        address = str(hop)
+        address = hop
     return rate_limit_key(address)
+
+
+@lru_cache(PARSE_CACHE_SIZE)
+def _hop_address(entry: str) -> str | None:
+    found = _parse_address(_without_port(entry.strip()))
+    return None if found is None else str(found)
 
 
 def _without_port(entry: str) -> str:
