@@ -27,6 +27,8 @@ BACKLOG_TRANSACTIONS_MIN = 256
 GROWING_BACKLOG_TRANSACTIONS_MIN = 64
 GROWING_FLASHBLOCKS_MIN = 5
 """A backlog that this many consecutive flashblocks have each left larger grows steadily."""
+GROWING_BACKLOG_S_MIN = 1.0
+"""Of the highest throughput since the overload began. The current one would fall with the backlog on a busy machine."""
 LATE_WAIT_S = 0.4
 """A longer wait may mean overload. It is compared with the shortest wait, as low-tip transactions may wait longer."""
 TARGET_WAIT_S = 0.6
@@ -71,6 +73,7 @@ class LoadShedder:
         self._shedding = False
         self._backlog = 0  # the last reported number of waiting transactions, plus the admissions since
         self._backlog_min: float = BACKLOG_TRANSACTIONS_MIN  # always admitted
+        self._highest_per_s = 0.0
         self._left_waiting = deque[int](maxlen=GROWING_FLASHBLOCKS_MIN + 1)  # by the latest flashblocks
         self._tokens = 0.0
         self._last_refill_s = 0.0
@@ -199,13 +202,16 @@ class LoadShedder:
         self._tokens = -self._overdraft  # the backlog is too long already
 
     def _update_backlog_min(self, waiting: int, completed_per_s: float) -> None:
-        """Once the backlog has grown steadily, lower the minimum to a second of throughput until shedding ends."""
+        """Once the backlog has grown steadily, lower its minimum according to the throughput until shedding ends."""
         self._left_waiting.append(waiting)
         is_growing = sum(before < after for before, after in pairwise(self._left_waiting)) == GROWING_FLASHBLOCKS_MIN
+        is_late = self._shedding or self._late_since_s is not None
+        self._highest_per_s = max(completed_per_s, self._highest_per_s if is_late else 0.0)
         if not self._shedding:
             self._backlog_min = BACKLOG_TRANSACTIONS_MIN
-        elif is_growing:
-            self._backlog_min = min(max(completed_per_s, GROWING_BACKLOG_TRANSACTIONS_MIN), BACKLOG_TRANSACTIONS_MIN)
+        elif is_growing or self._backlog_min < BACKLOG_TRANSACTIONS_MIN:
+            lowered = max(GROWING_BACKLOG_S_MIN * self._highest_per_s, GROWING_BACKLOG_TRANSACTIONS_MIN)
+            self._backlog_min = min(lowered, BACKLOG_TRANSACTIONS_MIN)
 
     def _is_burst(self, now: float) -> bool:
         arrivals = self._arrivals
