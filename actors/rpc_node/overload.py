@@ -8,6 +8,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 
 from flashblocks.actors.rpc_node.follower import PreconfFollower
+from flashblocks.actors.rpc_node.send_pacer import SendPacer
 from flashblocks.execution.pool.load_shedding import (
     BUSY_MESSAGE,
     HOLD_S,
@@ -26,8 +27,9 @@ WAITING_S_MAX = 60.0  # a transaction that waits longer is stuck for another rea
 class OverloadGuard:
     """Tracks the admitted transactions until they are included, and rejects new ones while that takes too long."""
 
-    def __init__(self, follower: PreconfFollower, now: Callable[[], float]) -> None:
+    def __init__(self, follower: PreconfFollower, pacer: SendPacer, now: Callable[[], float]) -> None:
         self._follower = follower
+        self._pacer = pacer
         self._now = now
         self._shedder = LoadShedder()
         self._held = HeldTransactions()
@@ -85,8 +87,17 @@ class OverloadGuard:
 
         if not self._held.hold(transaction.sender, transaction.nonce, retry):
             return NONCE_GAP_MESSAGE
-        outcome.get_loop().call_later(HOLD_S, self._held.release, transaction.sender, transaction.nonce)
-        return await outcome
+        try:
+            await asyncio.wait((outcome,), timeout=HOLD_S)
+            if not outcome.done():
+                await self._pacer.wait()  # on a saturated node, the missing nonce may have arrived long ago
+        except asyncio.CancelledError:
+            outcome.cancel()
+            raise
+        finally:
+            if outcome.cancelled() or not outcome.done():
+                self._held.release(transaction.sender, transaction.nonce)
+        return outcome.result()
 
     def _next_nonce(self, transaction: Transaction) -> int:
         """Return the sender's next nonce in the pending state, or the transaction's own if that is unknown."""

@@ -5,10 +5,13 @@ The rpc-node, the ingress and the builder each pay that once per batch.
 """
 
 import asyncio
+from collections import deque
 
 WINDOW_S_PER_TRANSACTION = 0.01  # of the previous batch
 WINDOW_S_MAX = 0.03
 EXTENSION_S = 0.02
+RELEASED_AT_ONCE_MAX = 64
+"""Per event loop iteration, so that a saturated node still serves reads and follows the chain in between."""
 
 
 class SendPacer:
@@ -19,36 +22,41 @@ class SendPacer:
     """
 
     def __init__(self) -> None:
-        self._window_ended = asyncio.Event()
-        self._is_open = False
-        self._waiting = 0
+        self._waiting = deque[asyncio.Future[None]]()
+        self._is_idle = True
         self._last_arrival_at = 0.0
 
     async def wait(self) -> None:
         """Wait for the next batch."""
-        if not self._is_open:
+        if self._is_idle:
+            self._is_idle = False
             self._open_window(1)
             return
-        self._waiting += 1
-        self._last_arrival_at = asyncio.get_running_loop().time()
-        await self._window_ended.wait()
+        loop = asyncio.get_running_loop()
+        self._last_arrival_at = loop.time()
+        turn = loop.create_future()
+        self._waiting.append(turn)
+        await turn
 
     def _open_window(self, batch_size: int) -> None:
         loop = asyncio.get_running_loop()
         window_s = min(WINDOW_S_PER_TRANSACTION * batch_size, WINDOW_S_MAX)
-        self._is_open = True
         loop.call_later(window_s, self._extend_or_end_window, loop.time() + window_s / 2)
 
     def _extend_or_end_window(self, halfway_at: float) -> None:
-        if self._waiting > 1 and self._last_arrival_at > halfway_at:
-            asyncio.get_running_loop().call_later(EXTENSION_S, self._end_window)
+        if 1 < len(self._waiting) < RELEASED_AT_ONCE_MAX and self._last_arrival_at > halfway_at:
+            asyncio.get_running_loop().call_later(EXTENSION_S, self._release)
         else:
-            self._end_window()
+            self._release()
 
-    def _end_window(self) -> None:
-        self._is_open = False
+    def _release(self) -> None:
+        count = min(len(self._waiting), RELEASED_AT_ONCE_MAX)
+        for _ in range(count):
+            if not (turn := self._waiting.popleft()).cancelled():
+                turn.set_result(None)
         if self._waiting:
-            self._open_window(self._waiting)
-            self._waiting = 0
-            self._window_ended.set()
-            self._window_ended.clear()
+            asyncio.get_running_loop().call_soon(self._release)
+        elif count:
+            self._open_window(count)
+        else:
+            self._is_idle = True

@@ -86,8 +86,8 @@ class RpcSender:
         self._trace = trace
         self._ingresses = [platform.rpc_client(url, timeout_s=INGRESS_RESPONSE_S_MAX) for url in ingress_urls]
         self._forwarder = TransactionForwarder(self._ingresses, peers, sent, self._on_dropped, secret, log, platform)
-        self._overload = OverloadGuard(follower, platform.monotonic)
         self._pacer = SendPacer()
+        self._overload = OverloadGuard(follower, self._pacer, platform.monotonic)
         self._lookup = PoolLookup(sent, self._ingresses, peers)
         self._waiters = InclusionWaiters()
         self._nonce_queried_at = OrderedDict[bytes, float]()  # account → time of its last nonce query

@@ -5,7 +5,7 @@ from collections import Counter
 
 import pytest
 
-from flashblocks.actors.rpc_node.send_pacer import EXTENSION_S, WINDOW_S_MAX, SendPacer
+from flashblocks.actors.rpc_node.send_pacer import EXTENSION_S, RELEASED_AT_ONCE_MAX, WINDOW_S_MAX, SendPacer
 from tests.virtual_clock import World, on_virtual_clock
 
 
@@ -49,6 +49,22 @@ async def test_clients_that_wait_for_responses_get_no_extension(world: World, cl
     started_at = world.time()
     await asyncio.gather(*(send_in_turn() for _ in range(clients)))
     assert world.time() - started_at <= 20 * round_s
+
+
+@on_virtual_clock
+async def test_other_tasks_run_within_a_large_batch(world: World) -> None:
+    pacer = SendPacer()
+    passed: list[int] = []
+
+    async def send(number: int) -> None:
+        await pacer.wait()
+        passed.append(number)
+        if number == 1:
+            await asyncio.sleep(0)
+            assert len(passed) <= 1 + 2 * RELEASED_AT_ONCE_MAX
+
+    await asyncio.gather(*map(send, range(1_000)))
+    assert passed == list(range(1_000))
 
 
 @on_virtual_clock
