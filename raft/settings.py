@@ -81,7 +81,7 @@ class RaftSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
     connection_retry_s: float = 0.2
     handshake_timeout_s: float = 1.0
     tick_period_s: float = 0.02
-    """Maximum poll time of a leaderless node or a single voter, and the longest delay of a heartbeat."""
+    """Maximum poll time of a leaderless node, and the longest delay of a heartbeat."""
     election_stagger_s: float = 0.03
     """Delay between the candidacies of successive members after the leader's connection breaks."""
 

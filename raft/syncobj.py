@@ -260,7 +260,7 @@ class Consensus(RejoinMixin, ElectionMixin, RestoreMixin, SyncObj):  # type: ign
         self.transport.set_leader(None if leader is None else leader.id)
         if self._SyncObj__raftState != LEADER:
             wait = min(wait if leader is None else FOLLOWER_WAIT_S, max(0.0, self._deadline - now))
-        elif self._SyncObj__otherNodes:  # a single voter commits in the next tick, without a response to wake it
+        else:
             wait = self._leader_wait_s(now)
         if self._journal.entry_bytes > self._settings.compaction_bytes:
             self._SyncObj__forceLogCompaction = True
@@ -405,6 +405,8 @@ class Consensus(RejoinMixin, ElectionMixin, RestoreMixin, SyncObj):  # type: ign
     def _checkCommandsToApply(self) -> None:
         if self._SyncObj__raftState == LEADER:
             super()._checkCommandsToApply()
+            if not self._SyncObj__otherNodes and self._journal.last_index > self._SyncObj__raftCommitIndex:
+                self.wake()  # a single voter commits in the next tick, and no response would start that
             return
         while True:
             try:
