@@ -157,10 +157,14 @@ class BlockState:
         """Whether the block is done and fully executed, so that it needs no further action."""
         return self.done and self.is_fully_executed
 
+    @property
+    def is_fully_committed(self) -> bool:
+        """Whether all flashblocks so far are committed, and no rewind has discarded them."""
+        return self.committed_count == len(self.entries) and not self.rewound
+
     def is_committed_as(self, block_hash: bytes) -> bool:
         """Return whether all flashblocks are committed and form the block with this hash."""
-        has_hash = bool(self.entries) and self.entries[-1].frame.block_hash == block_hash
-        return has_hash and self.committed_count == len(self.entries) and not self.rewound
+        return bool(self.entries) and self.entries[-1].frame.block_hash == block_hash and self.is_fully_committed
 
     @property
     def has_pending_submission(self) -> bool:

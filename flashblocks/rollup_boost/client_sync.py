@@ -3,6 +3,8 @@
 The fallback EL executes every received flashblock to validate it. The builder receives only committed flashblocks.
 """
 
+from collections.abc import Sequence
+
 from flashblocks.rollup_boost.actions import ApplyFlashblockAction, IncrementCounterAction, ResumeBuilderAction
 from flashblocks.rollup_boost.block_state import BlockState, ExecutionCursor, FlashblockStage
 from flashblocks.rollup_boost.context import CoreContext
@@ -21,8 +23,13 @@ from flashblocks.rollup_boost.slow_flashblocks import record_heartbeat
 UNHEALTHY_AFTER_FAILURES = 2
 
 
-def apply_next(context: CoreContext, target: EngineTarget, block: BlockState) -> float | None:
-    """Send a client the next flashblock that it has not executed. Return the next wake-up time, or None."""
+def apply_next(
+    context: CoreContext, target: EngineTarget, block: BlockState, parents: Sequence[BlockState]
+) -> float | None:
+    """Send a client the next flashblock that it has not executed. Return the next wake-up time, or None.
+
+    `parents` are the unsettled blocks that end in this block's parent hash.
+    """
     is_fallback = target is EngineTarget.FALLBACK_EL
     now = context.now
     cursor = _cursor(block, target)
@@ -37,8 +44,8 @@ def apply_next(context: CoreContext, target: EngineTarget, block: BlockState) ->
         return None  # too late to be included in the block, so validation is pointless
     if now < cursor.not_before_s:
         return cursor.not_before_s
-    if cursor.next_index == 0 and _lacks_parent(context, target, block):
-        return None
+    if cursor.next_index == 0 and any(_has_remaining(target, one) for one in parents if one.is_fully_committed):
+        return None  # the client has yet to execute the rest of the parent
     if (
         not is_fallback
         and block.fallback_cursor.in_flight_digest
@@ -52,9 +59,11 @@ def apply_next(context: CoreContext, target: EngineTarget, block: BlockState) ->
     return None
 
 
-def apply_remaining(context: CoreContext, target: EngineTarget, block: BlockState) -> float | None:
+def apply_remaining(
+    context: CoreContext, target: EngineTarget, block: BlockState, parents: Sequence[BlockState]
+) -> float | None:
     """Like `apply_next` for a finished block, if the client has started it or it is a single flashblock."""
-    return apply_next(context, target, block) if _has_remaining(target, block) else None
+    return apply_next(context, target, block, parents) if _has_remaining(target, block) else None
 
 
 def has_executed(context: CoreContext, target: EngineTarget, block: BlockState) -> bool | None:
@@ -186,12 +195,6 @@ def _reset_cursors(context: CoreContext, target: EngineTarget, *, from_start: bo
         cursor.reset_backoff()
         if from_start:
             cursor.next_index = 0
-
-
-def _lacks_parent(context: CoreContext, target: EngineTarget, block: BlockState) -> bool:
-    """Return whether the client has yet to execute the remaining flashblocks of the parent block."""
-    blocks = context.blocks.unsettled()
-    return any(before.is_committed_as(block.parent_hash) and _has_remaining(target, before) for before in blocks)
 
 
 def _cursor(block: BlockState, target: EngineTarget) -> ExecutionCursor:

@@ -340,14 +340,20 @@ class RollupBoostCore:
     def _advance(self) -> None:
         context = self.context
         wake: list[float | None] = []
-        for block in self.blocks.unsettled():
+        unsettled = self.blocks.unsettled()
+        by_hash: dict[bytes, list[BlockState]] = {}
+        for block in unsettled:
+            if block.entries:
+                by_hash.setdefault(block.entries[-1].frame.block_hash, []).append(block)
+        for block in unsettled:
+            parents = by_hash.get(block.parent_hash, ())
             if block.done:
                 if not block.is_fully_executed:
-                    wake += [client_sync.apply_remaining(context, target, block) for target in TARGETS]
+                    wake += [client_sync.apply_remaining(context, target, block, parents) for target in TARGETS]
                 continue
             self._submit_validated(block)
             client_sync.resume_builder(context, block)
-            wake += [client_sync.apply_next(context, target, block) for target in TARGETS]
+            wake += [client_sync.apply_next(context, target, block, parents) for target in TARGETS]
             wake.append(fallback_building.request_if_due(context, block))
         wake.append(self._get_payload.respond_to_ready())
         wake.append(context.builder.expire_violation(context.now))
