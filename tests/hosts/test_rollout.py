@@ -15,11 +15,11 @@ from tests.hosts.deployment import HEAD, NAME, SEQUENCERS, Deployment
 from tests.hosts.drills import run_drill
 from tests.installations import create_installation
 
-pytestmark = [pytest.mark.hosts, pytest.mark.timeout(1200)]
+pytestmark = [pytest.mark.hosts, pytest.mark.timeout(3600)]
 
 NEXT = Version("99.0.0", VersionRange(PROTOCOL.highest, PROTOCOL.highest + 1))
 INSTALLATION = "/root/next"
-ROLLOUT_S_MAX = 600.0
+ROLLOUT_S_MAX = 1500.0  # seven hosts on two cores take seven minutes
 LIST_ENVIRONMENTS = """
 import sys, ray
 from flashblocks.actors.hosts import ray_cluster
