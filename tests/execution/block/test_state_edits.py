@@ -106,8 +106,8 @@ def test_a_payment_to_a_full_account_fails_or_wraps_in_both_engines(chain: Chain
         block.state.force_interpreter = is_interpreted
         assert block.append(raw).status == (payment != "direct")
         sealed.append(block.seal())
-    # The roots are not compared: revm does not return the value to a contract whose payment overflows.
     assert sealed[0].receipts == sealed[1].receipts
+    assert sealed[0].state.root == sealed[1].state.root
     assert {each.state.balance(ACCOUNT) for each in sealed} == {8 if "selfdestruct" in payment else WORD_MAX}
 
 

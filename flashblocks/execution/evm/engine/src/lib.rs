@@ -24,8 +24,8 @@ use revm::{
     context_interface::{ContextTr, FrameStack, JournalTr, LocalContextTr, context::ContextError},
     handler::{EthFrame, FrameResult, ItemOrResult},
     interpreter::{
-        CallInput, CallInputs, CallScheme, CallValue, CreateInputs, CreateScheme, FrameInput, GasTable, SharedMemory,
-        instructions::gas_table_spec, interpreter_action::FrameInit,
+        CallInput, CallInputs, CallScheme, CallValue, CreateInputs, CreateScheme, FrameInput, GasTable,
+        InstructionResult, SharedMemory, instructions::gas_table_spec, interpreter_action::FrameInit,
     },
     primitives::{Address, constants::CALL_STACK_LIMIT, hardfork::SpecId},
 };
@@ -186,6 +186,10 @@ impl Engine {
         loop {
             calls.enter(&next, environment);
             let colliding = mark_collision(&next, environment)?;
+            let payment = match &next.frame_input {
+                FrameInput::Call(call) => call.transfer_value().map(|value| (call.caller, value)),
+                _ => None,
+            };
             let is_first = frames.index().is_none();
             let place = if is_first { frames.start_init() } else { frames.get_next() };
             let mut result = match EthFrame::init_with_context(place, environment, precompiles, next)? {
@@ -198,6 +202,12 @@ impl Engine {
             };
             if let Some(account) = colliding.and_then(|address| environment.journaled_state.state.get_mut(&address)) {
                 account.info.nonce = 0;
+            }
+            if let (Some((payer, value)), Some(InstructionResult::OverflowPayment)) =
+                (payment, result.as_ref().map(FrameResult::instruction_result))
+            {
+                // revm debits the payer without a journal entry before it finds that the payee's balance overflows.
+                environment.journaled_state.state.get_mut(&payer).expect("it was loaded").info.balance += value;
             }
             next = loop {
                 if let Some(result) = result.take() {
