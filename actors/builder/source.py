@@ -100,7 +100,12 @@ class FlashblockSource:
             self._start_job(parent, attributes, [] if followed is None else followed.flashblocks())
         self._dispatch(
             PayloadAttributesEvent(
-                payload_id, attributes.due_s, attributes.no_tx_pool, last, attributes.is_single_flashblock
+                payload_id,
+                attributes.due_s,
+                attributes.no_tx_pool,
+                last,
+                attributes.is_single_flashblock,
+                attributes.is_on_demand,
             )
         )
         if self._last_block_was_ours:

@@ -72,6 +72,7 @@ from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED, METHOD_NOT_FOUND, SERVER_ERROR, RpcError
 from flashblocks.wire.jwt import derive_stream_secret
 
+DEV_BLOCKS_FACTOR = 10  # a development chain seals many blocks in the time of a regular one
 RECEIPT_FLASHBLOCKS_MAX = 10
 """Flashblock intervals after sending for which a receipt request waits; long enough for a leader failover."""
 FORWARDED_METHODS = frozenset(
@@ -233,7 +234,8 @@ class RpcNode:
             stream_urls=settings.stream_urls,
             execution_urls=settings.execution_urls,
             stale_after_s=self._stale_after_ms / 1000,
-            max_unconfirmed_blocks=settings.max_unconfirmed_blocks,
+            max_unconfirmed_blocks=settings.max_unconfirmed_blocks
+            * (DEV_BLOCKS_FACTOR if settings.conductor_urls else 1),
             registry=self._registry,
             log=log,
             trace=PendingTrace(self._stages, sends),
@@ -250,7 +252,9 @@ class RpcNode:
         self._reader = open_reader(settings.genesis_path)
         forked = ForkStateLoader(self._reader)
         op_node_urls = settings.rewind_op_node_urls or settings.op_node_urls
-        self._sealer = Sealer(follower, op_node_urls, settings.execution_urls, secret, platform)
+        self._sealer = Sealer(
+            follower, op_node_urls, settings.execution_urls, secret, platform, has_own_clients=settings.state_edits
+        )
         sealer = self._sealer if settings.conductor_urls else None
         view = PreconfView(follower, past, forked.with_fork_state, self._trusted_proxies, sealer)
         self._sender = RpcSender(
@@ -324,7 +328,14 @@ class RpcNode:
             None
             if sealer is None
             else RpcMiner(
-                follower, reads, self._sender, self._sent, self._queues, sealer, self._rewinding.discard_empty_block
+                follower,
+                reads,
+                self._sender,
+                self._sent,
+                self._queues,
+                sealer,
+                self._rewinding.discard_empty_block,
+                is_forked=fork is not None,
             )
         )
         keys = RpcKeys(accounts, filler, self._sender, run, development, self._miner)

@@ -63,7 +63,7 @@ class ClusterQueues:
     async def read(self) -> QueueContents:
         """Return what is queued anywhere in the cluster. Raise RpcError if no op-node responds."""
         accepted, pools, deposit_ids = await asyncio.gather(
-            self.transactions(), _call_all(self._pools, "admin_exportTxpool"), self._deposit_ids()
+            self.transactions(), call_all(self._pools, "admin_exportTxpool"), self._deposit_ids()
         )
         pooled = [to_bytes(raw) for pool in pools.values() for raw in pool["transactions"]]
         return QueueContents(
@@ -75,12 +75,12 @@ class ClusterQueues:
     async def transactions(self) -> list[bytes]:
         """Return the unsealed transactions that this node or an ingress has accepted."""
         local = [tx.raw for tx_hash in self._sent.hashes() if (tx := self._sent.get(tx_hash)) is not None]
-        outboxes = await _call_all(self.ingresses, "admin_queuedTransactions")
+        outboxes = await call_all(self.ingresses, "admin_queuedTransactions")
         return list(dict.fromkeys([*local, *(to_bytes(raw) for raws in outboxes.values() for raw in raws)]))
 
     async def forced_deposits(self) -> set[bytes]:
         """Return the hashes of the deposits that the op-nodes have queued for the next block."""
-        queues = await _call_all(self._op_nodes, "flashblocks_forcedDeposits")
+        queues = await call_all(self._op_nodes, "flashblocks_forcedDeposits")
         return {keccak256(to_bytes(raw)) for raws in queues.values() for raw in raws}
 
     async def drop(self, method: str, *params: Any) -> None:
@@ -96,10 +96,10 @@ class ClusterQueues:
         """
         later_ids = sorted(await self._deposit_ids() - kept.deposit_ids)
         builders = [pool for pool in self._pools if pool.url in kept.bundles]
-        pools = await _call_all(builders, "admin_exportTxpool")
+        pools = await call_all(builders, "admin_exportTxpool")
         await asyncio.gather(
-            _call_all(self.ingresses, "admin_clearTxpool"),  # an ingress responds once it has cleared every pool
-            _call_all(self._op_nodes, "flashblocks_dropDeposits", later_ids),
+            call_all(self.ingresses, "admin_clearTxpool"),  # an ingress responds once it has cleared every pool
+            call_all(self._op_nodes, "flashblocks_dropDeposits", later_ids),
         )
         return {url: pool["era"] for url, pool in pools.items()}
 
@@ -116,13 +116,13 @@ class ClusterQueues:
         )
 
     async def _deposit_ids(self) -> frozenset[str]:
-        known = await _call_all(self._op_nodes, "flashblocks_depositIds", if_rejected=[])
+        known = await call_all(self._op_nodes, "flashblocks_depositIds", if_rejected=[])
         if self._op_nodes and not known:
             raise RpcError(SERVER_ERROR, "no op-node responds; check the cluster with: flashblocks status")
         return frozenset(deposit_id for ids in known.values() for deposit_id in ids)
 
 
-async def _call_all(clients: Iterable[RpcClient], method: str, *params: Any, if_rejected: Any = None) -> dict[str, Any]:
+async def call_all(clients: Iterable[RpcClient], method: str, *params: Any, if_rejected: Any = None) -> dict[str, Any]:
     """Call all clients at once, and return the non-null results by URL. An external binary rejects these methods."""
 
     async def call(client: RpcClient) -> Any:

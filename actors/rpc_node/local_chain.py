@@ -86,7 +86,7 @@ class LocalChain:
     ) -> tuple[ValidationResult, PendingSnapshot | None]:
         """Execute a flashblock, and return the result and the open block after it.
 
-        There is no snapshot if the flashblock is not valid, or if it is an entire block.
+        There is no snapshot if the flashblock is not valid, or if it is an entire 200 ms block.
 
         Args:
             shared_result: An execution client's result for this flashblock, or `EMPTY_RESULT`.
@@ -104,7 +104,8 @@ class LocalChain:
                 )
             )
             followed = self._payloads.followed_block(flashblock.payload_id)
-            if result.status not in ("VALID", "DUPLICATE") or followed is None or arrival.is_single_flashblock:
+            is_subsecond = arrival.is_single_flashblock and not flashblock.is_on_demand
+            if result.status not in ("VALID", "DUPLICATE") or followed is None or is_subsecond:
                 return result, None
             return result, PendingSnapshot(followed, flashblock.index, before)
 

@@ -20,7 +20,7 @@ from flashblocks.actors.links.client_list import ClientList
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.actors.links.platform import Platform
-from flashblocks.actors.rpc_node.cluster_queues import ClusterQueues
+from flashblocks.actors.rpc_node.cluster_queues import ClusterQueues, call_all
 from flashblocks.actors.rpc_node.dev.arguments import parse_quantity
 from flashblocks.actors.rpc_node.follower import PreconfFollower
 from flashblocks.actors.rpc_node.sealer import DEPOSIT_BLOCKS_MAX, Sealer
@@ -33,7 +33,7 @@ from flashblocks.rpc_node.chain_updates import (
     HeadChanged,
 )
 from flashblocks.rpc_node.events import BlockRef
-from flashblocks.rpc_node.evm_snapshots import EvmSnapshot, EvmSnapshots
+from flashblocks.rpc_node.evm_snapshots import EvmSnapshot, EvmSnapshots, QueueContents
 from flashblocks.wire.hexadecimal import data, quantity, to_int, to_object
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, SERVER_ERROR, RpcError
 from flashblocks.wire.keccak import keccak256
@@ -44,6 +44,8 @@ REWIND_S_MAX = 30.0
 PROPAGATION_S_MAX = 10.0
 POLL_INTERVAL_S = 0.05
 PROPAGATION_POLL_S = 0.005
+UNCHANGED_INDEX_MAX = 3
+"""A revert leaves an empty open block with so few flashblocks alone: the next test has most of a slot anyway."""
 NOT_REWINDABLE = "this chain cannot be rewound; to use snapshots, start it with: flashblocks up --dev"
 
 
@@ -112,9 +114,9 @@ class RpcRewind:
                 await self._sealer.seal_through(pending.number)
             await self._follower.wait_until_published()  # a block's transactions are found just before it is the head
             head = chain.head
-            unsealed = tuple(raw for raw in queued.transactions if chain.find_transaction(keccak256(raw)) is None)
-            queued = msgspec.structs.replace(queued, transactions=unsealed)
-            snapshot = EvmSnapshot(BlockRef(head.number, head.hash), queued, self._sealer.requested_time)
+            snapshot = EvmSnapshot(
+                BlockRef(head.number, head.hash), self._unsealed(queued), self._sealer.requested_time
+            )
             return quantity(self._snapshots.add(snapshot))
 
     async def revert(self, name: Any) -> bool:
@@ -124,7 +126,10 @@ class RpcRewind:
             snapshot = self._snapshots.get(number)
             if snapshot is None:
                 return False
-            await self._restore(snapshot, f"evm_revert to snapshot {quantity(number)}")
+            if await self._is_unchanged(snapshot):
+                self._sealer.requested_time = snapshot.requested_time
+            else:
+                await self._restore(snapshot, f"evm_revert to snapshot {quantity(number)}")
             self._snapshots.discard_from(number)
             return True
 
@@ -145,6 +150,30 @@ class RpcRewind:
             if pending is not None and pending.transaction_count == 1:
                 head = BlockRef(pending.number - 1, pending.header.parent_hash)
                 await self._restore(EvmSnapshot(head, queued, self._sealer.requested_time), "a new block timestamp")
+
+    def _unsealed(self, queued: QueueContents) -> QueueContents:
+        chain = self._follower.chain
+        unsealed = tuple(raw for raw in queued.transactions if chain.find_transaction(keccak256(raw)) is None)
+        return msgspec.structs.replace(queued, transactions=unsealed)
+
+    async def _is_unchanged(self, snapshot: EvmSnapshot) -> bool:
+        """Return whether the chain and the queues are as a rewind would leave them, as after a test that only reads."""
+        pending = self._follower.pending()
+        if (
+            pending is None
+            or pending.header.parent_hash != snapshot.block.hash
+            or pending.header.timestamp != self._follower.chain.head.header.timestamp + 1
+            or pending.transaction_count > 1
+            or pending.index > UNCHANGED_INDEX_MAX
+        ):
+            return False
+        queued, forced = await asyncio.gather(self._queues.read(), self._queues.forced_deposits())
+        if forced or self._unsealed(queued) != snapshot.queued:
+            return False
+        # Ask the leader last: a transaction may have left the queues for a flashblock that this node has yet to see.
+        reports = await call_all(self.conductors, "flashblocks_openBlock")
+        seen = data(pending.payload_id), quantity(pending.index)
+        return [(each.get("payloadId"), each.get("lastIndex")) for each in reports.values()] == [seen]
 
     async def _restore(self, snapshot: EvmSnapshot, reason: str) -> None:
         block = snapshot.block

@@ -26,7 +26,7 @@ from flashblocks.wire.hexadecimal import data, to_bytes
 from flashblocks.wire.jsonrpc import METHOD_NOT_FOUND, SERVER_ERROR, RpcError
 from flashblocks.wire.keys import Secret
 from flashblocks.wire.payload_id import era_for_rewind_count
-from flashblocks.wire.seal_request import FLUSH_METHOD, REQUEST_LIFETIME_S, SEAL_METHOD, SealRequest
+from flashblocks.wire.seal_request import FLUSH_METHOD, ON_DEMAND_PREFIX, REQUEST_LIFETIME_S, SEAL_METHOD, SealRequest
 
 RESPONSE_S_MAX = 1.0
 REPEAT_S = REQUEST_LIFETIME_S / 4
@@ -41,6 +41,9 @@ JUMP_FLASHBLOCKS_MAX = 100  # after which a leader that has not changed the time
 class Sealer:
     """Has blocks sealed ahead of their slots, and waits until this node has them.
 
+    Args:
+        has_own_clients: Whether no execution client is external, so that a block can be a single flashblock.
+
     Attributes:
         requested_time: The change of the clock that the next transaction or mined block applies.
     """
@@ -52,6 +55,8 @@ class Sealer:
         execution_urls: Sequence[str],
         jwt_secret: Secret | None,
         platform: Platform,
+        *,
+        has_own_clients: bool,
     ) -> None:
         def connect(url: str) -> RpcClient:
             return platform.rpc_client(url, jwt_secret=jwt_secret, timeout_s=RESPONSE_S_MAX)
@@ -65,7 +70,9 @@ class Sealer:
             FLUSH_METHOD: ClientList(execution_urls, connect),
         }
         self._without_method: set[str] = set()  # the URLs of fallback ELs and of external binaries
+        self._has_own_clients = has_own_clients
         self._sealed_for_read = -1
+        self._paused_after = -1  # the last block requested, after which the leader waits briefly for the next request
         self._changed = asyncio.Event()
         follower.listeners.append(self._on_update)
 
@@ -99,18 +106,56 @@ class Sealer:
 
     def seal_for_read(self, number: int) -> None:
         """Ask once for a block that a client's read waits for."""
-        self._sealed_for_read = number
+        self._sealed_for_read = self._paused_after = number
         self._broadcast(SEAL_METHOD, SealRequest(era=self._follower.era, number=number).to_json())
 
     def on_raw_sent(self, tx_hash: bytes) -> None:
         """Have a transaction published now if it follows such a read: its client sends one transaction at a time."""
+        if self._paused_after == self._chain.head.number:
+            self.open_block()
         if self._sealed_for_read == self._chain.head.number:
             self._broadcast(FLUSH_METHOD, data(tx_hash))
 
+    def open_block(self) -> None:
+        """End the leader's pause after a seal on demand, so that the next block opens."""
+        self._paused_after = -1
+        if self._follower.pending() is None and not self.has_subsecond_blocks:
+            request = SealRequest(era=self._follower.era, timestamp=self._chain.head.header.timestamp + 1)
+            self._broadcast(SEAL_METHOD, request.to_json())
+
+    async def seal_if_not_open(self) -> None:
+        """Have the next block built from the pool and sealed in one step, if the leader has paused before it."""
+        head = self._chain.head
+
+        def is_sealed_or_open() -> bool:
+            pending = self._follower.pending()
+            is_open = pending is not None and not pending.header.parent_beacon_root.startswith(ON_DEMAND_PREFIX)
+            return is_open or self._chain.head is not head
+
+        is_paused = self._paused_after == head.number and self._follower.pending() is None
+        if is_paused and self._has_own_clients and not self.has_subsecond_blocks:
+            self._paused_after = head.number + 1
+            with self._requesting(SealRequest(era=0, number=head.number + 1, single_flashblock=True, unless_open=True)):
+                await self.wait_until(is_sealed_or_open)
+
     async def seal_through(self, number: int, timestamp: int = 0, interval_s: int = 0) -> None:
         """Seal the blocks up to this height. With `timestamp`, they are `interval_s` apart and end at that time."""
-        with self._requesting(SealRequest(era=0, number=number, timestamp=timestamp, interval_s=interval_s)):
+        if self._chain.head.number >= number:
+            return
+        request = SealRequest(
+            era=0, number=number, timestamp=timestamp, interval_s=interval_s, single_flashblock=self._has_own_clients
+        )
+        self._paused_after = number
+        with self._requesting(request):
             await self.wait_until(lambda: self._chain.head.number >= number)
+
+    async def seal_at(self, timestamp: int) -> None:
+        """Seal the blocks before this time, and one that has it."""
+        pending = self._follower.pending()
+        is_too_early = pending is not None and pending.header.timestamp < timestamp
+        await self.seal_through(self._chain.head.number + 1 + is_too_early, timestamp)
+        if self._chain.head.header.timestamp < timestamp:  # the leader had just opened a block
+            await self.seal_through((await self.advance_to(timestamp)).number)
 
     async def advance_to(self, timestamp: int) -> RpcBlock:
         """Seal the blocks before this time, and return the newest block once it has that time or a later one."""
@@ -151,16 +196,13 @@ class Sealer:
         give_up_at = self._follower.flashblock_count + INCLUSION_FLASHBLOCKS_MAX
         waiting = list(tx_hashes)
         flushed_on = None
-        if waiting and self._follower.pending() is None:
-            self._broadcast(
-                SEAL_METHOD, SealRequest(era=self._follower.era).to_json()
-            )  # ends the op-node's pause after a jump
 
         def is_done() -> bool:
             nonlocal waiting, flushed_on
             waiting = [each for each in waiting if self._number_of(each) is None and not is_dropped(each)]
             if waiting and flushed_on is not self._chain.head:  # once per block
                 flushed_on = self._chain.head
+                self.open_block()
                 self._broadcast(FLUSH_METHOD, data(waiting[-1]))
             return not waiting or self._follower.flashblock_count >= give_up_at
 
@@ -222,6 +264,8 @@ class Sealer:
             self._follower.on_sealed(BlockRef(head["number"], to_bytes(head["hash"], 32)))
 
     def _on_update(self, update: ChainUpdate) -> None:
+        if isinstance(update, ChainRewound):
+            self._paused_after = -1
         if isinstance(update, FlashblockAppended | HeadChanged | ChainRewound):
             self._changed.set()
             self._changed = asyncio.Event()

@@ -65,7 +65,7 @@ class BuilderCore:
         """Whether building the flashblock failed. It is retried at its trigger."""
         self.payload_id = b""
         self.timestamp_s = 0.0
-        self.no_tx_pool = self.single_flashblock = False
+        self.no_tx_pool = self.single_flashblock = self.on_demand = False
         self.index = 0
         self.triggers: tuple[float, ...] = ()
         self.used_triggers = 0
@@ -120,6 +120,7 @@ class BuilderCore:
         self.used_triggers = 0
         self.resumed_after_index = 0
         self.single_flashblock = event.single_flashblock
+        self.on_demand = event.on_demand
         if event.followed_index is None:
             self.phase = JobPhase.OPENING
             self.index = 0
@@ -132,6 +133,10 @@ class BuilderCore:
         self.index = next_index
         if self.no_tx_pool or self._is_single_flashblock_done:
             return self._complete()
+        if self.on_demand:
+            self.phase = JobPhase.BUILDING
+            self.triggers = (now_s,)
+            return self._build_now(now_s)
         self.triggers = trigger_times_s(self._timing, self.timestamp_s, now_s)
         if self.single_flashblock:
             self.triggers = self.triggers[-1:]
@@ -172,6 +177,9 @@ class BuilderCore:
         if not 0 < self.triggers[used] - now_s <= self._timing.flashblock_time_ms / 1000:
             return []
         self.triggers = (*self.triggers[:used], now_s, *self.triggers[used + 1 :])
+        return self._build_now(now_s)
+
+    def _build_now(self, now_s: float) -> list[Action]:
         self.has_candidate = self.failed = False
         # The seal follows, so this flashblock gets the block's whole budget, and the fill time of one that is late.
         due_s = now_s - CATCH_UP_LAG_S

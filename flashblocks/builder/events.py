@@ -14,6 +14,7 @@ class PayloadAttributesEvent(BaseEvent, frozen=True):
     no_tx_pool: bool = False
     followed_index: int | None = None
     single_flashblock: bool = False
+    on_demand: bool = False
 
 
 class CandidateBuiltEvent(BaseEvent, frozen=True):

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 from flashblocks.op_node.references import L2BlockRef
 from flashblocks.op_node.rollup import RollupConfig
 from flashblocks.op_node.schedule import skip_missed_slots
-from flashblocks.wire.seal_request import REQUEST_LIFETIME_S, SealRequest
+from flashblocks.wire.seal_request import ON_DEMAND_PREFIX, REQUEST_LIFETIME_S, SealRequest
 
 REQUESTS_MAX: Final = 64
 HEAD_LEAD_MS_MAX: Final = 250
@@ -22,8 +22,11 @@ HEAD_LAG_MS_MAX: Final = 3000
 STEADY_MS_MIN: Final = 2000
 STEADY_SPREAD_MS_MAX: Final = 1000
 """Heads whose lag stays within this for `STEADY_MS_MIN` are new. Old ones, imported in a catch-up, lag ever less."""
-PAUSE_AFTER_JUMP_S: Final = 0.1
-"""How long the next block's start waits for a request. Jumps come in series, and each must seal an open block first."""
+PAUSE_AFTER_SEAL_S: Final = 0.1
+"""How long the next block's start waits after a seal on demand.
+
+Requests come in series. A block that is not open yet can take any timestamp, and needs one commit instead of three.
+"""
 SECOND_MS: Final = 1000
 
 
@@ -32,6 +35,7 @@ class Slot(NamedTuple):
 
     time_ms: int
     due_ms: int
+    is_on_demand: bool = False
 
 
 class DevClock:
@@ -43,9 +47,9 @@ class DevClock:
         self._expiry_by_request: dict[SealRequest, float] = {}
         self._steady = (0, 0)
         """The offset that recent heads have had, and the Unix time in milliseconds since when."""
-        self._jumped_to_ms = 0
         self._restart_after = b""
         """The hash of a block that was sealed on demand or rewound to, from which the schedule starts anew."""
+        self._rewound_to = b""
 
     def add_request(self, now: float, request: SealRequest) -> None:
         """Follow a request for `REQUEST_LIFETIME_S`."""
@@ -79,13 +83,16 @@ class DevClock:
             return now
         self._restart_after = head.hash
         is_next_requested = self.is_seal_requested(now, era, head.number + 1, head.timestamp)
-        return now + PAUSE_AFTER_JUMP_S if head.time_ms == self._jumped_to_ms and not is_next_requested else now
+        return (
+            now if is_next_requested or self._config.block_interval_ms(head) < SECOND_MS else now + PAUSE_AFTER_SEAL_S
+        )
 
     def on_rewind(self, now: float, era: int, head: L2BlockRef) -> None:
         """Set the clock back to the new head, or to the wall clock at genesis. `era` is the one that has ended."""
         is_genesis = head.number == self._config.genesis_number
         self.offset_ms = 0 if is_genesis else head.time_ms - _to_ms(now)
         self._restart_after = b"" if is_genesis else head.hash
+        self._rewound_to = head.hash
         self._expiry_by_request = {each: at for each, at in self._expiry_by_request.items() if each.era != era}
 
     def next_slot(self, now: float, era: int, head: L2BlockRef) -> Slot:
@@ -101,11 +108,22 @@ class DevClock:
             time_ms = skip_missed_slots(now + self.offset_ms / 1000, regular_ms, step_ms)
             return Slot(time_ms, time_ms - self.offset_ms)
         time_ms = min(times_ms, default=regular_ms - max(0, step_ms - SECOND_MS))
-        # A sub-second block has one flashblock, which is not published until the block is due.
-        due_ms = _to_ms(now) + (0 if is_sealed_at_once and step_ms < SECOND_MS else step_ms)
+        is_on_demand = step_ms >= SECOND_MS and any(
+            number <= each.number for each in requests if each.single_flashblock
+        )
+        # A single flashblock is not published until its block is due.
+        is_due = is_on_demand or (is_sealed_at_once and step_ms < SECOND_MS)
+        due_ms = _to_ms(now) + (0 if is_due else step_ms)
         self.offset_ms = time_ms - due_ms
-        self._jumped_to_ms = time_ms if times_ms and step_ms >= SECOND_MS else 0
-        return Slot(time_ms, due_ms)
+        return Slot(time_ms, due_ms, is_on_demand)
+
+    def beacon_root(self, now: float, head: L2BlockRef, slot: Slot, origin_root: bytes) -> bytes:
+        """Return the parent beacon block root of the block after `head`, given that of its L1 origin.
+
+        Eras wrap around, and tests revert to one block many times a second. The time keeps the payload ids distinct.
+        """
+        root = origin_root[:-8] + _to_ms(now).to_bytes(8) if head.hash == self._rewound_to else origin_root
+        return ON_DEMAND_PREFIX + root[len(ON_DEMAND_PREFIX) :] if slot.is_on_demand else root
 
     def resume_slot(self, now: float, head: L2BlockRef, time_ms: int) -> Slot:
         """Return the slot of a block that another leader opened after `head`. It has at most one block time left."""

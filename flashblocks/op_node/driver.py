@@ -192,7 +192,8 @@ class SequencerDriver:
         if resumed is None and 0 < self.max_safe_lag <= head.number - self.safe_number:
             self._due = now + step_s
             return None
-        time_ms, due_ms = self._next_slot(now, head)
+        slot = self._next_slot(now, head)
+        time_ms, due_ms, _ = slot
         if resumed is None:
             due = build_start_time(now, due_ms / 1000, step_s)
             if due > now:
@@ -208,6 +209,9 @@ class SequencerDriver:
             if lag_s > (SKIPPED_ORIGIN_LAG_S_MAX if may_skip else MAX_SEQUENCER_DRIFT_S):
                 origin = catch_up_origin(self._l1, origin, now, due_ms // 1000)
             attributes = next_attributes(config, self._l1, head, origin, time_ms)
+            if self.dev_clock is not None:
+                root = self.dev_clock.beacon_root(now, head, slot, attributes.parent_beacon_block_root)
+                attributes = msgspec.structs.replace(attributes, parent_beacon_block_root=root)
             transactions = attributes.transactions + self.forced.for_next_block(attributes.gas_limit)
             self._attributes = msgspec.structs.replace(attributes, transactions=transactions, era=self._era)
             if self.recover_mode:
@@ -231,8 +235,11 @@ class SequencerDriver:
     def on_seal_request(self, now: float, request: SealRequest) -> None:
         """Follow a request on a development chain, starting with the block in progress."""
         assert self.dev_clock is not None
+        head = self.head
+        if request.unless_open and self._attributes is not None and head and head.number + 1 == request.number:
+            return
         self.dev_clock.add_request(now, request)
-        if self._phase is Phase.START:
+        if self._phase is Phase.START and head and request.ends(head.number + 1, head.timestamp):
             self._due = now
         self._seal_if_requested(now)
 

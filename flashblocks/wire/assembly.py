@@ -7,7 +7,6 @@ from itertools import takewhile
 
 import msgspec
 
-from flashblocks.wire.base_time import read_millis_part
 from flashblocks.wire.engine import DEPOSIT_PREFIX, Envelope, ExecutionPayload, PayloadAttributes
 from flashblocks.wire.flashblock import Flashblock
 from flashblocks.wire.hexadecimal import WireError
@@ -79,7 +78,7 @@ def attributes_from_flashblock(first: Flashblock) -> PayloadAttributes:
         prev_randao=base.prev_randao,
         fee_recipient=base.fee_recipient,
         parent_beacon_block_root=base.parent_beacon_block_root,
-        transactions=_forced_transactions(first.diff.transactions),
+        transactions=_forced_transactions(first),
         no_tx_pool=False,
         gas_limit=base.gas_limit,
         eip1559_params=extra[1:9],
@@ -91,7 +90,8 @@ def attributes_from_flashblock(first: Flashblock) -> PayloadAttributes:
     return unset if payload_id(base.parent_hash, unset)[1:] == first.payload_id[1:] else attributes
 
 
-def _forced_transactions(transactions: tuple[bytes, ...]) -> tuple[bytes, ...]:
-    if read_millis_part(transactions) is None:
+def _forced_transactions(first: Flashblock) -> tuple[bytes, ...]:
+    transactions = first.diff.transactions
+    if not first.whole:
         return transactions
     return tuple(takewhile(lambda raw: raw[:1] == DEPOSIT_PREFIX, transactions))

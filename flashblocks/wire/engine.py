@@ -13,6 +13,7 @@ import msgspec
 
 from flashblocks.wire.base_time import block_timestamp_ms, read_millis_part
 from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes, to_int, to_object
+from flashblocks.wire.seal_request import ON_DEMAND_PREFIX
 
 PAYLOAD_ID_BYTES = 8
 ENVELOPE_VERSION = 1
@@ -67,9 +68,14 @@ class PayloadAttributes(msgspec.Struct, frozen=True, kw_only=True):
         return self.due_ms / 1000 if self.due_ms else self.time_s
 
     @property
+    def is_on_demand(self) -> bool:
+        """Whether this is a development chain's block that is to be built and sealed at once."""
+        return self.parent_beacon_block_root.startswith(ON_DEMAND_PREFIX)
+
+    @property
     def is_single_flashblock(self) -> bool:
-        """Whether this is a 200 ms block, which is built as a single flashblock."""
-        return read_millis_part(self.transactions) is not None
+        """Whether the block is built as a single flashblock: a 200 ms block, or one on demand."""
+        return self.is_on_demand or read_millis_part(self.transactions) is not None
 
     @property
     def is_derived(self) -> bool:

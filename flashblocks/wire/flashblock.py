@@ -13,6 +13,7 @@ import msgspec
 
 from flashblocks.wire.base_time import read_millis_part
 from flashblocks.wire.hexadecimal import WireError
+from flashblocks.wire.seal_request import ON_DEMAND_PREFIX
 
 BODY_VERSION = 1
 BODY_SIZE_BYTES_MAX = 8 * 1024 * 1024
@@ -95,9 +96,14 @@ class Flashblock(msgspec.Struct, frozen=True):
         return self.metadata.block_number
 
     @property
+    def is_on_demand(self) -> bool:
+        """Whether this flashblock is an entire block that a development chain has built on demand."""
+        return self.base is not None and self.base.parent_beacon_block_root.startswith(ON_DEMAND_PREFIX)
+
+    @property
     def whole(self) -> bool:
-        """Whether this flashblock is an entire 200 ms block."""
-        return self.index == 0 and read_millis_part(self.diff.transactions) is not None
+        """Whether this flashblock is an entire block: a 200 ms block, or one built on demand."""
+        return self.is_on_demand or (self.index == 0 and read_millis_part(self.diff.transactions) is not None)
 
 
 _PackedBase = tuple[bytes, bytes, bytes, bytes, int, int, int, bytes, bytes]
@@ -158,7 +164,7 @@ def decode_body(body: bytes) -> Flashblock:
 
 
 def is_single_flashblock_body(body: bytes) -> bool:
-    """Return whether the body is an entire 200 ms block. Return False if it cannot be decoded."""
+    """Return whether the body is an entire block. Return False if it cannot be decoded."""
     try:
         return decode_body(body).whole
     except WireError:

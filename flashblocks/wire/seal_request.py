@@ -15,6 +15,11 @@ REQUEST_LIFETIME_S: Final = 1.0
 """How long an op-node follows a request that is not repeated."""
 TIMESTAMP_BITS: Final = 40
 """Beyond the year 36,000, and small enough for a float to hold the milliseconds exactly."""
+ON_DEMAND_PREFIX: Final = b"ondemand"
+"""Begins the parent beacon block root of a block that was requested before it opened, and is a single flashblock.
+
+The mark is in the block, so that every component can tell from the attributes or from the flashblock alone.
+"""
 
 
 class SealRequest(msgspec.Struct, frozen=True, kw_only=True):
@@ -25,12 +30,16 @@ class SealRequest(msgspec.Struct, frozen=True, kw_only=True):
         number: Blocks up to this height are sealed without waiting for their slots.
         timestamp: The Unix time of block `number`, or of the next block if that one is sealed; 0 means any time.
         interval_s: The time between the blocks up to `number`.
+        single_flashblock: Whether those of these blocks that are not open yet are built as one flashblock each.
+        unless_open: Whether the request is void if block `number` has already been started.
     """
 
     era: int
     number: int = 0
     timestamp: int = 0
     interval_s: int = 0
+    single_flashblock: bool = False
+    unless_open: bool = False
 
     def timestamp_of(self, number: int) -> int:
         """Return the requested Unix time of block `number`."""
@@ -47,6 +56,8 @@ class SealRequest(msgspec.Struct, frozen=True, kw_only=True):
             "number": quantity(self.number),
             "timestamp": quantity(self.timestamp),
             "interval": quantity(self.interval_s),
+            "singleFlashblock": self.single_flashblock,
+            "unlessOpen": self.unless_open,
         }
 
     @classmethod
@@ -58,4 +69,6 @@ class SealRequest(msgspec.Struct, frozen=True, kw_only=True):
             number=to_int(fields.get("number"), "number", 64),
             timestamp=to_int(fields.get("timestamp"), "timestamp", TIMESTAMP_BITS),
             interval_s=to_int(fields.get("interval"), "interval", TIMESTAMP_BITS),
+            single_flashblock=fields.get("singleFlashblock") is True,
+            unless_open=fields.get("unlessOpen") is True,
         )

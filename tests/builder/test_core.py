@@ -301,3 +301,11 @@ def test_flush_publishes_one_flashblock_early_with_the_whole_budget() -> None:
     assert (log[0].index, log[0].share) == (1, log[0].shares)
     assert [action.index for action in log if isinstance(action, PublishAction)] == [1]
     assert core.step(FlushEvent(), T0 + 0.02) == [], "repeated flushes would leave the rest of the block silent"
+
+
+def test_block_on_demand_is_published_at_once_as_one_flashblock_with_the_whole_budget() -> None:
+    core = BuilderCore(FlashblockTiming())
+    log = drive(core, core.step(PayloadAttributesEvent(A, T0, single_flashblock=True, on_demand=True), T0), T0, T0)
+    assert [(each.share, each.last) for each in log if isinstance(each, BuildFlashblockAction)] == [(1, False)]
+    assert [action.index for action in log if isinstance(action, PublishAction)] == [0]
+    assert core.phase is JobPhase.COMPLETE

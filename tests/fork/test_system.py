@@ -28,6 +28,7 @@ from tests.fork.fake_endpoint import FakeEndpoint
 from tests.fork.in_process_cluster import InProcessCluster, eventually, in_process_cluster
 from tests.waiting import until
 
+YEAR_S = 365 * 86_400
 RECIPIENT = data(b"\x77" * 20)
 NAMES_NO_BLOCK = re.compile(
     r"""(admin|anvil|evm|flashblocks|hardhat|net|op|personal|tenderly|txpool|web3)_.*
@@ -279,6 +280,34 @@ async def test_state_edits_keep_the_unfetched_state_of_an_account(tmp_path: Path
         assert await user.call_int("eth_getTransactionCount", pool, "latest") == live.state.nonce(exchange.pool)
         assert await user.call("evm_revert", snapshot)
         assert await tokens(1, pool) == reserve
+
+
+@pytest.mark.long
+async def test_time_methods_work_on_a_fork_and_after_its_restart(tmp_path: Path):
+    async def jump_and_send(user: User) -> int:
+        """Move the time by two years with both methods, and return the newest timestamp."""
+
+        async def time_of(block: str) -> int:
+            return int((await user.call("eth_getBlockByNumber", block, False))["timestamp"], 16)
+
+        wanted = await time_of("latest") + YEAR_S
+        await user.call("evm_setNextBlockTimestamp", wanted)
+        receipt = await user.send_and_wait(ALICE, *exchange.transfer(1, address_of(BOB), 7))
+        assert (receipt["status"], await time_of(receipt["blockNumber"])) == ("0x1", wanted)
+        await user.call("evm_increaseTime", YEAR_S)
+        await user.call("hardhat_mine", 1, 1)
+        reached = await time_of("latest")
+        assert wanted + YEAR_S <= reached < wanted + 2 * YEAR_S
+        return reached
+
+    exchange = live_exchange()
+    async with exchange.live as live:
+        async with forked_cluster(live, tmp_path, rewindable=True) as user:
+            reached = await jump_and_send(user)
+        (data_dir,) = await asyncio.to_thread(lambda: list(tmp_path.glob("data-*")))
+        async with in_process_cluster(data_dir, int(time.time()), rewindable=True) as system:
+            await system.rpc.call("evm_mine")
+            assert reached + 2 * YEAR_S < await jump_and_send(User(system)) < reached + 3 * YEAR_S
 
 
 async def test_pre_fork_queries_are_forwarded_and_unimported_state_has_no_proof(tmp_path: Path):

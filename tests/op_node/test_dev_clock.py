@@ -41,6 +41,14 @@ def test_follower_adopts_a_clock_that_is_behind_only_from_live_heads(import_s: f
     assert clock.next_slot(now, 0, head) == slot(now + 2 - behind_s, now + 2)
 
 
+def test_builds_after_rewinds_to_one_block_differ_even_if_the_era_repeats() -> None:
+    clock = DevClock(CONFIG)
+    head = head_at(NOW)
+    assert clock.beacon_root(NOW, head, slot(NOW + 2, NOW + 2), bytes(32)) == bytes(32)
+    clock.on_rewind(NOW, 1, head)
+    assert len({clock.beacon_root(now, head, slot(NOW + 1, now + 2), bytes(32)) for now in (NOW, NOW + 0.01)}) == 2
+
+
 def test_request_with_a_timestamp_out_of_range_is_rejected() -> None:
     with pytest.raises(WireError, match="timestamp"):
         SealRequest.from_json(SealRequest(era=0, timestamp=1 << 63).to_json())

@@ -72,6 +72,13 @@ class RpcClock:
             timestamp = await self._take(gap_s=0)
             return await self._sealer.advance_to(timestamp) if timestamp else None
 
+    async def mine_at_requested_time(self) -> bool:
+        """Seal one block with the requested time. Return False if no time is requested."""
+        async with self._lock:
+            if timestamp := await self._take(gap_s=0):
+                await self._sealer.seal_at(timestamp)
+            return bool(timestamp)
+
     async def take_for_deposit(self) -> int:
         """Return the requested time, or 0, for a deposit. A deposit is not in the open block but in the one after."""
         async with self._lock:
@@ -85,6 +92,7 @@ class RpcClock:
     async def next_block(self) -> RpcBlock:
         """Return the open block once there is one, or the head if blocks are never open."""
         sealer = self._sealer
+        sealer.open_block()
         await sealer.wait_until(lambda: sealer.has_subsecond_blocks or self._follower.pending() is not None)
         return sealer.newest_block()
 

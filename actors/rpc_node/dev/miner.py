@@ -34,7 +34,10 @@ class RpcMiner:
         queues: ClusterQueues,
         sealer: Sealer,
         discard_empty_block: Callable[[], Awaitable[None]],
+        *,
+        is_forked: bool,
     ) -> None:
+        self._is_forked = is_forked
         self.clock = RpcClock(follower, sealer, discard_empty_block)
         self._chain = follower.chain
         self._reads = reads
@@ -75,9 +78,19 @@ class RpcMiner:
     async def automine(self, tx_hash: bytes) -> None:
         """Seal the block with a transaction that was just sent, unless it waits for another nonce or a lower fee."""
         transaction = self._sent.get(tx_hash)  # None once it is sealed or dropped
-        if transaction is not None:
-            own = [each for known in self._sent.hashes_by_nonce(transaction.sender) if (each := self._sent.get(known))]
-            await self._sealer.seal_through(await self._preconfirm(own))
+        if transaction is None:
+            return
+        own = [each for known in self._sent.hashes_by_nonce(transaction.sender) if (each := self._sent.get(known))]
+        is_next = own == [transaction] and await self._is_executable(transaction)
+        if is_next and not self._is_forked:  # a fork's builder first has to fetch the state
+            await self._sealer.seal_if_not_open()
+        preconfirmed = self._sealer.preconfirm([tx_hash], self._sent.drop_reason) if is_next else self._preconfirm(own)
+        await self._sealer.seal_through(await preconfirmed)
+
+    async def _is_executable(self, transaction: Transaction) -> bool:
+        nonce = to_int(await self._reads.nonce(data(transaction.sender), "latest"))
+        base_fee = self._sealer.newest_block().header.base_fee_per_gas
+        return transaction.nonce == nonce and transaction.max_fee_per_gas >= base_fee
 
     async def mine(self, blocks: Any = None, interval: Any = None) -> None:
         """anvil_mine: seal `blocks` blocks, `interval` seconds apart."""
@@ -104,8 +117,11 @@ class RpcMiner:
         sealer = self._sealer
         head = self._chain.head
         check_timestamp((sealer.requested_timestamp() or head.header.timestamp) + count * interval_s)
+        accepted = await self._accepted()
+        if count == 1 and not accepted and await self.clock.mine_at_requested_time():
+            return
         first = await self.clock.apply()
-        filled_number = await self.preconfirm_accepted()
+        filled_number = await self._preconfirm(accepted)
         is_spaced = first is None and interval_s > 1  # Hardhat always names an interval of 1, also for a single block
         if is_spaced:
             first_time = head.header.timestamp + interval_s
@@ -122,7 +138,11 @@ class RpcMiner:
 
     async def preconfirm_accepted(self) -> int:
         """Have all accepted transactions published that can be, and return the number of their last block, or 0."""
-        return await self._preconfirm([decode_transaction(raw) for raw in await self._queues.transactions()])
+        return await self._preconfirm(await self._accepted())
+
+    async def _accepted(self) -> list[Transaction]:
+        transactions = map(decode_transaction, await self._queues.transactions())
+        return [each for each in transactions if self._chain.find_transaction(each.hash) is None]
 
     async def _preconfirm(self, transactions: list[Transaction]) -> int:
         """Have those transactions published that can be, and return the number of their last block, or 0."""

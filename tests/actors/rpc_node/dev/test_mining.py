@@ -7,7 +7,9 @@ import pytest
 
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from flashblocks.chaos.simulation.execution_layer import GENESIS_TIME_S
+from flashblocks.chaos.simulation.real_execution import CLIENTS
 from flashblocks.conductor.health import UnhealthyReason
+from flashblocks.wire.payload_id import ERAS
 from tests.actors.rpc_node.dev.simulated_chain import RECIPIENT, SENDER, run_on_dev_chain
 
 YEAR_S = 365 * 86_400
@@ -56,6 +58,78 @@ def test_automine_seals_one_block_per_transaction_without_waiting_for_a_slot():
         sent = await send_raw(chain.call)
         await asyncio.sleep(0.03)
         assert sent in (await chain.block("pending"))["transactions"], "that client's next one is published early"
+
+    run_on_dev_chain(scenario)
+
+
+def flashblock_counts(chain, blocks):
+    """Return how many flashblocks each of the newest blocks has in the Raft log."""
+    state = chain.component(f"{chain.leader}/conductor").control.core.context.raft_status.replicated_state
+    return [len(block.entries) for block in state.sealed_blocks[-blocks:]]
+
+
+def test_series_of_calls_makes_one_single_flashblock_block_each():
+    async def scenario(chain):
+        await chain.call("evm_mine")
+        head = await chain.block()
+        pending_logs = await chain.call("eth_newFilter", {"toBlock": "pending"})
+        sent = await chain.transfer(to=None, data="0x5f5fa0")  # init code: LOG0
+        await chain.call("anvil_setCode", KEYLESS, "0x00")
+        assert await mined_time(chain, head["timestamp"] + YEAR_S) == head["timestamp"] + YEAR_S
+        assert (await chain.block_of(sent))["number"] == head["number"] + 1
+        assert (await chain.block())["number"] == head["number"] + 3
+        assert flashblock_counts(chain, 3) == [1, 1, 1]
+        assert [log["transactionHash"] for log in await chain.call("eth_getFilterChanges", pending_logs)] == [sent]
+
+    run_on_dev_chain(scenario)
+
+
+@pytest.mark.long
+def test_send_makes_one_block_whenever_the_pause_after_the_previous_one_ends():
+    async def scenario(chain):
+        await asyncio.sleep(1)  # the first leader may hand over while its peers start
+        first = (await chain.block_of(await chain.transfer()))["number"]
+        for count, delay_ms in enumerate(range(80, 120), 1):
+            await asyncio.sleep(delay_ms / 1000)
+            assert (await chain.block_of(await chain.transfer()))["number"] == first + count, delay_ms
+        await chain.assert_groups_agree()
+
+    run_on_dev_chain(scenario, groups=3)
+
+
+@pytest.mark.long
+def test_reverts_to_one_block_outlast_the_eras():
+    async def scenario(chain):
+        await chain.call("evm_mine")
+        chain.component(f"{chain.leader}/op-node").core.l1.head_number = lambda now: 0  # the same L1 origin each time
+        for _ in range(ERAS + 2):
+            snapshot = await chain.call("evm_snapshot")
+            await send_raw(chain.call, nonce="0x9")
+            assert await chain.call("evm_revert", snapshot)
+        await chain.block_of(await chain.transfer())
+
+    run_on_dev_chain(scenario)
+
+
+@pytest.mark.long
+def test_revert_rewinds_only_if_something_has_changed():
+    async def scenario(chain):
+        async def rewinds(change):
+            snapshot = await chain.call("evm_snapshot")
+            epoch = (await chain.call("flashblocks_status"))["epoch"]
+            await change
+            assert await chain.call("evm_revert", snapshot)
+            assert not await chain.call("evm_revert", snapshot)
+            return (await chain.call("flashblocks_status"))["epoch"] > epoch
+
+        assert await rewinds(chain.transfer())
+        start = await chain.block()
+        assert not await rewinds(chain.call("evm_increaseTime", 100))
+        assert await rewinds(send_raw(chain.nodes[1].call, nonce="0x9"))
+        assert await rewinds(chain.nodes[1].call("evm_mine"))
+        assert await rewinds(asyncio.sleep(1)), "the next test would have little time before the clock seals a block"
+        assert await chain.call("txpool_status") == {"pending": "0x0", "queued": "0x0"}
+        assert await mined_time(chain) == start["timestamp"] + 1
 
     run_on_dev_chain(scenario)
 
@@ -169,12 +243,14 @@ def test_send_is_rejected_if_the_clock_has_passed_the_requested_time():
 @pytest.mark.parametrize("shift", ["ahead", "behind"])
 def test_shifted_clock_keeps_the_cadence_the_leader_and_l1(shift, subsecond):
     async def scenario(chain):
+        await asyncio.sleep(1)  # the first leader may hand over while its peers start
         if shift == "ahead":
             await mined_time(chain, GENESIS_TIME_S + 4 * YEAR_S)
         else:
             snapshot = await chain.call("evm_snapshot")
             await asyncio.sleep(12)
             await chain.call("evm_revert", snapshot)
+        await asyncio.sleep(2)  # after a revert, the L1 origin of 200 ms blocks catches up, by one per block
         leader = chain.leader
         op_node = chain.component(f"{leader}/op-node").core
         first_origin = op_node.head.l1_origin.number
@@ -262,13 +338,15 @@ async def revert_once(chain, head):
 
 
 @pytest.mark.long
-@BOTH_BLOCK_TIMES
+@pytest.mark.parametrize("blocks", ["2s", "200ms", "on demand"])
 @pytest.mark.parametrize(
     "method", [automine_once, mine_once, increase_time_once, set_timestamp_once, send_at_timestamp_once, revert_once]
 )
-def test_method_takes_effect_once_if_the_leader_is_killed_before_during_or_after_it(method, subsecond):
+def test_method_takes_effect_once_if_the_leader_is_killed_before_during_or_after_it(method, blocks):
     async def scenario(chain):
-        for kill_after_s in (0.0, 0.005, 0.01, 0.02, 0.04, 0.5):
+        for kill_after_s in (0.0, 0.005, 0.008, 0.011, 0.02, 0.04, 0.5):
+            if blocks == "on demand":
+                await chain.call("evm_mine")
             head = await chain.block()
             before = await chain.received()
             chain.kill_leader(kill_after_s)
@@ -278,5 +356,24 @@ def test_method_takes_effect_once_if_the_leader_is_killed_before_during_or_after
             assert await chain.received() == before + transfers, kill_after_s
             elapsed_s = (await chain.block())["timestamp"] - head["timestamp"] - jump_s
             assert 0 < elapsed_s < 20, (kill_after_s, elapsed_s)
+
+    run_on_dev_chain(scenario, groups=3, subsecond=blocks == "200ms")
+
+
+@pytest.mark.long
+@BOTH_BLOCK_TIMES
+def test_clock_continues_from_the_head_after_a_restart_of_everything(subsecond):
+    async def scenario(chain):
+        jumped = await mined_time(chain, GENESIS_TIME_S + 4 * YEAR_S)
+        slots = [slot for name, slot in chain.cluster.network.slots.items() if name != CLIENTS]
+        for slot in slots:
+            slot.kill()
+        await asyncio.sleep(10)
+        for slot in slots:
+            slot.start()
+        await asyncio.sleep(8)
+        assert 0 < (await chain.block_of(await chain.transfer()))["timestamp"] - jumped < 20
+        assert await mined_time(chain, jumped + YEAR_S) == jumped + YEAR_S
+        await chain.assert_groups_agree()
 
     run_on_dev_chain(scenario, groups=3, subsecond=subsecond)

@@ -25,8 +25,8 @@ CALLS = {
     "eth_sendUnsignedTransaction": (({"from": OWNER, "to": ACCOUNT, "value": "0x7"},), ("eth_getBalance", ACCOUNT)),
 }
 """By method: its parameters, and a read that then returns 7."""
-KILL_DELAYS_S = {"before": -0.01, "early": 0.008, "midway": 0.02, "late": 0.032, "after": 0.5}
-"""From the start of the call, which takes about 40 virtual milliseconds."""
+KILL_DELAYS_S = {"before": -0.01, "early": 0.008, "midway": 0.02, "late": 0.026, "after": 0.5}
+"""From the start of the call, which takes about 30 virtual milliseconds."""
 
 
 async def call_with_failover(chain: SimulatedChain, delay_s: float, method: str, *params: object) -> object:
@@ -60,6 +60,17 @@ def test_a_state_change_happens_once(method: str, moment: str) -> None:
         assert await deposits_from(chain, data(EDITOR_ADDRESS), OWNER) == 1
 
     run_on_dev_chain(scenario, groups=3, seed=len(method + moment), subsecond=len(method + moment) % 3 == 0)
+
+
+@pytest.mark.parametrize("delay_ms", range(1, 15, 2))
+def test_a_state_change_in_a_single_flashblock_block_happens_once(delay_ms: int) -> None:
+    async def scenario(chain: SimulatedChain) -> None:
+        await chain.call("evm_mine")
+        await call_with_failover(chain, delay_ms / 1000, "anvil_addBalance", ACCOUNT, "0x7")
+        await chain.assert_groups_agree()
+        assert await chain.call("eth_getBalance", ACCOUNT, "latest") == "0x7"
+
+    run_on_dev_chain(scenario, groups=3, seed=delay_ms)
 
 
 @pytest.mark.parametrize("moment", KILL_DELAYS_S)
