@@ -344,7 +344,7 @@ class RpcNode:
             settings.host,
             settings.port,
             {
-                **read_methods,
+                **(read_methods if development is None else development.wrap_methods(read_methods)),
                 **filler.methods(),
                 **keys.methods(),
                 **self._admin.methods(),

@@ -24,6 +24,10 @@ class DeveloperSuite:
 
     def __init__(self, url: str) -> None:
         self.web3 = Web3(Web3.HTTPProvider(url, request_kwargs={"timeout": WAIT_S_MAX}))
+        headers = {"Content-Type": "application/json", "User-Agent": "foundry/1.7.1"}
+        self.foundry = Web3(
+            Web3.HTTPProvider(url, request_kwargs={"timeout": WAIT_S_MAX, "headers": headers}), middleware=[]
+        )
 
     def rpc(self, method: str, *params: Any) -> Any:
         return self.web3.manager.request_blocking(method, list(params))
@@ -49,6 +53,9 @@ class DeveloperSuite:
         receipt = eth.get_transaction_receipt(tx_hash)
         assert (receipt["status"], receipt["from"], len(receipt["logs"])) == (1, WHALE, 1)
         assert eth.get_balance(WHALE) == 9 * 10**17, "an impersonated transaction pays no fee"
+        assert receipt["type"] == 0x7E
+        tx_hash = self.foundry.eth.send_transaction({"from": WHALE, "to": WHALE, "gas": 21_000, "gasPrice": 0})
+        assert [each.get_transaction_receipt(tx_hash)["type"] for each in (self.foundry.eth, eth)] == [2, 0x7E]
         self.rpc("hardhat_stopImpersonatingAccount", WHALE)
         with pytest.raises(Web3RPCError, match="No Signer available"):
             self.rpc("eth_sendTransaction", {"from": WHALE, "to": WETH})

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from collections import deque
 from typing import Any
 
 from flashblocks.actors.execution.reads import RpcReads
+from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.links.jsonrpc.operator_methods import Operators
 from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.actors.rpc_node.deposit_injector import Deposit, DepositInjector
@@ -16,6 +18,8 @@ from flashblocks.wire.hexadecimal import data, to_int
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, SERVER_ERROR, RpcError
 
 IMPERSONATED_MAX = 10_000
+SENT_HASHES_MAX = 1_000
+FOUNDRY_USER_AGENT = "foundry"
 NONCES_MAX = 1_000
 MINTER_ADDRESS = bytes.fromhex("de70000000000000000000000000000000000000")
 """The sender of deposits that mint ether, so that they raise no other account's nonce."""
@@ -30,6 +34,10 @@ def _payout_init_code(account: bytes) -> bytes:
     return b"\x73" + account + b"\xff"
 
 
+def _is_foundry() -> bool:
+    return CALLER.get().user_agent.startswith(FOUNDRY_USER_AGENT)
+
+
 class RpcAccounts:
     """The account methods. As in anvil, amounts may be hexadecimal quantities or numbers."""
 
@@ -39,6 +47,7 @@ class RpcAccounts:
         self.operators = operators
         self._impersonated: dict[bytes, None] = {}
         self._auto_impersonate = False
+        self._sent_by_foundry = deque[str](maxlen=SENT_HASHES_MAX)
 
     def operator_methods(self) -> dict[str, Method]:
         """Return the RPC handlers by method name."""
@@ -74,7 +83,19 @@ class RpcAccounts:
             ),
             timestamp=timestamp,
         )
+        if _is_foundry():
+            self._sent_by_foundry.append(tx_hash)
         return tx_hash
+
+    def wrap_methods(self, methods: dict[str, Method]) -> dict[str, Method]:
+        """Give Foundry's impersonated transactions anvil's type in receipts: `cast send` cannot parse a deposit's."""
+
+        async def receipt(tx_hash: Any) -> Any:
+            found = await methods["eth_getTransactionReceipt"](tx_hash)
+            is_own = found is not None and _is_foundry() and tx_hash in self._sent_by_foundry
+            return {**found, "type": "0x2"} if is_own else found
+
+        return {**methods, "eth_getTransactionReceipt": receipt}
 
     async def impersonate(self, account: Any) -> None:
         """Allow `eth_sendTransaction` to send from this account without its key."""
