@@ -106,7 +106,7 @@ class Sealer:
 
     def seal_for_read(self, number: int) -> None:
         """Ask once for a block that a client's read waits for."""
-        self._sealed_for_read = self._paused_after = number
+        self._sealed_for_read = number
         self._broadcast(SEAL_METHOD, SealRequest(era=self._follower.era, number=number).to_json())
 
     def on_raw_sent(self, tx_hash: bytes) -> None:
@@ -266,6 +266,8 @@ class Sealer:
     def _on_update(self, update: ChainUpdate) -> None:
         if isinstance(update, ChainRewound):
             self._paused_after = -1
+        if isinstance(update, HeadChanged) and update.added and self._sealed_for_read == self._chain.head.number:
+            self.open_block()  # the reader is about to send a raw transaction
         if isinstance(update, FlashblockAppended | HeadChanged | ChainRewound):
             self._changed.set()
             self._changed = asyncio.Event()
