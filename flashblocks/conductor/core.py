@@ -116,8 +116,8 @@ class ConductorCore:
         self._sync = OpNodeSync(self.context, self.control)
         self._operations = OperationRunner(self.context, self.control, self._sync)
         self._reorgs = ReorgRecovery(self.context, enabled=follows_reorgs)
-        # The replicated state holds the same flashblocks, so a long story costs little memory.
-        self.story = Story(self, _retained_bytes, random, omitted_fields=("body",), segment_bytes_max=8 << 20)
+        # The replicated state holds the newest of these flashblocks anyway.
+        self.story = Story(self, _retained_bytes, random, omitted_fields=("body",), segment_bytes_max=2 << 20)
         """The record of recent events and actions."""
         self._rewindable = rewindable
         self._running = False
