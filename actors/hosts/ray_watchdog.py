@@ -37,6 +37,7 @@ GRACEFUL_EXIT_STATUSES = (0, -signal.SIGTERM)
 RESTART_PAUSE_S = 2.0
 START_S_MAX = 120.0
 STOP_S_MAX = 15.0
+LOCK_TRIES_MAX = 50
 POLL_S = 0.2
 STARTING = "starting"
 RUNNING = "running"
@@ -91,14 +92,19 @@ class WatchdogFiles:
     def try_lock(self) -> int | None:
         """Acquire the lock and return its descriptor, or None if another watchdog holds it."""
         descriptor = os.open(self.lock, os.O_RDWR | os.O_CREAT, PRIVATE_MODE)
-        try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except OSError:
-            os.close(descriptor)
-            return None
-        os.ftruncate(descriptor, 0)
-        os.pwrite(descriptor, state_text(STARTING), 0)
-        return descriptor
+        for _ in range(LOCK_TRIES_MAX):
+            try:
+                fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except OSError:
+                if is_locked(self.lock):
+                    break
+                time.sleep(POLL_S)  # the holder is only probing the lock
+            else:
+                os.ftruncate(descriptor, 0)
+                os.pwrite(descriptor, state_text(STARTING), 0)
+                return descriptor
+        os.close(descriptor)
+        return None
 
 
 def watched_addresses() -> list[str]:

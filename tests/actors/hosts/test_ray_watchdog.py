@@ -3,6 +3,7 @@
 Ray is faked by a script that leaves a process named ``raylet`` running, as ``ray start`` does.
 """
 
+import fcntl
 import os
 import shutil
 import signal
@@ -59,6 +60,19 @@ def watched(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Watched
     if ray.process.poll() is None:
         ray.process.terminate()
         ray.process.wait(WAIT_S_MAX)
+
+
+def test_status_probe_does_not_pass_for_another_watchdog(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("HOME", str(tmp_path))
+    files = WatchdogFiles("10.0.0.11")
+    files.create_root()
+    with files.lock.open("w") as probe:
+        fcntl.flock(probe, fcntl.LOCK_SH)
+        monkeypatch.setattr(ray_watchdog.time, "sleep", lambda _: probe.close())
+        descriptor = files.try_lock()
+    assert descriptor is not None
+    assert files.try_lock() is None
+    os.close(descriptor)
 
 
 def test_restarts_killed_raylet(watched: WatchedRay) -> None:
