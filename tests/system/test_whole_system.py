@@ -25,6 +25,16 @@ def alive(pid: int) -> bool:
     return Path(f"/proc/{pid}").exists()
 
 
+def leader_command(cluster: Cluster, *arguments: str) -> dict:
+    """Return the leader that the command reports, or nothing if it ran into an election."""
+    done = cluster.run("leader", *arguments, "--json", check=False)
+    return {} if done.returncode else json.loads(done.stdout)
+
+
+def active_leader(cluster: Cluster) -> dict:
+    return wait_until(lambda: (leader := leader_command(cluster, "show")).get("active") and leader, "an active leader")
+
+
 def test_endpoints_name_every_actor(cluster: Cluster) -> None:
     # reread, because pids may have changed
     endpoints = json.loads((Path(cluster.endpoints["data_dir"]) / "endpoints.json").read_text())
@@ -50,10 +60,8 @@ def test_one_group_leads_and_all_are_healthy(cluster: Cluster) -> None:
         assert time.monotonic() < deadline, done.stdout + done.stderr
         time.sleep(0.2)
     status = json.loads(done.stdout)
-    leader = cluster.json("leader", "show")
     assert len(status["groups"]) == 5
-    assert re.fullmatch(r"sequencer-[0-4]", leader["group"])
-    assert leader["active"]
+    assert re.fullmatch(r"sequencer-[0-4]", active_leader(cluster)["group"])
 
 
 def test_load_is_preconfirmed_and_sealed(cluster: Cluster) -> None:
@@ -104,11 +112,11 @@ def ready_follower(cluster: Cluster) -> str:
 
 def test_leadership_can_be_transferred(cluster: Cluster) -> None:
     """On a saturated machine the new leader may hand over at once, so one transfer must eventually be seen to land."""
-    epoch = cluster.json("leader", "show")["epoch"]
+    epoch = active_leader(cluster)["epoch"]
 
     def is_transferred():
         target = ready_follower(cluster)
-        after = cluster.json("leader", "transfer", "--to", target)
-        return after["group"] == target and after["epoch"] > epoch
+        after = leader_command(cluster, "transfer", "--to", target)
+        return after.get("group") == target and after["epoch"] > epoch
 
     wait_until(is_transferred, "the chosen follower leads")
