@@ -18,8 +18,6 @@ STABLE_LEADERSHIP_S: Final = 5.0
 """A leadership counts as stable if it still commits this long after its claim."""
 BRIEF_LEADERSHIPS_MAX: Final = 2
 """Number of consecutive brief leaderships that is still normal: startup, a transfer, two faults in a row."""
-TIMESTAMP_RESOLUTION_S: Final = 1.0
-"""The op-node reports its head's timestamp in whole seconds, also with 200 ms blocks."""
 STUCK_PENALTY_S: Final = 3.0
 """How long a stuck leader stays unhealthy, so that peers do not transfer leadership straight back to it."""
 
@@ -33,7 +31,8 @@ class ProgressWatchdog:
     leader, such as an overloaded machine.
 
     With 200 ms blocks, a leader whose builder is disabled still commits in every slot. Its blocks without flashblocks
-    therefore count as progress only if the chain is catching up, or if other leaders did no better.
+    therefore count as progress only if the chain is catching up, or if other leaders did no better. Such a chain is
+    recognized by its commits, because `block_time_s` stays the time of its earlier, slower blocks.
     """
 
     def __init__(self, slot_s: float, block_time_s: float) -> None:
@@ -73,10 +72,10 @@ class ProgressWatchdog:
         if now - self._claimed_at >= STABLE_LEADERSHIP_S and not unstreamed:
             self._brief_leaderships = self._doublings = 0
         if own:
-            late_s = now - self._not_before - TIMESTAMP_RESOLUTION_S
-            on_time = late_s < self._block_time_s + MISSED_SLOTS_MAX * self._slot_s
-            counts = unstreamed and on_time and not self._doublings and self._block_time_s <= self._slot_s
-            interval_s = min(self._block_time_s, now - self._last_progress_at)
+            silence_s = MISSED_SLOTS_MAX * self._slot_s
+            interval_s = now - self._last_progress_at
+            on_time = now - self._not_before < self._block_time_s + silence_s
+            counts = unstreamed and on_time and not self._doublings and interval_s < silence_s
             self._unstreamed_s = self._unstreamed_s + interval_s if counts else 0.0
             if self._leading and not self._expects_blocks_only:
                 self._longest_pause_s = max(

@@ -123,7 +123,7 @@ def test_keepalives_postpone_deadline() -> None:
 
 def stuck_after_fallback_blocks(*, brief_before=0, behind_s=0.0, has_builder=True, streams_every=0):
     """Return after how many 200 ms blocks without flashblocks the leader is stuck, or None."""
-    watchdog = ProgressWatchdog(slot_s=0.2, block_time_s=0.2)
+    watchdog = ProgressWatchdog(slot_s=0.2, block_time_s=2.0)
     for _ in range(brief_before):
         watchdog.on_claim(99.0, own=False)
     watchdog.on_claim(100.0, own=True)

@@ -1,9 +1,11 @@
-"""A long stall of the chain must not disqualify the groups that could end it."""
+"""A leader that stalls the chain or its stream is replaced, however long the stall has lasted."""
 
 from flashblocks.chaos.simulation import schedule as faults
 from flashblocks.chaos.simulation.cluster import ClusterShape, SimulatedCluster, SimulationOptions
 from flashblocks.chaos.simulation.schedule import FaultPlan
 from flashblocks.conductor.health import Readiness
+from flashblocks.rollup_boost.events import ExecutionModeSetEvent
+from flashblocks.rollup_boost.selection import ExecutionMode
 
 NEVER = 1 << 40
 
@@ -25,3 +27,27 @@ def test_group_stays_ready_to_lead_while_its_head_grows_old_with_the_chain():
     cluster.clock.after(18.5, None, look)
     assert cluster.run().report.violations == ()
     assert seen == [(503, Readiness.READY)]
+
+
+def test_leader_of_200_ms_blocks_is_replaced_when_its_builder_is_disabled():
+    options = SimulationOptions(
+        shape=ClusterShape(3, 2, 200, -110, 5.0, 0), schedule=(), fork_s=NEVER, single_flashblock_from=0
+    )
+    cluster = SimulatedCluster(0, options)
+    slots = cluster.network.slots
+    leaders = []
+
+    def note_leader():
+        groups = (f"sequencer-{number}" for number in range(3))
+        leaders.extend(each for each in groups if slots[f"{each}/conductor"].component.control.core.epoch is not None)
+
+    def disable_builder():
+        note_leader()
+        boost = slots[f"{leaders[0]}/rollup-boost"].component
+        boost.core.step(ExecutionModeSetEvent(ExecutionMode.DISABLED), boost.core.context.now)
+
+    cluster.clock.after(3.0, None, disable_builder)
+    cluster.clock.after(5.0, None, note_leader)
+    cluster.run()
+    before, after = leaders
+    assert after != before
