@@ -46,7 +46,7 @@ class ProgressWatchdog:
         self._grace_s = 0.0
         self._doublings = 0
         self._not_before = 0.0
-        self._unstreamed_s = 0.0
+        self._unstreamed_since: float | None = None
         self._tripped_at = float("-inf")
         self.has_builder = True
         self.no_flashblocks = False
@@ -58,7 +58,7 @@ class ProgressWatchdog:
         self._leading = own
         if own:
             self._last_progress_at = now
-            self._unstreamed_s = -START_GRACE_S
+            self._unstreamed_since = None
             self._grace_s = START_GRACE_S
             self._doublings = min(max(self._brief_leaderships - 1 - BRIEF_LEADERSHIPS_MAX, 0), TIMEOUT_DOUBLINGS_MAX)
 
@@ -73,10 +73,12 @@ class ProgressWatchdog:
             self._brief_leaderships = self._doublings = 0
         if own:
             silence_s = MISSED_SLOTS_MAX * self._slot_s
-            interval_s = now - self._last_progress_at
+            is_frequent = now - self._last_progress_at < silence_s + self._grace_s
             on_time = now - self._not_before < self._block_time_s + silence_s
-            counts = unstreamed and on_time and not self._doublings and interval_s < silence_s
-            self._unstreamed_s = self._unstreamed_s + interval_s if counts else 0.0
+            if not (unstreamed and is_frequent and on_time) or self._doublings:
+                self._unstreamed_since = None
+            elif self._unstreamed_since is None:
+                self._unstreamed_since = self._last_progress_at + self._grace_s
             if self._leading and not self._expects_blocks_only:
                 self._longest_pause_s = max(
                     now - max(self._last_progress_at, self._not_before), self._longest_pause_s * PAUSE_DECAY
@@ -89,7 +91,7 @@ class ProgressWatchdog:
         """Postpone the deadline because rollup-boost reports a slow flashblock or a block without flashblocks."""
         if self._leading:
             self._last_progress_at = now
-            self._unstreamed_s = 0.0
+            self._unstreamed_since = None
 
     def on_head(self, timestamp: float) -> None:
         """Record the head's timestamp; building of the next block does not start before it."""
@@ -103,8 +105,8 @@ class ProgressWatchdog:
         silence_s = MISSED_SLOTS_MAX * self._slot_s
         silence_s = max(silence_s, min(PAUSE_TOLERANCE_FACTOR * self._longest_pause_s, TIMEOUT_FACTOR_MAX * silence_s))
         pause_s = silence_s + (self._block_time_s if self._expects_blocks_only else 0.0)
-        if self._unstreamed_s > pause_s:
-            return self._last_progress_at
+        if self._unstreamed_since is not None:
+            return self._unstreamed_since + pause_s
         return max(self._last_progress_at, self._not_before) + (pause_s + self._grace_s) * float(1 << self._doublings)
 
     @property

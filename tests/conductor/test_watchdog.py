@@ -140,7 +140,7 @@ def stuck_after_fallback_blocks(*, brief_before=0, behind_s=0.0, has_builder=Tru
 
 
 def test_single_flashblock_leader_that_streams_nothing_is_stuck():
-    assert stuck_after_fallback_blocks() == 4
+    assert stuck_after_fallback_blocks() == 3
 
 
 @pytest.mark.parametrize(
