@@ -19,6 +19,9 @@ from flashblocks.websocket_proxy.events import FlashblockEvent, Key
 from flashblocks.websocket_proxy.restart_detector import RestartDetector
 from flashblocks.wire.frames import RewindFrame, merge_rewind
 
+UNSTREAMED_BLOCKS_MAX = 1
+"""A fork's activation block has no flashblocks. A longer run may hold transactions, so it is announced as a gap."""
+
 
 class OrderSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Timeouts and bounds of the stream merger. Times are in seconds of the caller's clock."""
@@ -284,6 +287,10 @@ class StreamMerger:
                 continue
             if not skip and (not self.is_next(first) or self._tail_may_come(first)):
                 break
+            if not skip and self.last is not None and first.number > self.last.number + 1 + UNSTREAMED_BLOCKS_MAX:
+                self.counters.gaps += 1
+                self.counters.gaps_announced += 1
+                delivered.append(AnnounceGapAction(self.last.number + 1, 0, 0))
             skip = False
             delivered.append(DeliverAction(self._mark_delivered(first)))
         if self._gap is not None and self.last is not None and self.last.key >= self._gap.first_buffered:

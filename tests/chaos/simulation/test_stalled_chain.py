@@ -37,17 +37,14 @@ def test_leader_of_200_ms_blocks_is_replaced_when_its_builder_is_disabled():
     slots = cluster.network.slots
     leaders = []
 
-    def note_leader():
+    def switch(mode):
         groups = (f"sequencer-{number}" for number in range(3))
         leaders.extend(each for each in groups if slots[f"{each}/conductor"].component.control.core.epoch is not None)
-
-    def disable_builder():
-        note_leader()
         boost = slots[f"{leaders[0]}/rollup-boost"].component
-        boost.core.step(ExecutionModeSetEvent(ExecutionMode.DISABLED), boost.core.context.now)
+        boost.core.step(ExecutionModeSetEvent(mode), boost.core.context.now)
 
-    cluster.clock.after(3.0, None, disable_builder)
-    cluster.clock.after(5.0, None, note_leader)
-    cluster.run()
+    cluster.clock.after(3.0, None, lambda: switch(ExecutionMode.DISABLED))
+    cluster.clock.after(5.0, None, lambda: switch(ExecutionMode.ENABLED))
+    assert cluster.run().report.violations == ()
     before, after = leaders
     assert after != before
