@@ -350,14 +350,15 @@ class ConductorRpc:
     async def open_block(self) -> dict[str, Any] | None:
         """Return the open block for the leader's op-node to resume; fails on a follower.
 
-        If no block is open, return the era (rewind count) in which to start one, or null before the first rewind.
+        If no block is open, return the era (rewind count) and the parent of the next one, or null before the first
+        rewind.
         """
         if self._control.core.epoch is None:
             raise RpcError(SERVER_ERROR, NOT_LEADER)
-        block = self._state_selector.replicated_state.open_block
-        era = self._state_selector.replicated_state.era
+        state = self._state_selector.replicated_state
+        block = state.open_block
         if block is None:
-            return {"era": quantity(era)} if era else None
+            return {"era": quantity(state.era), "parentHash": data(state.head_hash)} if state.era else None
         return {
             "number": quantity(block.number),
             "payloadId": data(block.payload_id),

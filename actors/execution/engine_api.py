@@ -62,7 +62,7 @@ from flashblocks.wire.frames import (
 )
 from flashblocks.wire.hexadecimal import WireError, data, to_bytes
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, SERVER_ERROR, RpcError
-from flashblocks.wire.payload_id import payload_id
+from flashblocks.wire.payload_id import payload_era, payload_id
 
 CAPABILITIES = (
     "engine_forkchoiceUpdatedV3",
@@ -122,6 +122,8 @@ class EngineApi:
         state = ForkchoiceState.from_json(state_json)
         await self._live.restore_state(state.head)
         status = self._apply_forkchoice(state)
+        if state.era and status.status == VALID:
+            self._live.enter_era(state.era)
         # The head moves even if the attributes are rejected (engine spec, forkchoiceUpdated).
         attributes = self._read_attributes(attributes_json)
         if status.status != VALID or attributes is None:
@@ -135,7 +137,7 @@ class EngineApi:
             )
         self._check_subsecond_time(head, attributes)
         name = payload_id(head.hash, attributes)
-        self._live.enter_era(name)
+        self._live.enter_era(payload_era(name))
         self._live.building_number = head.number + 1
         try:
             self._source.start(name, head, attributes)

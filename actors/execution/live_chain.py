@@ -216,7 +216,7 @@ class LiveChain:
         self.has_received_flashblocks = True
         async with self.apply_lock:
             if flashblock.index == 0:
-                self.enter_era(flashblock.payload_id)
+                self.enter_era(payload_era(flashblock.payload_id))
             if flashblock.base is not None:
                 await self.restore_state(flashblock.base.parent_hash)
             try:
@@ -257,9 +257,8 @@ class LiveChain:
             return False
         return followed.flashblock(flashblock.index) == flashblock
 
-    def enter_era(self, payload_id: bytes) -> None:
-        """Record the era (rewind count) of a new payload. On a rewindable chain, a new era empties the pools."""
-        era = payload_era(payload_id)
+    def enter_era(self, era: int) -> None:
+        """Record the current era (rewind count). On a rewindable chain, a new era empties the pools."""
         before = self.era
         self.era = era
         if self._rewindable and before not in (-1, era):

@@ -107,7 +107,7 @@ class OpNodeDriver:
         self._pending_calls: dict[int, tuple[asyncio.Future[RespondAction], Headers]] = {}
         self._step: asyncio.Task[Any] | None = None
         self._timer: asyncio.TimerHandle | None = None
-        self._inserted = asyncio.Event()
+        self._advanced = asyncio.Event()  # to another head or era
         self._steps = Counter(
             "op_node_sequencer_steps", "Sequencer steps, by step and outcome", ["step", "outcome"], registry=registry
         )
@@ -164,10 +164,10 @@ class OpNodeDriver:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(SEAL_WAIT_S_MAX):
                 while self.core.driver.active and (head := self.core.head) is not None:
-                    if head.number >= request.number:
+                    if head.number >= request.number and self.core.driver.era == request.era:
                         return head
-                    self._inserted.clear()
-                    await self._inserted.wait()
+                    self._advanced.clear()
+                    await self._advanced.wait()
         return None
 
     async def _dispatch_and_wait(
@@ -224,8 +224,8 @@ class OpNodeDriver:
         self._steps.labels(STEP_LABELS[type(step)], "done" if error is None else "failed").inc()
         self._trace.on_step_finished(step, time.perf_counter() - started, error)
         self.dispatch(event)
-        if isinstance(step, InsertPayloadAction):
-            self._inserted.set()
+        if isinstance(step, InsertPayloadAction | QueryOpenBlockAction):
+            self._advanced.set()
 
     async def _run_request(self, request: Request) -> None:
         token = request.received.token if isinstance(request, PAYLOAD_REQUESTS) else 0

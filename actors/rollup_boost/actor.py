@@ -348,7 +348,7 @@ class RollupBoost:
             case SealedFrame():
                 self.dispatch(BlockSealedEvent(frame.number))
             case RewindFrame():
-                self.dispatch(RewindEvent(frame.epoch, frame.number, frame.era))
+                self.dispatch(RewindEvent(frame.epoch, frame.number, frame.era, frame.block_hash))
             case LeadershipFrame():
                 self.dispatch(LeadershipEvent(frame.epoch, frame.leading))
             case _:

@@ -11,6 +11,8 @@ from functools import partial
 from inspect import Parameter, signature
 from typing import Any
 
+import msgspec
+
 from flashblocks.actors.component.switches import MINER_METHODS
 from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
@@ -237,6 +239,8 @@ class EngineProxy:
         self._dispatch(ForkchoiceUpdatedEvent(token, forkchoice.head, requested, identifier))
         forward = self._forwards.pop(token)
         to_builder = forward.to_builder
+        if forward.era:
+            state = msgspec.structs.replace(forkchoice, era=forward.era).to_json()
         if forward.payload_id != identifier and forward.attributes is not None:
             self._log.info("resuming open block", payload_id=data(forward.payload_id), **_trace_headers())
             identifier = forward.payload_id
@@ -245,7 +249,10 @@ class EngineProxy:
             self._updates[identifier] = [state, attributes], CALLER.get().traceparent
             while len(self._updates) > UPDATES_KEPT_MAX:
                 del self._updates[next(iter(self._updates))]
-        if to_builder:
+        if to_builder and forward.era:
+            # Entering an era empties the pool, which must have happened before a client can send again.
+            await self._forkchoice_to_builder([state, attributes], identifier)
+        elif to_builder:
             # Not awaited: a slow or hung builder must not delay the block. Its payload id is assumed to equal ours
             # until it responds.
             self._spawn(self._forkchoice_to_builder([state, attributes], identifier))

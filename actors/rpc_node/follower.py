@@ -71,6 +71,7 @@ class _CompleteRewind(msgspec.Struct, frozen=True):
     """Queue entry: marks that all actions of the rewind with this epoch have been executed."""
 
     epoch: int
+    era: int
 
 
 class _Barrier(msgspec.Struct, frozen=True):
@@ -93,7 +94,7 @@ class PreconfFollower:
 
     Attributes:
         rewind_epoch: The leader epoch of the last rewind that was applied to the local chain.
-        era: The rewind counter in the newest flashblock's payload id.
+        era: The rewind counter of the newest flashblock or rewind.
         flashblock_count: The number of flashblocks executed, including single-flashblock blocks.
     """
 
@@ -147,6 +148,7 @@ class PreconfFollower:
         self._foreign = ExternalStreamDecoder()
         self._queue = asyncio.Queue[_QueueEntry]()
         self._queued_rewind_epoch = 0
+        self._newest_rewind = (0, 0)  # its epoch and the era that it began
         self._gap_opened = asyncio.Event()
         self._confirmation_due = asyncio.Event()
         self.metrics = FollowerMetrics(
@@ -242,6 +244,7 @@ class PreconfFollower:
             case FlashblockFrame():
                 self._on_flashblock_frame(now, frame)
             case RewindFrame():
+                self._newest_rewind = max(self._newest_rewind, (frame.epoch, frame.era))
                 self._enqueue(self.machine.on_rewind(now, frame))
             case SealedFrame():
                 self.on_sealed(BlockRef(frame.number, frame.block_hash))
@@ -337,7 +340,7 @@ class PreconfFollower:
             self._queue.put_nowait(action)
         if self.machine.settled_rewind_epoch > self._queued_rewind_epoch:
             self._queued_rewind_epoch = self.machine.settled_rewind_epoch
-            self._queue.put_nowait(_CompleteRewind(self._queued_rewind_epoch))
+            self._queue.put_nowait(_CompleteRewind(*self._newest_rewind))
 
     async def _action_loop(self) -> None:
         while True:
@@ -365,8 +368,9 @@ class PreconfFollower:
                 self._local.rewind_labels(block)
                 self.sync.announce(block.number)
                 await self._set_head(block.hash)
-            case _CompleteRewind(epoch):
+            case _CompleteRewind(epoch, era):
                 self.rewind_epoch = epoch
+                self.era = era
                 self._publisher.publish(ChainRewound(epoch))
             case InvalidateAction():
                 self._invalidate(action)

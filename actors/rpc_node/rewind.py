@@ -1,7 +1,7 @@
 """`evm_snapshot`, `evm_revert` and `anvil_reset` for a chain started with `--dev`.
 
 A revert is an ordinary rewind: a quorum of conductors commits it, and every component follows, including this node. The
-call returns once the local chain is back at the snapshot and the next block has started on it. On any other chain these
+call returns once the local chain is back at the snapshot and the leader builds on it. On any other chain these
 methods fail with a hint.
 """
 
@@ -25,13 +25,6 @@ from flashblocks.actors.rpc_node.dev.arguments import parse_quantity
 from flashblocks.actors.rpc_node.follower import PreconfFollower
 from flashblocks.actors.rpc_node.sealer import DEPOSIT_BLOCKS_MAX, Sealer
 from flashblocks.execution.chain.block import ChainBlock
-from flashblocks.rpc_node.chain_updates import (
-    BlockInvalidated,
-    ChainRewound,
-    ChainUpdate,
-    FlashblockAppended,
-    HeadChanged,
-)
 from flashblocks.rpc_node.events import BlockRef
 from flashblocks.rpc_node.evm_snapshots import EvmSnapshot, EvmSnapshots, QueueContents
 from flashblocks.wire.hexadecimal import data, quantity, to_int, to_object
@@ -74,8 +67,6 @@ class RpcRewind:
         )
         self._snapshots = EvmSnapshots()
         self._lock = asyncio.Lock()
-        self._chain_changed = asyncio.Event()
-        follower.listeners.append(self._on_update)
 
     def methods(self) -> dict[str, Method]:
         """Return the RPC handlers by method name."""
@@ -158,30 +149,30 @@ class RpcRewind:
 
     async def _is_unchanged(self, snapshot: EvmSnapshot) -> bool:
         """Return whether the chain and the queues are as a rewind would leave them, as after a test that only reads."""
+        head = self._follower.chain.head
         pending = self._follower.pending()
-        if (
-            pending is None
-            or pending.header.parent_hash != snapshot.block.hash
-            or pending.header.timestamp != self._follower.chain.head.header.timestamp + 1
-            or pending.transaction_count > 1
-            or pending.index > UNCHANGED_INDEX_MAX
-        ):
+        if pending is None:
+            is_fresh = self._sealer.is_paused
+        else:
+            is_empty = pending.transaction_count == 1 and pending.index <= UNCHANGED_INDEX_MAX
+            is_fresh = is_empty and pending.header.timestamp == head.header.timestamp + 1
+        if head.hash != snapshot.block.hash or not is_fresh:
             return False
         queued, forced = await asyncio.gather(self._queues.read(), self._queues.forced_deposits())
         if forced or self._unsealed(queued) != snapshot.queued:
             return False
         # Ask the leader last: a transaction may have left the queues for a flashblock that this node has yet to see.
         reports = await call_all(self.conductors, "flashblocks_openBlock")
-        seen = data(pending.payload_id), quantity(pending.index)
-        return [(each.get("payloadId"), each.get("lastIndex")) for each in reports.values()] == [seen]
+        seen: tuple[str | None, ...] = (data(head.hash), None, None)
+        if pending is not None:
+            seen = data(head.hash), data(pending.payload_id), quantity(pending.index)
+        return [tuple(map(each.get, ("parentHash", "payloadId", "lastIndex"))) for each in reports.values()] == [seen]
 
     async def _restore(self, snapshot: EvmSnapshot, reason: str) -> None:
         block = snapshot.block
         old_eras = await self._queues.clear(snapshot.queued)
-        epoch = await self._request_rewind(block, reason)
+        epoch = await self._sealer.rewind_to(block, lambda: self._request_rewind(block, reason))
         self._sealer.requested_time = snapshot.requested_time
-        follower = self._follower
-        await self._wait_until(lambda: follower.rewind_epoch >= epoch and _next_block_started(follower, block))
         with suppress(TimeoutError):  # a paused or slow component must not block the caller for long
             async with asyncio.timeout(PROPAGATION_S_MAX):
                 await self._wait_for_propagation(epoch, block.number + 1)
@@ -227,21 +218,6 @@ class RpcRewind:
             await asyncio.sleep(POLL_INTERVAL_S)
         raise RpcError(SERVER_ERROR, f"no leader committed the rewind: {problem}")
 
-    async def _wait_until(self, condition: Callable[[], bool]) -> None:
-        try:
-            async with asyncio.timeout(REWIND_S_MAX):
-                while not condition():
-                    self._chain_changed.clear()
-                    await self._chain_changed.wait()
-        except TimeoutError:
-            raise RpcError(
-                SERVER_ERROR, "the chain is not advancing; check the cluster with: flashblocks status"
-            ) from None
-
-    def _on_update(self, update: ChainUpdate) -> None:
-        if isinstance(update, FlashblockAppended | HeadChanged | BlockInvalidated | ChainRewound):
-            self._chain_changed.set()
-
 
 def _check_same_fork(forking: Mapping[str, Any], fork: ForkFile | None) -> None:
     """Raise RpcError if the `forking` options of a reset name another endpoint or block than `fork`."""
@@ -267,12 +243,3 @@ def _check_same_fork(forking: Mapping[str, Any], fork: ForkFile | None) -> None:
             INVALID_PARAMS,
             f"a reset cannot change the fork's endpoint; omit `jsonRpcUrl` to reset to block {fork.number}",
         )
-
-
-def _next_block_started(follower: PreconfFollower, block: BlockRef) -> bool:
-    """Return whether the block after `block` is open or sealed, so that new transactions build on `block`."""
-    pending = follower.pending()
-    chain = follower.chain
-    if chain.canonical_hash(block.number) != block.hash:
-        return False
-    return chain.head.number > block.number or (pending is not None and pending.number == block.number + 1)

@@ -7,8 +7,8 @@ result. A request names an absolute height or time (`wire.seal_request`), so a f
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from contextlib import asynccontextmanager, contextmanager, nullcontext
 from typing import Any
 
 import msgspec
@@ -19,10 +19,16 @@ from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, Rp
 from flashblocks.actors.links.platform import Platform
 from flashblocks.actors.rpc_node.follower import PreconfFollower
 from flashblocks.execution.rpc.serialization import RpcBlock, block_time_ms
-from flashblocks.rpc_node.chain_updates import ChainRewound, ChainUpdate, FlashblockAppended, HeadChanged
+from flashblocks.rpc_node.chain_updates import (
+    BlockInvalidated,
+    ChainRewound,
+    ChainUpdate,
+    FlashblockAppended,
+    HeadChanged,
+)
 from flashblocks.rpc_node.events import BlockRef
 from flashblocks.rpc_node.requested_time import RequestedTime
-from flashblocks.wire.hexadecimal import data, to_bytes
+from flashblocks.wire.hexadecimal import data, to_bytes, to_int
 from flashblocks.wire.jsonrpc import METHOD_NOT_FOUND, SERVER_ERROR, RpcError
 from flashblocks.wire.keys import Secret
 from flashblocks.wire.payload_id import era_for_rewind_count
@@ -73,6 +79,7 @@ class Sealer:
         self._has_own_clients = has_own_clients
         self._sealed_for_read = -1
         self._paused_after = -1  # the last block requested, after which the leader waits briefly for the next request
+        self._leader_head: tuple[int, BlockRef] | None = None  # the era and the head in the latest response
         self._changed = asyncio.Event()
         follower.listeners.append(self._on_update)
 
@@ -90,6 +97,11 @@ class Sealer:
     def has_subsecond_blocks(self) -> bool:
         """Whether blocks are single flashblocks, so that none is ever published while it is open."""
         return block_time_ms(self._chain.head) is not None
+
+    @property
+    def is_paused(self) -> bool:
+        """Whether the leader, as far as this node knows, waits for a request before it opens the next block."""
+        return self._paused_after == self._chain.head.number and self._follower.pending() is None
 
     def newest_block(self) -> RpcBlock:
         """Return the open block, or the head if none is open."""
@@ -132,8 +144,7 @@ class Sealer:
             is_open = pending is not None and not pending.header.parent_beacon_root.startswith(ON_DEMAND_PREFIX)
             return is_open or self._chain.head is not head
 
-        is_paused = self._paused_after == head.number and self._follower.pending() is None
-        if is_paused and self._has_own_clients and not self.has_subsecond_blocks:
+        if self.is_paused and self._has_own_clients and not self.has_subsecond_blocks:
             self._paused_after = head.number + 1
             with self._requesting(SealRequest(era=0, number=head.number + 1, single_flashblock=True, unless_open=True)):
                 await self.wait_until(is_sealed_or_open)
@@ -179,6 +190,32 @@ class Sealer:
         with self._requesting(request, keep_era=True):
             yield
 
+    async def rewind_to(self, target: BlockRef, commit: Callable[[], Awaitable[int]]) -> int:
+        """Run `commit`, which rewinds the chain and returns the epoch, and wait until this node and the leader follow.
+
+        If sealed blocks are dropped, the leader then pauses as after a seal on demand instead of opening a block. The
+        next send or mine then needs one commit instead of three.
+        """
+        follower = self._follower
+        may_pause = self._has_own_clients and not self.has_subsecond_blocks
+        may_pause = may_pause and self._chain.genesis_number < target.number < self._chain.head.number
+        request = SealRequest(era=era_for_rewind_count(follower.era + 1), number=target.number)
+        self._leader_head = None
+
+        def has_followed() -> bool:
+            if follower.rewind_epoch < epoch or self._chain.canonical_hash(target.number) != target.hash:
+                return False
+            return self.newest_block().number > target.number or self._leader_head == (follower.era, target)
+
+        with self._requesting(request, keep_era=True) if may_pause else nullcontext():
+            epoch = await commit()
+            async with _fail_if_stalled():
+                while not has_followed():
+                    await self._changed.wait()
+        if self.newest_block().number == target.number:
+            self._paused_after = target.number
+        return epoch
+
     async def seal_deposit(self, tx_hash: bytes, timestamp: int = 0) -> bool:
         """Seal the block that takes a forced deposit, at `timestamp` if given. Return False if no block takes it."""
         if timestamp:
@@ -212,16 +249,11 @@ class Sealer:
     async def wait_until(self, condition: Callable[[], bool]) -> None:
         """Wait for a condition on the chain. Raise RpcError if the chain stalls or is rewound first."""
         epoch = self._follower.rewind_epoch
-        try:
-            while not condition():
-                async with asyncio.timeout(STALL_S_MAX):
-                    await self._changed.wait()
-                if self._follower.rewind_epoch != epoch:
-                    raise RpcError(SERVER_ERROR, "the chain was rewound during this call")
-        except TimeoutError:
-            raise RpcError(
-                SERVER_ERROR, "the chain is not advancing; check the cluster with: flashblocks status"
-            ) from None
+        while not condition():
+            async with _fail_if_stalled():
+                await self._changed.wait()
+            if self._follower.rewind_epoch != epoch:
+                raise RpcError(SERVER_ERROR, "the chain was rewound during this call")
 
     def _number_of(self, tx_hash: bytes) -> int | None:
         pending = self._follower.pending()
@@ -260,14 +292,31 @@ class Sealer:
             if rejected.code == METHOD_NOT_FOUND:
                 self._without_method.add(client.url)
             return
-        if head and self._follower.machine.epoch == epoch:  # after a rewind, an open block may have the same hash
-            self._follower.on_sealed(BlockRef(head["number"], to_bytes(head["hash"], 32)))
+        if not head:
+            return
+        block = BlockRef(head["number"], to_bytes(head["hash"], 32))
+        if self._follower.machine.epoch == epoch:  # after a rewind, an open block may have the same hash
+            self._follower.on_sealed(block)
+        self._leader_head = to_int(parameter["era"]), block
+        self._notify()
 
     def _on_update(self, update: ChainUpdate) -> None:
         if isinstance(update, ChainRewound):
             self._paused_after = -1
         if isinstance(update, HeadChanged) and update.added and self._sealed_for_read == self._chain.head.number:
             self.open_block()  # the reader is about to send a raw transaction
-        if isinstance(update, FlashblockAppended | HeadChanged | ChainRewound):
-            self._changed.set()
-            self._changed = asyncio.Event()
+        if isinstance(update, FlashblockAppended | HeadChanged | BlockInvalidated | ChainRewound):
+            self._notify()
+
+    def _notify(self) -> None:
+        self._changed.set()
+        self._changed = asyncio.Event()
+
+
+@asynccontextmanager
+async def _fail_if_stalled() -> AsyncIterator[None]:
+    try:
+        async with asyncio.timeout(STALL_S_MAX):
+            yield
+    except TimeoutError:
+        raise RpcError(SERVER_ERROR, "the chain is not advancing; check the cluster with: flashblocks status") from None

@@ -87,6 +87,10 @@ class DevClock:
             now if is_next_requested or self._config.block_interval_ms(head) < SECOND_MS else now + PAUSE_AFTER_SEAL_S
         )
 
+    def start_after_query(self, now: float, era: int, head: L2BlockRef) -> float:
+        """Return when to start a block if none is open. A request for a rewind's target asks for a pause after it."""
+        return self.on_inserted(now, era, head) if head.hash == self._rewound_to else now
+
     def on_rewind(self, now: float, era: int, head: L2BlockRef) -> None:
         """Set the clock back to the new head, or to the wall clock at genesis. `era` is the one that has ended."""
         is_genesis = head.number == self._config.genesis_number

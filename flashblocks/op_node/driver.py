@@ -150,6 +150,11 @@ class SequencerDriver:
         return self._due if self.active and not self._step_in_flight else None
 
     @property
+    def era(self) -> int:
+        """The era (rewind count) that the conductor last reported."""
+        return self._era
+
+    @property
     def phase(self) -> Phase:
         """The step that is next or in flight."""
         return self._phase
@@ -263,6 +268,8 @@ class SequencerDriver:
                 return
             open_block = None
         self._open_block = open_block
+        if open_block is None and self.dev_clock is not None and self.head is not None:
+            now = self.dev_clock.start_after_query(now, self._era, self.head)
         self._enter_phase(Phase.START, now)
 
     def on_build_started(self, now: float, job: int, payload_id: bytes) -> None:

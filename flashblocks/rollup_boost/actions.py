@@ -15,13 +15,15 @@ from flashblocks.wire.frames import FlashblockFrame
 class ForwardForkchoiceAction(BaseAction, frozen=True):
     """Forward the forkchoice update to the fallback EL, and also to the builder if `to_builder` is set.
 
-    `attributes` and `payload_id` are the ones to use; they may differ from those that op-node sent.
+    `attributes` and `payload_id` are the ones to use; they may differ from those that op-node sent. `era` is set
+    if the update rewinds a development chain, so that the clients enter the new era before its first block.
     """
 
     token: int
     to_builder: bool
     attributes: PayloadAttributes | None = None
     payload_id: bytes = b""
+    era: int = 0
 
 
 class ApplyFlashblockAction(BaseAction, frozen=True):

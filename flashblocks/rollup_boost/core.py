@@ -66,6 +66,9 @@ TARGETS = tuple(EngineTarget)
 class RollupBoostCore:
     """Sans-I/O state machine of one rollup-boost: validates and submits flashblocks, and serves getPayload."""
 
+    _rewound_to = b""
+    """The hash of the newest rewind's target, on a development chain."""
+
     def __init__(self, config: CoreConfig) -> None:
         self.context = CoreContext(config, config.mode)
         self.health = compute_health(config.mode, self.context.fallback_el, self.context.builder)
@@ -185,10 +188,11 @@ class RollupBoostCore:
         context = self.context
         blocks = self.blocks
         if event.attributes is None:
+            era = self._era if event.head == self._rewound_to else 0
             # With 200 ms blocks, the leader's next update (with attributes) gives the builder this head anyway.
-            next_update_imminent = self.leading and self.single_flashblock_block(event.head) is not None
+            next_update_imminent = self.leading and not era and self.single_flashblock_block(event.head) is not None
             to_builder = self.mode is not ExecutionMode.DISABLED and not next_update_imminent
-            context.actions.append(ForwardForkchoiceAction(event.token, to_builder))
+            context.actions.append(ForwardForkchoiceAction(event.token, to_builder, era=era))
             return
         event = with_open_block_attributes(blocks, with_era(self._era, event))
         assert event.attributes is not None
@@ -315,6 +319,7 @@ class RollupBoostCore:
             return
         self._rewind_epoch = event.epoch
         self._era = event.era
+        self._rewound_to = event.block_hash if self.context.config.rewindable else b""
         self.last_streamed = min(self.last_streamed, (event.number + 1, -1))
         for block in self.blocks:
             block.rewound = block.rewound or payload_era(block.payload_id) != event.era

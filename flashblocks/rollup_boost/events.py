@@ -147,6 +147,7 @@ class RewindEvent(BaseEvent, frozen=True):
     epoch: int
     number: int
     era: int
+    block_hash: bytes = b""
 
 
 class LeadershipEvent(BaseEvent, frozen=True):

@@ -258,11 +258,16 @@ class Envelope(msgspec.Struct, frozen=True):
 
 
 class ForkchoiceState(msgspec.Struct, frozen=True):
-    """ForkchoiceStateV1: the head, safe and finalized block hashes."""
+    """ForkchoiceStateV1: the head, safe and finalized block hashes.
+
+    Attributes:
+        era: The rewind counter that begins with this update, or 0. Our extension; other clients ignore it.
+    """
 
     head: bytes
     safe: bytes
     finalized: bytes
+    era: int = 0
 
     def to_json(self) -> dict[str, Any]:
         """Serialize the state for engine_forkchoiceUpdated."""
@@ -270,6 +275,7 @@ class ForkchoiceState(msgspec.Struct, frozen=True):
             "headBlockHash": data(self.head),
             "safeBlockHash": data(self.safe),
             "finalizedBlockHash": data(self.finalized),
+            **({"era": quantity(self.era)} if self.era else {}),
         }
 
     @classmethod
@@ -280,6 +286,7 @@ class ForkchoiceState(msgspec.Struct, frozen=True):
             head=to_bytes(_required_field(fields, "headBlockHash"), 32, "headBlockHash"),
             safe=to_bytes(_required_field(fields, "safeBlockHash"), 32, "safeBlockHash"),
             finalized=to_bytes(_required_field(fields, "finalizedBlockHash"), 32, "finalizedBlockHash"),
+            era=to_int(fields.get("era", 0), "era", 5),
         )
 
 

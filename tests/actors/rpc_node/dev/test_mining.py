@@ -84,6 +84,48 @@ def test_series_of_calls_makes_one_single_flashblock_block_each():
     run_on_dev_chain(scenario)
 
 
+def test_send_after_a_revert_makes_a_single_flashblock_block():
+    async def scenario(chain):
+        await asyncio.sleep(1)  # the first leader may hand over while its peers start
+        await chain.call("evm_mine")
+        start = await chain.block()
+        sent = set()
+        for _ in range(3):
+            snapshot = await chain.call("evm_snapshot")
+            sent.add(tx_hash := await chain.transfer(maxFeePerGas=hex(10**10)))
+            block = await chain.block_of(tx_hash)
+            assert (block["number"], block["timestamp"]) == (start["number"] + 1, start["timestamp"] + 1)
+            assert flashblock_counts(chain, 1) == [1]
+            assert await chain.call("evm_revert", snapshot)
+            assert await chain.received() == 0
+        assert len(sent) == 1, "the pools accept the reverted transaction again"
+
+        epoch = (await chain.call("flashblocks_status"))["epoch"]
+        assert await chain.call("evm_revert", await chain.call("evm_snapshot"))
+        assert (await chain.call("flashblocks_status"))["epoch"] == epoch, "nothing has changed, so nothing is rewound"
+        assert (await idle_until_next_block(chain))["timestamp"] == start["timestamp"] + 1
+        await chain.assert_groups_agree()
+
+    run_on_dev_chain(scenario)
+
+
+@pytest.mark.parametrize("delay_ms", [1, *(pytest.param(ms, marks=pytest.mark.long) for ms in range(2, 40, 2))])
+def test_send_after_a_revert_happens_once_if_the_leader_dies(delay_ms):
+    async def scenario(chain):
+        await asyncio.sleep(1)  # the first leader may hand over while its peers start
+        snapshot = await chain.call("evm_snapshot")
+        await chain.transfer()
+        await chain.transfer()
+        chain.kill_leader(after_s=delay_ms / 1000)
+        assert await chain.call("evm_revert", snapshot)
+        await chain.block_of(await chain.transfer())
+        await asyncio.sleep(5)
+        assert await chain.received() == 1
+        await chain.assert_groups_agree()
+
+    run_on_dev_chain(scenario, groups=3)
+
+
 @pytest.mark.long
 def test_send_makes_one_block_whenever_the_pause_after_the_previous_one_ends():
     async def scenario(chain):
