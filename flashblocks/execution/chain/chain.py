@@ -31,6 +31,8 @@ BLOCK_NUMBERS_CACHED_MAX = 8
 DECODED_TRANSACTIONS_MAX = 1_024
 """Blocks stay decoded, from the head down, up to this many transactions. Older ones are reloaded on demand."""
 DECODED_BYTES_MAX = 32 << 20
+EVICTIONS_PER_LIMIT = 32
+"""An eviction visits every block in memory, so it waits until new blocks amount to this fraction of a limit."""
 GAS_PER_DECODED_BYTE = 8  # no transaction, call data or log takes much more memory for its gas
 
 
@@ -108,6 +110,7 @@ class Chain:
         """Canonical hashes by number, up to the head. Storage removes the older ones once it has written them."""
         self.restored_states = 0
         self._state_bytes: dict[bytes, int] = {}  # by block hash
+        self._growth = 0.0  # since the last eviction, as a fraction of the memory limits
         # Without storage: transaction hash → number of its canonical block, oldest first.
         self._transactions = OrderedDict[bytes, int]()
         self._invalid: dict[bytes, ImportResult] = {}
@@ -375,8 +378,18 @@ class Chain:
         if self.storage is None:
             self._index_transactions(change)
         else:
-            self._evict_stored(self.storage)
+            self._growth += sum(map(self._fraction_of_limits, change.added))
+            if change.removed or self._growth * EVICTIONS_PER_LIMIT >= 1:
+                self._growth = 0.0
+                self._evict_stored(self.storage)
         self._prune_old_blocks()
+
+    def _fraction_of_limits(self, block: ChainBlock) -> float:
+        return max(
+            block.transaction_count / min(self.decoded_transactions_max, TRANSACTIONS_IN_MEMORY_MAX),
+            block.header.gas_used / (GAS_PER_DECODED_BYTE * DECODED_BYTES_MAX),
+            self._state_bytes.get(block.hash, 0) / (STATE_BYTES_MAX or 1),
+        )
 
     def _index_transactions(self, change: HeadChange) -> None:
         index = self._transactions
@@ -390,8 +403,10 @@ class Chain:
 
     def _prune_old_blocks(self) -> None:
         """Prune blocks and states that are too far behind the head to be built on."""
-        for number in [n for n in self._by_number if n < self.head.number - STATES_IN_MEMORY_MAX]:
-            if number < self.head.number - BLOCKS_IN_MEMORY_MAX:
+        oldest_state = self.head.number - STATES_IN_MEMORY_MAX
+        oldest_block = self.head.number - BLOCKS_IN_MEMORY_MAX
+        for number in [n for n in self._by_number if n < oldest_state]:
+            if number < oldest_block:
                 self._remove_blocks(number)
                 continue
             for block_hash in self._by_number[number]:
