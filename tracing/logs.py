@@ -100,7 +100,7 @@ def get_logger(
         wrapper_class=type(LOGGER_CLASS_NAME, (structlog.make_filtering_bound_logger(LEVELS[level]),), {}),
         component=component,
         group=group,
-    )
+    ).bind()  # the lazy proxy would create a new logger for every call
     return logger
 
 
