@@ -26,10 +26,12 @@ from flashblocks.wire.flashblock import Flashblock
 T = TypeVar("T")
 
 CACHED_TRANSACTIONS_MAX = 10_000  # high, because clients query this node for receipts and logs of older blocks
+BRIEF_GAS_MAX = 300_000
+"""A block up to this size is executed and stored on the event loop, because waking the thread would take as long."""
 
 
 class LocalChain:
-    """Executes flashblocks, imports blocks and moves the head, all in one thread, so the event loop stays responsive.
+    """Executes flashblocks, imports blocks and moves the head, one job at a time. All but brief jobs run in a thread.
 
     The event loop may read `chain` at any time. It sees a new head slightly before `set_head` returns.
 
@@ -62,6 +64,7 @@ class LocalChain:
         self._safe = self._stored_label(self.chain.safe_hash)
         self._finalized = self._stored_label(self.chain.finalized_hash)
         self._evm_thread = ThreadPoolExecutor(1, thread_name_prefix="evm")
+        self._submitted_jobs = self._finished_job = 0
 
     async def warm_up(self, platform: Platform) -> None:
         """Load the EVM now, and the interpreter for traces once the process is idle."""
@@ -109,7 +112,9 @@ class LocalChain:
                 return result, None
             return result, PendingSnapshot(followed, flashblock.index, before)
 
-        return await self.run_in_chain_thread(work)
+        is_small = not arrival.transactions or flashblock.diff.gas_used <= BRIEF_GAS_MAX
+        is_validated = arrival.epoch > 0  # another stream may understate the gas
+        return await self._run(work, is_brief=is_small and is_validated and arrival.parent_hash == self.chain.head.hash)
 
     # Blocks
 
@@ -135,7 +140,15 @@ class LocalChain:
                 self.persistence.maintain(self.chain)
             return change
 
-        return await self.run_in_chain_thread(work)
+        return await self._run(work, is_brief=self._is_idle and self._is_small_child_of_head(block_hash))
+
+    def _is_small_child_of_head(self, block_hash: bytes) -> bool:
+        return any(
+            block.parent_hash == self.chain.head.hash
+            and block.steps[-1].block_hash == block_hash
+            and block.steps[-1].flashblock.diff.gas_used <= BRIEF_GAS_MAX
+            for block in self._payloads.blocks()
+        )
 
     async def jump(self, install: Callable[[], HeadChange]) -> HeadChange:
         """Run `install`, which makes a downloaded block the head, and drop the blocks followed before."""
@@ -157,7 +170,24 @@ class LocalChain:
 
     async def run_in_chain_thread(self, work: Callable[[], T]) -> T:
         """Run `work` in the thread that executes blocks and changes the chain."""
-        return await asyncio.get_running_loop().run_in_executor(self._evm_thread, work)
+        job = self._submitted_jobs = self._submitted_jobs + 1
+
+        def run() -> T:
+            try:
+                return work()
+            finally:
+                self._finished_job = job
+
+        return await asyncio.get_running_loop().run_in_executor(self._evm_thread, run)
+
+    @property
+    def _is_idle(self) -> bool:
+        return self._finished_job == self._submitted_jobs
+
+    async def _run(self, work: Callable[[], T], *, is_brief: bool) -> T:
+        if is_brief:
+            await asyncio.sleep(0)  # a backlog of brief jobs must not block the event loop
+        return work() if is_brief and self._is_idle else await self.run_in_chain_thread(work)
 
     # The safe and finalized labels, which take effect with the next `set_head`
 
