@@ -26,6 +26,9 @@ class BlockRegistry:
     def __iter__(self) -> Iterator[BlockState]:
         return iter(self._blocks.values())
 
+    def __reversed__(self) -> Iterator[BlockState]:
+        return reversed(self._blocks.values())
+
     def unsettled(self) -> list[BlockState]:
         """Return the blocks that may not be settled, oldest first; usually one or two."""
         return list(self._blocks.values())[self._settled_count :]

@@ -154,8 +154,8 @@ class BlockState:
 
     @property
     def is_settled(self) -> bool:
-        """Whether the block is done and fully executed, so that it needs no further action."""
-        return self.done and self.is_fully_executed
+        """Whether the block is done, and fully executed or rewound, so that it needs no further action."""
+        return self.done and (self.rewound or self.is_fully_executed)
 
     @property
     def is_fully_committed(self) -> bool:

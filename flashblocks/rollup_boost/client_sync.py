@@ -74,7 +74,7 @@ def has_executed(context: CoreContext, target: EngineTarget, block: BlockState) 
     """
     cursor = _cursor(block, target)
     last = block.entries[-1]
-    if target is EngineTarget.BUILDER and last.from_local_builder and not last.frame.single_flashblock:
+    if target is EngineTarget.BUILDER and last.from_local_builder and not last.flashblock.whole:
         return None
     if cursor.next_index >= block.committed_count:
         return True

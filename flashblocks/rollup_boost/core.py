@@ -115,17 +115,8 @@ class RollupBoostCore:
         Returns:
             True if it has, False if it is still executing them, None if it will not get the block as flashblocks.
         """
-        block = next((each for each in self.blocks if each.is_committed_as(block_hash)), None)
+        block = next((each for each in reversed(self.blocks) if each.is_committed_as(block_hash)), None)
         return None if block is None else client_sync.has_executed(self.context, target, block)
-
-    def single_flashblock_block(self, block_hash: bytes) -> BlockState | None:
-        """Return the committed single-flashblock block with this hash, if the fallback EL has executed it."""
-        for block in self.blocks:
-            if block.fallback_cursor.next_index == block.committed_count == len(block.entries) == 1:
-                entry = block.entries[0]
-                if entry.frame.block_hash == block_hash and entry.flashblock.whole:
-                    return block
-        return None
 
     def step(self, event: Event, now: float) -> list[Action]:
         """Process one event at time `now` (seconds) and return the actions to execute, in order."""
@@ -190,7 +181,7 @@ class RollupBoostCore:
         if event.attributes is None:
             era = self._era if event.head == self._rewound_to else 0
             # With 200 ms blocks, the leader's next update (with attributes) gives the builder this head anyway.
-            next_update_imminent = self.leading and not era and self.single_flashblock_block(event.head) is not None
+            next_update_imminent = self.leading and not era and self._is_own_subsecond_block(event.head)
             to_builder = self.mode is not ExecutionMode.DISABLED and not next_update_imminent
             context.actions.append(ForwardForkchoiceAction(event.token, to_builder, era=era))
             return
@@ -213,6 +204,13 @@ class RollupBoostCore:
             self._early_flashblocks.clear()
         block.sent_to_builder = block.sent_to_builder or to_builder
         context.actions.append(ForwardForkchoiceAction(event.token, to_builder, event.attributes, event.payload_id))
+
+    def _is_own_subsecond_block(self, block_hash: bytes) -> bool:
+        """Return whether this is the 200 ms block that op-node has just built."""
+        block = self.blocks.current_block
+        if block is None or block.attributes is None or block.attributes.is_on_demand:
+            return False
+        return block.is_single_flashblock and block.is_committed_as(block_hash)
 
     def _on_payload_id(self, event: PayloadIdReceivedEvent) -> None:
         block = self.blocks.get(event.payload_id)

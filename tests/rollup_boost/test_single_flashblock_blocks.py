@@ -10,6 +10,7 @@ from flashblocks.rollup_boost.actions import (
     ApplyFlashblockAction,
     BuildFallbackFlashblockAction,
     FetchClientPayloadsAction,
+    ForwardForkchoiceAction,
     ReturnEnvelopeAction,
     ScheduleTickAction,
     SetHealthAction,
@@ -22,6 +23,7 @@ from flashblocks.rollup_boost.events import (
     ClientConnectionEvent,
     FlashblockCommittedEvent,
     FlashblockReceivedEvent,
+    ForkchoiceUpdatedEvent,
     GetPayloadEvent,
     PayloadIdReceivedEvent,
     TickEvent,
@@ -62,6 +64,16 @@ def test_single_flashblock_is_returned_as_the_block(denim_harness: CoreHarness) 
     responses = denim_harness.get_payload()
     assert of_type(responses, ReturnEnvelopeAction) == [ReturnEnvelopeAction(9, denim_harness.envelope(""), 1)]
     assert not of_type(responses, StopBuilderJobAction), "the builder knows that nothing follows"
+
+
+def test_builder_gets_its_own_block_only_with_the_next_attributes(denim_harness: CoreHarness) -> None:
+    denim_harness.receive(0)
+    denim_harness.validate(0)
+    committed = msgspec.structs.replace(denim_harness.frame(0, epoch=1), single_flashblock=False)  # as a conductor's
+    denim_harness.dispatch(FlashblockCommittedEvent(committed))
+    assert denim_harness.core.has_executed(BUILDER, committed.block_hash) is True
+    actions = denim_harness.dispatch(ForkchoiceUpdatedEvent(2, committed.block_hash, None, b""))
+    assert of_type(actions, ForwardForkchoiceAction) == [ForwardForkchoiceAction(2, to_builder=False)]
 
 
 def test_get_payload_waits_for_flashblock_in_flight(denim_harness: CoreHarness) -> None:
