@@ -65,6 +65,13 @@ def test_a_stream_in_order_passes_through_and_blocks_follow_by_hash():
     assert merger.next_position == (8, 3)
 
 
+def test_one_unstreamed_block_is_skipped_and_a_run_of_them_is_announced():
+    merger = new_merger()
+    assert feed(merger, *(arrival(7, i) for i in range(3))) == [(7, 0), (7, 1), (7, 2)]
+    assert feed(merger, replace(arrival(9, 0), previous=(7, 2))) == [(9, 0)]
+    assert feed(merger, replace(arrival(12, 0), previous=(9, 0))) == [("gap", 10, 0, 0), (12, 0)]
+
+
 def test_duplicates_of_several_upstreams_are_dropped():
     merger = new_merger(3)
     assert feed(merger, *(arrival(7, i, upstream=u) for i in range(3) for u in range(3))) == [(7, 0), (7, 1), (7, 2)]
