@@ -43,31 +43,37 @@ class OverloadGuard:
             raise RpcError(LIMIT_EXCEEDED, BUSY_MESSAGE)
 
     async def forward(
-        self, transaction: Transaction, client_ip: str, send: Callable[[Transaction, str], Awaitable[None]]
+        self,
+        transaction: Transaction,
+        client_ip: str,
+        arrived_at: float,
+        send: Callable[[Transaction, str], Awaitable[None]],
     ) -> None:
-        """Admit a transaction and `send` it. Raise RpcError if it is rejected, here or by `send`."""
+        """Admit a transaction and `send` it. Raise RpcError if it is rejected, here or by `send`.
+
+        Its delay counts from `arrived_at`, because on a saturated node much of it passes before the admission.
+        """
         if transaction.nonce in self._waiting.nonces(transaction.sender):  # a repeat or replacement adds no backlog
             return await send(transaction, client_ip)
-        message = self._admit(transaction, client_ip)
+        message = self._admit(transaction, client_ip, arrived_at)
         if message == NONCE_GAP_MESSAGE:
-            message = await self._admit_after_predecessor(transaction, client_ip)
+            message = await self._admit_after_predecessor(transaction, client_ip, arrived_at)
         else:
             self._held.release(transaction.sender, transaction.nonce + 1)
         if message is not None:
             raise RpcError(LIMIT_EXCEEDED, message)
-        started_at = self._now()
         try:
             await send(transaction, client_ip)
         except RpcError:
             self._waiting.discard(transaction.hash)
             raise
-        self._forwarding_s = self._now() - started_at
+        self._forwarding_s = self._now() - arrived_at
 
     def on_dropped(self, tx_hash: bytes) -> None:
         """Stop tracking a transaction that an ingress dropped."""
         self._waiting.discard(tx_hash)
 
-    def _admit(self, transaction: Transaction, client_ip: str) -> str | None:
+    def _admit(self, transaction: Transaction, client_ip: str, arrived_at: float) -> str | None:
         now = self._now()
         self._shedder.record_forwarded(now, self._forwarding_s, len(self._waiting))
         queued = self._waiting.nonces(transaction.sender)
@@ -75,15 +81,15 @@ class OverloadGuard:
             now, client_ip, transaction.sender, transaction.nonce, queued, lambda: self._next_nonce(transaction)
         )
         if message is None:
-            self._waiting.add(transaction, now)
+            self._waiting.add(transaction, arrived_at)
         return message
 
-    async def _admit_after_predecessor(self, transaction: Transaction, client_ip: str) -> str | None:
+    async def _admit_after_predecessor(self, transaction: Transaction, client_ip: str, arrived_at: float) -> str | None:
         outcome: asyncio.Future[str | None] = asyncio.get_running_loop().create_future()
 
         def retry() -> None:
             if not outcome.done():  # otherwise the call was cancelled
-                outcome.set_result(self._admit(transaction, client_ip))
+                outcome.set_result(self._admit(transaction, client_ip, arrived_at))
 
         if not self._held.hold(transaction.sender, transaction.nonce, retry):
             return NONCE_GAP_MESSAGE

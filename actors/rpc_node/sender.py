@@ -116,17 +116,17 @@ class RpcSender:
     async def send(self, raw: str) -> str:
         """eth_sendRawTransaction."""
         client = CALLER.get().client_ip(self._trusted_proxies)
-        transaction = await self._decode(raw, client)
+        transaction, queued_s = await self._decode(raw, client)
         if self._fork_reader is not None:
             await self._fetch_accounts(self._fork_reader, transaction)
-        await self._forward_and_record(transaction, client)
+        await self._forward_and_record(transaction, client, queued_s)
         return data(transaction.hash)
 
     async def send_and_wait(self, raw: str, timeout_ms: Any = None) -> dict[str, Any]:
         """eth_sendRawTransactionSync (EIP-7966): return the receipt as soon as a flashblock or block includes it."""
         timeout_s = _parse_timeout_s(timeout_ms)
         client = CALLER.get().client_ip(self._trusted_proxies)
-        transaction = await self._decode(raw, client)
+        transaction, queued_s = await self._decode(raw, client)
         if self._fork_reader is not None:
             await self._fetch_accounts(self._fork_reader, transaction)
         if not self._waiters.has_capacity(client):
@@ -135,7 +135,7 @@ class RpcSender:
         await self._reject_nonce_gap(transaction)
         # Register the waiter before forwarding: the flashblock may arrive before the ingress responds.
         with self._waiters.reserve(client), self._waiters.watch(transaction.hash) as included:
-            await self._forward_and_record(transaction, client)
+            await self._forward_and_record(transaction, client, queued_s)
             location = self._view.find_transaction_for_caller(transaction.hash)
             if location is None:
                 await asyncio.wait((included,), timeout=timeout_s)
@@ -204,12 +204,13 @@ class RpcSender:
 
     # Helpers
 
-    async def _decode(self, raw: str, client: str) -> Transaction:
-        """Decode a transaction with the next batch, and recover its sender.
+    async def _decode(self, raw: str, client: str) -> tuple[Transaction, float]:
+        """Decode a transaction with the next batch and recover its sender. Return it and the seconds that it waited.
 
         Raises RpcError if it is invalid or the node is overloaded.
         """
         encoded = to_bytes(raw)
+        arrived_at = self._now()
         await self._pacer.wait()
         try:
             self._overload.check_undecoded(encoded, client)
@@ -222,7 +223,7 @@ class RpcSender:
             _ = transaction.sender
         except InvalidTransaction as rejected:
             raise RpcError(SERVER_ERROR, str(rejected)) from None
-        return transaction
+        return transaction, self._now() - arrived_at
 
     async def _fetch_accounts(self, reader: ForkReader, transaction: Transaction) -> None:
         """Fetch the accounts that the pools validate against, so that the caller learns if that fails."""
@@ -233,7 +234,7 @@ class RpcSender:
         except ForkFetchError as error:
             raise RpcError(SERVER_ERROR, FORK_STATE_UNAVAILABLE + str(error)) from None
 
-    async def _forward_and_record(self, transaction: Transaction, client: str) -> None:
+    async def _forward_and_record(self, transaction: Transaction, client: str, queued_s: float) -> None:
         self._sent.clear_drop_reason(transaction.hash)
         if not self._view.is_included(transaction):
             started_at = time.time()
@@ -241,7 +242,7 @@ class RpcSender:
             # Start the trace first: the flashblock may arrive before the ingress responds.
             self._trace.on_accepted(transaction.hash, started_at, started_at, caller.traceparent)
             try:
-                await self._overload.forward(transaction, client, self._forwarder.forward)
+                await self._overload.forward(transaction, client, self._now() - queued_s, self._forwarder.forward)
             except RpcError as error:
                 self._trace.on_rejected(transaction.hash, started_at, time.time(), caller.traceparent, error.message)
                 raise

@@ -8,6 +8,7 @@ import pytest
 
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from flashblocks.actors.rpc_node import sender
+from flashblocks.actors.rpc_node.send_pacer import SendPacer
 from flashblocks.execution.pool import load_shedding
 from flashblocks.execution.pool.load_shedding import BUSY_MESSAGE, HOLD_S, NONCE_GAP_MESSAGE
 from flashblocks.execution.pool.validation import decode_for_pool
@@ -64,3 +65,20 @@ async def test_overload_is_rejected_before_decoding_and_strands_nothing(
     overtaking = [asyncio.create_task(send(missing + step)) for step in (2, 1)]
     await asyncio.sleep(HOLD_S / 2)
     assert [await send(missing), *await asyncio.gather(*overtaking)] == [None] * 3
+
+
+@on_virtual_clock
+async def test_delay_includes_the_wait_before_decoding(
+    world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    waits_s = []
+    monkeypatch.setattr(SendPacer, "wait", lambda self: asyncio.sleep(0.7))
+    monkeypatch.setattr(
+        load_shedding.LoadShedder, "record_completed", lambda _, now, waited, left: waits_s.extend(waited)
+    )
+    sequencer, _, client = await start(world, tmp_path)
+    raw = sequencer.forge.transfer(0, 0)
+    await client.call("eth_sendRawTransaction", data(raw))
+    sequencer.publish_flashblock(raw, from_pool=False)
+    await asyncio.sleep(0.1)
+    assert waits_s == [pytest.approx(0.7, abs=0.1)]
