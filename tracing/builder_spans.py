@@ -21,9 +21,6 @@ from flashblocks.tracing.span_record import Attribute
 from flashblocks.tracing.stages import StageRecorder, flashblock_attributes
 
 SAMPLED_PER_FLASHBLOCK_MAX = 16
-SAMPLED_PER_S_MAX = 20
-"""The sustained rate. The spans of a transaction cost the cluster about as much as three executions of a transfer."""
-SAMPLED_BURST_MAX = 128
 SLOW_PER_FLASHBLOCK_MAX = 16
 FAILOVER_PER_FLASHBLOCK_MAX = 64
 SLOW_POOL_WAIT_S = 1.0
@@ -68,8 +65,6 @@ class BuildTrace:
         self._arrivals: OrderedDict[bytes, _PooledTransaction] = OrderedDict()
         self._builds: OrderedDict[tuple[bytes, int], _Build] = OrderedDict()
         self._failover_left = 0
-        self._sample_tokens = float(SAMPLED_BURST_MAX)
-        self._sampled_at = 0.0
 
     def on_transaction_received(self, tx_hash: bytes, now: float) -> None:
         """Track a transaction forwarded by a component that records its root span.
@@ -170,17 +165,8 @@ class BuildTrace:
         else:
             slow = [tx_hash for tx_hash, since in new if now - since > SLOW_POOL_WAIT_S]
             usual = [tx_hash for tx_hash, since in new if now - since <= SLOW_POOL_WAIT_S and self._is_sampled(tx_hash)]
-            count = self._take_sample_tokens(min(len(usual), max(0, SAMPLED_PER_FLASHBLOCK_MAX - len(chosen))), now)
-            chosen += usual[:count] + slow[:SLOW_PER_FLASHBLOCK_MAX]
+            chosen += usual[: max(0, SAMPLED_PER_FLASHBLOCK_MAX - len(chosen))] + slow[:SLOW_PER_FLASHBLOCK_MAX]
         return chosen[:TRACED_TRANSACTIONS_MAX]
-
-    def _take_sample_tokens(self, wanted: int, now: float) -> int:
-        earned = SAMPLED_PER_S_MAX * max(0.0, now - self._sampled_at)
-        self._sample_tokens = min(SAMPLED_BURST_MAX, self._sample_tokens + earned)
-        self._sampled_at = now
-        taken = min(wanted, int(self._sample_tokens))
-        self._sample_tokens -= taken
-        return taken
 
     def _is_sampled(self, tx_hash: bytes) -> bool:
         tracer = self._stages.tracer

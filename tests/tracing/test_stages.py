@@ -7,12 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from flashblocks.tracing import names
-from flashblocks.tracing.builder_spans import (
-    SAMPLED_PER_FLASHBLOCK_MAX,
-    SAMPLED_PER_S_MAX,
-    SLOW_POOL_WAIT_S,
-    BuildTrace,
-)
+from flashblocks.tracing.builder_spans import SAMPLED_PER_FLASHBLOCK_MAX, SLOW_POOL_WAIT_S, BuildTrace
 from flashblocks.tracing.conductor_spans import BlockTrace
 from flashblocks.tracing.context import (
     FrameContext,
@@ -101,19 +96,6 @@ def test_builder_traces_sample_slow_and_post_failover_transactions():
     (wait,) = [span for span in spans if span.stage == names.POOL and span.trace_id == include.trace_id]
     assert (wait.start, wait.end, include.start, include.end) == (3.0, 5.1, 5.1, 5.3)
     assert include.links[0] == [(span.trace_id, span.span_id) for span in spans if span.stage == names.BUILD][-1]
-
-
-def test_sustained_load_is_sampled_at_a_fixed_rate():
-    builder = BuildTrace(TracerHarness().stages, 901)
-    counts = []
-    for index in range(20):
-        now = 10 + index / 4
-        for tx_hash in HASHES:
-            builder.on_transaction_received(tx_hash, now)
-        counts.append(len(parse_frame_context(builder.on_built(PAYLOAD, 7, index, now, now, HASHES)).transactions))
-        builder.on_transactions_included(*HASHES)
-    assert counts[:10] == [SAMPLED_PER_FLASHBLOCK_MAX] * 10
-    assert sum(counts[-4:]) == SAMPLED_PER_S_MAX
 
 
 def test_abandoned_build_leaves_transactions_waiting():
