@@ -29,7 +29,7 @@ from flashblocks.tracing.otlp_json import FILE_SIZE_BYTES_MAX, FILES_KEPT_MAX
 FLASHBLOCKS = Path(sys.executable).with_name("flashblocks")
 NAME = "idle"
 COMMAND_S_MAX = 300.0
-WARM_UP_S = 15
+WARM_UP_S = 25  # after 20 s the rpc-node and a fallback EL load the interpreter, which takes a second
 DAY_S = 86_400
 
 BytesWritten = dict[str, Counter[str]]
@@ -47,10 +47,10 @@ RAFT_BYTES_MAX = 2 * 32 * 2**20 + 6 * 2**20
 """Two preallocated segments and a snapshot. The log is compacted every 2,000 entries; a segment holds 25,000."""
 
 
-def run(directory: str, *arguments: str) -> str:
+def run(executable: Path, directory: str, *arguments: str) -> str:
     """Run a `flashblocks` command and return its output."""
     environment = {**os.environ, "FLASHBLOCKS_RUN_ROOT": directory}
-    command = [FLASHBLOCKS, *arguments, "--name", NAME]
+    command = [executable, *arguments, "--name", NAME]
     done = subprocess.run(
         command, env=environment, stdout=subprocess.PIPE, text=True, timeout=COMMAND_S_MAX, check=True
     )
@@ -91,14 +91,14 @@ def extrapolate_to_day(
     return days
 
 
-def measure(block_time: str, groups: int, seconds: int, speed: CpuSpeedProbe) -> float:
+def measure(command: Path, block_time: str, groups: int, seconds: int, speed: CpuSpeedProbe) -> float:
     """Print the cost of one idle cluster, and return it in signature recoveries per second."""
     # short, because Ray's socket paths have a length limit
     with tempfile.TemporaryDirectory(prefix="fb-", dir="/tmp") as directory:
         data_dir = Path(directory) / "data"
         up = ["up", "--groups", str(groups), "--no-page", "--detach", "--json", "--data-dir", str(data_dir)]
         try:
-            endpoints = json.loads(run(directory, *up, "--block-time", block_time))
+            endpoints = json.loads(run(command, directory, *up, "--block-time", block_time))
             time.sleep(WARM_UP_S)
             kinds = processes(endpoints)
             sizes = file_sizes(data_dir)
@@ -112,7 +112,7 @@ def measure(block_time: str, groups: int, seconds: int, speed: CpuSpeedProbe) ->
                 used[pid] += cpu_s(pid)
             days = extrapolate_to_day(sizes, file_sizes(data_dir), took)
         finally:
-            run(directory, "down")
+            run(command, directory, "down")
     by_kind: Counter[str] = Counter()
     for pid, kind in kinds.items():
         by_kind[kind] += used[pid]
@@ -136,9 +136,18 @@ def main() -> None:
     parser.add_argument(
         "--seconds", type=int, default=30, help="duration of each measurement, in seconds (default: %(default)s)"
     )
+    parser.add_argument(
+        "--command",
+        type=Path,
+        default=FLASHBLOCKS,
+        help="the flashblocks command to measure, for comparing releases (default: the one of this installation)",
+    )
     options = parser.parse_args()
     speed = CpuSpeedProbe()
-    costs = [measure(each, options.groups, options.seconds, speed) for each in options.block_times.split(",")]
+    costs = [
+        measure(options.command, each, options.groups, options.seconds, speed)
+        for each in options.block_times.split(",")
+    ]
     if len(costs) > 1:
         print("ratio " + ", ".join(f"{each / costs[0]:.2f}" for each in costs))
 
