@@ -31,12 +31,15 @@ GROWING_BACKLOG_S_MIN = 1.0
 """Of the highest throughput since the overload began. The current one would fall with the backlog on a busy machine."""
 LATE_WAIT_S = 0.4
 """A longer wait may mean overload. It is compared with the shortest wait, as low-tip transactions may wait longer."""
-TARGET_WAIT_S = 0.6
-"""The shortest wait that shedding aims for. It leaves a queue even when a busy machine slows down every stage."""
+TARGET_WAIT_S = LATE_WAIT_S
+"""The shortest wait that shedding aims for. If every stage is slower, the minimum backlog keeps the chain busy."""
 SHED_AFTER_S = 0.5
 RECOVER_AFTER_S = 2.0  # shedding stops after this long without a rejection
 BURST_TRANSACTIONS_MAX = 1_024
 """A burst up to this size, such as one full JSON-RPC batch, is admitted. A larger backlog starts shedding at once."""
+SATURATED_FORWARD_S = 0.2
+SATURATED_TRANSACTIONS_MIN = 640
+"""A node that takes `SATURATED_FORWARD_S` to forward sheds beyond this backlog, once arrivals exceed a burst."""
 BURST_PER_S_MIN = 300
 """Slower arrivals are not a burst. A slow machine needs up to BURST_S_MAX to read one, however fast it was sent."""
 BURST_S_MAX = 4.0
@@ -115,7 +118,8 @@ class LoadShedder:
         A node that is saturated by arrivals sees completions too late, if at all.
         """
         self._backlog = waiting
-        if took_s > LATE_WAIT_S and waiting > BURST_TRANSACTIONS_MAX and not self.is_shedding(now):
+        backlog_max = SATURATED_TRANSACTIONS_MIN if self._exceeds_burst(now) else BURST_TRANSACTIONS_MAX
+        if took_s > SATURATED_FORWARD_S and waiting > backlog_max and not self.is_shedding(now):
             self._measured_at_s = now
             self._start_shedding(now)
 
@@ -216,7 +220,10 @@ class LoadShedder:
     def _is_burst(self, now: float) -> bool:
         arrivals = self._arrivals
         is_fast = len(arrivals) >= BURST_PER_S_MIN and arrivals[-BURST_PER_S_MIN] > now - 1.0
-        return is_fast and (len(arrivals) < BURST_TRANSACTIONS_MAX or arrivals[0] < now - BURST_S_MAX)
+        return is_fast and not self._exceeds_burst(now)
+
+    def _exceeds_burst(self, now: float) -> bool:
+        return len(self._arrivals) == BURST_TRANSACTIONS_MAX and self._arrivals[0] >= now - BURST_S_MAX
 
     def _has_token(self, now: float, client: str, nonce: int, reserve: float) -> bool:
         credit = 0.0 if self._throttled.has(now, (client, nonce)) else self._overdraft + reserve

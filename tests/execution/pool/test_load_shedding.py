@@ -238,6 +238,16 @@ def test_saturated_node_sheds_before_anything_completes(took_s: float, waiting: 
     assert [offer(shedder, 0.0, 0) for _ in range(100)][-1] == (UNDECODED if sheds else None)
 
 
+@pytest.mark.parametrize(
+    ("arrivals", "waiting", "sheds"), [(1_024, 700, True), (1_024, 600, False), (1_000, 700, False)]
+)
+def test_saturated_node_sheds_at_a_shorter_backlog_after_more_than_a_burst(arrivals, waiting, sheds) -> None:
+    shedder = LoadShedder()
+    assert {offer(shedder, number / 1_000, 0) for number in range(arrivals)} == {None}
+    shedder.record_forwarded(1.1, 0.3, waiting)
+    assert shedder.is_shedding(1.1) is sheds
+
+
 def test_shedding_stops_when_measurements_are_stale() -> None:
     shedder = active_shedder(included=1)
     queued = send_until_rejected(shedder, 3.8, 0)
