@@ -103,11 +103,11 @@ class SyncSchedule:
         return max(self._not_before, self._in_sync_at + FOLLOWER_BATCH_INTERVAL_S) if batching else self._not_before
 
     def expedite(self) -> None:
-        """Make a pass due immediately after a rewind, without backoff or grace period."""
+        """Make a pass due immediately after a rewind, without backoff, grace period or batching."""
         self.needed = True
         self.required_number = 0  # a height on the old chain proves nothing
         self._grace_given = True
-        self._not_before = float("-inf")
+        self._not_before = self._in_sync_at = float("-inf")
 
     def on_pass_started(self, required_number: int) -> None:
         """Record the start of a pass that must bring the op-node to this height (0: the committed head)."""
@@ -314,6 +314,9 @@ class OpNodeSync:
     def on_push_result(self, event: PushBlockResultEvent) -> SyncResult:
         """Push the next block of the batch, or end the batch."""
         if not self._slot.complete(event.request):
+            # A rewind abandoned the push, and the op-node may have imported the block after it was last queried.
+            self._cached_head = None
+            self._schedule.expedite()
             return SyncResult.UNDECIDED
         if self.phase is SyncPhase.FAST_PUSHING:
             return self._on_fast_push_result(event)

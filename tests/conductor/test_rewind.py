@@ -9,7 +9,13 @@ from flashblocks.conductor.actions import (
     ScheduleTickAction,
     SendToRollupBoostAction,
 )
-from flashblocks.conductor.events import FlashblockSubmittedEvent, RewindOpNodeResultEvent, StateChangedEvent, TickEvent
+from flashblocks.conductor.events import (
+    FlashblockSubmittedEvent,
+    PushBlockResultEvent,
+    RewindOpNodeResultEvent,
+    StateChangedEvent,
+    TickEvent,
+)
 from flashblocks.conductor.health import UnhealthyReason
 from flashblocks.conductor.lag import LAG_S_MAX
 from flashblocks.conductor.op_node_sync import SELF_INSERT_GRACE_S
@@ -88,6 +94,21 @@ def test_follower_that_missed_rewinds_rewinds_far_enough_and_resyncs() -> None:
     harness.dispatch(RewindOpNodeResultEvent(second, ok=True))
     harness.report_op_node_status(harness.last_action(QueryOpNodeAction), low)
     assert harness.last_action(PushBlockAction).block.number == low[0] + 1
+
+
+def test_block_whose_push_ends_after_a_rewind_is_rewound_at_once() -> None:
+    harness = CoreHarness(blocks=2)
+    target = harness.chain.state_machine.head
+    harness.chain.add_blocks(1)
+    pushed = harness.chain.state_machine.head
+    harness.dispatch(StateChangedEvent(BlockSealed(3, NODE, *pushed, False), False))
+    harness.report_op_node_status(harness.last_action(QueryOpNodeAction), target)
+    push = harness.last_action(PushBlockAction)
+    rewind(harness, 1)
+    harness.report_op_node_status(harness.last_action(QueryOpNodeAction), target)
+    harness.dispatch(PushBlockResultEvent(push, ok=True))
+    harness.report_op_node_status(harness.last_action(QueryOpNodeAction), pushed)
+    assert harness.last_action(RewindOpNodeAction) == RewindOpNodeAction(*target)
 
 
 def test_failed_op_node_rewind_is_retried_after_delay() -> None:

@@ -87,16 +87,19 @@ def test_series_of_calls_makes_one_single_flashblock_block_each():
 def test_send_after_a_revert_makes_a_single_flashblock_block():
     async def scenario(chain):
         await asyncio.sleep(1)  # the first leader may hand over while its peers start
-        await chain.call("evm_mine")
+        await chain.call("anvil_mine", "0x2")
         start = await chain.block()
         sent = set()
-        for _ in range(3):
+        for wait_s in (0, 0, 1.2):
             snapshot = await chain.call("evm_snapshot")
             sent.add(tx_hash := await chain.transfer(maxFeePerGas=hex(10**10)))
             block = await chain.block_of(tx_hash)
             assert (block["number"], block["timestamp"]) == (start["number"] + 1, start["timestamp"] + 1)
             assert flashblock_counts(chain, 1) == [1]
+            await asyncio.sleep(wait_s)
+            began = chain.now
             assert await chain.call("evm_revert", snapshot)
+            assert chain.now - began < 0.2, "a follower that has imported the block rewinds without waiting for a batch"
             assert await chain.received() == 0
         assert len(sent) == 1, "the pools accept the reverted transaction again"
 
