@@ -205,7 +205,8 @@ class Sealer:
         def has_followed() -> bool:
             if follower.rewind_epoch < epoch or self._chain.canonical_hash(target.number) != target.hash:
                 return False
-            return self.newest_block().number > target.number or self._leader_head == (follower.era, target)
+            has_paused = may_pause and self._leader_head == (follower.era, target)
+            return has_paused or self.newest_block().number > target.number
 
         with self._requesting(request, keep_era=True) if may_pause else nullcontext():
             epoch = await commit()
