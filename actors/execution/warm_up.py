@@ -21,8 +21,8 @@ from flashblocks.execution.primitives.transaction import encode_deposit
 from flashblocks.wire.engine import PayloadAttributes
 
 INTERPRETER_LOAD_DELAY_S = 20.0
-IDLE_CPU_SHARE_MAX = 0.1
-"""A process that uses less than this fraction of a CPU second counts as idle."""
+IDLE_CPU_SHARE_MAX = 0.07
+"""A process that uses less than this fraction of a CPU second counts as idle. A test suite needs about 0.1."""
 
 
 def warm_up(chain: Chain, platform: Platform = REAL_PLATFORM) -> None:

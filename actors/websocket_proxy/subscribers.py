@@ -3,7 +3,7 @@
 import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Container, Sequence
-from functools import cached_property
+from functools import cache, cached_property, partial
 from typing import Any
 
 import brotli
@@ -126,36 +126,25 @@ class OutgoingFlashblock:
         return encoded
 
     def _encode(self, message_format: Format) -> bytes:
-        match message_format:
-            case "frame":
-                return binary_message(encode_frame(self.frame()))
-            case "text":
-                return text_message(self.text)
-            case "binary":
-                return binary_message(self.text)
-            case "brotli":
-                packed = brotli.compress(self.text, quality=BROTLI_QUALITY, lgwin=BROTLI_WINDOW_LOG2)
-                return binary_message(packed)
+        if message_format == "frame":
+            return binary_message(encode_frame(self.frame()))
+        return _json_message(self.text, message_format)
+
+
+def _json_message(text: bytes, message_format: Format) -> bytes:
+    if message_format == "brotli":
+        text = brotli.compress(text, quality=BROTLI_QUALITY, lgwin=BROTLI_WINDOW_LOG2)
+    return text_message(text) if message_format == "text" else binary_message(text)
 
 
 AnnouncementFrame = AnnounceGapFrame | RewindFrame
 
 
-class Announcement:
-    """A gap or rewind announcement to send: a frame for native subscribers, JSON for those that opted in."""
-
-    def __init__(self, frame: AnnouncementFrame) -> None:
-        text = orjson.dumps(_announcement_json(frame))
-        self._encoded: dict[Format, bytes] = {
-            "frame": binary_message(encode_frame(frame)),
-            "text": text_message(text),
-            "binary": binary_message(text),
-            "brotli": binary_message(brotli.compress(text, quality=BROTLI_QUALITY, lgwin=BROTLI_WINDOW_LOG2)),
-        }
-
-    def message(self, message_format: Format) -> bytes:
-        """Return the complete WebSocket message in one format."""
-        return self._encoded[message_format]
+def _announcement_message(frame: AnnouncementFrame, message_format: Format) -> bytes:
+    """Encode a gap or rewind announcement: a frame for native subscribers, JSON for those that opted in."""
+    if message_format == "frame":
+        return binary_message(encode_frame(frame))
+    return _json_message(orjson.dumps(_announcement_json(frame)), message_format)
 
 
 def _announcement_json(frame: AnnouncementFrame) -> dict[str, Any]:
@@ -291,9 +280,9 @@ class SubscriberServer:
 
     def announce(self, frame: AnnouncementFrame) -> None:
         """Send a gap or rewind announcement to the subscribers that use frames or opted in."""
-        announcement = Announcement(frame)
+        message_in = cache(partial(_announcement_message, frame))
         for connection in list(self._announcement_subscribers):
-            self._write(connection, announcement.message(connection.message_format))
+            self._write(connection, message_in(connection.message_format))
 
     def _write(self, connection: ProxyConnection, message: bytes) -> None:
         self._record_writes(message, 1, () if connection.try_send(message) else (connection,))
@@ -393,7 +382,7 @@ class SubscriberServer:
         ]
         if connection.message_format == "frame" or connection.stream_request.announcements:
             self._announcement_subscribers[connection] = None
-            messages = [*(Announcement(each).message(connection.message_format) for each in announcements), *messages]
+            messages = [*(_announcement_message(each, connection.message_format) for each in announcements), *messages]
         connection.send_backlog(messages)
         if stream_filter is None:
             self._unfiltered[connection.message_format].add(connection)

@@ -283,6 +283,8 @@ class FlashblockBuilder:
 
     def _import_fork_state(self) -> None:
         """Append the deposits that import fetched fork state. The packer must not have included anything."""
+        if not self._block.state.base.is_forked:
+            return  # and save updating the state trie
         packer = self.packer
         for raw in self._prefetcher.state_deposits(self._block.state.world_state()):
             transaction = decode_transaction(raw)

@@ -70,7 +70,7 @@ class PostService(NamedTuple):
     headers: tuple[str, ...]
     """Extra header lines added to every response."""
     reuses_handlers: bool
-    """Whether a handler may also serve the connection's next request, if that has the same head."""
+    """Whether a handler may also serve the connection's next request, if that differs only in its body."""
 
 
 class FastPostProtocol(asyncio.Protocol):
@@ -95,7 +95,7 @@ class FastPostProtocol(asyncio.Protocol):
         self.transport: asyncio.Transport | None = None
         self.at_eof = False
         self._received = bytearray()
-        self._reusable: tuple[_Head, PostHandler] | None = None
+        self._reusable: tuple[tuple[str, Headers], PostHandler] | None = None
         self._head_end = self._request_end = 0  # body offsets of a partially received request
         self._partial_body = service.request_budget.reserve(address, self._cancel_and_abort)
         self._body_timer: asyncio.TimerHandle | None = None
@@ -178,11 +178,11 @@ class FastPostProtocol(asyncio.Protocol):
         self._handler_tasks.add(self._handler_task)
 
     def _find_handler(self, transport: asyncio.Transport, head: _Head, head_bytes: int) -> PostHandler | None:
-        if self._reusable is not None and self._reusable[0] is head:
+        if self._reusable is not None and self._reusable[0] == (head.path, head.headers):
             return self._reusable[1]
         handler = self._service.find_handler(transport, head.path, head.headers)
         if handler is not None and self._service.reuses_handlers and head_bytes <= CACHED_HEAD_BYTES_MAX:
-            self._reusable = head, handler
+            self._reusable = (head.path, head.headers), handler
         return handler
 
     def _release_partial_body(self) -> None:
@@ -275,7 +275,7 @@ class FastPostProtocol(asyncio.Protocol):
 
 class _Head(NamedTuple):
     path: str
-    headers: Headers
+    headers: Headers  # without Content-Length
     length: int
 
 
@@ -283,7 +283,7 @@ def _parse_head(raw: bytes) -> _Head | None:
     """Parse a request head; return None if aiohttp must handle the request."""
     head = POST_HEAD_PATTERN.fullmatch(raw)
     headers = None if head is None else _parse_headers(head[2])
-    length = "" if headers is None else headers.get("content-length", "")
+    length = "" if headers is None else headers.pop("content-length", "")
     if head is None or headers is None or not length.isdecimal() or int(length) > BODY_BYTES_MAX:
         return None
     return _Head(head[1].decode(), headers, int(length))

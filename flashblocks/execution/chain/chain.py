@@ -378,8 +378,8 @@ class Chain:
         if self.storage is None:
             self._index_transactions(change)
         else:
-            self._growth += sum(map(self._fraction_of_limits, change.added))
-            if change.removed or self._growth * EVICTIONS_PER_LIMIT >= 1:
+            self._growth += sum(map(self._fraction_of_limits, change.added or (head,)))  # its state may be rebuilt
+            if self._growth * EVICTIONS_PER_LIMIT >= 1:
                 self._growth = 0.0
                 self._evict_stored(self.storage)
         self._prune_old_blocks()

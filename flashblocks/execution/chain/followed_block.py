@@ -129,7 +129,8 @@ class FollowedBlock:
 
     def fork_open_block(self, index: int | None = None) -> OpenBlock:
         """Return a private copy of the open block after `index` (default: the last), for the caller to extend."""
-        return self._open_block_at(self.last_index if index is None else index).fork()
+        index = self.last_index if index is None else index
+        return self.start() if index < 0 else self._open_block_at(index).fork()
 
     def outcome(self, index: int) -> FlashblockOutcome | None:
         """Return the flashblock's outcome for a client that trusts this one.
@@ -145,8 +146,6 @@ class FollowedBlock:
         return FlashblockOutcome(sealed.header.rlp(), sealed.state.diff(before), tuple(map(pack_receipt, receipts)))
 
     def _open_block_at(self, index: int) -> OpenBlock:
-        if index < 0:
-            return self.start()
         step = self.steps[index]
         if step.working is None:
             balances = step.flashblock.metadata.new_account_balances
