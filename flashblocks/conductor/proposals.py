@@ -76,6 +76,7 @@ def appended_frame(change: FlashblockAppended) -> FlashblockFrame:
         change.digest,
         change.traceparent,
         change.body,
+        single_flashblock=change.single_flashblock,
     )
 
 

@@ -194,6 +194,7 @@ class FlashblockAppended(msgspec.Struct, frozen=True):
     digest: bytes
     body: bytes
     traceparent: str = ""
+    single_flashblock: bool = False
 
 
 class BlockSealed(msgspec.Struct, frozen=True):

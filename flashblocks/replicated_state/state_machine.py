@@ -415,6 +415,9 @@ class StateMachine:
         ):
             self._sealed_bytes -= kept[drop].size_bytes
             drop += 1
+        rewound = self._state.rewound_hashes
+        if block.block_hash in rewound:
+            rewound = tuple(gone for gone in rewound if gone != block.block_hash)
         self._state = msgspec.structs.replace(
             self._state,
             head_number=block.number,
@@ -422,7 +425,7 @@ class StateMachine:
             open_block=None,
             sealed_blocks=tuple(kept[drop:]),
             finalized_number=max(self._state.finalized_number, min(final, block.number)),
-            rewound_hashes=tuple(gone for gone in self._state.rewound_hashes if gone != block.block_hash),
+            rewound_hashes=rewound,
             recent_hashes=(*self._state.recent_hashes, block.block_hash)[-heads_max:],
         )
         return Accepted(), (BlockSealed(block.epoch, block.node, block.number, block.block_hash, block.fallback),)
@@ -536,4 +539,5 @@ def _to_appended_change(command: Append) -> FlashblockAppended:
         digest=command.digest,
         body=command.body,
         traceparent=command.traceparent,
+        single_flashblock=isinstance(command, AppendAndSeal),
     )

@@ -74,7 +74,7 @@ def has_executed(context: CoreContext, target: EngineTarget, block: BlockState) 
     """
     cursor = _cursor(block, target)
     last = block.entries[-1]
-    if target is EngineTarget.BUILDER and last.from_local_builder and not last.flashblock.whole:
+    if target is EngineTarget.BUILDER and last.from_local_builder and not last.frame.single_flashblock:
         return None
     if cursor.next_index >= block.committed_count:
         return True
@@ -190,7 +190,7 @@ def _on_invalid(context: CoreContext, event: ApplyResultEvent, block: BlockState
 def _reset_cursors(context: CoreContext, target: EngineTarget, *, from_start: bool) -> None:
     if from_start:
         context.blocks.rescan()
-    for block in context.blocks:
+    for block in context.blocks.unsettled():
         cursor = _cursor(block, target)
         cursor.reset_backoff()
         if from_start:

@@ -430,7 +430,7 @@ def test_append_and_seal_commits_and_seals_in_one_entry() -> None:
     result, changes = machine.apply(decode_command(encode_command(command)))
     assert result == Accepted()
     assert changes == (
-        FlashblockAppended(*msgspec.structs.astuple(command)[:-1]),
+        FlashblockAppended(*msgspec.structs.astuple(command)[:-1], single_flashblock=True),
         BlockSealed(1, "a", 1, command.block_hash, fallback=False),
     )
     assert (machine.head, machine.open_block, machine.state.finalized_number) == ((1, command.block_hash), None, 1)

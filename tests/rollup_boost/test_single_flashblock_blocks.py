@@ -69,7 +69,7 @@ def test_single_flashblock_is_returned_as_the_block(denim_harness: CoreHarness) 
 def test_builder_gets_its_own_block_only_with_the_next_attributes(denim_harness: CoreHarness) -> None:
     denim_harness.receive(0)
     denim_harness.validate(0)
-    committed = msgspec.structs.replace(denim_harness.frame(0, epoch=1), single_flashblock=False)  # as a conductor's
+    committed = denim_harness.frame(0, epoch=1)
     denim_harness.dispatch(FlashblockCommittedEvent(committed))
     assert denim_harness.core.has_executed(BUILDER, committed.block_hash) is True
     actions = denim_harness.dispatch(ForkchoiceUpdatedEvent(2, committed.block_hash, None, b""))
