@@ -58,6 +58,11 @@ class CallExecutor:
         """A monotonic clock (seconds) for work run by this executor. Reading it may block to let other threads run."""
         return self._scheduler.clock
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether no call is running or queued."""
+        return not self._callers
+
     async def run(self, work: Callable[[], T]) -> T:
         """Run `work` in a thread and return its result. Raises RpcError if too many calls are queued."""
         name = CALLER.get().client_ip(self._trusted_proxies)

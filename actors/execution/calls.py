@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, TypeVar
 
 import msgspec
 
 from flashblocks.actors.execution.call_executor import CallExecutor
 from flashblocks.actors.execution.view import ChainView
+from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.links.jsonrpc.limits import CallLimits
 from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.execution.errors import CallReverted, InvalidTransaction, OutOfTime
@@ -33,11 +35,24 @@ from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 
 T = TypeVar("T")
 
+INLINE_S_MAX = 0.01
+
 
 class RpcCalls:
-    """eth_call, eth_estimateGas and eth_createAccessList on one chain view, executed in worker threads."""
+    """eth_call, eth_estimateGas and eth_createAccessList on one chain view, executed in worker threads.
 
-    def __init__(self, view: ChainView, executor: CallExecutor, limits: CallLimits) -> None:
+    With `inline_clock`, a local client's plain call is first tried on the event loop, for `INLINE_S_MAX` by that clock:
+    waking a thread takes as long as most calls. The state must never need the event loop to be read, as a fork's does.
+    """
+
+    def __init__(
+        self,
+        view: ChainView,
+        executor: CallExecutor,
+        limits: CallLimits,
+        inline_clock: Callable[[], float] | None = None,
+    ) -> None:
+        self._inline_clock = inline_clock
         self._view = view
         self._executor = executor
         self._limits = limits
@@ -110,7 +125,12 @@ class RpcCalls:
             more = {"overrides": changed, "block_hashes": hashes, "deadline": deadline, "clock": clock}
             return work(self._view.spec, call_header, state, **arguments, **more)
 
+        clock = self._inline_clock
+        is_plain = work in (call, estimate_gas) and state_overrides is None
         try:
+            if clock is not None and is_plain and self._executor.is_idle and CALLER.get().is_local:
+                with suppress(OutOfTime):
+                    return run(clock() + INLINE_S_MAX, clock)
             return await run_with_timeout(self._executor, timeout_s or self._limits.call_s_max, run)
         except InvalidTransaction as error:
             raise RpcError(SERVER_ERROR, str(error)) from None

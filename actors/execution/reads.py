@@ -217,6 +217,8 @@ class RpcReads:
         if wanted == 0:
             return {"oldestBlock": "0x0", "gasUsedRatio": None}
         first = max(self._view.chain.earliest_number, found.number - min(max(wanted, 1), FEE_HISTORY_BLOCKS_MAX) + 1)
+        if first == found.number and found.transaction_count <= INLINE_FORMAT_TRANSACTIONS_MAX:
+            return fee_history(self._view.spec, [found], values)  # as clients ask before each transaction
 
         def steps() -> Steps[dict[str, Any]]:
             blocks: list[RpcBlock] = []

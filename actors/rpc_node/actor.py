@@ -229,7 +229,7 @@ class RpcNode:
             use_thread=not platform.simulated,
             known_transaction=self._sent.get,
         )
-        self.follower = PreconfFollower(
+        follower = self.follower = PreconfFollower(
             self._local,
             stream_urls=settings.stream_urls,
             execution_urls=settings.execution_urls,
@@ -246,7 +246,6 @@ class RpcNode:
         self._trusted_proxies = trusted_proxies(settings.trusted_proxy_addresses, log)
         self._background = CallExecutor(trusted_proxies=self._trusted_proxies, platform=platform)
         self._per_ip = RateLimiter(settings.per_ip_rate, settings.per_ip_burst)
-        follower = self.follower
         archive = self._local.historical_states
         past = None if archive is None else HistoricalStateReader(follower.chain, archive, self._background)
         self._reader = open_reader(settings.genesis_path)
@@ -276,7 +275,8 @@ class RpcNode:
         reads = forked.wrap_methods(
             RpcReads(view, run, self._sender.pool_nonce, self._sender.find_queued_transaction, platform.monotonic)
         )
-        calls = forked.wrap_methods(RpcCalls(view, self._background, settings))
+        inline_clock = platform.monotonic if sealer is not None and self._reader is None else None
+        calls = forked.wrap_methods(RpcCalls(view, self._background, settings, inline_clock))
         filler = TransactionFiller(view.spec.chain_id, reads, calls)
         self._deposit_injector = DepositInjector(
             op_node_urls,

@@ -3,6 +3,7 @@
 import subprocess
 import sys
 from collections.abc import AsyncIterator
+from itertools import count
 from typing import Any
 
 import pytest
@@ -10,6 +11,7 @@ import pytest
 from flashblocks.actors.execution.call_executor import CallExecutor
 from flashblocks.actors.execution.calls import RpcCalls
 from flashblocks.actors.execution.view import ChainView
+from flashblocks.actors.links.jsonrpc.caller import CALLER, Caller
 from flashblocks.actors.links.jsonrpc.limits import CallLimits
 from flashblocks.actors.rpc_node.simulate import RpcSimulation
 from flashblocks.wire.jsonrpc import RpcError
@@ -107,3 +109,22 @@ async def main():
 
 asyncio.run(main())
 """
+
+
+@pytest.mark.parametrize(
+    ("seconds_per_reading", "is_local", "threads"),
+    [(0, True, 0), (1, True, 1), (0, False, 1)],
+    ids=["brief", "long", "remote"],
+)
+async def test_only_a_brief_local_call_stays_on_the_event_loop(monkeypatch, seconds_per_reading, is_local, threads):
+    executor = CallExecutor()
+    submitted = []
+    run = executor.run
+    monkeypatch.setattr(executor, "run", lambda work: submitted.append(work) or run(work))
+    readings = count(0, seconds_per_reading)
+    calls = RpcCalls(ChainView(FORGE.chain()), executor, CallLimits(call_s_max=60), lambda: next(readings))
+    CALLER.set(Caller("10.0.0.1", is_local=is_local))
+    loop_then_return_7 = {"data": "0x620186a05b600190038060045760075f5260205ff3"}  # init code: 100,000 iterations
+    assert int(await calls.call(loop_then_return_7), 16) == 7
+    assert len(submitted) == threads
+    executor.close()
