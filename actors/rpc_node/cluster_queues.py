@@ -13,6 +13,7 @@ from typing import Any
 
 from flashblocks.actors.links.client_list import ClientList
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
+from flashblocks.actors.links.jsonrpc.execution_peers import call_batch
 from flashblocks.actors.links.platform import Platform
 from flashblocks.actors.rpc_node.sender import RpcSender
 from flashblocks.rpc_node.evm_snapshots import QueueContents
@@ -26,6 +27,7 @@ RESPONSE_S_MAX = 3.0
 NEW_ERA_S_MAX = 10.0
 DROP_S_MAX = 15.0
 POLL_INTERVAL_S = 0.05
+DEPOSIT_QUERIES = (("flashblocks_depositIds", ()), ("flashblocks_forcedDeposits", ()))
 
 
 class ClusterQueues:
@@ -62,26 +64,26 @@ class ClusterQueues:
 
     async def read(self) -> QueueContents:
         """Return what is queued anywhere in the cluster. Raise RpcError if no op-node responds."""
-        accepted, pools, deposit_ids = await asyncio.gather(
-            self.transactions(), call_all(self._pools, "admin_exportTxpool"), self._deposit_ids()
+        return (await self.read_with_forced())[0]
+
+    async def read_with_forced(self) -> tuple[QueueContents, set[bytes]]:
+        """Like `read`, and also return the hashes of the deposits that the op-nodes have queued for the next block."""
+        accepted, pools, (deposit_ids, forced) = await asyncio.gather(
+            self.transactions(), call_all(self._pools, "admin_exportTxpool"), self._deposits()
         )
         pooled = [to_bytes(raw) for pool in pools.values() for raw in pool["transactions"]]
-        return QueueContents(
+        contents = QueueContents(
             transactions=tuple(dict.fromkeys([*accepted, *pooled])),
             bundles={url: pool["bundles"] for url, pool in pools.items() if pool["bundles"]},
             deposit_ids=deposit_ids,
         )
+        return contents, forced
 
     async def transactions(self) -> list[bytes]:
         """Return the unsealed transactions that this node or an ingress has accepted."""
         local = [tx.raw for tx_hash in self._sent.hashes() if (tx := self._sent.get(tx_hash)) is not None]
         outboxes = await call_all(self.ingresses, "admin_queuedTransactions")
         return list(dict.fromkeys([*local, *(to_bytes(raw) for raws in outboxes.values() for raw in raws)]))
-
-    async def forced_deposits(self) -> set[bytes]:
-        """Return the hashes of the deposits that the op-nodes have queued for the next block."""
-        queues = await call_all(self._op_nodes, "flashblocks_forcedDeposits")
-        return {keccak256(to_bytes(raw)) for raws in queues.values() for raw in raws}
 
     async def drop(self, method: str, *params: Any) -> None:
         """Call an `admin_` drop method on every ingress and pool. Raise RpcError if one may keep the transactions."""
@@ -94,13 +96,16 @@ class ClusterQueues:
         Returns:
             The current era of each builder that has bundles in `kept`, by URL, to be passed to `refill`.
         """
-        later_ids = sorted(await self._deposit_ids() - kept.deposit_ids)
+
+        async def drop_deposits() -> None:
+            deposit_ids, forced = await self._deposits()
+            if (later_ids := sorted(deposit_ids - kept.deposit_ids)) or forced:
+                await call_all(self._op_nodes, "flashblocks_dropDeposits", later_ids)
+
         builders = [pool for pool in self._pools if pool.url in kept.bundles]
         pools = await call_all(builders, "admin_exportTxpool")
-        await asyncio.gather(
-            call_all(self.ingresses, "admin_clearTxpool"),  # an ingress responds once it has cleared every pool
-            call_all(self._op_nodes, "flashblocks_dropDeposits", later_ids),
-        )
+        # An ingress responds once it has cleared every pool.
+        await asyncio.gather(call_all(self.ingresses, "admin_clearTxpool"), drop_deposits())
         return {url: pool["era"] for url, pool in pools.items()}
 
     async def refill(self, contents: QueueContents, old_eras: Mapping[str, int]) -> None:
@@ -115,22 +120,32 @@ class ClusterQueues:
             *(_send_bundles(each, contents.bundles[each.url], old_eras[each.url]) for each in builders)
         )
 
-    async def _deposit_ids(self) -> frozenset[str]:
-        known = await call_all(self._op_nodes, "flashblocks_depositIds", if_rejected=[])
+    async def _deposits(self) -> tuple[frozenset[str], set[bytes]]:
+        """Return the ids of the op-nodes' L1 deposits and the hashes of their forced ones."""
+
+        async def ask(op_node: RpcClient) -> list[list[str]] | None:
+            try:
+                responses = await call_batch(op_node, DEPOSIT_QUERIES)
+            except RpcRejected:
+                return [[], []]
+            except RpcNoResponse:
+                return None
+            return [(response and response[0]) or [] for response in responses]  # an external binary rejects both
+
+        known = [each for each in await asyncio.gather(*map(ask, self._op_nodes)) if each is not None]
         if self._op_nodes and not known:
             raise RpcError(SERVER_ERROR, "no op-node responds; check the cluster with: flashblocks status")
-        return frozenset(deposit_id for ids in known.values() for deposit_id in ids)
+        deposit_ids = frozenset(deposit_id for ids, _ in known for deposit_id in ids)
+        return deposit_ids, {keccak256(to_bytes(raw)) for _, raws in known for raw in raws}
 
 
-async def call_all(clients: Iterable[RpcClient], method: str, *params: Any, if_rejected: Any = None) -> dict[str, Any]:
+async def call_all(clients: Iterable[RpcClient], method: str, *params: Any) -> dict[str, Any]:
     """Call all clients at once, and return the non-null results by URL. An external binary rejects these methods."""
 
     async def call(client: RpcClient) -> Any:
         try:
             return await client.call(method, *params)
-        except RpcRejected:
-            return if_rejected
-        except RpcNoResponse:
+        except (RpcRejected, RpcNoResponse):
             return None
 
     results = await asyncio.gather(*map(call, clients))

@@ -148,7 +148,6 @@ class PreconfFollower:
         self._foreign = ExternalStreamDecoder()
         self._queue = asyncio.Queue[_QueueEntry]()
         self._queued_rewind_epoch = 0
-        self._newest_rewind = (0, 0)  # its epoch and the era that it began
         self._gap_opened = asyncio.Event()
         self._confirmation_due = asyncio.Event()
         self.metrics = FollowerMetrics(
@@ -244,7 +243,6 @@ class PreconfFollower:
             case FlashblockFrame():
                 self._on_flashblock_frame(now, frame)
             case RewindFrame():
-                self._newest_rewind = max(self._newest_rewind, (frame.epoch, frame.era))
                 self._enqueue(self.machine.on_rewind(now, frame))
             case SealedFrame():
                 self.on_sealed(BlockRef(frame.number, frame.block_hash))
@@ -340,7 +338,7 @@ class PreconfFollower:
             self._queue.put_nowait(action)
         if self.machine.settled_rewind_epoch > self._queued_rewind_epoch:
             self._queued_rewind_epoch = self.machine.settled_rewind_epoch
-            self._queue.put_nowait(_CompleteRewind(*self._newest_rewind))
+            self._queue.put_nowait(_CompleteRewind(self._queued_rewind_epoch, self.machine.rewind_era))
 
     async def _action_loop(self) -> None:
         while True:

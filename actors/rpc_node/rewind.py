@@ -8,8 +8,9 @@ methods fail with a hint.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, NoReturn
 
 import msgspec
@@ -36,7 +37,7 @@ RESPONSE_S_MAX = 3.0
 REWIND_S_MAX = 30.0
 PROPAGATION_S_MAX = 10.0
 POLL_INTERVAL_S = 0.05
-PROPAGATION_POLL_S = 0.005
+PROPAGATION_POLL_S = 0.003
 UNCHANGED_INDEX_MAX = 3
 """A revert leaves an empty open block with so few flashblocks alone: the next test has most of a slot anyway."""
 NOT_REWINDABLE = "this chain cannot be rewound; to use snapshots, start it with: flashblocks up --dev"
@@ -96,7 +97,7 @@ class RpcRewind:
         chain = self._follower.chain
         async with self._lock:
             # Read the queues before the head: whatever leaves them in between is then in the snapshot's block.
-            queued, forced = await asyncio.gather(self._queues.read(), self._queues.forced_deposits())
+            queued, forced = await self._queues.read_with_forced()
             for _ in range(DEPOSIT_BLOCKS_MAX):
                 if not all(map(chain.find_transaction, forced)):
                     await self._sealer.seal_through(chain.head.number + 1)
@@ -158,7 +159,7 @@ class RpcRewind:
             is_fresh = is_empty and pending.header.timestamp == head.header.timestamp + 1
         if head.hash != snapshot.block.hash or not is_fresh:
             return False
-        queued, forced = await asyncio.gather(self._queues.read(), self._queues.forced_deposits())
+        queued, forced = await self._queues.read_with_forced()
         if forced or self._unsealed(queued) != snapshot.queued:
             return False
         # Ask the leader last: a transaction may have left the queues for a flashblock that this node has yet to see.
@@ -170,36 +171,24 @@ class RpcRewind:
 
     async def _restore(self, snapshot: EvmSnapshot, reason: str) -> None:
         block = snapshot.block
-        old_eras = await self._queues.clear(snapshot.queued)
-        epoch = await self._sealer.rewind_to(block, lambda: self._request_rewind(block, reason))
-        self._sealer.requested_time = snapshot.requested_time
-        with suppress(TimeoutError):  # a paused or slow component must not block the caller for long
-            async with asyncio.timeout(PROPAGATION_S_MAX):
-                await self._wait_for_propagation(epoch, block.number + 1)
-        await self._queues.refill(snapshot.queued, old_eras)
-
-    async def _wait_for_propagation(self, epoch: int, first_number: int) -> None:
-        """Wait until no ingress or execution client serves nonces and balances of the rewound blocks any more."""
-        chain = self._follower.chain
         peers = self._follower.peers
 
-        async def ingress_rewound(ingress: RpcClient) -> bool:
-            return int((await ingress.call("flashblocks_status")).get("rewound", epoch)) >= epoch
+        async def commit() -> int:
+            epoch = await self._request_rewind(block, reason)
+            await _wait_for_all(self._queues.ingresses, partial(_has_ingress_rewound, epoch))
+            return epoch
 
-        async def client_rewound(client: RpcClient) -> bool:
-            block = await client.call("eth_getBlockByNumber", quantity(first_number), False)
-            ours = chain.canonical_hash(first_number)
-            return block is None or (ours is not None and block["hash"] == data(ours))
+        old_eras = await self._queues.clear(snapshot.queued)
+        await self._sealer.rewind_to(block, commit)
+        self._sealer.requested_time = snapshot.requested_time
+        if len(self.conductors) > 1 or not self._sealer.is_paused:  # a leader pauses only after its clients rewound
+            await _wait_for_all(map(peers.client, peers.urls), partial(self._has_client_rewound, block.number + 1))
+        await self._queues.refill(snapshot.queued, old_eras)
 
-        async def wait_for(is_rewound: Callable[[RpcClient], Awaitable[bool]], client: RpcClient) -> None:
-            with suppress(RpcRejected, RpcNoResponse):  # a component that is down learns of the rewind when it restarts
-                while not await is_rewound(client):  # noqa: ASYNC110 – there is no notification
-                    await asyncio.sleep(PROPAGATION_POLL_S)
-
-        await asyncio.gather(
-            *(wait_for(ingress_rewound, ingress) for ingress in self._queues.ingresses),
-            *(wait_for(client_rewound, peers.client(url)) for url in peers.urls),
-        )
+    async def _has_client_rewound(self, first_number: int, client: RpcClient) -> bool:
+        block = await client.call("eth_getBlockByNumber", quantity(first_number), False)
+        ours = self._follower.chain.canonical_hash(first_number)
+        return block is None or (ours is not None and block["hash"] == data(ours))
 
     async def _request_rewind(self, block: BlockRef, reason: str) -> int:
         """Ask the conductors in turn until the leader commits the rewind, and return the rewind's leader epoch."""
@@ -217,6 +206,23 @@ class RpcRewind:
                     problem = str(error)
             await asyncio.sleep(POLL_INTERVAL_S)
         raise RpcError(SERVER_ERROR, f"no leader committed the rewind: {problem}")
+
+
+async def _has_ingress_rewound(epoch: int, ingress: RpcClient) -> bool:
+    return int((await ingress.call("flashblocks_status")).get("rewound", epoch)) >= epoch
+
+
+async def _wait_for_all(clients: Iterable[RpcClient], has_rewound: Callable[[RpcClient], Awaitable[bool]]) -> None:
+    """Wait until none of these components serves nonces and balances of the rewound blocks any more."""
+
+    async def wait_for(client: RpcClient) -> None:
+        with suppress(RpcRejected, RpcNoResponse):  # a component that is down learns of the rewind when it restarts
+            while not await has_rewound(client):  # noqa: ASYNC110 – there is no notification
+                await asyncio.sleep(PROPAGATION_POLL_S)
+
+    with suppress(TimeoutError):  # a paused or slow component must not block the caller for long
+        async with asyncio.timeout(PROPAGATION_S_MAX):
+            await asyncio.gather(*map(wait_for, clients))
 
 
 def _check_same_fork(forking: Mapping[str, Any], fork: ForkFile | None) -> None:

@@ -272,7 +272,7 @@ _ProxyAcceptsAnyEpoch = ClusterParts(
 
 
 class _UnannouncedRewindRouter(FlashblockRouter):
-    def _announce_rewinds(self) -> None:
+    def _announce_rewinds(self, rewinds: object) -> None:
         """Skip the rewind announcement."""
 
 

@@ -66,7 +66,7 @@ from flashblocks.conductor.health_poller import STEADY_TICK_S, TICK_DELAY_S, TIC
 from flashblocks.conductor.lag import is_in_sync
 from flashblocks.conductor.op_node_sync import OpNodeSync, SyncResult
 from flashblocks.conductor.operations import OperationRunner, TransferQueue
-from flashblocks.conductor.reorgs import ReorgRecovery
+from flashblocks.conductor.reorgs import FORCED_REORG_REASON, ReorgRecovery
 from flashblocks.conductor.watchdog import ProgressWatchdog
 from flashblocks.replicated_state.commands import (
     BlockSealed,
@@ -269,7 +269,7 @@ class ConductorCore:
         if replayed and not isinstance(change, SnapshotRestored):
             return
         if isinstance(change, ChainRewound):
-            self._sync.on_chain_rewound()
+            self._sync.on_chain_rewound(is_revert=self._rewindable and change.reason != FORCED_REORG_REASON)
             self._reorgs.on_chain_rewound(change)
             self.control.on_rewound(now)
         if isinstance(change, EpochClaimed | ChainRewound):

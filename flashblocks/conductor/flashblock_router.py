@@ -5,6 +5,7 @@ The public stream is fed only by state changes, so every published flashblock is
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 import msgspec
@@ -31,7 +32,15 @@ from flashblocks.replicated_state.commands import (
     StateChange,
 )
 from flashblocks.replicated_state.state import ReplicatedState
-from flashblocks.wire.frames import CommittedFrame, FlashblockFrame, Frame, LeadershipFrame, RejectedFrame, SealedFrame
+from flashblocks.wire.frames import (
+    CommittedFrame,
+    FlashblockFrame,
+    Frame,
+    LeadershipFrame,
+    RejectedFrame,
+    RewindFrame,
+    SealedFrame,
+)
 
 APPEND_S_MAX: Final = 2.0
 
@@ -50,13 +59,14 @@ class FlashblockRouter:
         if replayed:
             self._replaying = True
             return
+        rewinds = self._context.raft_status.replicated_state.rewinds
         if self._replaying or isinstance(change, SnapshotRestored):
             self._replaying = False
             self.send_full_state()
-            self._announce_rewinds()
+            self._announce_rewinds(rewinds)
         if isinstance(change, ChainRewound):
-            self._announce_rewinds()
-            self._send_to_rollup_boost(self._context.raft_status.replicated_state.rewinds[-1])
+            self._announce_rewinds(rewinds[-1:])
+            self._send_to_rollup_boost(rewinds[-1])
         if isinstance(change, FlashblockAppended):
             frame = with_previous_position(self._context.raft_status.replicated_state, appended_frame(change))
             self._recent_commits.on_appended(self._context.now, frame.number, frame.index)
@@ -68,14 +78,15 @@ class FlashblockRouter:
         elif not isinstance(change, SnapshotRestored):
             self._send_to_rollup_boost(SealedFrame(change.number, change.block_hash))
 
-    def _announce_rewinds(self) -> None:
+    def _announce_rewinds(self, rewinds: Sequence[RewindFrame]) -> None:
         """Announce rewinds. Every node does so, in case the leader dies before its subscribers are notified."""
-        for frame in self._context.raft_status.replicated_state.rewinds:
+        for frame in rewinds:
             self._context.emit(AnnounceRewindAction(frame))
 
     def _on_epoch_claimed(self, change: EpochClaimed | ChainRewound) -> None:
         raft_status = self._context.raft_status
-        if self.publisher.on_claimed(change.epoch, change.node, raft_status.is_leader):
+        has_published_all = isinstance(change, ChainRewound) and self.publisher.epoch == change.epoch - 1
+        if self.publisher.on_claimed(change.epoch, change.node, raft_status.is_leader) and not has_published_all:
             for frame in frames_to_republish(raft_status.replicated_state, change.epoch):
                 self._publish(
                     PublishAction(

@@ -10,6 +10,7 @@ request that this head calls for, and queries again:
             QUERYING -> REWINDING   -> QUERYING     the op-node is on a chain that was rewound
             QUERYING -> ADOPTING    -> QUERYING     the op-node has blocks that the quorum lacks
     IDLE -> FAST_PUSHING -> IDLE                    the head is already known, so both queries are skipped
+    IDLE -> REWINDING -> IDLE                       the op-node is sequencing a development chain that was reverted
 """
 
 from __future__ import annotations
@@ -149,6 +150,7 @@ class _PassProgress:
     """How far below the op-node's head a batch starts if that head is not the committed block."""
     failed_rewinds: int = 0
     offered_head: bool = False
+    has_queried: bool = False
 
 
 class _StallTimer:
@@ -175,6 +177,9 @@ class OpNodeSync:
 
     `control` is only read: it says whether the op-node is sequencing.
     """
+
+    _may_skip_query = False
+    """Whether the next pass is the first after a revert of the chain that the op-node is sequencing."""
 
     def __init__(self, context: StepContext, control: ControlState) -> None:
         self.phase = SyncPhase.IDLE
@@ -207,13 +212,18 @@ class OpNodeSync:
         if up:
             self.request_pass()
 
-    def on_chain_rewound(self) -> None:
-        """Abandon the current pass after a chain rewind, so that the op-node is rewound immediately."""
+    def on_chain_rewound(self, *, is_revert: bool) -> None:
+        """Abandon the current pass after a chain rewind, so that the op-node is rewound immediately.
+
+        Args:
+            is_revert: Whether a sequencing op-node is certain to be on the discarded chain, unlike after an L1 reorg.
+        """
         self.rewind_pending = True
         self.rewound_at = self._context.now
         self.phase = SyncPhase.IDLE
         self._slot.abandon()
         self._cached_head = None
+        self._may_skip_query = is_revert and self._control.active and self._control.leader
         self._schedule.expedite()
 
     def advance(self) -> None:
@@ -241,6 +251,10 @@ class OpNodeSync:
     def _start_pass(self, required_number: int = 0) -> SyncResult:
         self._schedule.on_pass_started(required_number)
         self._progress = _PassProgress()
+        may_rewind, self._may_skip_query = self._may_skip_query, False
+        if may_rewind and self._control.active:
+            target = self._state.rewinds[-1]
+            return self._enter(SyncPhase.REWINDING, RewindOpNodeAction(target.number, target.block_hash))
         if self._cached_head is not None and _has_sub_second_blocks(self._state) and not self.rewind_pending:
             plan = plan_catch_up(*self._cached_head, self._state)
             if isinstance(plan, PushBlocks) and _can_push_at_once(plan) and not self._is_far(self._cached_head[0]):
@@ -296,6 +310,7 @@ class OpNodeSync:
         self._cached_head = None if status.active else (status.head_number, status.head_hash)
 
     def _query(self) -> SyncResult:
+        self._progress.has_queried = True
         return self._enter(SyncPhase.QUERYING, QueryOpNodeAction(self._control.operation_count))
 
     # Pushing and backfilling
@@ -375,7 +390,9 @@ class OpNodeSync:
             return self._fail()  # says nothing about the target, so the next pass must not move on to an older one
         if event.ok:
             self.rewind_pending = False
-        else:
+            if not self._progress.has_queried and event.request.block_hash == self._state.head_hash:
+                return self._succeed()
+        elif self._progress.has_queried:  # otherwise it may have yet to insert the target
             self._progress.failed_rewinds += 1
         return self._query()
 

@@ -50,6 +50,9 @@ class _Rewind:
 class RewindQueue:
     """The requested rewinds, run one at a time. While there is one, the core sends the engine nothing else."""
 
+    _last_target: L2BlockRef | None = None
+    """A test suite rewinds to the same block again and again, which need not be read each time."""
+
     def __init__(self) -> None:
         self._rewinds: list[_Rewind] = []
 
@@ -68,6 +71,8 @@ class RewindQueue:
                 rewind.tokens.append(event.token)
                 return
         self._rewinds.append(_Rewind(event.number, event.block_hash, [event.token], now + REWIND_S_MAX))
+        if len(self._rewinds) == 1:
+            self.on_target_read(self._last_target)
 
     def next_request(self, now: float) -> ReadRewindTargetAction | RewindAction | PollHeadAction:
         """Return the current rewind's next request."""
@@ -90,7 +95,7 @@ class RewindQueue:
         """Handle the engine's block at the target height, and return whether it is the target."""
         if block is None or not self.is_target(block.hash):
             return False
-        self._rewinds[0].target = block
+        self._rewinds[0].target = self._last_target = block
         self._rewinds[0].phase = RewindPhase.SEND
         return True
 

@@ -182,6 +182,8 @@ class PendingStateMachine:
         self._polled_at = float("-inf")
         self._disputes: dict[tuple[int, bytes], set[str]] = {}
         self._rewind_epoch = 0
+        self.rewind_era = 0
+        """The era that the newest rewind began."""
         self._rewound_silence_s_max = REWOUND_HASHES_S_MAX
         self._unverified_rewind: RewindFrame | None = None
         """A rewind to a local block below the head, when it is unknown whether the blocks above it are the old ones."""
@@ -314,6 +316,7 @@ class PendingStateMachine:
         if rewind.epoch <= self._rewind_epoch:
             return []
         self._rewind_epoch = rewind.epoch
+        self.rewind_era = rewind.era
         self._rewound_silence_s_max = SLOW_REWIND_S_MAX
         if rewind.epoch > self.epoch:
             self._fence.reset(rewind.epoch, rewind.number + 1)

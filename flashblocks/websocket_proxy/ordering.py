@@ -202,7 +202,7 @@ class StreamMerger:
         if self.last is not None and self._is_other_payload(arrival, self.last):
             self.counters.equivocations += 1
             return False
-        # After a rewind the leader republishes the target, which may precede the stream.
+        # After a rewind a new leader republishes the target, which may precede the stream.
         earliest = self.last.key if self.last is not None else self.next_position
         if earliest is not None and arrival.key < earliest:
             self.counters.late += 1

@@ -75,7 +75,7 @@ OTHER = "sequencer-1"
 class CoreHarness:
     """A core in a healthy group. `actions` holds the actions returned for the last event."""
 
-    def __init__(self, blocks: int = 1, others: tuple[str, ...] = (OTHER,)) -> None:
+    def __init__(self, blocks: int = 1, others: tuple[str, ...] = (OTHER,), **options: bool) -> None:
         self.chain = ChainBuilder(epoch=3)
         self.now = 100.0
         self.elected = False
@@ -83,7 +83,9 @@ class CoreHarness:
         self.chain.add_blocks(blocks)
         self.actions: list[Action] = []
         self.fork_schedule = ""
-        self.core = ConductorCore(NODE, others, self.raft_status, HealthLimits(), (0.2, 2.0), 0.25, lambda: 0.0)
+        self.core = ConductorCore(
+            NODE, others, self.raft_status, HealthLimits(), (0.2, 2.0), 0.25, lambda: 0.0, **options
+        )
         self._start()
 
     def _start(self) -> None:

@@ -3,6 +3,7 @@
 from flashblocks.conductor.actions import (
     AnnounceRewindAction,
     ProposeAction,
+    PublishAction,
     PushBlockAction,
     QueryOpNodeAction,
     RewindOpNodeAction,
@@ -20,18 +21,19 @@ from flashblocks.conductor.health import UnhealthyReason
 from flashblocks.conductor.lag import LAG_S_MAX
 from flashblocks.conductor.op_node_sync import SELF_INSERT_GRACE_S
 from flashblocks.conductor.publishing import open_block_frames
+from flashblocks.conductor.reorgs import FORCED_REORG_REASON
 from flashblocks.replicated_state.commands import Accepted, BlockSealed, ChainRewound, Rewind
 from flashblocks.wire.frames import LeadershipFrame, RejectedFrame
 from tests.conductor.chain_builder import NODE
 from tests.conductor.test_core import CoreHarness
 
 
-def rewind(harness: CoreHarness, blocks: int) -> tuple[int, bytes]:
+def rewind(harness: CoreHarness, blocks: int, reason: str = "why") -> tuple[int, bytes]:
     """Rewind the replicated state by that many blocks."""
     state = harness.chain.state_machine.state
     target = state.sealed_block(state.head_number - blocks)
     assert target is not None
-    command = Rewind(state.epoch + 1, NODE, target.number, target.block_hash, "why")
+    command = Rewind(state.epoch + 1, NODE, target.number, target.block_hash, reason)
     result, changes = harness.chain.state_machine.apply(command)
     assert result == Accepted() and isinstance(changes[0], ChainRewound)
     harness.chain.epoch = command.epoch
@@ -76,6 +78,35 @@ def test_sequencer_drops_its_block_when_only_open_block_is_rewound() -> None:
     target = rewind(harness, 0)
     harness.report_op_node_status(harness.last_action(QueryOpNodeAction), target, active=True)
     assert harness.last_action(RewindOpNodeAction) == RewindOpNodeAction(*target)
+
+
+def test_leader_that_rewinds_sends_subscribers_nothing_that_they_have() -> None:
+    harness = CoreHarness(blocks=6)
+    harness.become_leader()
+    rewind(harness, 4)
+    harness.chain.add_blocks(2)
+    rewind(harness, 1)
+    _, newest = harness.chain.state_machine.state.rewinds
+    sent = [action for action in harness.actions if isinstance(action, AnnounceRewindAction | PublishAction)]
+    assert sent == [AnnounceRewindAction(newest)]
+
+
+def test_sequencer_of_a_development_chain_is_rewound_without_a_query() -> None:
+    harness = CoreHarness(blocks=4, rewindable=True)
+    harness.become_leader()
+    target = rewind(harness, 1)
+    harness.dispatch(RewindOpNodeResultEvent(harness.last_action(RewindOpNodeAction), ok=True))
+    assert harness.core.sealing_epoch is not None and QueryOpNodeAction not in harness.action_types()
+
+    rewind(harness, 0)
+    harness.dispatch(RewindOpNodeResultEvent(harness.last_action(RewindOpNodeAction), ok=False))
+    harness.report_op_node_status(harness.last_action(QueryOpNodeAction), target, active=True)
+    retry = harness.last_action(RewindOpNodeAction)
+    assert retry == RewindOpNodeAction(*target), "it had yet to insert the target, so the retry does not wait"
+    harness.dispatch(RewindOpNodeResultEvent(retry, ok=True))
+
+    rewind(harness, 1, FORCED_REORG_REASON)
+    assert RewindOpNodeAction not in harness.action_types(), "after an L1 reorg it keeps the blocks that it derived"
 
 
 def test_follower_that_missed_rewinds_rewinds_far_enough_and_resyncs() -> None:

@@ -1,0 +1,39 @@
+"""Test that a revert returns only after every ingress and execution client has applied the rewind."""
+
+import asyncio
+
+import pytest
+
+from tests.actors.rpc_node.dev.simulated_chain import run_on_dev_chain
+
+LAG_S = 0.3
+
+
+@pytest.mark.parametrize("lagging", ["ingress", "follower"])
+def test_revert_waits_for_lagging_ingresses_and_clients(lagging):
+    async def scenario(chain):
+        await asyncio.sleep(1)  # the first leader may hand over while its peers start
+        await chain.call("evm_mine")
+        snapshot = await chain.call("evm_snapshot")
+        number = (await chain.block_of(await chain.transfer()))["number"]
+        await chain.assert_groups_agree()
+        follower = next(group for group in chain.cluster.groups if group != chain.leader)
+        ingress = next(slot.component for name, slot in chain.cluster.network.slots.items() if "ingress" in name)
+        client = chain.component(f"{follower}/fallback-el").client.live.chain
+        reverted = client.canonical_hash(number)
+        if lagging == "follower":
+            slot = chain.cluster.network.slots[f"{follower}/rollup-boost"]
+            slot.pause()
+            chain.cluster.clock.after(LAG_S, None, slot.wake)
+        else:
+            tracker = ingress._chain
+            handle = tracker._on_rewind_frame
+            tracker._on_rewind_frame = lambda frame: asyncio.get_running_loop().call_later(LAG_S, handle, frame)
+
+        began = chain.now
+        assert await chain.call("evm_revert", snapshot)
+        assert chain.now - began >= LAG_S
+        assert client.canonical_hash(number) != reverted
+        assert ingress.status()["rewound"] == (await chain.call("flashblocks_status"))["epoch"]
+
+    run_on_dev_chain(scenario, groups=3)
