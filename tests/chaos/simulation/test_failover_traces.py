@@ -28,7 +28,7 @@ CAUSES = {
     (faults.HANG, "op-node"): ("unhealthy", "op-node", "not responding"),
     (faults.HANG, "rollup-boost"): ("unhealthy", "rollup-boost", "not responding"),
     (faults.HANG, "fallback-el"): ("unhealthy", "fallback-el", "not responding|timeout"),
-    (faults.HANG, "builder"): ("unhealthy", "builder", "not responding|timeout|silent"),
+    (faults.HANG, "builder"): ("unhealthy", "builder", "not responding|timeout|silent|produces no flashblocks"),
     (faults.PARTITION, ""): SILENT,
     (faults.DEAF, ""): SILENT,
     (faults.MUTE, ""): SILENT,
