@@ -14,6 +14,7 @@ from flashblocks.tracing.span_record import Attribute
 from flashblocks.tracing.stages import StageRecorder
 from flashblocks.wire.base_time import BLOCKS_IN_TWO_SECONDS
 
+FLUSH_INTERVAL_S_MIN = 0.15  # below the shortest block time; blocks on demand come faster, and a flush starts a thread
 BLOCKS_TRACKED_MAX = 16
 SETTLE_S = 1.0
 """Time after which every group has imported a sealed block and reported it."""
@@ -46,6 +47,7 @@ class BlockTrace:
         self._unrecorded: OrderedDict[int, _SealedBlock] = OrderedDict()
         self._sealing: tuple[int, TraceContext | None, float] | None = None
         self._last_seal: tuple[int, float] = (-1, 0.0)
+        self._flushed_at = 0.0
 
     def payload_root(self, payload_id: bytes) -> TraceContext:
         """Return the root context of a payload's trace, with the sampling decision applied."""
@@ -80,7 +82,7 @@ class BlockTrace:
         self, number: int, node: str, payload_id: bytes | None, block_hash: bytes, epoch: int, now: float
     ) -> None:
         """Record that a block was sealed by `node`, which may be any conductor."""
-        self._record_root(number - self._lag, node == self._node)
+        self._record_root(number - self._lag, node == self._node, now)
         started = self._start_times.pop(number, now)
         request = self._sealing if self._sealing is not None and self._sealing[0] == number else None
         root = self.payload_root(payload_id) if payload_id is not None else request[1] if request is not None else None
@@ -106,7 +108,7 @@ class BlockTrace:
             self._stages.observe(names.SEAL, now - seal_started, root)
             self._stages.tracer.record_stage(root, names.SEAL, seal_started, now, attributes)
             if payload_id is None:  # no other conductor knows the trace of a fallback block
-                self._record_root(number, True)
+                self._record_root(number, True, now)
 
     def on_imported(self, number: int, at: float) -> None:
         """Record that a group imported the block at time `at`."""
@@ -114,9 +116,10 @@ class BlockTrace:
         if block is not None:
             block.ended = max(block.ended, at)
 
-    def _record_root(self, number: int, is_local: bool) -> None:
+    def _record_root(self, number: int, is_local: bool, now: float) -> None:
         block = self._unrecorded.pop(number, None)
         if block is not None and is_local:
             self._stages.tracer.record_root(block.root, names.BLOCK, block.started, block.ended, block.attributes)
-            if block.root.sampled:
+            if block.root.sampled and abs(now - self._flushed_at) >= FLUSH_INTERVAL_S_MIN:
+                self._flushed_at = now
                 self._stages.tracer.flush_in_background()  # if this process died now, no other would record the root

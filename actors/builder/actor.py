@@ -170,7 +170,9 @@ class Builder:
             ),
             log,
             self._create_source,
-            ChainCallbacks(self._on_flashblock_applied, self._on_flashblock_validated, self._on_head_changed),
+            ChainCallbacks(
+                self._on_flashblock_applied, self._on_flashblock_validated, self._on_head_changed, self._on_submitted
+            ),
             rpc_methods={
                 "eth_sendBundle": self._send_bundle,
                 "eth_sendBackrunBundle": _reject_backrun_bundle,
@@ -268,6 +270,9 @@ class Builder:
     def _on_head_changed(self, change: HeadChange) -> None:
         head = self.client.live.chain.head
         self.source.on_head_changed(head.number, head.hash)
+
+    def _on_submitted(self, tx_hash: bytes) -> None:
+        self.source.on_submitted(tx_hash)
 
     async def _flush(self, tx_hash: Any) -> None:
         await self.source.flush(to_bytes(tx_hash, 32, "hash"))

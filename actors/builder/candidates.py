@@ -135,7 +135,8 @@ class FlashblockFactory:
         else:
             assert self._block_after_forced is not None, "the forced transactions were executed before index 0 is built"
             block, forced = self._block_after_forced
-            if live.spec.is_dev_chain:  # a flush starts the flashblock again
+            assert block.attributes is not None
+            if live.spec.is_dev_chain and not block.attributes.is_on_demand:  # a flush starts the flashblock again
                 block = block.fork()
         fault_points.diverge_if_armed(block.state.delta_balance)
         return FlashblockBuilder(
@@ -201,10 +202,10 @@ class CandidateBuilder:
         self._candidate = self._factory.open_block(payload_id, parent_hash, attributes)
         return self._candidate
 
-    def start(self, build: BuildFlashblockAction) -> None:
-        """Start building a flashblock in the background, in place of any other."""
+    def start(self, build: BuildFlashblockAction, required_tx: bytes = b"") -> None:
+        """Start building a flashblock in the background, in place of any other. It fails without `required_tx`."""
         self.cancel()
-        self._task = asyncio.create_task(self._build(build), name=f"flashblock {build.index}")
+        self._task = asyncio.create_task(self._build(build, required_tx), name=f"flashblock {build.index}")
         self._task.add_done_callback(self._on_task_done)
 
     def take(self) -> Candidate:
@@ -230,7 +231,7 @@ class CandidateBuilder:
         if not task.cancelled() and (error := task.exception()) is not None:
             self._on_bug(error)
 
-    async def _build(self, build: BuildFlashblockAction) -> None:
+    async def _build(self, build: BuildFlashblockAction, required_tx: bytes) -> None:
         """Improve the candidate until its trigger. Ends early if the candidate is taken or discarded."""
         builder = self._builder = self._factory.create_builder(build)
         if builder is None:
@@ -248,6 +249,9 @@ class CandidateBuilder:
                         self._scan(builder, pacer, began_s, revision)
                     self._fill(builder, pacer, until_s, deadline_s)
                     await asyncio.sleep(0)
+                case SealStep() if required_tx and all(each.hash != required_tx for each in builder.packer.included):
+                    self._on_event(BuildFailedEvent(build.payload_id, build.index))
+                    return
                 case SealStep():
                     self._seal(builder, pacer)
                     self._on_event(CandidateBuiltEvent(build.payload_id, build.index))

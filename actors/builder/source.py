@@ -87,6 +87,7 @@ class FlashblockSource:
         self._on_bug = on_bug
         self._on_build_started = on_build_started
         self._job: _PayloadJob | None = None  # the latest one, which may have ended
+        self._waiting_build: BuildFlashblockAction | None = None  # until the pool has the job's required transaction
         self._timer: asyncio.TimerHandle | None = None
         self._last_block_was_ours = True  # the previous block consisted of flashblocks published here
 
@@ -149,6 +150,11 @@ class FlashblockSource:
                 return
             await asyncio.sleep(FLUSH_POLL_S)
 
+    def on_submitted(self, tx_hash: bytes) -> None:
+        """Start the build that waits for this transaction, which the pool has accepted."""
+        if self._waiting_build is not None and self._job is not None and tx_hash == self._job.attributes.required_tx:
+            self._perform(self._waiting_build)
+
     def on_flashblock_applied(self, flashblock: Flashblock) -> None:
         """Handle a committed flashblock that was executed here. If another builder made it, continue after it."""
         if flashblock.payload_id == self.core.payload_id and not self.publisher.has(flashblock):
@@ -191,12 +197,16 @@ class FlashblockSource:
             case BuildBaseFlashblockAction(payload_id):
                 self._open_block(payload_id, job)
             case BuildFlashblockAction():
-                self._candidates.start(action)
+                required_tx = job.attributes.required_tx
+                self._waiting_build = action if required_tx and required_tx not in self._live.pool else None
+                if self._waiting_build is None:
+                    self._candidates.start(action, required_tx)
             case PublishAction():
                 self.publisher.publish(self._candidates.take(), job.parent.hash, action)
             case ScheduleTickAction(at_s):
                 self._schedule_tick(at_s)
             case CancelJobAction(reason=reason, unpublished=unpublished):
+                self._waiting_build = None
                 self._candidates.cancel()
                 self._metrics.count(f"payload_job_cancellation_{reason.value}")
                 if unpublished:

@@ -59,6 +59,8 @@ class ChainCallbacks(NamedTuple):
     on_validated: Callable[[ValidationResult, float], None] = lambda result, took_s: None
     on_head_changed: Callable[[HeadChange], None] = lambda change: None
     """Called after forkchoice moved the head."""
+    on_submitted: Callable[[bytes], None] = lambda tx_hash: None
+    """Called after the pool accepted a transaction."""
 
 
 class LiveChain:
@@ -178,7 +180,8 @@ class LiveChain:
         self.pool.revision += 1
 
     def on_submitted(self, tx_hash: bytes) -> None:
-        """Record in the transaction's trace that the pool accepted it, if the sender passed a trace context."""
+        """Report that the pool accepted a transaction, also in its trace if the sender passed a trace context."""
+        self._callbacks.on_submitted(tx_hash)
         if CALLER.get().traceparent:  # sent by one of our components, which records the trace's root span
             self.build_trace.on_transaction_received(tx_hash, time.time())
 

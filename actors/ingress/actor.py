@@ -415,6 +415,8 @@ class Ingress:
                     self._tasks.spawn(self._look_up_receipt(tx_hash), "look up receipt")
                 case ReportRemovalAction(tx_hash, reason, detail):
                     removed[tx_hash] = detail
+                    if reason == "included":  # a block on demand can be faster than the pool's response
+                        self._admission.resolve(tx_hash, None)
                     self._removed_counter(reason).inc()
                     if detail:
                         self._log.info("transaction dropped", tx=data(tx_hash), reason=reason, why=detail)

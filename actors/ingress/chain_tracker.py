@@ -242,9 +242,8 @@ class ChainTracker:
     def _on_flashblock(self, flashblock: Flashblock, context: str = "") -> None:
         number = flashblock.number
         base = flashblock.base
-        if number > self.stream_number:
-            self.stream_number = number
-            self._new_block.set()
+        is_new_block = number > self.stream_number
+        self.stream_number = max(number, self.stream_number)
         if base is not None and self.block_parameters is not None and number == self.stream_number:
             self.block_parameters = BlockParameters(
                 self.block_parameters.chain_id, base.gas_limit, base.base_fee_per_gas
@@ -260,6 +259,11 @@ class ChainTracker:
             if transaction is not None:
                 self._accounts.on_included(transaction.sender, transaction.nonce)
         self._listener.on_preconfirmed(context, number, flashblock.index, hashes)
+        extends_sealed = base is not None and self._block_hashes.get(number - 1) == data(base.parent_hash)
+        if self._is_dev_chain and flashblock.is_on_demand and extends_sealed and self.sealed_number == number - 1:
+            self._record_sealed(number, data(flashblock.diff.block_hash), hashes)  # its commit has sealed it
+        elif is_new_block:
+            self._new_block.set()
 
     async def _follow_blocks(self) -> None:
         """Report the transactions of each sealed block in order, with or without a stream."""
@@ -289,11 +293,16 @@ class ChainTracker:
                 block = expect_object(latest, "block")
             if await self._detect_reorg(number - 1, block.get("parentHash")):
                 return
-            self._listener.on_sealed(number, [to_bytes(tx_hash, 32) for tx_hash in block.get("transactions", [])])
-            self.sealed_number = number
-            self._block_hashes[number] = block.get("hash")
-            if len(self._block_hashes) > BLOCK_HASHES_MAX:
-                del self._block_hashes[next(iter(self._block_hashes))]
+            if number > self.sealed_number:  # the stream may have been faster
+                hashes = [to_bytes(tx_hash, 32) for tx_hash in block.get("transactions", [])]
+                self._record_sealed(number, block.get("hash"), hashes)
+
+    def _record_sealed(self, number: int, block_hash: Any, hashes: Sequence[bytes]) -> None:
+        self._listener.on_sealed(number, hashes)
+        self.sealed_number = number
+        self._block_hashes[number] = block_hash
+        if len(self._block_hashes) > BLOCK_HASHES_MAX:
+            del self._block_hashes[next(iter(self._block_hashes))]
 
     async def _detect_reorg(self, number: int, block_hash: Any) -> bool:
         """If another block was reported at this height, go back to the common ancestor and return True.

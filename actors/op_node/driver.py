@@ -58,7 +58,6 @@ from flashblocks.op_node.events import (
 )
 from flashblocks.op_node.references import L2BlockRef, block_ref_from_json, block_ref_from_payload
 from flashblocks.tracing.logs import Logger
-from flashblocks.wire.base_time import is_muted_empty_block
 from flashblocks.wire.engine import Envelope, PayloadAttributes
 from flashblocks.wire.hexadecimal import WireError, quantity, to_bytes, to_int
 from flashblocks.wire.seal_request import SealRequest
@@ -255,15 +254,13 @@ class OpNodeDriver:
                 if self._conductor is not None:
                     self._reach_fault_point(fault_points.BEFORE_SEAL)
                     await self._conductor.call("conductor_commitUnsafePayload", envelope.to_json(), headers=headers)
-                self.tasks.spawn(self._gossip.send(envelope), "gossip")
+                self._gossip_in_background(envelope)
             case InsertPayloadAction(_, envelope):
                 self._reach_fault_point(fault_points.BEFORE_INSERT)
+                if envelope.is_sealed:  # there was no commit step
+                    self._gossip_in_background(envelope)
                 head = await self._insert(envelope, headers)
-                log_method = (
-                    self.log.debug
-                    if is_muted_empty_block(head.number, envelope.payload.transactions)
-                    else self.log.info
-                )
+                log_method = self.log.debug if envelope.is_muted else self.log.info
                 log_method("block inserted", block=head.number, hash=head.hash, **(headers or {}))
                 return head
             case ImportPayloadAction(received):
@@ -287,6 +284,10 @@ class OpNodeDriver:
                 if missing is None:
                     raise RpcNoResponse(f"no peer has block {number}")
                 return missing
+
+    def _gossip_in_background(self, envelope: Envelope) -> None:
+        if self._gossip.has_peers:
+            self.tasks.spawn(self._gossip.send(envelope), "gossip")
 
     async def _query_open_block(self) -> OpenBlock | NoOpenBlock | None:
         if self._conductor is None:
@@ -314,7 +315,8 @@ class OpNodeDriver:
             head = block_ref_from_payload(envelope.payload)
         except WireError as error:
             raise EngineRejected(f"payload: {error}") from error
-        await self.engine.new_payload(envelope, headers)
+        if not envelope.is_sealed:
+            await self.engine.new_payload(envelope, headers)
         await self.engine.set_head(self.core.forkchoice(head), headers)
         return head
 

@@ -20,6 +20,11 @@ class Gossip:
         self._peers = peers
         self._log = log
 
+    @property
+    def has_peers(self) -> bool:
+        """Whether there is any peer to send blocks to."""
+        return bool(self._peers)
+
     async def send(self, envelope: Envelope) -> None:
         """Send a committed block to all peers concurrently."""
         await asyncio.gather(*(self._send_to_peer(peer, envelope.to_json()) for peer in self._peers))

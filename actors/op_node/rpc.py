@@ -306,7 +306,7 @@ class OpNodeRpc:
         if self._core.driver.dev_clock is None:
             raise RpcError(SERVER_ERROR, "only an op-node with --rewindable seals blocks on demand")
         head = await self._driver.request_seal(SealRequest.from_json(request))
-        return None if head is None else head.id.to_json()
+        return None if head is None else {**head.id.to_json(), "betweenBlocks": self._core.driver.is_between_blocks}
 
     async def deposits(self, number: Any) -> list[dict[str, Any]]:
         """Return the deposits of L1 block `number` and later."""

@@ -44,12 +44,15 @@ class OpNodeTrace:
         self._chain_id = chain_id
         self._root: TraceContext | None = None
         self._is_muted = False
-        """Whether the current block is untraced. Of the empty 200 ms blocks, only one every two seconds is traced."""
+        """Whether the current block is untraced. Of the empty single-flashblock blocks, one in ten is traced."""
 
     def on_step_started(self, step: SequencerStep) -> dict[str, str] | None:
         """Record that a step starts, and return the trace headers for its calls."""
         if isinstance(step, StartBuildAction):
-            self._is_muted = is_muted_empty_block(step.head.number + 1, step.attributes.transactions)
+            attributes = step.attributes
+            self._is_muted = not attributes.required_tx and is_muted_empty_block(
+                step.head.number + 1, attributes.transactions, attributes.parent_beacon_block_root
+            )
             self._root = self._payload_root(payload_id(step.head.hash, step.attributes))
         elif isinstance(step, SealBlockAction):
             self._root = self._payload_root(step.payload_id)

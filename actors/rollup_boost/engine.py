@@ -39,7 +39,6 @@ from flashblocks.tracing import names
 from flashblocks.tracing.engine_calls import payload_key
 from flashblocks.tracing.logs import Logger
 from flashblocks.tracing.upstream_metrics import UpstreamMetrics
-from flashblocks.wire.base_time import is_muted_empty_block
 from flashblocks.wire.engine import (
     INVALID_PAYLOAD_ATTRIBUTES,
     UNKNOWN_PAYLOAD,
@@ -249,14 +248,19 @@ class EngineProxy:
             self._updates[identifier] = [state, attributes], CALLER.get().traceparent
             while len(self._updates) > UPDATES_KEPT_MAX:
                 del self._updates[next(iter(self._updates))]
+        params = [state, attributes]
+        call_l2 = partial(self._call_l2, "engine_forkchoiceUpdatedV3", params, EngineTarget.FALLBACK_EL)
         if to_builder and forward.era:
             # Entering an era empties the pool, which must have happened before a client can send again.
-            await self._forkchoice_to_builder([state, attributes], identifier)
-        elif to_builder:
+            response, _ = await asyncio.gather(call_l2(), self._forkchoice_to_builder(params, identifier))
+            return response
+        if to_builder:
             # Not awaited: a slow or hung builder must not delay the block. Its payload id is assumed to equal ours
             # until it responds.
-            self._spawn(self._forkchoice_to_builder([state, attributes], identifier))
-        response = await self._call_l2("engine_forkchoiceUpdatedV3", [state, attributes], EngineTarget.FALLBACK_EL)
+            self._spawn(self._forkchoice_to_builder(params, identifier))
+        if requested is not None and requested.required_tx:  # only the builder may build it
+            return {"payloadStatus": PayloadStatus(VALID, forkchoice.head).to_json(), "payloadId": data(identifier)}
+        response = await call_l2()
         if requested is not None:
             self._dispatch(PayloadIdReceivedEvent(EngineTarget.FALLBACK_EL, identifier, _parse_payload_id(response)))
         return response
@@ -288,6 +292,8 @@ class EngineProxy:
 
     async def _wait_until_executed(self, target: EngineTarget, block_hash: bytes) -> bool:
         """Wait while a client executes this block's flashblocks. Return whether it has executed all of them."""
+        if (has_executed := self._has_executed(target, block_hash)) is not False:
+            return has_executed is True
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(EXECUTION_WAIT_S_MAX):
                 while self._has_executed(target, block_hash) is False:
@@ -335,8 +341,7 @@ class EngineProxy:
         context = "l2" if payload.source is PayloadSource.L2 else "builder"
         self._metrics.count("rpc_blocks_created", source=context)
         envelope = payload.envelope
-        block = None if envelope is None else envelope.payload
-        is_muted = block is not None and is_muted_empty_block(block.block_number, block.transactions)
+        is_muted = envelope is not None and envelope.is_muted
         log_method = self._log.debug if is_muted else self._log.info
         log_method(
             "returning block",

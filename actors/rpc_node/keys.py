@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
+from contextlib import nullcontext
 from typing import Any, Literal
 
 import orjson
@@ -88,12 +89,13 @@ class RpcKeys:
         miner = self._miner
         if development is not None and filled.sender not in self._keys and development.can_impersonate(filled.sender):
             return await self._send_as_deposit(development, filled)
-        if miner is not None:
-            await miner.clock.apply()
-        async with self._send_lock:  # so that concurrent calls get different nonces
-            tx_hash = await self._sender.send(data(await self._sign_filled(filled)))
-        if miner is not None:
-            await miner.automine(to_bytes(tx_hash))
+        async with nullcontext() if miner is None else miner.clock.applying():
+            async with self._send_lock:  # so that concurrent calls get different nonces
+                raw = await self._sign_filled(filled)
+                requested_number = 0 if miner is None else miner.request_block(raw, filled.sender)
+                tx_hash = await self._sender.send(data(raw))
+            if miner is not None:
+                await miner.automine(to_bytes(tx_hash), requested_number)
         return tx_hash
 
     async def send_unsigned(self, transaction: Any) -> str:

@@ -32,10 +32,11 @@ from flashblocks.wire.hexadecimal import data, to_bytes, to_int
 from flashblocks.wire.jsonrpc import METHOD_NOT_FOUND, SERVER_ERROR, RpcError
 from flashblocks.wire.keys import Secret
 from flashblocks.wire.payload_id import era_for_rewind_count
-from flashblocks.wire.seal_request import FLUSH_METHOD, ON_DEMAND_PREFIX, REQUEST_LIFETIME_S, SEAL_METHOD, SealRequest
+from flashblocks.wire.seal_request import FLUSH_METHOD, ON_DEMAND_PREFIX, REPEAT_S, SEAL_METHOD, SealRequest
 
 RESPONSE_S_MAX = 1.0
-REPEAT_S = REQUEST_LIFETIME_S / 4
+CONFIRMATION_S_MAX = 0.1
+"""How long the op-nodes have to confirm a reserved timestamp. Opening its block instead takes less."""
 STALL_S_MAX = 30.0
 """How long a call waits while the chain does not change."""
 DEPOSIT_BLOCKS_MAX = 3  # a deposit that takes longer is queued only at an op-node that is not the leader
@@ -99,6 +100,15 @@ class Sealer:
         return block_time_ms(self._chain.head) is not None
 
     @property
+    def _builds_on_demand(self) -> bool:
+        """Whether a block that is requested before it opens is built as a single flashblock."""
+        return self._has_own_clients and not self.has_subsecond_blocks
+
+    @property
+    def _next_era(self) -> int:
+        return era_for_rewind_count(self._follower.era + 1)
+
+    @property
     def is_paused(self) -> bool:
         """Whether the leader, as far as this node knows, waits for a request before it opens the next block."""
         return self._paused_after == self._chain.head.number and self._follower.pending() is None
@@ -135,19 +145,27 @@ class Sealer:
             request = SealRequest(era=self._follower.era, timestamp=self._chain.head.header.timestamp + 1)
             self._broadcast(SEAL_METHOD, request.to_json())
 
-    async def seal_if_not_open(self) -> None:
-        """Have the next block built from the pool and sealed in one step, if the leader has paused before it."""
-        head = self._chain.head
+    def request_block_for(self, tx_hash: bytes) -> int:
+        """Request the next block for a transaction that is about to be sent, and return its number.
+
+        The leader starts the block while the transaction is on its way. Return 0 if the leader has not paused.
+        """
+        if not self.is_paused or not self._builds_on_demand:
+            return 0
+        number = self._paused_after = self._chain.head.number + 1
+        request = SealRequest(era=self._follower.era, number=number, single_flashblock=True, required_tx=tx_hash)
+        self._broadcast(SEAL_METHOD, request.to_json())
+        return number
+
+    async def wait_until_sealed_or_open(self, number: int) -> None:
+        """Wait until a requested block is sealed, or the leader has opened an ordinary block in its place."""
 
         def is_sealed_or_open() -> bool:
             pending = self._follower.pending()
             is_open = pending is not None and not pending.header.parent_beacon_root.startswith(ON_DEMAND_PREFIX)
-            return is_open or self._chain.head is not head
+            return is_open or self._chain.head.number >= number
 
-        if self.is_paused and self._has_own_clients and not self.has_subsecond_blocks:
-            self._paused_after = head.number + 1
-            with self._requesting(SealRequest(era=0, number=head.number + 1, single_flashblock=True, unless_open=True)):
-                await self.wait_until(is_sealed_or_open)
+        await self.wait_until(is_sealed_or_open)
 
     async def seal_through(self, number: int, timestamp: int = 0, interval_s: int = 0) -> None:
         """Seal the blocks up to this height. With `timestamp`, they are `interval_s` apart and end at that time."""
@@ -177,16 +195,36 @@ class Sealer:
         def has_jumped() -> bool:
             return self.newest_block().header.timestamp >= timestamp
 
-        with self._requesting(SealRequest(era=0, timestamp=timestamp)):
+        with nullcontext() if has_jumped() else self._requesting(SealRequest(era=0, timestamp=timestamp)):
             await self.wait_until(lambda: has_jumped() or self._follower.flashblock_count >= give_up_at)
         if not has_jumped():
             raise RpcError(SERVER_ERROR, "the leader does not change the time; start its op-node with --rewindable")
         return self.newest_block()
 
+    @asynccontextmanager
+    async def reserving(self, timestamp: int) -> AsyncIterator[bool]:
+        """Try to give the next block this timestamp without opening it, and yield whether that is certain.
+
+        It is if the leader has yet to start that block, and every op-node that could succeed it has the request too.
+        """
+        head = self._chain.head
+        if not self.is_paused or not self._builds_on_demand or timestamp <= head.header.timestamp:
+            yield False
+            return
+        request = SealRequest(era=self._follower.era, number=head.number, timestamp=timestamp, keeps_pause=True)
+        calls = (
+            each.call(SEAL_METHOD, request.to_json(), timeout_s=CONFIRMATION_S_MAX)
+            for each in self._clients[SEAL_METHOD]
+        )
+        responses = await asyncio.gather(*calls, return_exceptions=True)
+        confirmation = {"hash": data(head.hash), "number": head.number, "betweenBlocks": True}
+        with self._requesting(request, keep_era=True, delay_s=REPEAT_S):
+            yield [each for each in responses if each is not None] == [confirmation]  # a follower responds with null
+
     @contextmanager
     def timestamp_after_rewind(self, timestamp: int) -> Iterator[None]:
         """Request this timestamp for the first block after the rewind that is made in the context."""
-        request = SealRequest(era=era_for_rewind_count(self._follower.era + 1), timestamp=timestamp)
+        request = SealRequest(era=self._next_era, timestamp=timestamp)
         with self._requesting(request, keep_era=True):
             yield
 
@@ -197,9 +235,8 @@ class Sealer:
         next send or mine then needs one commit instead of three.
         """
         follower = self._follower
-        may_pause = self._has_own_clients and not self.has_subsecond_blocks
-        may_pause = may_pause and self._chain.genesis_number < target.number < self._chain.head.number
-        request = SealRequest(era=era_for_rewind_count(follower.era + 1), number=target.number)
+        may_pause = self._builds_on_demand and self._chain.genesis_number < target.number < self._chain.head.number
+        request = SealRequest(era=self._next_era, number=target.number)
         self._leader_head = None
 
         def has_followed() -> bool:
@@ -264,8 +301,10 @@ class Sealer:
         return None if found is None else found[0].number
 
     @contextmanager
-    def _requesting(self, request: SealRequest, *, keep_era: bool = False) -> Iterator[None]:
+    def _requesting(self, request: SealRequest, *, keep_era: bool = False, delay_s: float = 0.0) -> Iterator[None]:
         async def repeat() -> None:
+            if delay_s:
+                await asyncio.sleep(delay_s)
             while True:
                 current = request if keep_era else msgspec.structs.replace(request, era=self._follower.era)
                 self._broadcast(SEAL_METHOD, current.to_json())

@@ -236,6 +236,8 @@ class RpcSender:
 
     async def _forward_and_record(self, transaction: Transaction, client: str, queued_s: float) -> None:
         self._sent.clear_drop_reason(transaction.hash)
+        chain = self._view.chain
+        head = chain.head
         if not self._view.is_included(transaction):
             started_at = time.time()
             caller = CALLER.get()
@@ -246,7 +248,8 @@ class RpcSender:
             except RpcError as error:
                 self._trace.on_rejected(transaction.hash, started_at, time.time(), caller.traceparent, error.message)
                 raise
-        if self._sent.drop_reason(transaction.hash) is None:
+        is_sealed = chain.head is not head and chain.find_transaction(transaction.hash) is not None
+        if not is_sealed and self._sent.drop_reason(transaction.hash) is None:
             self._sent.add(transaction, self._now())
         self._publish(TransactionAccepted(transaction))
 

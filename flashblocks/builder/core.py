@@ -171,7 +171,7 @@ class BuilderCore:
 
     def _on_flush(self, now_s: float) -> list[Action]:
         """Move the next trigger to now. Later ones stay, so that the stream pauses for two intervals at most."""
-        if self.phase is not JobPhase.BUILDING:
+        if self.phase is not JobPhase.BUILDING or self.on_demand:
             return []
         used = self.used_triggers
         if not 0 < self.triggers[used] - now_s <= self._timing.flashblock_time_ms / 1000:

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 from flashblocks.op_node.references import L2BlockRef
 from flashblocks.op_node.rollup import RollupConfig
 from flashblocks.op_node.schedule import skip_missed_slots
-from flashblocks.wire.seal_request import ON_DEMAND_PREFIX, REQUEST_LIFETIME_S, SealRequest
+from flashblocks.wire.seal_request import ON_DEMAND_PREFIX, REPEAT_S, REQUEST_LIFETIME_S, SealRequest
 
 REQUESTS_MAX: Final = 64
 HEAD_LEAD_MS_MAX: Final = 250
@@ -36,10 +36,14 @@ class Slot(NamedTuple):
     time_ms: int
     due_ms: int
     is_on_demand: bool = False
+    required_tx: bytes = b""
 
 
 class DevClock:
     """Chooses the slots of a development chain's blocks. `offset_ms` is the chain's time minus the wall clock's."""
+
+    first_block_at = 0.0
+    """Before this time, a restarted op-node may lack a request that its predecessor has confirmed."""
 
     def __init__(self, config: RollupConfig) -> None:
         self._config = config
@@ -56,12 +60,17 @@ class DevClock:
         live = [(each, expiry) for each, expiry in self._expiry_by_request.items() if expiry > now]
         self._expiry_by_request = dict([*live[-REQUESTS_MAX:], (request, now + REQUEST_LIFETIME_S)])
 
+    def drop_transaction_requests(self) -> None:
+        """Forget the requests that require a transaction, which a new attempt may not find in the builder's pool."""
+        self._expiry_by_request = {each: at for each, at in self._expiry_by_request.items() if not each.required_tx}
+
     def is_seal_requested(self, now: float, era: int, number: int, timestamp: int) -> bool:
         """Return whether the block with this number and timestamp is to be sealed now."""
         return any(request.ends(number, timestamp) for request in self._requests(now, era))
 
     def on_head(self, now: float, head: L2BlockRef) -> None:
         """Set the clock by a new head: forward at once, and back once heads have steadily been behind it."""
+        self.first_block_at = self.first_block_at or now + 1.5 * REPEAT_S
         self._advance_to(now, head)
         offset_ms = head.time_ms - _to_ms(now)
         steady_offset_ms, since_ms = self._steady
@@ -82,7 +91,7 @@ class DevClock:
         if not self.is_seal_requested(now, era, head.number, head.timestamp):
             return now
         self._restart_after = head.hash
-        is_next_requested = self.is_seal_requested(now, era, head.number + 1, head.timestamp)
+        is_next_requested = any(each.starts(head.number + 1, head.timestamp) for each in self._requests(now, era))
         return (
             now if is_next_requested or self._config.block_interval_ms(head) < SECOND_MS else now + PAUSE_AFTER_SEAL_S
         )
@@ -106,7 +115,9 @@ class DevClock:
         regular_ms = self._config.next_time_ms(head)
         number = head.number + 1
         requests = self._requests(now, era)
-        times_ms = [time_ms for each in requests if (time_ms := each.timestamp_of(number) * SECOND_MS) > head.time_ms]
+        timed = [each for each in requests if each.timestamp_of(number) * SECOND_MS > head.time_ms]
+        reserved = [each for each in timed if each.keeps_pause]  # the pool may have a transaction that needs this time
+        times_ms = [each.timestamp_of(number) * SECOND_MS for each in reserved or timed]
         is_sealed_at_once = any(number <= each.number for each in requests)
         if not times_ms and not is_sealed_at_once and head.hash != self._restart_after:
             time_ms = skip_missed_slots(now + self.offset_ms / 1000, regular_ms, step_ms)
@@ -119,14 +130,17 @@ class DevClock:
         is_due = is_on_demand or (is_sealed_at_once and step_ms < SECOND_MS)
         due_ms = _to_ms(now) + (0 if is_due else step_ms)
         self.offset_ms = time_ms - due_ms
-        return Slot(time_ms, due_ms, is_on_demand)
+        required_tx = next((each.required_tx for each in requests if each.required_tx and each.number == number), b"")
+        return Slot(time_ms, due_ms, is_on_demand, required_tx if is_on_demand else b"")
 
     def beacon_root(self, now: float, head: L2BlockRef, slot: Slot, origin_root: bytes) -> bytes:
         """Return the parent beacon block root of the block after `head`, given that of its L1 origin.
 
-        Eras wrap around, and tests revert to one block many times a second. The time keeps the payload ids distinct.
+        Eras wrap around, and tests revert to one block many times a second. The time keeps the payload ids distinct,
+        also from that of a block which was abandoned for lack of its transaction.
         """
-        root = origin_root[:-8] + _to_ms(now).to_bytes(8) if head.hash == self._rewound_to else origin_root
+        may_repeat = head.hash == self._rewound_to or slot.required_tx
+        root = origin_root[:-8] + _to_ms(now).to_bytes(8) if may_repeat else origin_root
         return ON_DEMAND_PREFIX + root[len(ON_DEMAND_PREFIX) :] if slot.is_on_demand else root
 
     def resume_slot(self, now: float, head: L2BlockRef, time_ms: int) -> Slot:

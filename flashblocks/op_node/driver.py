@@ -160,6 +160,11 @@ class SequencerDriver:
         return self._phase
 
     @property
+    def is_between_blocks(self) -> bool:
+        """Whether the block after the head has been started neither here nor by an earlier leader."""
+        return self._phase is Phase.START and self._attributes is None and self._open_block is None
+
+    @property
     def building_payload_id(self) -> bytes | None:
         """The payload id of the build in progress, if any."""
         return self._payload_id
@@ -197,8 +202,11 @@ class SequencerDriver:
         if resumed is None and 0 < self.max_safe_lag <= head.number - self.safe_number:
             self._due = now + step_s
             return None
+        if resumed is None and self.dev_clock is not None and now < self.dev_clock.first_block_at:
+            self._due = self.dev_clock.first_block_at
+            return None
         slot = self._next_slot(now, head)
-        time_ms, due_ms, _ = slot
+        time_ms, due_ms = slot.time_ms, slot.due_ms
         if resumed is None:
             due = build_start_time(now, due_ms / 1000, step_s)
             if due > now:
@@ -216,7 +224,9 @@ class SequencerDriver:
             attributes = next_attributes(config, self._l1, head, origin, time_ms)
             if self.dev_clock is not None:
                 root = self.dev_clock.beacon_root(now, head, slot, attributes.parent_beacon_block_root)
-                attributes = msgspec.structs.replace(attributes, parent_beacon_block_root=root)
+                attributes = msgspec.structs.replace(
+                    attributes, parent_beacon_block_root=root, required_tx=slot.required_tx
+                )
             transactions = attributes.transactions + self.forced.for_next_block(attributes.gas_limit)
             self._attributes = msgspec.structs.replace(attributes, transactions=transactions, era=self._era)
             if self.recover_mode:
@@ -241,10 +251,10 @@ class SequencerDriver:
         """Follow a request on a development chain, starting with the block in progress."""
         assert self.dev_clock is not None
         head = self.head
-        if request.unless_open and self._attributes is not None and head and head.number + 1 == request.number:
+        if request.required_tx and self._attributes is not None and head and head.number + 1 == request.number:
             return
         self.dev_clock.add_request(now, request)
-        if self._phase is Phase.START and head and request.ends(head.number + 1, head.timestamp):
+        if self._phase is Phase.START and head and request.starts(head.number + 1, head.timestamp):
             self._due = now
         self._seal_if_requested(now)
 
@@ -281,10 +291,10 @@ class SequencerDriver:
         self._seal_if_requested(now)
 
     def on_sealed(self, now: float, job: int, envelope: Envelope) -> None:
-        """Store the payload that the engine returned and proceed to commit it."""
+        """Store the payload that the engine returned and proceed to commit it, unless a quorum has sealed it."""
         if self._finish_step(job):
             self._envelope = envelope
-            self._enter_phase(Phase.COMMIT, now)
+            self._enter_phase(Phase.INSERT if envelope.is_sealed else Phase.COMMIT, now)
 
     def on_committed(self, now: float, job: int) -> None:
         """Proceed to insert the payload, which a quorum has now committed."""
@@ -341,6 +351,8 @@ class SequencerDriver:
         if self.stopping:
             self.abandon()
         elif self._phase is Phase.INSERT:
+            assert self._envelope is not None
+            self._envelope = msgspec.structs.replace(self._envelope, is_sealed=False)  # the engine may have lost it
             self._schedule_retry(now)
         else:
             self._restart_with_backoff(now)
@@ -396,6 +408,8 @@ class SequencerDriver:
         self._schedule_retry(now)
 
     def _restart(self, now: float) -> None:
+        if self.dev_clock is not None:
+            self.dev_clock.drop_transaction_requests()
         self._job += 1
         self._step_in_flight = False
         self._clear()

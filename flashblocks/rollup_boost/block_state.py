@@ -135,6 +135,11 @@ class BlockState:
         return self.attributes is not None and self.attributes.is_single_flashblock and not self.attributes.no_tx_pool
 
     @property
+    def requires_transaction(self) -> bool:
+        """Whether this block on demand is abandoned unless the builder finds its transaction."""
+        return self.attributes is not None and bool(self.attributes.required_tx)
+
+    @property
     def number(self) -> int | None:
         """The block number, or None before the first flashblock."""
         return self.entries[0].frame.number if self.entries else None

@@ -98,6 +98,7 @@ def _may_build(context: CoreContext, block: BlockState) -> bool:
         return False
     if (
         block.payload_requested
+        or block.requires_transaction
         or block.uses_fallback_payload
         or block.fallback_requested_index >= 0
         or block.fallback_failures > FAILURES_MAX

@@ -9,8 +9,9 @@ from flashblocks.rollup_boost.actions import (
     StopBuilderJobAction,
 )
 from flashblocks.rollup_boost.block_state import BlockState, FlashblockStage, Producer
+from flashblocks.rollup_boost.client_sync import has_executed
 from flashblocks.rollup_boost.context import CoreContext
-from flashblocks.rollup_boost.events import ClientPayloadsEvent, GetPayloadEvent
+from flashblocks.rollup_boost.events import ClientPayloadsEvent, EngineTarget, GetPayloadEvent
 from flashblocks.rollup_boost.selection import PayloadSource, allows_streaming, select_payload_source
 from flashblocks.rollup_boost.slow_flashblocks import get_payload_deadline_s
 
@@ -121,6 +122,8 @@ class GetPayloadHandler:
                 self._close_block(block)
             if block is not None and block.committed_count:
                 self._respond(request.token, block)
+            elif block is not None and block.requires_transaction:
+                self._context.actions.append(ReturnClientPayloadAction(request.token, None))
             else:
                 builder_id = None if block is None else self._builder_payload_id(block)
                 as_flashblocks = block is not None and self._may_stream_l2(block)
@@ -132,7 +135,19 @@ class GetPayloadHandler:
         return min([*wake, *(end for end in ends if end is not None)], default=None)
 
     def _respond(self, token: int, block: BlockState) -> None:
-        self._context.actions.append(ReturnEnvelopeAction(token, block.envelope(), block.committed_count))
+        envelope = msgspec.structs.replace(block.envelope(), is_sealed=self._is_sealed_on_demand(block))
+        self._context.actions.append(ReturnEnvelopeAction(token, envelope, block.committed_count))
+
+    def _is_sealed_on_demand(self, block: BlockState) -> bool:
+        """Return whether the commit of this block's flashblock has sealed it, and neither client needs the payload."""
+        context = self._context
+        return (
+            context.config.commit_required
+            and block.entries[0].flashblock.is_on_demand
+            and not block.rewound
+            and all(has_executed(context, target, block) is not None for target in EngineTarget)
+            and block.fallback_cursor.next_index > 0
+        )
 
     def _must_wait(self, block: BlockState) -> bool:
         return self._awaits_commit(block) or self._awaits_conductor(block) or self._awaits_builder(block)
@@ -184,6 +199,7 @@ class GetPayloadHandler:
             block.sent_to_builder
             and opened_here
             and replaced
+            and not block.requires_transaction
             and not block.distrust_reason
             and waited_s >= BUILDER_SILENCE_TIMEOUT_S
         ):

@@ -12,6 +12,7 @@ from typing import Final
 import msgspec
 
 from flashblocks.wire.keccak import keccak256
+from flashblocks.wire.seal_request import ON_DEMAND_PREFIX
 
 BLOCK_TIME_MS: Final = 200
 BLOCKS_IN_TWO_SECONDS: Final = 10
@@ -73,12 +74,13 @@ def block_timestamp_ms(timestamp: int, transactions: Sequence[bytes]) -> int:
     return timestamp * 1000 + (read_millis_part(transactions) or 0)
 
 
-def is_muted_empty_block(number: int, transactions: Sequence[bytes]) -> bool:
-    """Return whether logs and traces skip this block.
+def is_muted_empty_block(number: int, transactions: Sequence[bytes], beacon_root: bytes = b"") -> bool:
+    """Return whether logs and traces skip this block, given its parent beacon block root if it may be on demand.
 
-    Of the 200 ms blocks without user transactions, only one every two seconds is logged and traced.
+    Of the single-flashblock blocks without user transactions, only one in ten is logged and traced.
     """
-    if not number % BLOCKS_IN_TWO_SECONDS or read_millis_part(transactions) is None:
+    is_single_flashblock = beacon_root.startswith(ON_DEMAND_PREFIX) or read_millis_part(transactions) is not None
+    if not number % BLOCKS_IN_TWO_SECONDS or not is_single_flashblock:
         return False
     return all(raw[:1] == DEPOSIT_PREFIX for raw in transactions)
 

@@ -11,7 +11,7 @@ from typing import Any
 import msgpack
 import msgspec
 
-from flashblocks.wire.base_time import block_timestamp_ms, read_millis_part
+from flashblocks.wire.base_time import block_timestamp_ms, is_muted_empty_block, read_millis_part
 from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes, to_int, to_object
 from flashblocks.wire.seal_request import ON_DEMAND_PREFIX
 
@@ -43,6 +43,8 @@ class PayloadAttributes(msgspec.Struct, frozen=True, kw_only=True):
         era: The rewind counter that goes into the payload id. Our extension; other clients ignore it.
         due_ms: The Unix time at which the block is due, if a development chain's clock is shifted; else 0. Our
             extension, which is not part of the payload id.
+        required_tx: The hash of a pool transaction without which a block on demand is abandoned, or empty. Our
+            extension, which is not part of the payload id either.
     """
 
     timestamp: int
@@ -56,6 +58,7 @@ class PayloadAttributes(msgspec.Struct, frozen=True, kw_only=True):
     min_base_fee: int | None = None
     era: int = 0
     due_ms: int = 0
+    required_tx: bytes = b""
 
     @property
     def time_s(self) -> float:
@@ -102,6 +105,8 @@ class PayloadAttributes(msgspec.Struct, frozen=True, kw_only=True):
             obj["era"] = quantity(self.era)
         if self.due_ms:
             obj["dueMs"] = quantity(self.due_ms)
+        if self.required_tx:
+            obj["requiredTx"] = data(self.required_tx)
         return obj
 
     @classmethod
@@ -132,6 +137,7 @@ class PayloadAttributes(msgspec.Struct, frozen=True, kw_only=True):
             min_base_fee=None if min_base_fee is None else to_int(min_base_fee, "minBaseFee", 64),
             era=to_int(fields.get("era", 0), "era", 5),
             due_ms=to_int(fields.get("dueMs", 0), "dueMs", 64),
+            required_tx=to_bytes(fields["requiredTx"], 32, "requiredTx") if "requiredTx" in fields else b"",
         )
 
 
@@ -221,11 +227,22 @@ class ExecutionPayload(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Envelope(msgspec.Struct, frozen=True):
-    """ExecutionPayloadEnvelope of op-node and op-conductor: the payload and its parent beacon block root."""
+    """ExecutionPayloadEnvelope of op-node and op-conductor: the payload and its parent beacon block root.
+
+    Attributes:
+        is_sealed: Whether a quorum has sealed the block and the engine has executed it, so that only a forkchoice
+            update remains. Our extension of engine_getPayload, for blocks on demand.
+    """
 
     parent_beacon_block_root: bytes
     payload: ExecutionPayload
     block_value: int = 0  # priority fees in wei; only engine_getPayload reports it
+    is_sealed: bool = False
+
+    @property
+    def is_muted(self) -> bool:
+        """Whether logs and traces skip this block, because it is one of many empty ones."""
+        return is_muted_empty_block(self.payload.block_number, self.payload.transactions, self.parent_beacon_block_root)
 
     def to_json(self) -> dict[str, Any]:
         """Serialize the envelope for conductor_commitUnsafePayload and admin_postUnsafePayload."""
@@ -244,6 +261,8 @@ class Envelope(msgspec.Struct, frozen=True):
         }
         if version >= 4:
             response["executionRequests"] = []
+        if self.is_sealed:
+            response["sealed"] = True
         return response
 
     @classmethod

@@ -6,13 +6,14 @@ from typing import Any, Final
 
 import msgspec
 
-from flashblocks.wire.hexadecimal import quantity, to_int, to_object
+from flashblocks.wire.hexadecimal import data, quantity, to_bytes, to_int, to_object
 
 SEAL_METHOD: Final = "flashblocks_requestSeal"
 FLUSH_METHOD: Final = "flashblocks_flushTransaction"
 """Asks a development chain's builder to publish a transaction, given by hash, ahead of the next flashblock's time."""
 REQUEST_LIFETIME_S: Final = 1.0
 """How long an op-node follows a request that is not repeated."""
+REPEAT_S: Final = REQUEST_LIFETIME_S / 4
 TIMESTAMP_BITS: Final = 40
 """Beyond the year 36,000, and small enough for a float to hold the milliseconds exactly."""
 ON_DEMAND_PREFIX: Final = b"ondemand"
@@ -31,7 +32,9 @@ class SealRequest(msgspec.Struct, frozen=True, kw_only=True):
         timestamp: The Unix time of block `number`, or of the next block if that one is sealed; 0 means any time.
         interval_s: The time between the blocks up to `number`.
         single_flashblock: Whether those of these blocks that are not open yet are built as one flashblock each.
-        unless_open: Whether the request is void if block `number` has already been started.
+        required_tx: The hash of the transaction that block `number` is requested for, or empty. Such a request is
+            tried once. It is void if the block has already been started, or if the builder cannot include it.
+        keeps_pause: Whether the next block only gets `timestamp`, and starts no sooner than it would otherwise.
     """
 
     era: int
@@ -39,7 +42,8 @@ class SealRequest(msgspec.Struct, frozen=True, kw_only=True):
     timestamp: int = 0
     interval_s: int = 0
     single_flashblock: bool = False
-    unless_open: bool = False
+    required_tx: bytes = b""
+    keeps_pause: bool = False
 
     def timestamp_of(self, number: int) -> int:
         """Return the requested Unix time of block `number`."""
@@ -49,6 +53,10 @@ class SealRequest(msgspec.Struct, frozen=True, kw_only=True):
         """Return whether the block with this number and timestamp is to be sealed now."""
         return number <= self.number or timestamp < self.timestamp
 
+    def starts(self, number: int, parent_timestamp: int) -> bool:
+        """Return whether the block with this number is to be started now."""
+        return not self.keeps_pause and self.ends(number, parent_timestamp)
+
     def to_json(self) -> dict[str, Any]:
         """Serialize the request."""
         return {
@@ -57,7 +65,8 @@ class SealRequest(msgspec.Struct, frozen=True, kw_only=True):
             "timestamp": quantity(self.timestamp),
             "interval": quantity(self.interval_s),
             "singleFlashblock": self.single_flashblock,
-            "unlessOpen": self.unless_open,
+            "requiredTx": data(self.required_tx) if self.required_tx else None,
+            "keepsPause": self.keeps_pause,
         }
 
     @classmethod
@@ -70,5 +79,6 @@ class SealRequest(msgspec.Struct, frozen=True, kw_only=True):
             timestamp=to_int(fields.get("timestamp"), "timestamp", TIMESTAMP_BITS),
             interval_s=to_int(fields.get("interval"), "interval", TIMESTAMP_BITS),
             single_flashblock=fields.get("singleFlashblock") is True,
-            unless_open=fields.get("unlessOpen") is True,
+            required_tx=to_bytes(fields["requiredTx"], 32, "requiredTx") if fields.get("requiredTx") else b"",
+            keeps_pause=fields.get("keepsPause") is True,
         )

@@ -223,6 +223,20 @@ def test_insert_of_committed_block_is_retried_until_it_succeeds() -> None:
     assert expect(driver, now, InsertPayloadAction).envelope == commit.envelope
 
 
+def test_payload_that_a_quorum_has_sealed_skips_the_commit_and_is_sent_in_full_if_its_insert_fails() -> None:
+    driver = started_driver()
+    build = advance_to_build(driver, NOW)
+    driver.on_build_started(NOW, build.job, payload_id(build.head.hash, build.attributes))
+    now = NOW + 10
+    seal = expect(driver, now, SealBlockAction)
+    plain = envelope(build.head, build.attributes)
+    driver.on_sealed(now, seal.job, msgspec.structs.replace(plain, is_sealed=True))
+    insert = expect(driver, now, InsertPayloadAction)
+    assert insert.envelope.is_sealed
+    driver.on_failed(now, insert.job)
+    assert expect(driver, now + 1, InsertPayloadAction).envelope == plain
+
+
 @pytest.mark.parametrize("steps", [0, 1, 2, 3])
 def test_stop_before_the_commit_is_immediate(steps: int) -> None:
     driver = started_driver()

@@ -9,6 +9,7 @@ from flashblocks.wire.base_time import (
     read_millis_part,
 )
 from flashblocks.wire.keccak import keccak256
+from flashblocks.wire.seal_request import ON_DEMAND_PREFIX
 
 # A recorded proof fixture from base/base, chain 999999999: block, millisecond part, source hash, transaction hash.
 OFFICIAL = [
@@ -68,6 +69,7 @@ def test_one_empty_block_per_two_seconds_is_not_muted():
     assert [number for number in range(25) if not is_muted_empty_block(number, empty)] == [0, 10, 20]
     assert not is_muted_empty_block(9, [*empty, of_a_user])
     assert not is_muted_empty_block(9, [first])
+    assert is_muted_empty_block(9, [first], ON_DEMAND_PREFIX + bytes(24))
 
 
 @pytest.mark.parametrize("genesis_number", [0, 100])

@@ -6,6 +6,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
+import msgspec
+
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.wire.engine import VALID, Envelope, ForkchoiceState, PayloadAttributes, PayloadStatus
 from flashblocks.wire.hexadecimal import WireError, data, to_bytes
@@ -64,7 +66,7 @@ class EngineClient:
         method = f"engine_getPayloadV{version}"
         response = await self._call(method, data(payload_id), timeout_s=GET_PAYLOAD_S_MAX, headers=headers)
         try:
-            return Envelope.from_json(response)
+            return msgspec.structs.replace(Envelope.from_json(response), is_sealed=response.get("sealed") is True)
         except WireError as error:
             raise EngineRejected(f"getPayload: {error}") from error
 

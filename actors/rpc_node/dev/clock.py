@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Any
 
 from flashblocks.actors.links.jsonrpc.server import Method
@@ -69,20 +70,43 @@ class RpcClock:
     async def apply(self) -> RpcBlock | None:
         """Start the block with the requested time and return it, or return None if no time is requested."""
         async with self._lock:  # a concurrent send must not overtake the jump
-            timestamp = await self._take(gap_s=0)
-            return await self._sealer.advance_to(timestamp) if timestamp else None
+            timestamp, is_exact = self._take()
+            return await self._start_block(timestamp, is_exact) if timestamp else None
+
+    @asynccontextmanager
+    async def applying(self) -> AsyncIterator[None]:
+        """Like `apply`, but let the context fill and seal the block in one step if the leader has yet to open it."""
+        async with AsyncExitStack() as stack:
+            async with self._lock:
+                epoch = self._follower.rewind_epoch
+                timestamp, is_exact = self._take()
+                is_reserved = await stack.enter_async_context(self._sealer.reserving(timestamp))
+                if timestamp and not is_reserved:
+                    await self._start_block(timestamp, is_exact)
+            try:
+                yield
+            finally:
+                if is_reserved and self._follower.rewind_epoch == epoch:
+                    await self._sealer.advance_to(timestamp)  # the context may have made no block
 
     async def mine_at_requested_time(self) -> bool:
         """Seal one block with the requested time. Return False if no time is requested."""
-        async with self._lock:
-            if timestamp := await self._take(gap_s=0):
+        async with self._lock, AsyncExitStack() as stack:
+            timestamp, is_exact = self._take()
+            may_be_passed = is_exact and self._may_be_passed(timestamp)
+            if may_be_passed and not await stack.enter_async_context(self._sealer.reserving(timestamp)):
+                await self._ensure_not_passed(timestamp, gap_s=0)
+            if timestamp:
                 await self._sealer.seal_at(timestamp)
             return bool(timestamp)
 
     async def take_for_deposit(self) -> int:
         """Return the requested time, or 0, for a deposit. A deposit is not in the open block but in the one after."""
         async with self._lock:
-            return await self._take(gap_s=1)
+            timestamp, is_exact = self._take()
+            if is_exact:
+                await self._ensure_not_passed(timestamp, gap_s=1)
+            return timestamp
 
     async def replace_open_block(self, timestamp: int) -> None:
         """Give the open block another timestamp, unless a client has a preconfirmation from it."""
@@ -96,14 +120,25 @@ class RpcClock:
         await sealer.wait_until(lambda: sealer.has_subsecond_blocks or self._follower.pending() is not None)
         return sealer.newest_block()
 
-    async def _take(self, gap_s: int) -> int:
-        """Use up the requested time. If it is exact, the open block is then at least `gap_s` before it."""
-        requested = self._sealer.requested_time
-        timestamp = self._sealer.requested_timestamp()
+    def _take(self) -> tuple[int, bool]:
+        """Use up the requested time. Return it, or 0, and whether it is exact rather than a minimum."""
+        requested, timestamp = self._sealer.requested_time, self._sealer.requested_timestamp()
         self._sealer.requested_time = requested.applied()
+        return timestamp, bool(requested.timestamp)
+
+    async def _start_block(self, timestamp: int, is_exact: bool) -> RpcBlock:
+        if is_exact:
+            await self._ensure_not_passed(timestamp, gap_s=0)
+        return await self._sealer.advance_to(timestamp)
+
+    def _may_be_passed(self, timestamp: int) -> bool:
+        return timestamp <= self._follower.chain.head.header.timestamp + OPEN_BLOCK_LEAD_S_MAX
+
+    async def _ensure_not_passed(self, timestamp: int, gap_s: int) -> None:
+        """Have the open block be at least `gap_s` before this time, or raise RpcError."""
+        if not self._may_be_passed(timestamp):
+            return
         head_time = self._follower.chain.head.header.timestamp
-        if not requested.timestamp or timestamp > head_time + OPEN_BLOCK_LEAD_S_MAX:
-            return timestamp
         latest = timestamp if self._sealer.has_subsecond_blocks else timestamp - gap_s
         if (await self.next_block()).header.timestamp > latest > head_time:
             await self.replace_open_block(latest)
@@ -112,7 +147,6 @@ class RpcClock:
                 SERVER_ERROR,
                 f"the chain is at timestamp {reached}, too late for a block at {timestamp}; request a later time",
             )
-        return timestamp
 
 
 def check_timestamp(timestamp: int) -> None:

@@ -14,6 +14,7 @@ from flashblocks.actors.rpc_node.dev.clock import RpcClock, check_timestamp
 from flashblocks.actors.rpc_node.follower import PreconfFollower
 from flashblocks.actors.rpc_node.sealer import Sealer
 from flashblocks.actors.rpc_node.sender import RpcSender
+from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction
 from flashblocks.rpc_node.sent_transactions import SentTransactions
 from flashblocks.wire.hexadecimal import data, to_bytes, to_int
@@ -75,15 +76,30 @@ class RpcMiner:
         await self.clock.apply()
         return await self._sender.send_and_wait(raw, timeout_ms)
 
-    async def automine(self, tx_hash: bytes) -> None:
+    def request_block(self, raw: bytes, sender: bytes) -> int:
+        """Request a block for a transaction that is about to be sent, if it can run. Return the number, or 0."""
+        head = self._chain.head
+        if self._is_forked or head.state is None or self._sent.nonces(sender):  # a fork first has to fetch the state
+            return 0
+        try:
+            transaction = decode_transaction(raw)
+        except InvalidTransaction:
+            return 0  # sending it reports why
+        can_run = (
+            transaction.nonce == head.state.nonce(sender)
+            and transaction.max_fee_per_gas >= head.header.base_fee_per_gas
+            and transaction.value + transaction.gas_limit * transaction.max_fee_per_gas <= head.state.balance(sender)
+        )
+        return self._sealer.request_block_for(transaction.hash) if can_run else 0
+
+    async def automine(self, tx_hash: bytes, requested_number: int) -> None:
         """Seal the block with a transaction that was just sent, unless it waits for another nonce or a lower fee."""
+        await self._sealer.wait_until_sealed_or_open(requested_number)
         transaction = self._sent.get(tx_hash)  # None once it is sealed or dropped
         if transaction is None:
             return
         own = [each for known in self._sent.hashes_by_nonce(transaction.sender) if (each := self._sent.get(known))]
         is_next = own == [transaction] and await self._is_executable(transaction)
-        if is_next and not self._is_forked:  # a fork's builder first has to fetch the state
-            await self._sealer.seal_if_not_open()
         preconfirmed = self._sealer.preconfirm([tx_hash], self._sent.drop_reason) if is_next else self._preconfirm(own)
         await self._sealer.seal_through(await preconfirmed)
 

@@ -69,13 +69,16 @@ class SimulatedChain:
         epochs = {group: each.control.core.epoch for group, each in conductors.items() if each is not None}
         return max((group for group in epochs if epochs[group]), key=epochs.__getitem__, default=None)
 
+    def kill(self, slot: Any, after_s: float, restart_s: float) -> None:
+        """Kill a component `after_s` from now, and restart it later."""
+        self.cluster.clock.after(after_s, None, slot.kill)
+        self.cluster.clock.after(after_s + restart_s, None, slot.start)
+
     def kill_leader(self, after_s: float, restart_s: float = 3.0) -> None:
         """Kill the whole leading group `after_s` from now, and restart it later."""
-        clock = self.cluster.clock
         for slot in self.cluster.network.slots.values():
             if slot.host == self.leader:
-                clock.after(after_s, None, slot.kill)
-                clock.after(after_s + restart_s, None, slot.start)
+                self.kill(slot, after_s, restart_s)
 
     async def assert_groups_agree(self) -> None:
         """Assert that every execution client gets the head within two seconds, with the same state root."""

@@ -84,6 +84,68 @@ def test_series_of_calls_makes_one_single_flashblock_block_each():
     run_on_dev_chain(scenario)
 
 
+def test_send_or_mine_at_a_requested_time_makes_one_single_flashblock_block():
+    async def scenario(chain):
+        await asyncio.sleep(1)  # the first leader may hand over while its peers start
+        await chain.call("evm_mine")
+        for seconds in (YEAR_S, 1, 10):
+            head = await chain.block()
+            wanted = head["timestamp"] + seconds
+            await chain.call("evm_setNextBlockTimestamp", wanted)
+            block = await chain.block_of(await chain.transfer())
+            assert (block["number"], block["timestamp"]) == (head["number"] + 1, wanted)
+            assert await mined_time(chain, wanted + seconds) == wanted + seconds
+            assert ((await chain.block())["number"], flashblock_counts(chain, 2)) == (head["number"] + 2, [1, 1])
+
+    run_on_dev_chain(scenario)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("victim", ["group", "op-node", "rollup-boost", "builder", "fallback-el", "every op-node"])
+def test_send_has_the_requested_time_whenever_a_part_of_the_leader_dies(victim):
+    async def scenario(chain):
+        slots = chain.cluster.network.slots
+        for count, delay_ms in enumerate(range(0, 40, 3), 1):
+            await asyncio.sleep(3)
+            await chain.call("evm_mine")
+            wanted = (await chain.block())["timestamp"] + YEAR_S
+            await chain.call("evm_setNextBlockTimestamp", wanted)
+            groups = chain.cluster.groups if victim.startswith("every") else [chain.leader]
+            for name, slot in slots.items():
+                if slot.host in groups and (victim == "group" or name.endswith(victim.removeprefix("every "))):
+                    chain.kill(slot, delay_ms / 1000, restart_s=0.01)
+            assert (await chain.block_of(await chain.transfer()))["timestamp"] == wanted, delay_ms
+            assert await chain.received() == count
+        await chain.assert_groups_agree()
+
+    run_on_dev_chain(scenario, groups=3)
+
+
+def test_block_requested_for_a_rejected_transaction_is_abandoned():
+    async def scenario(chain):
+        await asyncio.sleep(1)  # the first leader may hand over while its peers start
+        leader = chain.leader
+        for _ in range(3):
+            await chain.call("evm_mine")
+            number = (await chain.block())["number"]
+            with pytest.raises(RpcRejected, match="intrinsic gas too low"):
+                await chain.transfer(gas="0x100")
+            await asyncio.sleep(0.5)
+            assert ((await chain.block())["number"], (await chain.block("pending"))["number"]) == (number, number + 1)
+
+        await chain.call("evm_mine")
+        with pytest.raises(RpcRejected, match="intrinsic gas too low"):
+            await chain.transfer(gas="0x100")
+        assert (await chain.block_of(await chain.transfer()))["number"] == number + 2, "also if a send follows at once"
+        with pytest.raises(RpcRejected, match="intrinsic gas too low"):
+            await chain.transfer(gas="0x100")
+        await chain.call("evm_mine")
+        assert (await chain.block())["number"] == number + 3, "or a mine"
+        assert chain.leader == leader and chain.component(f"{leader}/rollup-boost").core.health.status == 200
+
+    run_on_dev_chain(scenario)
+
+
 def test_send_after_a_revert_makes_a_single_flashblock_block():
     async def scenario(chain):
         await asyncio.sleep(1)  # the first leader may hand over while its peers start
