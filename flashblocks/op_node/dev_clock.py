@@ -70,7 +70,8 @@ class DevClock:
 
     def on_head(self, now: float, head: L2BlockRef) -> None:
         """Set the clock by a new head: forward at once, and back once heads have steadily been behind it."""
-        self.first_block_at = self.first_block_at or now + 1.5 * REPEAT_S
+        if not self.first_block_at:
+            self.first_block_at = now if head.number == self._config.genesis_number else now + 1.5 * REPEAT_S
         self._advance_to(now, head)
         offset_ms = head.time_ms - _to_ms(now)
         steady_offset_ms, since_ms = self._steady

@@ -3,7 +3,7 @@ import pytest
 
 from flashblocks.op_node.dev_clock import DevClock, Slot
 from flashblocks.wire.hexadecimal import WireError
-from flashblocks.wire.seal_request import REQUEST_LIFETIME_S, SealRequest
+from flashblocks.wire.seal_request import REPEAT_S, REQUEST_LIFETIME_S, SealRequest
 from tests.op_node.chain import CONFIG, GENESIS, GENESIS_TIME
 
 NOW = float(GENESIS_TIME + 1000)
@@ -52,3 +52,12 @@ def test_builds_after_rewinds_to_one_block_differ_even_if_the_era_repeats() -> N
 def test_request_with_a_timestamp_out_of_range_is_rejected() -> None:
     with pytest.raises(WireError, match="timestamp"):
         SealRequest.from_json(SealRequest(era=0, timestamp=1 << 63).to_json())
+
+
+@pytest.mark.parametrize(("first_head", "waits"), [(GENESIS, False), (head_at(NOW), True)], ids=["new", "restarted"])
+def test_only_a_restarted_op_node_waits_for_repeated_requests(first_head, waits: bool) -> None:
+    clock = DevClock(CONFIG)
+    clock.on_head(NOW, first_head)
+    assert (clock.first_block_at > NOW + REPEAT_S) is waits
+    clock.on_head(NOW + 2, head_at(NOW + 2, 6))
+    assert clock.first_block_at < NOW + 2
