@@ -9,6 +9,8 @@ from __future__ import annotations
 
 import os
 import ssl
+from collections.abc import Iterator
+from contextlib import contextmanager
 from datetime import UTC, datetime
 from typing import Any, Final, NamedTuple
 
@@ -100,8 +102,19 @@ def _create_context(protocol: int, own: bytes, trusted: bytes) -> ssl.SSLContext
     context.check_hostname = False  # the transport compares the member's name instead
     context.verify_mode = ssl.CERT_REQUIRED
     context.load_verify_locations(cadata=trusted)
-    # `ssl` loads a key only from a path. This file exists only in memory, and only until it is closed.
-    with open(os.memfd_create("raft-key"), "wb", buffering=0) as file:
-        file.write(own)
-        context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")
+    with _pipe_path(own) as certificate, _pipe_path(own) as key:  # `ssl` loads them only from paths
+        context.load_cert_chain(certificate, key)
     return context
+
+
+@contextmanager
+def _pipe_path(content: bytes) -> Iterator[str]:
+    """Yield a path from which up to 4 KiB of `content` can be read once, without writing it to disk.
+
+    `os.memfd_create` is missing from Pythons that are built for an old glibc, such as conda-forge's.
+    """
+    reader, writer = os.pipe()
+    with open(reader, "rb"):
+        with open(writer, "wb") as file:
+            file.write(content)
+        yield f"/proc/self/fd/{reader}"

@@ -1,6 +1,7 @@
 """Tests of the TLS channel: two ends with the same password communicate, and all tampering is detected."""
 
 import contextlib
+import os
 import ssl
 from functools import cache
 
@@ -143,3 +144,11 @@ def test_handshake_and_messages_are_limited_in_size():
     dialler._tls.write((MESSAGE_BYTES_MAX + 1).to_bytes(LENGTH_BYTES, "big"))
     with pytest.raises(ChannelError, match="allowed"):
         listener.feed(dialler.take_output())
+
+
+def test_credentials_load_on_a_python_without_memfd_and_leave_no_descriptor_open(monkeypatch):
+    monkeypatch.delattr(os, "memfd_create", raising=False)  # as in conda-forge's build
+    before = set(os.listdir("/proc/self/fd"))
+    _, listener = channel_pair(Credentials("dialler", keys_of(b"s" * 32), b"c"))
+    assert listener.peer.member == "dialler"
+    assert set(os.listdir("/proc/self/fd")) <= before
