@@ -8,6 +8,7 @@ from typing import Final
 import msgspec
 
 from flashblocks.replicated_state.state import FlashblockEntry, OpenBlock, ReplicatedState, SealedBlock
+from flashblocks.wire.base_time import read_millis_part
 from flashblocks.wire.engine import envelope_from_bytes, has_only_deposits
 from flashblocks.wire.frames import FlashblockFrame
 from flashblocks.wire.hexadecimal import WireError
@@ -37,12 +38,13 @@ def with_previous_position(state: ReplicatedState, frame: FlashblockFrame) -> Fl
     """Set `previous` on an index-0 frame that follows deposit-only blocks without flashblocks.
 
     Nothing in such blocks could be preconfirmed, so subscribers must not treat their absence as a gap. If a block
-    without flashblocks contains user transactions, the gap in the stream is real and the frame is unchanged.
+    without flashblocks contains user transactions, or is a 200 ms block, which subscribers expect as a flashblock, the
+    gap in the stream is real and the frame is unchanged.
     """
     before = state.sealed_block(frame.number - 1) if frame.index == 0 else None
     if before is None or not before.fallback:
         return frame
-    while before is not None and _holds_only_deposits(before):
+    while before is not None and _needs_no_flashblock(before):
         before = state.sealed_block(before.number - 1)
     if before is None or before.fallback:
         return frame
@@ -83,13 +85,14 @@ def frames_from(state: ReplicatedState, number: int, index: int) -> list[Flashbl
     return frames
 
 
-def _holds_only_deposits(block: SealedBlock) -> bool:
+def _needs_no_flashblock(block: SealedBlock) -> bool:
     if block.payload is None:
         return False
     try:
-        return has_only_deposits(envelope_from_bytes(block.payload).payload.transactions)
+        transactions = envelope_from_bytes(block.payload).payload.transactions
     except WireError:
         return False  # the conductor does not otherwise require a payload that it can decode
+    return has_only_deposits(transactions) and read_millis_part(transactions) is None
 
 
 def _frames(state: ReplicatedState, block: SealedBlock | OpenBlock, epoch: int) -> Iterator[FlashblockFrame]:

@@ -8,6 +8,7 @@ from flashblocks.conductor.publishing import (
     frames_to_republish,
     open_block_frames,
 )
+from flashblocks.wire.base_time import encode_base_time
 from tests.conductor.chain_builder import ChainBuilder
 
 
@@ -131,3 +132,11 @@ def test_index_0_after_deposit_only_block_names_previous_flashblock(whole_blocks
     assert (first.previous, second.previous) == (previous, None)
     assert [frame.previous for frame in frames_to_republish(chain.state_machine.state, 9)[-2:]] == [previous, None]
     assert frames_from(chain.state_machine.state, first.number, 0) == [first, second]
+
+
+def test_empty_200_ms_block_without_a_flashblock_is_a_gap() -> None:
+    chain = ChainBuilder()
+    chain.add_blocks(2)
+    chain.add_fallback_block(b"\x7e L1 attributes", encode_base_time(3, 200))
+    chain.add_flashblocks(1)
+    assert [frame.previous for frame in open_block_frames(chain.state_machine.state)] == [None]
