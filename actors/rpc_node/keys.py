@@ -92,7 +92,7 @@ class RpcKeys:
         async with nullcontext() if miner is None else miner.clock.applying():
             async with self._send_lock:  # so that concurrent calls get different nonces
                 raw = await self._sign_filled(filled)
-                requested_number = 0 if miner is None else miner.request_block(raw, filled.sender)
+                requested_number = 0 if miner is None else await miner.request_block(raw, filled.sender)
                 tx_hash = await self._sender.send(data(raw))
             if miner is not None:
                 await miner.automine(to_bytes(tx_hash), requested_number)

@@ -212,11 +212,14 @@ class Sealer:
             yield False
             return
         request = SealRequest(era=self._follower.era, number=head.number, timestamp=timestamp, keeps_pause=True)
-        calls = (
-            each.call(SEAL_METHOD, request.to_json(), timeout_s=CONFIRMATION_S_MAX)
-            for each in self._clients[SEAL_METHOD]
-        )
-        responses = await asyncio.gather(*calls, return_exceptions=True)
+
+        async def ask(op_node: RpcClient) -> Any:
+            try:
+                return await op_node.call(SEAL_METHOD, request.to_json(), timeout_s=CONFIRMATION_S_MAX)
+            except (RpcRejected, RpcNoResponse):
+                return False
+
+        responses = await asyncio.gather(*map(ask, self._clients[SEAL_METHOD]))
         confirmation = {"hash": data(head.hash), "number": head.number, "betweenBlocks": True}
         with self._requesting(request, keep_era=True, delay_s=REPEAT_S):
             yield [each for each in responses if each is not None] == [confirmation]  # a follower responds with null
@@ -228,7 +231,7 @@ class Sealer:
         with self._requesting(request, keep_era=True):
             yield
 
-    async def rewind_to(self, target: BlockRef, commit: Callable[[], Awaitable[int]]) -> int:
+    async def rewind_to(self, target: BlockRef, commit: Callable[[], Awaitable[int]]) -> None:
         """Run `commit`, which rewinds the chain and returns the epoch, and wait until this node and the leader follow.
 
         If sealed blocks are dropped, the leader then pauses as after a seal on demand instead of opening a block. The
@@ -252,7 +255,6 @@ class Sealer:
                     await self._changed.wait()
         if self.newest_block().number == target.number:
             self._paused_after = target.number
-        return epoch
 
     async def seal_deposit(self, tx_hash: bytes, timestamp: int = 0) -> bool:
         """Seal the block that takes a forced deposit, at `timestamp` if given. Return False if no block takes it."""

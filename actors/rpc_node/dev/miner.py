@@ -76,7 +76,7 @@ class RpcMiner:
         await self.clock.apply()
         return await self._sender.send_and_wait(raw, timeout_ms)
 
-    def request_block(self, raw: bytes, sender: bytes) -> int:
+    async def request_block(self, raw: bytes, sender: bytes) -> int:
         """Request a block for a transaction that is about to be sent, if it can run. Return the number, or 0."""
         head = self._chain.head
         if self._is_forked or head.state is None or self._sent.nonces(sender):  # a fork first has to fetch the state
@@ -85,11 +85,8 @@ class RpcMiner:
             transaction = decode_transaction(raw)
         except InvalidTransaction:
             return 0  # sending it reports why
-        can_run = (
-            transaction.nonce == head.state.nonce(sender)
-            and transaction.max_fee_per_gas >= head.header.base_fee_per_gas
-            and transaction.value + transaction.gas_limit * transaction.max_fee_per_gas <= head.state.balance(sender)
-        )
+        cost = transaction.value + transaction.gas_limit * transaction.max_fee_per_gas
+        can_run = cost <= head.state.balance(sender) and await self._is_executable(transaction, sender)
         return self._sealer.request_block_for(transaction.hash) if can_run else 0
 
     async def automine(self, tx_hash: bytes, requested_number: int) -> None:
@@ -99,12 +96,12 @@ class RpcMiner:
         if transaction is None:
             return
         own = [each for known in self._sent.hashes_by_nonce(transaction.sender) if (each := self._sent.get(known))]
-        is_next = own == [transaction] and await self._is_executable(transaction)
+        is_next = own == [transaction] and await self._is_executable(transaction, transaction.sender)
         preconfirmed = self._sealer.preconfirm([tx_hash], self._sent.drop_reason) if is_next else self._preconfirm(own)
         await self._sealer.seal_through(await preconfirmed)
 
-    async def _is_executable(self, transaction: Transaction) -> bool:
-        nonce = to_int(await self._reads.nonce(data(transaction.sender), "latest"))
+    async def _is_executable(self, transaction: Transaction, sender: bytes) -> bool:
+        nonce = to_int(await self._reads.nonce(data(sender), "latest"))
         base_fee = self._sealer.newest_block().header.base_fee_per_gas
         return transaction.nonce == nonce and transaction.max_fee_per_gas >= base_fee
 
