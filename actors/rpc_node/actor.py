@@ -41,6 +41,7 @@ from flashblocks.actors.rpc_node.admin import RpcAdmin
 from flashblocks.actors.rpc_node.cluster_queues import ClusterQueues
 from flashblocks.actors.rpc_node.deposit_injector import DepositInjector
 from flashblocks.actors.rpc_node.dev.accounts import RpcAccounts
+from flashblocks.actors.rpc_node.dev.builder_streams import BuilderStreams
 from flashblocks.actors.rpc_node.dev.method_table import by_caller, rejecting_methods, with_aliases
 from flashblocks.actors.rpc_node.dev.miner import RpcMiner
 from flashblocks.actors.rpc_node.dev.mining import RpcMining
@@ -134,6 +135,13 @@ class Settings(CallLimits, frozen=True, kw_only=True, forbid_unknown_fields=True
         Meta(
             description="JSON-RPC URLs of a rewindable chain's op-nodes, from which evm_revert drops the deposits made "
             "after the snapshot; if empty, --op-node-urls is used"
+        ),
+    ] = ()
+    builder_ws_urls: Annotated[
+        tuple[str, ...],
+        Meta(
+            description="WebSocket URLs of a rewindable chain's builders, whose blocks on demand are executed before "
+            "their commit, so that sends and mines return sooner"
         ),
     ] = ()
     state_edits: Annotated[
@@ -243,6 +251,7 @@ class RpcNode:
             secret=secret,
             platform=platform,
         )
+        self._builder_streams = BuilderStreams(follower.prewarm, platform)
         self._trusted_proxies = trusted_proxies(settings.trusted_proxy_addresses, log)
         self._background = CallExecutor(trusted_proxies=self._trusted_proxies, platform=platform)
         self._per_ip = RateLimiter(settings.per_ip_rate, settings.per_ip_burst)
@@ -292,15 +301,16 @@ class RpcNode:
         if op_node_urls:
             development = RpcAccounts(reads, self._deposit_injector, Operators(secret, operator_addresses))
         accounts = unlocked_accounts(settings.host, genesis[2], settings.unlock_accounts)
-        read_methods = {
-            **reads.methods(),
-            **calls.methods(),
-            **forked.wrap_methods(RpcDebugTrace(view, self._background, settings, calls)).methods(),
-            **forked.wrap_methods(RpcSimulation(view, self._background, settings, settings.block_time_s)).methods(),
-            **RpcDebugRaw(view).methods(),
-            **self._sender.methods(),
-        }
-        read_methods = self._with_pre_fork_history(read_methods)
+        read_methods = self._with_pre_fork_history(
+            {
+                **reads.methods(),
+                **calls.methods(),
+                **forked.wrap_methods(RpcDebugTrace(view, self._background, settings, calls)).methods(),
+                **forked.wrap_methods(RpcSimulation(view, self._background, settings, settings.block_time_s)).methods(),
+                **RpcDebugRaw(view).methods(),
+                **self._sender.methods(),
+            }
+        )
         self._subscriber = RpcSubscriptions(
             reads,
             read_methods["eth_getLogs"],
@@ -394,6 +404,7 @@ class RpcNode:
         """Bind the port and start serving. Proxies, execution clients and ingresses may come up later, in any order."""
         await self.server.start()
         await self.follower.start()
+        await self._builder_streams.set_urls(self.settings.builder_ws_urls)
         self._sender.start()
 
     async def run(self) -> None:
@@ -402,11 +413,13 @@ class RpcNode:
             tasks.create_task(self._local.warm_up(self._platform))
             tasks.create_task(self.follower.run())
             tasks.create_task(self._sealer.tasks.wait())
+            tasks.create_task(self._builder_streams.tasks.wait())
             tasks.create_task(collect_between_blocks(lambda: self.follower.chain.head.number, self._platform))
 
     async def update_addresses(self, settings: Settings) -> None:
         """Use the groups and proxies of `settings` from now on."""
         await self.follower.set_urls(settings.stream_urls, settings.execution_urls)
+        await self._builder_streams.set_urls(settings.builder_ws_urls)
         op_node_urls = settings.rewind_op_node_urls or settings.op_node_urls
         await self._deposit_injector.op_nodes.set_urls(op_node_urls)
         await self._sealer.set_urls(op_node_urls, settings.execution_urls)
@@ -420,6 +433,7 @@ class RpcNode:
         await self._admin.close()
         await self._rewinding.close()
         await self._sealer.close()
+        await self._builder_streams.tasks.close()
         await self._deposit_injector.close()
         self._background.close()
         if self._reader is not None:

@@ -49,6 +49,7 @@ from flashblocks.rpc_node.pending_snapshot import PendingSnapshot
 from flashblocks.tracing.logs import Logger
 from flashblocks.tracing.rpc_node_spans import PendingTrace
 from flashblocks.wire.external_stream import ExternalStreamDecoder
+from flashblocks.wire.flashblock import Flashblock
 from flashblocks.wire.frames import AnnounceGapFrame, FlashblockFrame, Frame, RewindFrame, SealedFrame
 from flashblocks.wire.hexadecimal import WireError
 from flashblocks.wire.keys import Secret
@@ -86,7 +87,13 @@ class _Jump(msgspec.Struct, frozen=True):
     install: Callable[[], HeadChange]
 
 
-_QueueEntry = Action | _SetHead | _Jump | _CompleteRewind | _Barrier
+class _Prewarm(msgspec.Struct, frozen=True):
+    """Queue entry: execute an uncommitted block without showing it."""
+
+    flashblock: Flashblock
+
+
+_QueueEntry = Action | _Prewarm | _SetHead | _Jump | _CompleteRewind | _Barrier
 
 
 class PreconfFollower:
@@ -289,6 +296,12 @@ class PreconfFollower:
         self.metrics.upstream.count("upstream_errors")
         self._log.warning("malformed flashblock", error=str(error))
 
+    # Inputs from the builders
+
+    def prewarm(self, flashblock: Flashblock) -> None:
+        """Execute a single-flashblock block ahead of its commit. Nothing of it is shown unless it is committed."""
+        self._queue.put_nowait(_Prewarm(flashblock))
+
     # Inputs from the execution clients
 
     def _on_client_heads(self, heads: ClientHeads) -> None:
@@ -348,6 +361,10 @@ class PreconfFollower:
         match action:
             case ExecuteAction(arrival):
                 await self._execute_flashblock(arrival)
+            case _Prewarm(flashblock):
+                # A deposed leader's block must not displace the one that is being followed.
+                if self.pending() is None and payload_era(flashblock.payload_id) == self.era:
+                    await self._local.prewarm(flashblock)
             case PublishAction(arrival):
                 self.era = payload_era(arrival.payload_id)
                 self.flashblock_count += 1

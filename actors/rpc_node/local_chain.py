@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from pathlib import Path
 from typing import TypeVar
 
@@ -14,6 +15,7 @@ from flashblocks.actors.links.platform import Platform
 from flashblocks.execution.chain.chain import HeadChange, ImportResult
 from flashblocks.execution.chain.execution_result import ExecutionResult
 from flashblocks.execution.chain.follower import PayloadFollower, ValidationResult, run_to_completion
+from flashblocks.execution.chain.store import StoreError
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.pool.pool import LONG_RUNNING_GAS_MIN
 from flashblocks.execution.primitives.header import ZERO_HASH, Block
@@ -22,6 +24,7 @@ from flashblocks.rpc_node.events import BlockRef, FlashblockEvent
 from flashblocks.rpc_node.pending_snapshot import PendingSnapshot
 from flashblocks.tracing.logs import Logger
 from flashblocks.wire.flashblock import Flashblock
+from flashblocks.wire.keccak import keccak256
 
 T = TypeVar("T")
 
@@ -115,6 +118,22 @@ class LocalChain:
         is_small = not arrival.transactions or flashblock.diff.gas_used <= BRIEF_GAS_MAX
         is_validated = arrival.epoch > 0  # another stream may understate the gas
         return await self._run(work, is_brief=is_small and is_validated and arrival.parent_hash == self.chain.head.hash)
+
+    async def prewarm(self, flashblock: Flashblock) -> None:
+        """Execute and store an uncommitted child of the head as a side block, which `execute` and `set_head` reuse."""
+        if flashblock.base is None or flashblock.base.parent_hash != self.chain.head.hash:
+            return
+        raws = flashblock.diff.transactions
+        known = [self._known_transaction(keccak256(raw)) for raw in raws]
+
+        def work() -> None:
+            result = self._payloads.apply(flashblock, decoded=_decode_transactions(raws, known))
+            if result.status == "VALID":
+                with suppress(StoreError):  # `set_head` tries again
+                    self._payloads.insert_into_chain(result.block_hash)
+
+        if not self.is_long_running(flashblock):  # for those, an execution client's result is cheaper
+            await self._run(work, is_brief=flashblock.diff.gas_used <= BRIEF_GAS_MAX)
 
     # Blocks
 

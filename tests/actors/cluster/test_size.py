@@ -26,7 +26,14 @@ UPDATED_WHILE_RUNNING = {
     "fallback-el": {"peer_urls"},
     "websocket-proxy": {"upstream_ws"},
     "ingress": {"target_urls", "execution_urls", "stream_urls"},
-    "rpc-node": {"stream_urls", "execution_urls", "op_node_urls", "rewind_op_node_urls", "conductor_urls"},
+    "rpc-node": {
+        "stream_urls",
+        "execution_urls",
+        "op_node_urls",
+        "rewind_op_node_urls",
+        "conductor_urls",
+        "builder_ws_urls",
+    },
 }
 """The settings that each component's `update_addresses` applies."""
 

@@ -84,6 +84,33 @@ def test_series_of_calls_makes_one_single_flashblock_block_each():
     run_on_dev_chain(scenario)
 
 
+@pytest.mark.parametrize("is_corrupt", [False, True], ids=["valid", "wrong root"])
+def test_block_on_demand_is_prewarmed_but_shown_only_after_its_commit(is_corrupt):
+    async def scenario(chain):
+        await asyncio.sleep(1)  # the first leader may hand over while its peers start
+        await chain.call("evm_mine")
+        head = await chain.block()
+        builder = chain.component(f"{chain.leader}/builder")
+        builder.publishes_wrong_roots = is_corrupt
+        for group in chain.cluster.groups:
+            chain.kill(chain.cluster.network.slots[f"{group}/conductor"], 0, restart_s=1)
+        sending = asyncio.create_task(chain.transfer())
+        await asyncio.sleep(0.1)
+        (built,) = builder.source.publisher.published
+        builder.publishes_wrong_roots = False
+        prewarmed = chain.component("rpc-0").follower.chain.block_in_memory(built.block_hash)
+        assert (prewarmed is None) == is_corrupt
+        assert (await chain.block())["hash"] == (await chain.block("pending"))["hash"] == head["hash"]
+        assert await chain.number("eth_getBalance", RECIPIENT, "pending") == 0
+        assert not sending.done()
+
+        await chain.block_of(await sending)
+        assert await chain.received() == 1
+        await chain.assert_groups_agree()
+
+    run_on_dev_chain(scenario)
+
+
 def test_send_or_mine_at_a_requested_time_makes_one_single_flashblock_block():
     async def scenario(chain):
         await asyncio.sleep(1)  # the first leader may hand over while its peers start
