@@ -68,6 +68,9 @@ class ElectionsMixin:
         if self.disk.rejoining:
             self._reset_election_timer(ELECTION_S_MAX, ELECTION_S_MAX)
             return
+        if not self._others:
+            self._start_election()
+            return
         round_ = self._pre_votes.start_round(self._process.clock.now, self.name)
         self._reset_election_timer(*prevote_retry_s(self._pre_votes.rounds))
         for other in self._others:

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from flashblocks.replicated_state.commands import ChainRewound
 from tests.actors.rpc_node.dev.simulated_chain import run_on_dev_chain
 
 LAG_S = 0.3
@@ -37,3 +38,29 @@ def test_revert_waits_for_lagging_ingresses_and_clients(lagging):
         assert ingress.status()["rewound"] == (await chain.call("flashblocks_status"))["epoch"]
 
     run_on_dev_chain(scenario, groups=3)
+
+
+@pytest.mark.parametrize("lagging", ["builder", "fallback-el"])
+def test_revert_with_one_group_waits_for_its_clients(lagging):
+    async def scenario(chain):
+        await chain.call("anvil_mine", "0x2")
+        snapshot = await chain.call("evm_snapshot")
+        number = (await chain.block_of(await chain.transfer()))["number"]
+        await asyncio.sleep(0.05)
+        slot = chain.cluster.network.slots[f"{chain.leader}/{lagging}"]
+        client = slot.component.client.live.chain
+        reverted = client.by_number(number).hash
+        conductor = chain.component(f"{chain.leader}/conductor")
+
+        def lag(change, _replayed):
+            if isinstance(change, ChainRewound):
+                slot.pause()
+                chain.cluster.clock.after(LAG_S, None, slot.wake)
+
+        conductor.state_selector.on_state_change(lag)
+        began = chain.now
+        assert await chain.call("evm_revert", snapshot)
+        assert chain.now - began >= LAG_S
+        assert client.canonical_hash(number) != reverted
+
+    run_on_dev_chain(scenario, groups=1)
