@@ -310,11 +310,10 @@ class SimulatedCluster:
 
     def _read_chain(self) -> None:
         for name, chain in self._execution.chains():
-            for number, (parent, block) in enumerate(itertools.pairwise(chain), 1):
+            for number, block in enumerate(chain[1:], 1):
                 hashes = tuple(data(transaction_hash(raw)) for raw in block.transactions)
-                begins_fork = self.fork_at is not None and parent.timestamp < self.fork_at <= block.timestamp
                 single_flashblock = read_millis_part(block.transactions) is not None
-                deposits_only = has_only_deposits(block.transactions) and (begins_fork or not single_flashblock)
+                deposits_only = has_only_deposits(block.transactions) and not single_flashblock
                 self.history.append(
                     SealedBlock(name, number, data(block.hash), data(block.parent_hash), hashes, deposits_only)
                 )

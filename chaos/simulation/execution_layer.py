@@ -21,7 +21,6 @@ class ChainEntry(NamedTuple):
 
     hash: bytes
     parent_hash: bytes
-    timestamp: int
     transactions: Sequence[bytes]
 
 

@@ -92,7 +92,7 @@ class ModelExecution:
             client = slot.component.chain if isinstance(slot.component, SimulatedRpcNode) else slot.component
             if isinstance(client, SimulatedExecutionClient):
                 blocks = [client.block(number) for number in range(client.head.number + 1)]
-                yield slot.name, [ChainEntry(b.hash, b.parent_hash, b.timestamp, b.transactions) for b in blocks]
+                yield slot.name, [ChainEntry(b.hash, b.parent_hash, b.transactions) for b in blocks]
 
     def drain(self) -> bool:
         """Return True; the models accept no responsibility for transactions."""

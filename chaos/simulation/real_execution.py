@@ -170,9 +170,7 @@ class RealExecution:
         for name, chain in self._chains().items():
             blocks = [chain.by_number(number) for number in range(chain.head.number + 1)]
             entries = [
-                ChainEntry(
-                    each.hash, each.header.parent_hash, each.header.timestamp, [tx.raw for tx in each.transactions]
-                )
+                ChainEntry(each.hash, each.header.parent_hash, [tx.raw for tx in each.transactions])
                 for each in blocks
                 if each is not None
             ]
