@@ -88,7 +88,7 @@ class _Jump(msgspec.Struct, frozen=True):
 
 
 class _Prewarm(msgspec.Struct, frozen=True):
-    """Queue entry: execute an uncommitted block without showing it."""
+    """Queue entry: execute an uncommitted block as a side block."""
 
     flashblock: Flashblock
 
@@ -299,7 +299,7 @@ class PreconfFollower:
     # Inputs from the builders
 
     def prewarm(self, flashblock: Flashblock) -> None:
-        """Execute a single-flashblock block ahead of its commit. Nothing of it is shown unless it is committed."""
+        """Execute a single-flashblock block ahead of its commit, without making it pending or canonical."""
         self._queue.put_nowait(_Prewarm(flashblock))
 
     # Inputs from the execution clients

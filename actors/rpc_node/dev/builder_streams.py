@@ -1,7 +1,7 @@
 """The builders' own streams, from which a development chain's rpc-node prewarms blocks that are built on demand.
 
 A client waits while its block is built, validated, committed and executed here. Prewarming overlaps the last step with
-the two before it. It only fills a cache: a block becomes visible when the proxies deliver it, after its commit.
+the two before it. Until the proxies deliver the committed block, it is a side block that only its hash finds.
 """
 
 from __future__ import annotations

@@ -85,7 +85,7 @@ def test_series_of_calls_makes_one_single_flashblock_block_each():
 
 
 @pytest.mark.parametrize("is_corrupt", [False, True], ids=["valid", "wrong root"])
-def test_block_on_demand_is_prewarmed_but_shown_only_after_its_commit(is_corrupt):
+def test_block_on_demand_is_prewarmed_but_neither_pending_nor_latest_before_its_commit(is_corrupt):
     async def scenario(chain):
         await asyncio.sleep(1)  # the first leader may hand over while its peers start
         await chain.call("evm_mine")
