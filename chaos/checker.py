@@ -236,9 +236,11 @@ def _describe_gaps(
     # A later rewind may have replaced the skipped blocks. The originals are then unknown and cannot be checked.
     parent = unstreamed[-1] if unstreamed else None
     replaced = parent is not None and event.parent_hash not in (None, parent.block_hash)
-    if len(deposit_only) < len(unstreamed) and not replaced and (last.number + 1, 0) not in announced:
+    is_tail_announced = (last.number, last.index + 1) in announced  # as when a resumed stream starts late
+    is_announced = is_tail_announced or (last.number + 1, 0) in announced
+    if len(deposit_only) < len(unstreamed) and not replaced and not is_announced:
         missing.append(f"no flashblock of blocks {last.number + 1} to {event.number - 1} was streamed")
-    adjacent = len(deposit_only) == len(unstreamed) and not replaced and (last.number, last.index + 1) not in announced
+    adjacent = len(deposit_only) == len(unstreamed) and not replaced and not is_tail_announced
     parent_hash = deposit_only[0].parent_hash if deposit_only else event.parent_hash
     if adjacent and _has_unseen_tail(last, last_transaction, parent_hash, chain.get(last.number)):
         missing.append(f"block {last.number} had flashblocks after {last.number}/{last.index} that were not received")

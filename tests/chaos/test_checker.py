@@ -168,6 +168,7 @@ def test_a_whole_missing_block_is_a_gap_unless_announced():
     assert violated_rules(with_gap) == {GAP}
     assert check([GapAnnounced(1.0, "a", 2, 0, 0), *with_gap]).passed
     assert violated_rules([GapAnnounced(1.0, "a", 2, 1, 1), *with_gap]) == {GAP}
+    assert check([GapAnnounced(1.0, "a", 1, INDICES, INDICES), *with_gap]).passed, "from a resumed position on"
 
 
 def test_unstreamed_deposit_only_block_is_not_a_gap():
