@@ -49,7 +49,6 @@ from flashblocks.rpc_node.pending_snapshot import PendingSnapshot
 from flashblocks.tracing.logs import Logger
 from flashblocks.tracing.rpc_node_spans import PendingTrace
 from flashblocks.wire.external_stream import ExternalStreamDecoder
-from flashblocks.wire.flashblock import Flashblock
 from flashblocks.wire.frames import AnnounceGapFrame, FlashblockFrame, Frame, RewindFrame, SealedFrame
 from flashblocks.wire.hexadecimal import WireError
 from flashblocks.wire.keys import Secret
@@ -90,7 +89,7 @@ class _Jump(msgspec.Struct, frozen=True):
 class _Prewarm(msgspec.Struct, frozen=True):
     """Queue entry: execute an uncommitted block as a side block."""
 
-    flashblock: Flashblock
+    arrival: FlashblockEvent
 
 
 _QueueEntry = Action | _Prewarm | _SetHead | _Jump | _CompleteRewind | _Barrier
@@ -298,9 +297,9 @@ class PreconfFollower:
 
     # Inputs from the builders
 
-    def prewarm(self, flashblock: Flashblock) -> None:
+    def prewarm(self, arrival: FlashblockEvent) -> None:
         """Execute a single-flashblock block ahead of its commit, without making it pending or canonical."""
-        self._queue.put_nowait(_Prewarm(flashblock))
+        self._queue.put_nowait(_Prewarm(arrival))
 
     # Inputs from the execution clients
 
@@ -361,10 +360,10 @@ class PreconfFollower:
         match action:
             case ExecuteAction(arrival):
                 await self._execute_flashblock(arrival)
-            case _Prewarm(flashblock):
+            case _Prewarm(arrival):
                 # A deposed leader's block must not displace the one that is being followed.
-                if self.pending() is None and payload_era(flashblock.payload_id) == self.era:
-                    await self._local.prewarm(flashblock)
+                if self.pending() is None and payload_era(arrival.payload_id) == self.era:
+                    await self._local.prewarm(arrival)
             case PublishAction(arrival):
                 self.era = payload_era(arrival.payload_id)
                 self.flashblock_count += 1

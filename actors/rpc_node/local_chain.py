@@ -24,7 +24,6 @@ from flashblocks.rpc_node.events import BlockRef, FlashblockEvent
 from flashblocks.rpc_node.pending_snapshot import PendingSnapshot
 from flashblocks.tracing.logs import Logger
 from flashblocks.wire.flashblock import Flashblock
-from flashblocks.wire.keccak import keccak256
 
 T = TypeVar("T")
 
@@ -119,21 +118,21 @@ class LocalChain:
         is_validated = arrival.epoch > 0  # another stream may understate the gas
         return await self._run(work, is_brief=is_small and is_validated and arrival.parent_hash == self.chain.head.hash)
 
-    async def prewarm(self, flashblock: Flashblock) -> None:
+    async def prewarm(self, arrival: FlashblockEvent) -> None:
         """Execute and store an uncommitted child of the head as a side block, which `execute` and `set_head` reuse."""
-        if flashblock.base is None or flashblock.base.parent_hash != self.chain.head.hash:
-            return
-        raws = flashblock.diff.transactions
-        known = [self._known_transaction(keccak256(raw)) for raw in raws]
+        flashblock = arrival.flashblock
+        assert flashblock is not None
+        if arrival.parent_hash != self.chain.head.hash or self.is_long_running(flashblock):
+            return  # for a long-running transaction, an execution client's result is cheaper
+        known = [self._known_transaction(tx_hash) for tx_hash in arrival.transactions]
 
         def work() -> None:
-            result = self._payloads.apply(flashblock, decoded=_decode_transactions(raws, known))
+            result = self._payloads.apply(flashblock, decoded=_decode_transactions(flashblock.diff.transactions, known))
             if result.status == "VALID":
                 with suppress(StoreError):  # `set_head` tries again
                     self._payloads.insert_into_chain(result.block_hash)
 
-        if not self.is_long_running(flashblock):  # for those, an execution client's result is cheaper
-            await self._run(work, is_brief=flashblock.diff.gas_used <= BRIEF_GAS_MAX)
+        await self._run(work, is_brief=flashblock.diff.gas_used <= BRIEF_GAS_MAX)
 
     # Blocks
 

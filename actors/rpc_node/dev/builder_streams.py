@@ -13,7 +13,8 @@ from functools import partial
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.links.client_list import ClientList
 from flashblocks.actors.links.platform import Platform
-from flashblocks.wire.flashblock import Flashblock, decode_body
+from flashblocks.rpc_node.decoding import event_from_frame
+from flashblocks.rpc_node.events import FlashblockEvent
 from flashblocks.wire.frames import FlashblockFrame, Frame
 from flashblocks.wire.hexadecimal import WireError
 
@@ -21,7 +22,7 @@ from flashblocks.wire.hexadecimal import WireError
 class BuilderStreams:
     """Passes each uncommitted flashblock that is a whole block on demand to `prewarm`."""
 
-    def __init__(self, prewarm: Callable[[Flashblock], None], platform: Platform) -> None:
+    def __init__(self, prewarm: Callable[[FlashblockEvent], None], platform: Platform) -> None:
         self.tasks = Tasks()
         self._prewarm = prewarm
         self._clients = ClientList((), partial(platform.frame_client, on_frame=self._on_frame, tasks=self.tasks))
@@ -34,5 +35,6 @@ class BuilderStreams:
     def _on_frame(self, frame: Frame) -> None:
         if isinstance(frame, FlashblockFrame) and frame.index == 0:
             with suppress(WireError):  # rollup-boost reports a faulty builder
-                if (flashblock := decode_body(frame.body)).is_on_demand:
-                    self._prewarm(flashblock)
+                arrival = event_from_frame(frame)
+                if arrival.flashblock is not None and arrival.flashblock.is_on_demand:
+                    self._prewarm(arrival)
