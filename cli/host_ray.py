@@ -29,6 +29,7 @@ from flashblocks.actors.hosts.ray_options import (
 )
 from flashblocks.actors.hosts.ray_watchdog import WatchdogConfig, WatchdogFiles, launch, run_in_foreground
 from flashblocks.cli.output import CommandError, print_json, print_line, print_notice
+from flashblocks.wire.durable import make_directory
 
 STARTED_S_MAX = 150.0  # three attempts by the watchdog on a busy machine; Ray times out after 30 s
 STOPPED_S_MAX = 30.0
@@ -301,7 +302,9 @@ def _create_token(options: argparse.Namespace) -> int:
     from flashblocks.actors.cluster.data_directory import write_secret
 
     path = token_path()
-    path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    if not path.parent.is_dir():
+        make_directory(path.parent)
+        path.parent.chmod(0o700)
     existed = path.exists()
     write_secret(path)
     if path.stat().st_mode & 0o077:

@@ -22,7 +22,7 @@ from typing import Any
 
 import msgspec
 
-from flashblocks.actors.cluster.data_directory import PRIVATE_DIRECTORY_MODE, describe_needed_restore, write_private
+from flashblocks.actors.cluster.data_directory import PRIVATE_DIRECTORY_MODE, describe_needed_restore
 from flashblocks.actors.cluster.host_requests import HostPaths, handle_host_request
 from flashblocks.actors.cluster.plan import GENESIS_FILE, JWT_FILE, LOG_DIRECTORY
 from flashblocks.actors.cluster.ports import can_listen
@@ -37,6 +37,7 @@ from flashblocks.actors.component.address_updates import SETTINGS_FILE
 from flashblocks.actors.component.chain_files import CHAIN_FILE
 from flashblocks.actors.hosts.registry import HostReport
 from flashblocks.actors.hosts.spec import DATA_FILES, FORK_FILES, SPEC_FILE, ClusterSpec, newest_spec
+from flashblocks.wire.durable import make_directory, write_file
 
 RUN_FILES = (SPEC_FILE, STATE_FILE, ENDPOINTS_FILE)
 DELIVERED_PREFIX = "delivered-"
@@ -77,7 +78,7 @@ class HostAgent:
                 remove_path(str(self._run_dir))
             directories = (self._run_dir.parent, self._run_dir, self._run_dir / PID_FILES_DIRECTORY, self._data_dir)
             for path in directories:
-                path.mkdir(parents=True, exist_ok=True)
+                make_directory(path)
                 if path.lstat().st_uid != os.getuid() or not stat.S_ISDIR(path.lstat().st_mode):
                     return f"{path} must be a directory owned by uid {os.getuid()}"
                 # A logger may have created the directory first, with wider permissions.
@@ -112,14 +113,15 @@ class HostAgent:
         if JWT_FILE in files:  # an edge host may share its data directory with a host that needs the Raft password
             write_secrets(self._data_dir, files, keep=set(SECRET_NAMES) - files.keys())
         for name, content in without_secrets(files).items():
-            write_private((self._run_dir if name in RUN_FILES else self._data_dir) / name, content)
+            write_file((self._run_dir if name in RUN_FILES else self._data_dir) / name, content, private=True)
         if SPEC_FILE in files:
             # A reboot clears /tmp. With this copy, the host can recover even if no other host comes back.
-            write_private(self._data_dir / SPEC_FILE, files[SPEC_FILE])
+            write_file(self._data_dir / SPEC_FILE, files[SPEC_FILE], private=True)
             self._spec = self._read_spec()
             if self._spec is not None and self._spec.options.size_revision:
-                write_private(self._data_dir / SIZE_FILE, encode_size(self._spec.options, self._spec.placement))
-                write_private(self._run_dir / SETTINGS_FILE, encode_settings(self._spec.plan()))
+                size = encode_size(self._spec.options, self._spec.placement)
+                write_file(self._data_dir / SIZE_FILE, size, private=True)
+                write_file(self._run_dir / SETTINGS_FILE, encode_settings(self._spec.plan()), private=True)
         self._delivered_path.touch()
 
     def write_secrets(self, files: Mapping[str, bytes]) -> None:
@@ -133,7 +135,7 @@ class HostAgent:
 
     def write_endpoints(self, content: bytes) -> None:
         """Write the latest ``endpoints.json``, so that CLI commands work on every host of the cluster."""
-        write_private(self._run_dir / ENDPOINTS_FILE, content)
+        write_file(self._run_dir / ENDPOINTS_FILE, content, private=True, durable=False)
 
     def busy_addresses(self, addresses: Sequence[tuple[str, int]]) -> list[str]:
         """Return those of *addresses* that cannot be bound, as ``host:port``."""

@@ -15,7 +15,6 @@ from typing import Any
 
 import msgspec
 
-from flashblocks.actors.cluster.data_directory import write_atomically, write_private
 from flashblocks.actors.cluster.placement import (
     Host,
     PlacementError,
@@ -30,6 +29,7 @@ from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.actors.cluster.size import StoredSize, with_stored_size
 from flashblocks.actors.hosts import ray_cluster
 from flashblocks.actors.hosts.spec import REQUEST_FILE, SEED_FILES_DIRECTORY, SPEC_FILE, ClusterSpec, JoinRequest
+from flashblocks.wire.durable import write_file
 
 HOSTS_POLL_S = 1.0
 CONTROLLER_SILENT_S_MAX = 120.0
@@ -105,8 +105,8 @@ def join(request: JoinRequest, directory: RunDirectory, progress: ProgressWriter
     spec = build_spec(request, directory, hosts, stored)
     placement = spec.placement
     progress.emit("placed", hosts=list(placement.hosts()), remarks=list(placement.remarks))
-    write_private(directory.path / SPEC_FILE, msgspec.json.encode(spec))
-    write_atomically(directory.state, msgspec.json.encode(spec.run_state()))
+    write_file(directory.path / SPEC_FILE, msgspec.json.encode(spec), private=True)
+    write_file(directory.state, msgspec.json.encode(spec.run_state()), durable=False)
     seed_files = {path.name: path.read_text() for path in (directory.path / SEED_FILES_DIRECTORY).glob("*")}
     controller = ray_cluster.ClusterActors(spec).ensure_controller(seed_files)
     return forward_controller_events(controller, spec, directory, progress)
@@ -119,7 +119,7 @@ def fetch_jwt_secret(spec: ClusterSpec, directory: RunDirectory) -> None:
     files_by_host = ray_cluster.call_all(agents, "fetch", timeout_s=SECRET_S_MAX)
     secret = next((files[JWT_FILE] for files in files_by_host.values() if JWT_FILE in files), None)
     if secret is not None:
-        write_private(directory.path / JWT_FILE, secret)
+        write_file(directory.path / JWT_FILE, secret, private=True)
 
 
 def forward_controller_events(
@@ -133,7 +133,7 @@ def forward_controller_events(
     for status, events in ray_cluster.poll_controller(controller, spec.version, CONTROLLER_SILENT_S_MAX):
         for event in events:
             if event["event"] == "ready":
-                write_private(directory.endpoints, status["endpoints"].encode())
+                write_file(directory.endpoints, status["endpoints"].encode(), private=True, durable=False)
                 fetch_jwt_secret(spec, directory)
             progress.forward(event)
             if event["event"] in ("ready", "failed"):

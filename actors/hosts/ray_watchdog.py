@@ -25,12 +25,13 @@ from typing import Any
 
 import msgspec
 
-from flashblocks.actors.cluster.data_directory import PRIVATE_DIRECTORY_MODE, PRIVATE_MODE, write_private
+from flashblocks.actors.cluster.data_directory import PRIVATE_DIRECTORY_MODE
 from flashblocks.actors.cluster.ray_environment import RAY_PROCESSES
 from flashblocks.actors.cluster.reaper import PR_SET_CHILD_SUBREAPER, find_descendants_by_name, kill_descendants
 from flashblocks.actors.cluster.run_directory import is_locked
 from flashblocks.actors.component.open_files import raise_open_files_limit
 from flashblocks.actors.hosts.ray_options import redact_command
+from flashblocks.wire.durable import PRIVATE_MODE, make_directory, write_file
 
 ROOT = "~/.flashblocks"
 GRACEFUL_EXIT_STATUSES = (0, -signal.SIGTERM)
@@ -63,7 +64,7 @@ class WatchdogFiles:
 
     def create_root(self) -> None:
         """Create the root directory and make it private, even if a virtual environment created it first."""
-        self.root.mkdir(mode=PRIVATE_DIRECTORY_MODE, parents=True, exist_ok=True)
+        make_directory(self.root)
         self.root.chmod(PRIVATE_DIRECTORY_MODE)
 
     def open_log(self) -> int:
@@ -258,7 +259,7 @@ def run_in_foreground(files: WatchdogFiles, config: WatchdogConfig) -> int:
 
 def _write_config(files: WatchdogFiles, config: WatchdogConfig) -> None:
     files.create_root()
-    write_private(files.config, msgspec.json.encode(config))  # may contain a Redis password
+    write_file(files.config, msgspec.json.encode(config), private=True)  # may contain a Redis password
 
 
 def main(arguments: Sequence[str]) -> int:

@@ -17,13 +17,13 @@ from typing import Any
 import msgspec
 import orjson
 
-from flashblocks.actors.cluster.data_directory import write_atomically
 from flashblocks.actors.cluster.placement import PlacementError, read_hosts
 from flashblocks.actors.cluster.preparation import PREPARING_EVENT
 from flashblocks.actors.cluster.run_directory import STATE_FILE, RunDirectory
 from flashblocks.actors.hosts import ray_cluster
 from flashblocks.actors.hosts.lease import ALREADY_RUNNING, RENEWAL_PERIOD_S, describe_holder
 from flashblocks.actors.hosts.spec import CONTROLLER_NAME, SPEC_FILE, ClusterSpec, decode_specs
+from flashblocks.wire.durable import write_file
 
 FETCH_S_MAX = 6.0  # the lost host never responds
 DELIVER_S_MAX = 6.0
@@ -107,7 +107,7 @@ def _deliver_spec(name: str, agents: Mapping[str, Any], spec: ClusterSpec) -> No
     print(orjson.dumps({"event": "ordered", "version": spec.version, "hosts": len(delivered)}).decode(), flush=True)
     directory = RunDirectory(name)
     if directory.is_multi_host():  # this machine may not be one of the cluster's hosts
-        write_atomically(directory.state, msgspec.json.encode(spec.run_state()))
+        write_file(directory.state, msgspec.json.encode(spec.run_state()), durable=False)
 
 
 def print_rollout_events(controller: Any, version: int) -> None:

@@ -20,10 +20,10 @@ from typing import Any
 
 import orjson
 
-from flashblocks.actors.cluster.data_directory import write_atomically
 from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.actors.hosts.controller_client import fetch_first
 from flashblocks.actors.hosts.start import checked_driver_environment
+from flashblocks.wire.durable import write_file
 
 REMOTE_PIDS_PER_HOST = 10_000_000  # above Linux's pid limit of 4,194,304
 MIRROR_PERIOD_S = 0.1
@@ -100,7 +100,7 @@ class RemoteHosts:
         if content is not None:
             found = orjson.loads(content)
             self._hosts = [host["address"] for host in found["hosts"]]
-            write_atomically(self.endpoints, orjson.dumps(with_remote_pids(found)))
+            write_file(self.endpoints, orjson.dumps(with_remote_pids(found)), durable=False)
 
 
 def with_remote_pids(endpoints: Mapping[str, Any]) -> dict[str, Any]:
