@@ -58,6 +58,8 @@ class Source(NamedTuple):
     group: Group
     client: str
     is_healthy: bool
+    has_history: bool
+    """False while the client is downloading old blocks that its peers have."""
     is_follower: bool
     number: int
 
@@ -99,7 +101,10 @@ async def back_up(cluster: ManagedCluster, destination: Path, *, include_secrets
 
 
 async def find_sources(cluster: ManagedCluster) -> list[Source]:
-    """Return a client of each group that has one, best first: healthy followers, the leader, then the most recent."""
+    """Return a client of each group that has one, best first: healthy followers, the leader, then the most recent.
+
+    A healthy client that lacks old blocks comes after the healthy ones that have them.
+    """
 
     async def inspect(group: Group) -> Source | None:
         conductor = await cluster.status(group["actors"]["conductor"]["rpc"], "conductor") or {}
@@ -107,12 +112,18 @@ async def find_sources(cluster: ManagedCluster) -> list[Source]:
             status = await cluster.status(group["actors"][client]["rpc"])
             if status is not None and "component" in status:  # an external binary has another kind of store
                 is_healthy = not await group_problem(cluster, group["name"])
-                return Source(group, client, is_healthy, conductor.get("role") == "follower", status["number"])
+                has_history = not status.get("missing_history_blocks")
+                return Source(
+                    group, client, is_healthy, has_history, conductor.get("role") == "follower", status["number"]
+                )
         return None
 
     found = [source for source in await asyncio.gather(*map(inspect, cluster.groups())) if source is not None]
     newest = max((source.number for source in found), default=0)
-    found.sort(key=lambda each: (each.is_healthy, each.is_healthy and each.is_follower, each.number), reverse=True)
+    found.sort(
+        key=lambda each: (each.is_healthy, each.has_history, each.is_healthy and each.is_follower, each.number),
+        reverse=True,
+    )
     with suppress(TimeoutError):  # for example after a rewind; the result says which block is the last
         async with asyncio.timeout(CATCH_UP_S_MAX):
             url = found[0].group["actors"][found[0].client]["rpc"] if found else ""

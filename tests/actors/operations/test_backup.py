@@ -138,6 +138,17 @@ async def test_backup_is_consistent_while_the_store_is_written_and_pruned(stores
     model.check(45)
 
 
+async def test_follower_that_is_downloading_old_blocks_is_not_preferred(stores, tmp_path: Path):
+    cluster = stores(groups=2, blocks=2)
+    status = cluster.status
+
+    async def downloading(index, component=""):
+        return {**await status(index, component), "missing_history_blocks": index}
+
+    cluster.status = downloading
+    assert (await back_up(cluster, tmp_path / "backup"))["source"] == "sequencer-0/fallback-el"
+
+
 @pytest.mark.long
 async def test_damaged_follower_is_skipped(stores, tmp_path: Path):
     cluster = stores(groups=2)
