@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.execution.chain.checkpoints import ChainFiles, Retention, read_manifest
-from flashblocks.execution.chain.database import DATABASE_FILE, HISTORY_GAP, Database
+from flashblocks.execution.chain.database import DATABASE_FILE, Database
 from flashblocks.execution.chain.recovery import RecoveredHead, recover_head
 from flashblocks.execution.chain.store import ChainStore, Progress, StoreCorrupt, StoreError
 from flashblocks.execution.errors import ExecutionError
@@ -30,13 +30,15 @@ class VerifiedStore(NamedTuple):
 def verify_store(directory: Path, progress: Progress) -> VerifiedStore:
     """Read a whole store that no client uses, after truncating a torn record at the end of its log.
 
+    The blocks that a state sync skipped are not damage: the store begins at `earliest`, like a pruned one.
+
     Raises:
         StoreError: If anything is damaged or missing.
     """
     with closing(ChainStore(directory)) as log, closing(Database(directory / DATABASE_FILE)) as database:
         manifest = read_manifest(database)
-        if manifest is None or database.get(HISTORY_GAP) is not None:
-            raise StoreError("the client is still migrating or downloading its chain")
+        if manifest is None:
+            raise StoreError("the client is still migrating its chain")
         log.truncate_torn_tail(manifest.log_indexed)
         _check_checksums(log, manifest.log_start, database, progress)
         genesis = Block.from_rlp(manifest.genesis).header
