@@ -305,6 +305,19 @@ class _PlanBuilder:
             for port in (group.fallback_el_rpc, group.builder_rpc)
         ]
 
+    def _execution_peer_urls(self, group: int, own_port: int) -> list[str]:
+        """Return an execution client's peers: every other client, including the one in its own group."""
+        own = http_url(self.placement.groups[group], own_port)
+        return [url for url in self._execution_urls() if url != own]
+
+    def _payload_source_urls(self, group: int) -> list[str]:
+        """Return the clients from which a group fetches the blocks that its fallback EL lacks.
+
+        Blocks are fetched by number. The group's own builder is the last resort: it has missed the same rewinds.
+        """
+        own_builder = http_url(self.placement.groups[group], self.ports.groups[group].builder_rpc)
+        return self._execution_urls(without_group=group) or [own_builder]
+
     def _stream_urls(self) -> list[str]:
         return [
             ws_url(host, port, "/ws") for host, port in zip(self.placement.proxies, self.ports.proxies, strict=True)
@@ -366,7 +379,7 @@ class _PlanBuilder:
             "engine_url": http_url(self.placement.inner, own.rollup_boost_engine),
             "conductor_url": http_url(host, own.conductor_rpc),
             "block_time_s": self.options.slow_block_time_s,
-            "peer_urls": self._execution_urls(without_group=group),
+            "peer_urls": self._payload_source_urls(group),
             "peer_op_node_urls": [
                 http_url(self.placement.groups[index], ports.op_node_rpc)
                 for index, ports in enumerate(self.ports.groups)
@@ -404,7 +417,7 @@ class _PlanBuilder:
             "rollup_boost_url": http_url(self.placement.inner, own.rollup_boost_engine),
             "rollup_boost_ws_url": ws_url(self.placement.inner, own.rollup_boost_ws),
             "execution_url": http_url(host, own.fallback_el_rpc),
-            "peer_execution_urls": self._execution_urls(without_group=group),
+            "peer_execution_urls": self._payload_source_urls(group),
             "reorg_recovery_enabled": "op-node" in self.options.seats,  # the built-in op-node does not derive from L1
             "round_trip_ms": self.options.round_trip_ms,
             "block_time_s": self.options.slow_block_time_s,
@@ -459,7 +472,7 @@ class _PlanBuilder:
             "ws_port": own.builder_ws,
             "block_time_s": self.options.slow_block_time_s,
             "flashblock_time_ms": self.options.flashblock_time_ms,
-            "peer_urls": self._execution_urls(without_group=group),
+            "peer_urls": self._execution_peer_urls(group, own.builder_rpc),
         }
         addresses = {
             "engine": http_url(self.placement.inner, own.builder_engine),
@@ -479,7 +492,7 @@ class _PlanBuilder:
             "engine_port": own.fallback_el_engine,
             "rpc_port": own.fallback_el_rpc,
             **({"second_opinions": False} if host in self.placement.groups[:group] else {}),
-            "peer_urls": self._execution_urls(without_group=group),
+            "peer_urls": self._execution_peer_urls(group, own.fallback_el_rpc),
         }
         addresses = {
             "engine": http_url(self.placement.inner, own.fallback_el_engine),

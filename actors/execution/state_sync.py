@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import Counter
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
 from typing import Any, Protocol, TypeVar
@@ -45,6 +45,7 @@ FAR_BLOCKS_MIN = 512
 FAR_BLOCKS_MAX = 8_192
 """A client syncs if it lacks more blocks than it has, within these bounds, or if no peer has its next block."""
 PEER_LAG_BLOCKS_MAX = 64
+OVERLAP_BLOCKS_MIN = 32  # between two peers' ranges, because a backfill fetches each batch from a single peer
 INFO_S_MAX = 1.0
 RESPONSE_S_MAX = 8.0  # below the 10 s without progress after which op-node imports the blocks itself
 RETRY_S = 1.0
@@ -135,7 +136,7 @@ class StateSync:
         peers = await self._ask_peers()
         next_number = max(self._chain.head.number, self._chain.genesis_number + 1)
         ahead = [info for info in peers.values() if info.head > self._chain.head.number]  # others may be empty too
-        can_replay = any(info.earliest <= next_number for info in ahead)
+        can_replay = _have_blocks_from(ahead, next_number)
         try:
             is_needed = bool(ahead) and self._should_sync(highest, len(peers), can_replay)
             return is_needed and await self._sync(highest, anchor, peers)
@@ -281,3 +282,15 @@ class StateSync:
                 yield
             finally:
                 self._persistence.is_suspended = False
+
+
+def _have_blocks_from(peers: Sequence[PeerInfo], number: int) -> bool:
+    """Return whether the peers have every block from `number` to the newest head among them.
+
+    A peer that is nearly as far behind as this client, such as the other client of its group, does not suffice.
+    """
+    if not peers:
+        return False
+    newest = max(peers, key=lambda info: info.head)
+    needed_head = min(newest.head, newest.earliest + OVERLAP_BLOCKS_MIN)
+    return any(info.earliest <= number and info.head >= needed_head for info in peers)

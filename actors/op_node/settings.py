@@ -44,7 +44,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     peer_urls: Annotated[
         list[str],
         Meta(
-            description="JSON-RPC URLs of the other groups' execution clients, for fetching blocks that the "
+            description="JSON-RPC URLs of execution clients other than the engine, for fetching blocks that the "
             "conductors no longer have"
         ),
     ] = []

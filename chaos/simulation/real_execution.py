@@ -88,12 +88,18 @@ class RealExecution:
             "engine_port": int(ENGINE_PORT),
             "rpc_port": ETH_RPC_PORT,
             "rewindable": self._rewindable,
-            "peer_urls": [_url(client) for client in self._clients if not client.startswith(f"{group.name}/")],
         }
+
+        def peer_urls(name: str) -> list[str]:
+            return [_url(client) for client in self._clients if client != f"{group.name}/{name}"]
+
         # A simulated kill loses nothing that was written, so an fsync would only cost time.
-        fallback_el = FallbackElSettings(**shared, sync_every_block=False, second_opinions=False)
+        fallback_el = FallbackElSettings(
+            **shared, peer_urls=peer_urls("fallback-el"), sync_every_block=False, second_opinions=False
+        )
         builder = BuilderSettings(
             **shared,
+            peer_urls=peer_urls("builder"),
             ws_port=STREAM_PORT,
             block_time_s=self.config.block_time_s,
             flashblock_time_ms=group.flashblock_ms,

@@ -45,24 +45,33 @@ class PivotOffer(msgspec.Struct, frozen=True):
 
 
 def offer_pivot(chain: Chain, files: ChainFiles, anchor_hash: bytes) -> Iterator[PivotOffer | None]:
-    """Yield None for each step, then the newest checkpoint deep enough below the anchor, if any. Raises StoreError."""
+    """Yield None for each step, then the newest checkpoint deep enough below the anchor, if any. Raises StoreError.
+
+    After a rewind, a pruned store may have none that deep. It offers its oldest one, because the chain may be unable to
+    grow until the client has synced.
+    """
     headers: list[bytes] = []
     block_hash = anchor_hash
-    while len(headers) < PIVOT_DEPTH_BLOCKS_MIN or files.recent_checkpoint(block_hash) is None:
-        block = chain.block(block_hash)
-        if block is None or len(headers) >= PIVOT_DEPTH_BLOCKS_MAX:
-            return
+    pivot = None
+    depth = 0
+    while (block := chain.block(block_hash)) is not None and len(headers) <= PIVOT_DEPTH_BLOCKS_MAX:
+        if files.recent_checkpoint(block_hash) is not None:
+            pivot = files.read_block(block_hash)
+            depth = len(headers)
+            if depth >= PIVOT_DEPTH_BLOCKS_MIN:
+                break
         headers.append(block.header.rlp())
         block_hash = block.header.parent_hash
         yield None
-    pivot = files.read_block(block_hash)
     if pivot is None or pivot.number == chain.genesis_number:
         return
-    lookup = chain.ancestor_hashes(block_hash)
+    if depth < PIVOT_DEPTH_BLOCKS_MIN and chain.earliest_number == chain.genesis_number:
+        return  # the client can execute every block instead
+    lookup = chain.ancestor_hashes(pivot.hash)
     oldest = max(chain.genesis_number, pivot.number - BLOCK_HASH_WINDOW_BLOCKS)
     ancestors = [each for number in range(pivot.number - 1, oldest - 1, -1) if (each := lookup(number)) is not None]
     if len(ancestors) == pivot.number - oldest:
-        yield PivotOffer(headers, pivot, ancestors)
+        yield PivotOffer(headers[:depth], pivot, ancestors)
 
 
 def install_pivot(persistence: ChainPersistence, chain: Chain, offer: PivotOffer, version: int) -> HeadChange:

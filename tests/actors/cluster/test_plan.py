@@ -88,6 +88,15 @@ def test_group_uses_own_members_and_backfills_from_other_groups() -> None:
     assert len(op_node["peer_urls"]) == 8
 
 
+def test_execution_clients_of_a_single_group_recover_from_each_other() -> None:
+    plan = local_plan(groups=1)
+    builder, fallback_el = (find(plan, f"sequencer-0/{name}") for name in ("builder", "fallback-el"))
+    assert builder.settings["peer_urls"] == [fallback_el.addresses["rpc"]]
+    assert fallback_el.settings["peer_urls"] == [builder.addresses["rpc"]]
+    assert find(plan, "sequencer-0/op-node").settings["peer_urls"] == [builder.addresses["rpc"]]
+    assert find(plan, "sequencer-0/conductor").settings["peer_execution_urls"] == [builder.addresses["rpc"]]
+
+
 def test_every_conductor_names_the_same_raft_members() -> None:
     conductors = [each for each in local_plan() if each.component == "conductor"]
     members = conductors[0].settings["raft_peers"]

@@ -1,6 +1,7 @@
 """Execution clients sync from each other on the virtual clock. The limits are scaled down to chains of 40 blocks."""
 
 import asyncio
+import shutil
 from functools import partial
 
 import msgspec
@@ -18,6 +19,7 @@ from flashblocks.execution.chain import checkpoints, history_download, state_dow
 from flashblocks.execution.chain.persistence import ChainPersistence
 from flashblocks.execution.chain.store import ChainStore, StoredBlock, StoreFull
 from flashblocks.execution.chain.sync_pivot import PivotOffer
+from flashblocks.execution.chain.verification import verify_store
 from flashblocks.execution.primitives.header import Block
 from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, PRUNED_HISTORY
@@ -182,6 +184,50 @@ async def test_client_joins_pruned_peers(world, tmp_path, source, settings, own_
     with pytest.raises(RpcRejected) as rejected:
         await clients.driver("new").rpc.call("eth_getBlockByNumber", hex(earliest - 1), False)
     assert rejected.value.code == PRUNED_HISTORY
+
+
+@on_virtual_clock
+async def test_peer_that_is_as_far_behind_does_not_prevent_a_sync(world, tmp_path, source):
+    clients = Clients(world, tmp_path, source)
+    await clients.start("a", BLOCKS, every=2, keep_blocks=6)
+    await clients.start("b", 26)
+    await clients.start("new", 25)
+    assert (await clients.follow())["state_sync_block"] > 26
+
+
+@pytest.mark.parametrize("is_rewound", [False, True])
+@on_virtual_clock
+async def test_pruned_store_without_a_database_is_synced_from_its_only_peer(world, tmp_path, source, is_rewound):
+    clients = Clients(world, tmp_path, source, ("a", "new"))
+    peer = await clients.start("a", BLOCKS, every=2, keep_blocks=6)
+    if is_rewound:  # no checkpoint is deep enough below the head
+        number = peer.component.client.live.persistence.files.manifest.recent[0].number + 1
+        clients.head = clients.blocks[number - 1].header.hash
+        await clients.follow("a")
+    new = await clients.start("new", BLOCKS, every=2, keep_blocks=6)
+    new.kill()
+    (tmp_path / "new/1/chain/state.mdb").unlink()
+    (tmp_path / "new/1/chain/blocks-00000000.log").unlink(missing_ok=True)
+    new.start()
+    await asyncio.sleep(0.1)
+    assert (await clients.follow())["state_sync_block"] is not None
+
+
+@pytest.mark.parametrize("settings", [{}, {"keep_blocks": 10}])
+@on_virtual_clock
+async def test_copy_with_a_history_gap_that_no_peer_can_fill_is_valid(world, tmp_path, source, settings):
+    clients = Clients(world, tmp_path, source, ("a", "new"))
+    peer = await clients.start("a", BLOCKS, every=2, keep_blocks=6)
+    earliest = peer.component.client.live.chain.earliest_number
+    new = await clients.start("new", **settings)
+    await clients.follow()
+    await until(lambda: new.component.client.live.chain.earliest_number == earliest)
+    new.kill()
+    copy = shutil.copytree(tmp_path / "new/1/chain", tmp_path / "restored/0/chain")
+    verified = verify_store(copy, lambda *_: None)
+    assert (verified.earliest, verified.head.hash) == (earliest, clients.head)
+    await clients.start("restored", **settings)
+    await clients.driver("restored").build_block()
 
 
 @long
