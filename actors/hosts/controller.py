@@ -1,9 +1,9 @@
 """The controller of a multi-host cluster, which reconciles the hosts with the cluster spec.
 
 The controller runs on an edge host, and Ray restarts it like any component. It ensures that every host has an agent and
-its files, and that every component has an actor with the settings of the newest spec. It publishes ``endpoints.json``
-over HTTP and as a file on every host. It is not on the data path, and Ray restarts actors without it, so an outage only
-makes ``endpoints.json`` stale.
+its files, and that every component has an actor. It publishes ``endpoints.json`` over HTTP and as a file on every host.
+It is not on the data path, and Ray restarts actors without it, so an outage only makes ``endpoints.json`` stale.
+It restarts a running component only when an operation asks for that.
 
 Its Ray actor name, log file, progress events and JSON keys use the name "keeper".
 """
@@ -30,8 +30,7 @@ from flashblocks.actors.cluster.installations import Installations, take_invento
 from flashblocks.actors.cluster.placement import read_hosts
 from flashblocks.actors.cluster.plan import GENESIS_FILE, JWT_FILE, RAFT_PASSWORD_FILE, ComponentPlan
 from flashblocks.actors.cluster.ports import CONTROLLER_PORT
-from flashblocks.actors.cluster.preparation import extend_deadline
-from flashblocks.actors.cluster.ray_actor import STOP_S_MAX, settings_digest
+from flashblocks.actors.cluster.ray_actor import STOP_S_MAX
 from flashblocks.actors.cluster.requests import Handler
 from flashblocks.actors.cluster.run_directory import STATE_FILE
 from flashblocks.actors.cluster.size import ClusterSize, describe_resize, instances_of, not_in
@@ -62,9 +61,6 @@ RETRY_S = 1.0
 MISSING_ACTORS_POLL_S = 1.0
 FETCH_POLL_S = 1.0
 SEND_S_MAX = 2.0
-INFO_S_MAX = 10.0
-ROLLOUT_S_MAX = 120.0
-CATCH_UP_S = 5.0  # a restarted group catches up well within this time
 FAILED_PAUSE_S = 60.0
 RESPONSE_PAUSE_S = 0.5  # lets a response leave before the controller ends
 ERROR_LENGTH_MAX = 200
@@ -101,7 +97,7 @@ def endpoints_server(
 
 
 class Controller:
-    """Deploys a multi-host cluster, monitors its hosts and rolls out new versions of its spec."""
+    """Deploys a multi-host cluster, monitors its hosts and serves the requests of operations."""
 
     def __init__(self, settings: Settings, log: Logger) -> None:
         from flashblocks.actors.hosts import ray_cluster
@@ -129,10 +125,8 @@ class Controller:
         self._changed = asyncio.Event()
         self._recreating = asyncio.Lock()  # a rollout removes actors on purpose
         self._is_ready = False
-        self._rolled_out = False
         self._lease = OperationLease()
         self._is_ending = False
-        self._may_restart_components = False
 
     async def start(self) -> None:
         """Start the HTTP server. The cluster may not be deployed yet."""
@@ -152,11 +146,8 @@ class Controller:
             self._update_host_watchers()
             tasks.create_task(self._publish_endpoints())
             tasks.create_task(self._recreate_killed_actors())
-            if self._spec.was_scaled_last:  # the previous controller may have died while removing instances
+            if self._spec.version > 1:  # a host was replaced, or the previous controller died while scaling
                 tasks.create_task(self._remove_unplanned_actors())
-            elif self._spec.version > 1:
-                self._may_restart_components = True
-                tasks.create_task(self._roll_out())
 
     async def close(self) -> None:
         """Close the HTTP server."""
@@ -169,7 +160,7 @@ class Controller:
             "pid": os.getpid(),
             "address": self._address,
             "order_version": self._spec.version,
-            "renewed": self._rolled_out,
+            "renewed": self._is_ready,  # the `replace-host` of earlier releases waits for this
             "ready": self._is_ready,
             "hosts": {address: address in self._registry.reachable for address in self._spec.placement.hosts()},
             "events": list(self._events),  # a copy, because Ray serializes the status on another thread
@@ -225,8 +216,7 @@ class Controller:
     async def _inventory(self) -> Any:
         await self._current_endpoints()  # raises until the hosts have reported
         processes = {name: (pid, name in self._registry.serving) for name, pid in self._registry.pids.items()}
-        is_settled = not self._is_ending and not self._may_restart_components
-        return take_inventory(self._plan, self._spec.installations, processes, is_settled=is_settled)
+        return take_inventory(self._plan, self._spec.installations, processes, is_settled=not self._is_ending)
 
     async def _restart(self, names: list[str], python: str) -> None:
         """Stop the actors *names* gracefully and create them again from *python*, or from their own if it is empty."""
@@ -253,7 +243,7 @@ class Controller:
 
     async def _store_installations(self, installations: Installations) -> None:
         """Record *installations* in a new spec version. A host that does not respond gets it when it returns."""
-        self._spec = msgspec.structs.replace(self._spec, version=self._spec.version + 1, installations=installations)
+        self._spec = self._spec.next_version(installations=installations)
         await self._deliver_to(self._registry.reachable)
 
     async def _deliver_to(self, addresses: Collection[str]) -> None:
@@ -268,8 +258,6 @@ class Controller:
     async def _resize(self, size: dict[str, int], dry_run: bool = False) -> dict[str, list[str]]:
         """Deliver a spec of the new *size*, from which the running components learn, and start or remove the others."""
         await self._current_endpoints()
-        if self._may_restart_components:
-            raise ClusterError("the controller is still applying a change of hosts; try again when all hosts are up")
         async with self._recreating:
             spec = self._spec.with_size(ClusterSize(**size), read_hosts(await asyncio.to_thread(self._ray.nodes)))
             plan = spec.plan()
@@ -319,14 +307,14 @@ class Controller:
 
     async def _bootstrap(self) -> None:
         """Create any missing agents, files and component actors."""
-        self._agents = await asyncio.to_thread(self._ensure_agents, self._spec)
-        files_by_host = await self._fetch_host_files()
-        spec = newest_spec_on_hosts(files_by_host, self._spec.marker)
-        if spec is None:
+        while True:
+            self._agents = await asyncio.to_thread(self._ensure_agents, self._spec)
+            files_by_host = await self._fetch_host_files()
+            if (newer := self._newer_spec()) is None:
+                break
+            self._spec = newer
+        if newest_spec_on_hosts(files_by_host, self._spec.marker) is None:
             await self._check_hosts(files_by_host)
-        elif spec.version > self._spec.version:
-            self._spec = spec
-            self._agents = await asyncio.to_thread(self._ensure_agents, spec)
         self._plan = self._spec.plan()
         self._registry = ProcessRegistry(self._plan)
         self._emit("keeper-up", components=len(self._plan), address=self._address)
@@ -342,6 +330,10 @@ class Controller:
         self._handles = await asyncio.to_thread(self._ray.ClusterActors(self._spec).ensure_components, self._plan)
         self._emit("actors-created", actors=len(self._plan))
 
+    def _newer_spec(self) -> ClusterSpec | None:
+        spec = newest_spec_on_hosts(self._files_by_host, self._spec.marker)
+        return spec if spec is not None and spec.version > self._spec.version else None
+
     def _ensure_agents(self, spec: ClusterSpec) -> dict[str, Any]:
         cluster = self._ray.ClusterActors(spec)
         return {address: cluster.ensure_agent(address) for address in spec.placement.hosts()}
@@ -350,7 +342,7 @@ class Controller:
         """Fetch the files stored on each host, by address.
 
         All hosts must respond before new secrets are generated. If the responses so far contain enough, the remaining
-        hosts are skipped after `host_wait_timeout_s`.
+        hosts are skipped after `host_wait_timeout_s`. A newer spec ends the wait, because it may name other hosts.
         """
         files_by_host = self._files_by_host
         started_at = time.monotonic()
@@ -368,7 +360,7 @@ class Controller:
         fetches = [asyncio.create_task(fetch(address)) for address in self._agents]
         try:
             waiting: set[asyncio.Task[None]] = set(fetches)
-            while waiting:
+            while waiting and self._newer_spec() is None:
                 _, waiting = await asyncio.wait(waiting, timeout=FETCH_POLL_S)
                 if waiting and time.monotonic() - started_at >= host_wait_timeout_s(files_by_host, self._spec):
                     self._emit("going-on-without", hosts=sorted(set(self._agents) - set(files_by_host)))
@@ -471,58 +463,6 @@ class Controller:
         for each in events:
             self._emit(each.event, **each.details)
         self._changed.set()
-
-    # Rollout after a host replacement
-
-    async def _roll_out(self) -> None:
-        """Apply the newest spec's settings one host at a time, then retire the replaced host.
-
-        The other groups keep running while one restarts, so quorum holds if at most one host is down. A host that is
-        down is updated when it returns.
-        """
-        waiting = list(self._agents)
-        while waiting:
-            present = [address for address in waiting if address in self._registry.reachable]
-            if not present:
-                await asyncio.sleep(RETRY_S)
-                continue
-            await self._roll_out_host(present[0])
-            waiting.remove(present[0])
-            if not waiting or not self._registry.reachable & set(waiting):
-                await asyncio.to_thread(self._ray.retire_removed_hosts, self._spec)
-                self._rolled_out = True
-                self._may_restart_components = False
-
-    async def _roll_out_host(self, address: str) -> None:
-        components = [each for each in self._plan if each.host == address]
-        running = await asyncio.gather(*(self._running_settings_digest(each) for each in components))
-        stale = [
-            each for each, digest in zip(components, running, strict=True) if digest != settings_digest(each.settings)
-        ]
-        if not stale:
-            return
-        self._emit("renewing", host=address, components=[each.actor_name for each in stale])
-        cluster = self._ray.ClusterActors(self._spec)
-        async with self._recreating:
-            self._handles |= await asyncio.to_thread(cluster.recreate, stale)
-        self._registry.mark_restarting(stale)
-        async with asyncio.timeout(ROLLOUT_S_MAX) as deadline:
-            await asyncio.sleep(CATCH_UP_S)  # a report may predate the restart
-            while not all(each.actor_name in self._registry.serving for each in components):
-                before = [self._registry.preparing.get(each.actor_name) for each in components]
-                await asyncio.sleep(CATCH_UP_S)
-                if before != [self._registry.preparing.get(each.actor_name) for each in components]:
-                    extend_deadline(deadline, ROLLOUT_S_MAX)  # a migration or a genesis import is advancing
-        self._emit("renewed", host=address)
-
-    async def _running_settings_digest(self, each: ComponentPlan) -> str:
-        """Return the digest of the settings that an actor runs with, or "" if it does not respond."""
-        try:
-            call = self._handles[each.actor_name].info.remote()
-            found = await asyncio.wait_for(asyncio.wrap_future(call.future()), INFO_S_MAX)
-            return str(found["settings"])
-        except Exception:
-            return ""
 
     async def _publish_endpoints(self) -> None:
         """Rebuild and distribute ``endpoints.json`` after every change."""

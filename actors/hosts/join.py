@@ -59,8 +59,8 @@ def wait_for_hosts(request: JoinRequest, progress: ProgressWriter) -> list[Host]
 def find_stored_size(request: JoinRequest, hosts: Sequence[Host]) -> StoredSize | None:
     """Return the size to which the cluster in the hosts' data directories was last scaled, if it ever was."""
     addresses = [] if request.temporary_data else [host.address for host in hosts if host.sequencer or host.edge]
-    sizes = ray_cluster.read_stored_sizes(addresses, request.data_dir, STORED_SIZE_S_MAX) if addresses else []
-    return max(sizes, key=lambda stored: stored.revision, default=None)
+    sizes = ray_cluster.read_stored_sizes(addresses, request.data_dir, STORED_SIZE_S_MAX) if addresses else {}
+    return max(sizes.values(), key=lambda stored: stored.revision, default=None)
 
 
 def build_spec(
@@ -86,6 +86,7 @@ def build_spec(
         ray_address=ray_cluster.gcs_address(),
         command_at=request.command_at,
         otlp_url=request.otlp_url,
+        replaced_hosts={},
     )
 
 

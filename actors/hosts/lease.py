@@ -10,7 +10,6 @@ from flashblocks.actors.cluster.errors import ClusterError
 
 LEASE_S = 15.0
 RENEWAL_PERIOD_S = 2.0
-ALREADY_RUNNING = "another operation is running"
 
 
 class OperationLease:
@@ -41,4 +40,4 @@ def describe_holder(operation: str) -> str:
 
 def already_running(holder: str) -> ClusterError:
     """Return the error for an operation that must wait for *holder*."""
-    return ClusterError(f"{ALREADY_RUNNING}: {holder}; try again when it has finished")
+    return ClusterError(f"another operation is running: {holder}; try again when it has finished")

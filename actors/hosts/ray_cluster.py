@@ -286,7 +286,11 @@ def poll_controller(
 
 def call_all(actors: Mapping[str, Any], method: str, *arguments: Any, timeout_s: float) -> dict[str, Any]:
     """Call *method* on all *actors* concurrently. Return the results that arrive in time, under the same keys."""
-    by_reference = {getattr(handle, method).remote(*arguments): name for name, handle in actors.items()}
+    calls = {getattr(handle, method).remote(*arguments): name for name, handle in actors.items()}
+    return _collect_results(calls, timeout_s)
+
+
+def _collect_results(by_reference: Mapping[Any, str], timeout_s: float) -> dict[str, Any]:
     if not by_reference:
         return {}
     done, _ = ray.wait(list(by_reference), num_returns=len(by_reference), timeout=timeout_s)
@@ -294,21 +298,27 @@ def call_all(actors: Mapping[str, Any], method: str, *arguments: Any, timeout_s:
     for reference in done:
         try:
             found[by_reference[reference]] = ray.get(reference)
-        except Exception:  # the actor or its host is gone
+        except Exception:  # the call failed, or the actor or its host is gone
             continue
     return found
 
 
-def read_stored_sizes(addresses: Collection[str], data_dir: str, timeout_s: float) -> list[StoredSize]:
+def read_stored_sizes(addresses: Collection[str], data_dir: str, timeout_s: float) -> dict[str, StoredSize]:
     """Return the sizes that the hosts *addresses* store in *data_dir*, as far as they respond in time."""
-    read = ray.remote(read_stored_size)
-    calls = [read.options(num_cpus=0, resources=_pinned_to(each)).remote(Path(data_dir)) for each in addresses]
-    done, _ = ray.wait(calls, num_returns=len(calls), timeout=timeout_s)
-    found = []
-    for call in done:
-        with contextlib.suppress(ray.exceptions.RayError):  # every host of the cluster has a copy
-            found.append(ray.get(call))
-    return [stored for stored in found if stored is not None]
+    found = _ask_hosts(addresses, read_stored_size, Path(data_dir), timeout_s)
+    return {address: stored for address, stored in found.items() if stored is not None}
+
+
+def list_data_directories(addresses: Collection[str], data_dir: str, timeout_s: float) -> dict[str, list[str]]:
+    """Return the names in *data_dir* on each of the hosts *addresses* that has it and responds in time."""
+    # Ray sends a lambda's code, so the hosts may run any release.
+    return _ask_hosts(addresses, lambda path: [each.name for each in path.iterdir()], Path(data_dir), timeout_s)
+
+
+def _ask_hosts(addresses: Collection[str], read: Callable[[Path], Any], path: Path, timeout_s: float) -> dict[str, Any]:
+    task = ray.remote(read)
+    calls = {task.options(num_cpus=0, resources=_pinned_to(each)).remote(path): each for each in addresses}
+    return _collect_results(calls, timeout_s)
 
 
 async def send_request(name: str, actor: str, request: str, arguments: Mapping[str, Any]) -> Any:
@@ -348,11 +358,6 @@ def _call(call: tuple[Callable[..., None], Sequence[Any]]) -> None:
 def kill_actor(handle: Any) -> None:
     """SIGKILL an actor permanently."""
     ray.kill(handle, no_restart=True)
-
-
-def restart_actor(handle: Any) -> None:
-    """SIGKILL an actor's process and let Ray restart it."""
-    ray.kill(handle, no_restart=False)
 
 
 def remove_placement_groups(name: str, except_for: Iterable[str] = ()) -> None:

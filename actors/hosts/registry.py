@@ -104,7 +104,3 @@ class ProcessRegistry:
             return []
         self.reachable.discard(address)
         return [ProgressEvent("host-silent", {"address": address, "error": reason})]
-
-    def mark_restarting(self, stale: Sequence[ComponentPlan]) -> None:
-        """Mark the *stale* components as not serving, because they are being recreated."""
-        self.serving -= {each.actor_name for each in stale}

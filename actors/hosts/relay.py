@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import socket
 import sys
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
@@ -17,10 +18,17 @@ from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.actors.cluster.requests import Request, serve_requests
 from flashblocks.actors.hosts import ray_cluster
 from flashblocks.actors.hosts.lease import RENEWAL_PERIOD_S
+from flashblocks.actors.hosts.replace import HostReplacement
 from flashblocks.actors.hosts.spec import CONTROLLER_NAME
 
 RELEASE_S_MAX = 5.0
 DISCONNECT_POLL_S = 0.1
+REPLACEMENT_STEPS: dict[str, Callable[[HostReplacement], Any]] = {
+    "check-replacement": HostReplacement.check,
+    "deliver-replacement": HostReplacement.deliver,
+    "outdated-instances": HostReplacement.outdated,
+}
+"""The requests that the relay runs itself, so that they work with a controller of any release."""
 
 
 class Relay:
@@ -46,6 +54,8 @@ class Relay:
     async def _forward(self, request: Request) -> Any:
         if not self._has_lease:
             await self._renew_lease()
+        if step := REPLACEMENT_STEPS.get(request.name):
+            return await asyncio.to_thread(lambda: step(HostReplacement(self._name, **request.arguments)))
         return await self._ask(request.host, request.name, request.arguments)
 
     async def _keep_lease(self) -> None:

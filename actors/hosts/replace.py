@@ -1,141 +1,130 @@
-"""Permanently replaces a host of a running cluster by distributing the next version of its spec.
+"""The steps of ``flashblocks replace-host`` that need Ray. They run in `actors/hosts/relay.py`.
 
-    python -m flashblocks.actors.hosts.replace NAME RAY OLD NEW
-
-Prints the controller's events as JSON lines, and exits when every reachable component has its new settings.
+The next version of the spec goes to the agents, from which the running components learn the new addresses. A controller
+of any release restarts when a host reports a newer spec, and adopts it.
 """
 
 from __future__ import annotations
 
-import sys
-import threading
-import time
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Mapping
 from typing import Any
 
 import msgspec
-import orjson
 
-from flashblocks.actors.cluster.placement import PlacementError, read_hosts
-from flashblocks.actors.cluster.preparation import PREPARING_EVENT
+from flashblocks.actors.cluster.errors import ClusterError
+from flashblocks.actors.cluster.placement import EDGE, SEQUENCER, PlacementError, read_hosts
+from flashblocks.actors.cluster.ray_actor import PROGRAM, STOP_S_MAX, settings_digest
 from flashblocks.actors.cluster.run_directory import STATE_FILE, RunDirectory
+from flashblocks.actors.component.chain_files import CHAIN_FILE
 from flashblocks.actors.hosts import ray_cluster
-from flashblocks.actors.hosts.lease import ALREADY_RUNNING, RENEWAL_PERIOD_S, describe_holder
-from flashblocks.actors.hosts.spec import CONTROLLER_NAME, SPEC_FILE, ClusterSpec, decode_specs
+from flashblocks.actors.hosts.endpoints import listen_addresses
+from flashblocks.actors.hosts.spec import SPEC_FILE, ClusterSpec, FilesByHost, decode_specs
 from flashblocks.wire.durable import write_file
 
-FETCH_S_MAX = 6.0  # the lost host never responds
-DELIVER_S_MAX = 6.0
-LEASE_RESPONSE_S_MAX = 6.0
-ROLLOUT_S_MAX = 600.0
+RESPONSE_S_MAX = 6.0  # a lost host never responds
+NEW_HOST_S_MAX = 60.0
 
 
-class CannotReplace(Exception):
-    """The host cannot be replaced. The message gives the reason."""
+class HostReplacement:
+    """The replacement of host *old* with *new* in the cluster *name*. Each method blocks, and can be repeated."""
 
+    def __init__(self, name: str, old: str, new: str) -> None:
+        self._name = name
+        self._old = old
+        self._new = new
+        _, self._agents, self._components = ray_cluster.actors_by_role(name)
 
-def next_spec(agents: Mapping[str, Any], old: str, new: str) -> ClusterSpec:
-    """Fetch the newest spec from the hosts and return its next version, with *old* replaced by *new*.
-
-    Raises:
-        CannotReplace: If no host has a spec, or *new* is not a live Ray node with the right role.
-        PlacementError: If *old* is not in the cluster, or *new* already is.
-    """
-    files_by_host = ray_cluster.call_all(agents, "fetch", timeout_s=FETCH_S_MAX)
-    specs = decode_specs(files_by_host)
-    if not specs:
-        raise CannotReplace("could not fetch the cluster spec from any host")
-    current = max(specs, key=lambda spec: spec.version)
-    spec = current.with_host_replaced(old, new)
-    host = next((host for host in read_hosts(ray_cluster.nodes()) if host.address == new), None)
-    if host is None:
-        raise CannotReplace(
-            f"{new} is not a live node of this Ray cluster; start Ray there first: flashblocks ray start …"
-        )
-    needed = "sequencer" if new in spec.placement.groups else "edge"
-    if not getattr(host, needed):
-        raise CannotReplace(f"{new} has the wrong role: start Ray there with the resource {needed!r}")
-    return spec
-
-
-def replace_host(name: str, old: str, new: str) -> None:
-    """Replace host *old* with *new* in the cluster *name*, printing the controller's events."""
-    controller, agents, _ = ray_cluster.actors_by_role(name)
-    if controller is None:
-        raise CannotReplace(f"no cluster named {name!r} is running in this Ray cluster")
-    with _holding_lease(controller):
-        spec = next_spec(agents, old, new)
-        _deliver_spec(name, agents, spec)
-        ray_cluster.restart_actor(controller)  # on restart, the controller adopts the newest spec on any host
-        print_rollout_events(controller, spec.version)
-
-
-@contextmanager
-def _holding_lease(controller: Any) -> Iterator[None]:
-    """Exclude other operations. Raise `CannotReplace` if one is running.
-
-    A controller that does not respond may have run on the lost host, and no operation can proceed without it.
-    """
-    holder = describe_holder("replace-host")
-    finished = threading.Event()
-
-    def ask(request: str) -> str:
-        actors = {CONTROLLER_NAME: controller} if hasattr(controller, "request") else {}  # release 0.1 has no lease
-        responses = ray_cluster.call_all(actors, "request", request, {"holder": holder}, timeout_s=LEASE_RESPONSE_S_MAX)
-        return "".join(error for _, error in responses.values())
-
-    def keep_renewing() -> None:
-        while not finished.wait(RENEWAL_PERIOD_S):
-            ask("renew-lease")
-
-    if (error := ask("renew-lease")).startswith(ALREADY_RUNNING):
-        raise CannotReplace(error)
-    renewing = threading.Thread(target=keep_renewing, daemon=True)
-    renewing.start()
-    try:
-        yield
-    finally:
-        finished.set()
-        renewing.join()
-        ask("release-lease")
-
-
-def _deliver_spec(name: str, agents: Mapping[str, Any], spec: ClusterSpec) -> None:
-    files = {SPEC_FILE: msgspec.json.encode(spec), STATE_FILE: msgspec.json.encode(spec.run_state())}
-    delivered = ray_cluster.call_all(agents, "deliver", files, timeout_s=DELIVER_S_MAX)
-    print(orjson.dumps({"event": "ordered", "version": spec.version, "hosts": len(delivered)}).decode(), flush=True)
-    directory = RunDirectory(name)
-    if directory.is_multi_host():  # this machine may not be one of the cluster's hosts
-        write_file(directory.state, msgspec.json.encode(spec.run_state()), durable=False)
-
-
-def print_rollout_events(controller: Any, version: int) -> None:
-    """Print the controller's events until spec *version* is rolled out. Raise `CannotReplace` on timeout."""
-    deadline = time.monotonic() + ROLLOUT_S_MAX
-    for status, events in ray_cluster.poll_controller(controller, version, ROLLOUT_S_MAX):
-        for event in events:
-            print(orjson.dumps(event).decode(), flush=True)
-            if event["event"] in (PREPARING_EVENT, "renewed"):
-                deadline = time.monotonic() + ROLLOUT_S_MAX
-        if status["renewed"]:
+    def check(self) -> None:
+        """Raise `ClusterError` if the new host cannot take the place of the old one. The cluster is not changed."""
+        current, files_by_host = self._fetch_spec()
+        if current.has_replaced(self._old, self._new):
             return
-        if time.monotonic() > deadline:
-            break
-    raise CannotReplace(f"the rollout made no progress for {ROLLOUT_S_MAX:.0f} s; the controller continues it")
+        spec = self._next_spec(current)
+        host = next((host for host in read_hosts(ray_cluster.nodes()) if host.address == self._new), None)
+        if host is None:
+            raise ClusterError(
+                f"{self._new} is not a live node of this Ray cluster; start Ray there first: flashblocks ray start …"
+            )
+        needed = SEQUENCER if self._new in spec.placement.groups else EDGE
+        if not getattr(host, needed):
+            raise ClusterError(f"{self._new} has the wrong role: start Ray there with the resource {needed!r}")
+        self._check_raft_logs(spec)
+        agent = ray_cluster.ClusterActors(spec).ensure_agent(self._new)
+        try:
+            self._check_new_host(agent, spec, files_by_host)
+        finally:
+            ray_cluster.ClusterActors(spec).kill([ray_cluster.AGENT_PREFIX + self._new])
 
+    def deliver(self) -> None:
+        """Send the hosts the next version of the spec, and stop what still runs on the old host."""
+        spec, files_by_host = self._fetch_spec()
+        if not spec.has_replaced(self._old, self._new):
+            leaving = {each.actor_name for each in spec.plan() if each.host == self._old}
+            spec = self._next_spec(spec)
+            files = {SPEC_FILE: msgspec.json.encode(spec), STATE_FILE: msgspec.json.encode(spec.run_state())}
+            agents = {address: self._agents[address] for address in files_by_host if address != self._old}
+            if not ray_cluster.call_all(agents, "deliver", files, timeout_s=RESPONSE_S_MAX):
+                raise ClusterError("no host confirmed the new cluster spec; check their disks, and try again")
+            if self._old in files_by_host:
+                handles = {name: handle for name, handle in self._components.items() if name in leaving}
+                ray_cluster.call_all(handles, "stop", timeout_s=STOP_S_MAX)
+        directory = RunDirectory(self._name)
+        if directory.is_multi_host():  # this machine may not be one of the cluster's hosts
+            write_file(directory.state, msgspec.json.encode(spec.run_state()), durable=False)
 
-def main(arguments: list[str]) -> int:
-    """Replace host OLD with NEW in the cluster NAME and return the exit status."""
-    name, address, old, new = arguments
-    try:
-        with ray_cluster.connect(address, name):
-            replace_host(name, old, new)
-    except (CannotReplace, PlacementError) as error:
-        print(orjson.dumps({"event": "failed", "error": str(error)}).decode(), flush=True)
-        return 1
-    return 0
+    def outdated(self) -> list[str]:
+        """Return the running instances that have not read their current settings, and do so only when they start.
 
+        Those are the external binaries, and the rpc-nodes if an ingress has moved.
+        """
+        spec, _ = self._fetch_spec()
+        plan = {
+            each.actor_name: each
+            for each in spec.plan()
+            if PROGRAM in each.settings or (each.component == "rpc-node" and self._new in spec.placement.ingresses)
+        }
+        handles = {name: handle for name, handle in self._components.items() if name in plan}
+        running = ray_cluster.call_all(handles, "info", timeout_s=RESPONSE_S_MAX)
+        stale = [name for name, info in running.items() if info["settings"] != settings_digest(plan[name].settings)]
+        return sorted({plan[name].instance for name in stale})
 
-if __name__ == "__main__":
-    sys.exit(main(sys.argv[1:]))
+    def _fetch_spec(self) -> tuple[ClusterSpec, FilesByHost]:
+        files_by_host = ray_cluster.call_all(self._agents, "fetch", timeout_s=RESPONSE_S_MAX)
+        if not (specs := decode_specs(files_by_host)):
+            raise ClusterError("could not fetch the cluster spec from any host; see `flashblocks status`")
+        return max(specs, key=lambda spec: spec.version), files_by_host
+
+    def _next_spec(self, current: ClusterSpec) -> ClusterSpec:
+        try:
+            return current.with_host_replaced(self._old, self._new)
+        except PlacementError as error:
+            raise ClusterError(str(error)) from None
+
+    def _check_raft_logs(self, spec: ClusterSpec) -> None:
+        """Refuse to leave behind the Raft logs of so many voters that the others cannot elect a leader."""
+        voters = spec.placement.groups[: spec.options.groups - spec.options.joining_groups]
+        stored = ray_cluster.list_data_directories([self._new], spec.data_dir, NEW_HOST_S_MAX).get(self._new, [])
+        moving = [f"sequencer-{index}" for index, address in enumerate(voters) if address == self._new]
+        empty = [name for name in moving if name not in stored]
+        if 2 * len(empty) >= len(voters):
+            raise ClusterError(
+                f"{len(empty)} of the {len(voters)} voters would start with an empty disk, which would cost the "
+                f"quorum; stop Ray on {self._old} and copy {', '.join(empty)} from its {spec.data_dir} to {self._new} "
+                "first, or use `flashblocks restore`"
+            )
+
+    def _check_new_host(self, agent: Any, spec: ClusterSpec, files_by_host: FilesByHost) -> None:
+        def call(method: str, *arguments: Any) -> Any:
+            found = ray_cluster.call_all({self._new: agent}, method, *arguments, timeout_s=NEW_HOST_S_MAX)
+            if not found:
+                raise ClusterError(f"no agent starts on {self._new}; give it the same installation as the other hosts")
+            return found[self._new]
+
+        sockets = [socket for each in spec.plan() if each.host == self._new for socket in listen_addresses(each)]
+        if busy := call("busy_addresses", sockets):
+            raise ClusterError(f"{', '.join(busy)} is in use on {self._new}; stop the program that listens there")
+        stored: Mapping[str, bytes] = call("fetch")
+        if stored.get(CHAIN_FILE) not in (None, *(files.get(CHAIN_FILE) for files in files_by_host.values())):
+            raise ClusterError(f"{spec.data_dir} on {self._new} holds another chain; remove it first")
+        if reason := call("prepare"):
+            raise ClusterError(f"{self._new}: {reason}")

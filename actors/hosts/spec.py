@@ -9,6 +9,7 @@ from __future__ import annotations
 import math
 from collections.abc import Mapping, Sequence
 from pathlib import Path
+from typing import Any
 
 import msgspec
 
@@ -77,7 +78,9 @@ class ClusterSpec(msgspec.Struct, frozen=True, kw_only=True):
     otlp_url: str = ""
     installations: Installations = Installations()
     was_scaled_last: bool = False
-    """Whether the addresses last changed by scaling, which restarts nothing, and not by replacing a host."""
+    """Set in every later version. Without it, the controller of an earlier release kills actors with old settings."""
+    replaced_hosts: dict[str, str] | None = None
+    """The new address of each replaced host. None if an earlier release, which does not record them, wrote the spec."""
 
     @property
     def namespace(self) -> str:
@@ -110,14 +113,23 @@ class ClusterSpec(msgspec.Struct, frozen=True, kw_only=True):
             keeper_urls=tuple(self.controller_urls()),
         )
 
+    def next_version(self, **changes: Any) -> ClusterSpec:
+        """Return the next version, with *changes* to its fields."""
+        return msgspec.structs.replace(self, version=self.version + 1, was_scaled_last=True, **changes)
+
+    def has_replaced(self, old: str, new: str) -> bool:
+        """Return whether host *new* has already taken the place of *old*."""
+        hosts = self.placement.hosts()
+        is_recorded = self.version > 1 if self.replaced_hosts is None else self.replaced_hosts.get(old) == new
+        return is_recorded and new in hosts and old not in hosts
+
     def with_host_replaced(self, old: str, new: str) -> ClusterSpec:
         """Return the next version, with host *old* replaced by *new*. Raise `PlacementError` if that is invalid."""
         placement = self.placement.with_host_replaced(old, new)
-        revision = self.options.size_revision  # a stored size includes the placement
-        options = msgspec.structs.replace(self.options, size_revision=revision and revision + 1)
-        return msgspec.structs.replace(
-            self, version=self.version + 1, options=options, placement=placement, was_scaled_last=False
-        )
+        # With a revision, the agents store the placement and pass the new addresses to the running components.
+        options = msgspec.structs.replace(self.options, size_revision=self.options.size_revision + 1)
+        replaced = {**(self.replaced_hosts or {}), old: new}
+        return self.next_version(options=options, placement=placement, replaced_hosts=replaced)
 
     def with_size(self, size: ClusterSize, hosts: Sequence[Host]) -> ClusterSpec:
         """Return the next version, with new instances on the live *hosts*. Raise `ClusterError` if that is invalid."""
@@ -126,9 +138,7 @@ class ClusterSpec(msgspec.Struct, frozen=True, kw_only=True):
             placement = resize_placement(self.placement, hosts, **options.counts)
         except PlacementError as error:
             raise ClusterError(str(error)) from None
-        return msgspec.structs.replace(
-            self, version=self.version + 1, options=options, placement=placement, was_scaled_last=True
-        )
+        return self.next_version(options=options, placement=placement)
 
 
 def newest_spec(specs: list[ClusterSpec], marker: str) -> ClusterSpec | None:

@@ -17,12 +17,15 @@ from flashblocks.actors.cluster.client import ClusterClient, ClusterError
 from flashblocks.actors.cluster.requests import RequestClient
 from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.actors.hosts.lease import already_running, describe_holder
+from flashblocks.actors.hosts.spec import CONTROLLER_NAME
 from flashblocks.actors.hosts.start import MissingRayToken, checked_driver_environment
 
 REQUEST_S_MAX = 30.0
-CONNECT_S_MAX = 60.0
+CONNECT_S_MAX = 120.0  # Ray takes a minute to notice that the controller's host is lost
 RELAY_EXIT_S_MAX = 10.0
 REFRESH_PERIOD_S = 0.5
+CONTROLLER_RESTARTING = ("the cluster controller is starting", f"{CONTROLLER_NAME} did not respond")
+"""How the errors of a controller that Ray is restarting begin, in every release."""
 
 
 class ManagedCluster(ClusterClient):
@@ -78,6 +81,23 @@ class MultiHostCluster(ManagedCluster):
         """Fetch the endpoints from the controller."""
         self._endpoints = orjson.loads(await self.ask_manager("endpoints", timeout_s))
 
+    async def connect(self) -> None:
+        """Fetch the endpoints and the secret, waiting for a controller that Ray is restarting."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(CONNECT_S_MAX):
+                while True:
+                    try:
+                        await self.refresh(2 * CONNECT_S_MAX)
+                        return await self.reload_secret()
+                    except ClusterError as error:
+                        if not str(error).startswith(CONTROLLER_RESTARTING):
+                            raise
+                    await asyncio.sleep(REFRESH_PERIOD_S)
+        raise ClusterError(
+            f"the cluster controller did not respond within {CONNECT_S_MAX:.0f} s; check that Ray runs on the head. "
+            "If the controller's host is lost, start Ray on another host of the same role, and try again"
+        )
+
     async def keep_refreshing(self) -> None:
         """Fetch the endpoints periodically, until cancelled."""
         while True:
@@ -103,8 +123,7 @@ async def open_cluster(
         if ray_address:
             requests = await stack.enter_async_context(_relay(directory.name, ray_address, holder))
             remote = MultiHostCluster(directory, requests, progress)
-            await remote.refresh(CONNECT_S_MAX)
-            await remote.reload_secret()
+            await remote.connect()
             stack.callback(asyncio.create_task(remote.keep_refreshing()).cancel)
             cluster: ManagedCluster = remote
         else:

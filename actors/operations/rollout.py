@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import os
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -40,7 +40,7 @@ EDGE_ORDER = ("websocket-proxy", "ingress", "rpc-node", "page")
 
 
 class Rollout:
-    """One run of ``flashblocks rollout``.
+    """One run of ``flashblocks rollout``, or the restarts of another operation.
 
     Args:
         python: The interpreter of the installation to move to, or "" to restart each component from its own.
@@ -58,20 +58,14 @@ class Rollout:
         """Restart everything and return a summary. Raises ClusterError at the first step that is unsafe or fails."""
         now = asyncio.get_running_loop().time
         started_at = now()
-        await self._check_size()
-        inventory = await self._inventory()
+        await self.check_size()
+        inventory = await self.inventory()
         known = (inventory.python, *(each.python for each in inventory.components))
         self._python = next((each for each in known if _is_same_installation(each, self._python)), self._python)
         groups, edge, skipped = await self._select(inventory)
         await self._prepare(inventory, groups, edge)
-        total = len(groups) + len(edge)
         try:
-            while groups:
-                name = await self._next_group(groups)
-                await self._restart(name, total)
-                groups.remove(name)
-            for name in edge:
-                await self._restart(name, total)
+            await self.restart(groups, edge)
             if self._python:
                 await self._adopt()
         except ClusterError as error:
@@ -87,9 +81,36 @@ class Rollout:
             "took_s": round(now() - started_at, 1),
         }
 
+    async def restart(self, groups: Sequence[str], edge: Sequence[str]) -> list[str]:
+        """Restart *groups* in a safe order and then the *edge* instances, one at a time. Return them in that order."""
+        total = len(groups) + len(edge)
+        waiting = list(groups)
+        while waiting:
+            name = await self._next_group(waiting)
+            await self._restart(name, total)
+            waiting.remove(name)
+        for name in edge:
+            await self._restart(name, total)
+        return self._restarted
+
+    async def prepare_to_stop(self, groups: Collection[str]) -> None:
+        """Move leadership away from *groups*. Raises ClusterError if the chain could not continue without them."""
+        await check_quorum(self._cluster, groups)
+        await self._wait_for_quorum_without(groups)
+        found = await self._cluster.find_leader(self._cluster.groups())
+        if found is not None and found[0]["name"] in groups:
+            successor = await self._transfer_leadership(*found, next(iter(await self._successors(groups)), None))
+            if successor in groups:
+                raise ClusterError(f"leadership moved to {successor}, which must stop too; try again")
+
+    async def wait_until_healthy(self, instance: str, old_pids: Mapping[str, int] | None = None) -> None:
+        """Wait until *instance* is healthy and in sync, in other processes than *old_pids*."""
+        problem = partial(self._problem, instance, old_pids or {})
+        await wait_until(self._cluster, instance, problem, self._timeout_s, STEADY_S)
+
     # Before the first restart
 
-    async def _check_size(self) -> None:
+    async def check_size(self) -> None:
         """Refuse after an interrupted `scale`: a group that is not a Raft member never becomes healthy."""
         size = msgspec.convert(await self._cluster.ask_manager("size"), ClusterSize)
         if size.joining_groups:
@@ -174,7 +195,7 @@ class Rollout:
         failure = ClusterError("leadership keeps returning to the last group")
         for _ in range(TRANSFER_TRIES_MAX + 1):
             name = await self._choose_group(waiting)
-            await self._wait_for_quorum_without(name)
+            await self._wait_for_quorum_without([name])
             found = await self._cluster.find_leader(self._cluster.groups())
             if found is None or found[0]["name"] != name:
                 return name
@@ -185,61 +206,62 @@ class Rollout:
                     failure = error
         raise failure
 
-    async def _wait_for_quorum_without(self, name: str) -> None:
-        """Wait out a failover or another group's crash. Raises ClusterError if stopping *name* stays unsafe."""
+    async def _wait_for_quorum_without(self, names: Collection[str]) -> None:
+        """Wait out a failover or another group's crash. Raises ClusterError if stopping *names* stays unsafe."""
 
         async def risk() -> str:
             try:
-                await check_quorum(self._cluster, [name])
+                await check_quorum(self._cluster, names)
             except ClusterError as error:
                 return str(error)
-            if not await self._successors(name) and not await group_problem(self._cluster, name):
-                return f"no group other than {name} is ready to lead"
-            return ""
+            if await self._successors(names) or all([await group_problem(self._cluster, name) for name in names]):
+                return ""
+            return f"no group other than {', '.join(names)} is ready to lead"
 
         await wait_until(self._cluster, "the cluster", risk, LEADER_S_MAX)
 
-    async def _successors(self, name: str) -> list[str]:
-        """Return the healthy groups other than *name* that can lead."""
+    async def _successors(self, names: Collection[str]) -> list[str]:
+        """Return the healthy groups other than *names* that can lead."""
         found = []
         for group in self._cluster.groups():
             status = await self._cluster.status(group["actors"]["conductor"]["rpc"], "conductor") or {}
-            can_lead = group["name"] != name and (status.get("active") or status.get("readiness") != "unable")
+            can_lead = group["name"] not in names and (status.get("active") or status.get("readiness") != "unable")
             if can_lead and not await group_problem(self._cluster, group["name"]):
                 found.append(group["name"])
         return found
 
-    async def _transfer_leadership(self, leader: dict[str, Any], status: dict[str, Any]) -> None:
+    async def _transfer_leadership(self, leader: dict[str, Any], status: dict[str, Any], to: str | None = None) -> str:
         self._cluster.progress(f"{leader['name']}: transferring leadership")
-        await self._cluster.transfer_leadership(leader)
+        await self._cluster.transfer_leadership(leader, to)
         successor = await self._cluster.wait_for_successor(leader, status, time.monotonic(), TRANSFER_S_MAX)
         self._cluster.progress(f"{successor['group']} leads")
+        return str(successor["group"])
 
     # One step
 
     async def _restart(self, instance: str, total: int) -> None:
         now = asyncio.get_running_loop().time
         started_at = now()
-        old_pids = {each.name: each.pid for each in (await self._inventory()).components if each.instance == instance}
+        old_pids = {each.name: each.pid for each in (await self.inventory()).components if each.instance == instance}
         self._cluster.progress(f"[{len(self._restarted) + 1}/{total}] {instance}: restarting")
         await self._cluster.ask_manager("restart", RESTART_S_MAX, names=list(old_pids), python=self._python)
-        await wait_until(self._cluster, instance, partial(self._problem, instance, old_pids), self._timeout_s, STEADY_S)
+        await self.wait_until_healthy(instance, old_pids)
         self._restarted.append(instance)
         self._cluster.progress(f"{instance}: healthy after {now() - started_at:.1f} s")
 
     async def _problem(self, instance: str, old_pids: Mapping[str, int]) -> str:
         """Return why *instance* is not yet healthy in new processes of the right version, or "" if it is."""
         try:
-            components = [each for each in (await self._inventory()).components if each.instance == instance]
+            components = [each for each in (await self.inventory()).components if each.instance == instance]
         except ClusterError as error:  # the controller is restarting
             return str(error)
         for each in components:
-            if each.pid == old_pids[each.name] or not each.serving:
+            if each.pid == old_pids.get(each.name) or not each.serving:
                 return await self._describe_start(each)
         statuses = await self._statuses(instance)
         for each in components:
             found = version_of(statuses.get(each.name))
-            if found not in (None, self._versions[each.python]):
+            if found not in (None, self._versions.get(each.python, found)):
                 return f"{each.name} runs version {found} instead of {self._versions[each.python]}"
         return await self._health_problem(instance)
 
@@ -272,7 +294,7 @@ class Rollout:
 
         async def problem() -> str:
             with suppress(ClusterError):
-                if (await self._inventory()).is_settled:
+                if (await self.inventory()).is_settled:
                     return ""
             return "it is starting"
 
@@ -287,7 +309,8 @@ class Rollout:
             + (undo if self._python not in ("", previous_python) else "")
         )
 
-    async def _inventory(self) -> Inventory:
+    async def inventory(self) -> Inventory:
+        """Return the cluster's components and their processes."""
         return msgspec.convert(await self._cluster.ask_manager("inventory"), Inventory)
 
     async def _statuses(self, only: str = "") -> dict[str, dict[str, Any] | None]:

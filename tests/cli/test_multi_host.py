@@ -33,7 +33,6 @@ from flashblocks.actors.hosts.start import (
 from flashblocks.cli.discovery import find_cluster
 from flashblocks.cli.down import format_teardown
 from flashblocks.cli.output import CommandError
-from flashblocks.cli.replace_host import format_event
 from flashblocks.cli.up import format_hosts
 from flashblocks.cli.view import StreamView
 from tests.actors.hosts.test_spec import cluster_spec
@@ -137,11 +136,3 @@ async def test_fetch_first_returns_response_of_any_edge_host() -> None:
         assert await fetch_first(urls[:1], 10.0) is None
     finally:
         await runner.cleanup()
-
-
-def test_formats_replace_host_events() -> None:
-    preparing = {"event": "preparing", "component": "sequencer-1/builder", "task": "indexing blocks", "percent": 7}
-    assert format_event(preparing) == "sequencer-1/builder: indexing blocks, 7 %"
-    assert format_event({"event": "ordered", "version": 2, "hosts": 5}) == "cluster spec version 2 delivered to 5 hosts"
-    assert format_event({"event": "renewed", "host": "10.0.0.11"}) == "10.0.0.11: serving"
-    assert format_event({"event": "component-up", "component": "x"}) == ""

@@ -135,9 +135,12 @@ def test_actor_returns_after_ray_kill(endpoints: dict[str, Any], actor: str) -> 
 
 @pytest.mark.slow  # takes a minute; tests/hosts covers replacement on separate hosts
 def test_replace_host_moves_group_to_spare_host(endpoints: dict[str, Any]) -> None:
+    refused = run_cli("replace-host", "--name", NAME, SEQUENCER, SPARE, check=False)
+    assert refused.returncode == 1  # the only group is running
     run_cli("ray", "stop", "--node-address", SEQUENCER)
     done = run_cli("replace-host", "--name", NAME, SEQUENCER, SPARE)
-    assert f"{SPARE}: serving" in done.stdout
+    assert f"{SPARE}: serving" in done.stderr
+    assert f"replaced {SEQUENCER} with {SPARE}" in done.stdout
 
     def is_producing_blocks() -> bool:
         done = run_cli("status", "--name", NAME, "--json", check=False)

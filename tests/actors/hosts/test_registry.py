@@ -80,12 +80,3 @@ def test_same_pid_after_partition_is_not_a_restart() -> None:
     emitted = registry.on_report("a", report(conductor=(10, True), builder=(20, True)))
     assert summarize(emitted) == ["host-answers a", "component-up g/conductor", "component-up g/builder"]
     assert registry.restarts == {"g/conductor": 0, "g/builder": 1, "g/ingress": 0}
-
-
-def test_restarting_components_must_report_serving_again() -> None:
-    registry = serving_registry()
-    registry.mark_restarting(PLAN[:2])
-    assert registry.serving == {"g/ingress"}
-    assert summarize(registry.on_report("a", report(conductor=(10, True), builder=(0, False)))) == [
-        "component-up g/conductor"
-    ]

@@ -1,6 +1,7 @@
 """The order and the safety checks of a rollout, against a model of a cluster on the virtual clock."""
 
 import asyncio
+import math
 from collections import defaultdict
 
 import msgspec
@@ -109,8 +110,9 @@ class ModelCluster(ManagedCluster):
             self.on_restart(instance)
         elif request == "adopt":
             self.installations = Installations(python)
-        processes = {e.actor_name: (self.started_at[e.instance] * 1000 // 1, self.is_up(e.instance)) for e in self.plan}
-        return take_inventory(self.plan, self.installations, {k: (int(p), up) for k, (p, up) in processes.items()})
+        pids = {name: 0 if at == math.inf else 1 + int(at * 1000) for name, at in self.started_at.items()}
+        processes = {e.actor_name: (pids.get(e.instance, 1), self.is_up(e.instance)) for e in self.plan}
+        return take_inventory(self.plan, self.installations, processes)
 
 
 def sequencers(*numbers: int) -> list[str]:
