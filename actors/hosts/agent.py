@@ -113,16 +113,23 @@ class HostAgent:
         if JWT_FILE in files:  # an edge host may share its data directory with a host that needs the Raft password
             write_secrets(self._data_dir, files, keep=set(SECRET_NAMES) - files.keys())
         for name, content in without_secrets(files).items():
-            write_file((self._run_dir if name in RUN_FILES else self._data_dir) / name, content, private=True)
+            if name != SPEC_FILE:
+                write_file((self._run_dir if name in RUN_FILES else self._data_dir) / name, content, private=True)
         if SPEC_FILE in files:
-            # A reboot clears /tmp. With this copy, the host can recover even if no other host comes back.
-            write_file(self._data_dir / SPEC_FILE, files[SPEC_FILE], private=True)
-            self._spec = self._read_spec()
-            if self._spec is not None and self._spec.options.size_revision:
-                size = encode_size(self._spec.options, self._spec.placement)
-                write_file(self._data_dir / SIZE_FILE, size, private=True)
-                write_file(self._run_dir / SETTINGS_FILE, encode_settings(self._spec.plan()), private=True)
+            self._store_spec(files[SPEC_FILE])
         self._delivered_path.touch()
+
+    def _store_spec(self, content: bytes) -> None:
+        """Write the spec after the files derived from it, so that the controller repeats a delivery that failed."""
+        spec = msgspec.json.decode(content, type=ClusterSpec)
+        if spec.options.size_revision:
+            write_file(self._data_dir / SIZE_FILE, encode_size(spec.options, spec.placement), private=True)
+        if spec.options.size_revision or spec.version > 1:
+            write_file(self._run_dir / SETTINGS_FILE, encode_settings(spec.plan()), private=True)
+        # A reboot clears /tmp. With the second copy, the host can recover even if no other host comes back.
+        for directory in (self._run_dir, self._data_dir):
+            write_file(directory / SPEC_FILE, content, private=True)
+        self._spec = self._read_spec()
 
     def write_secrets(self, files: Mapping[str, bytes]) -> None:
         """Replace this host's secrets with those in *files*.
@@ -177,7 +184,8 @@ class HostAgent:
                 try:
                     recreate_controller(self._spec)
                 except Exception:  # the Ray head is down, or another agent was faster
-                    traceback.print_exc()
+                    with contextlib.suppress(OSError):  # the disk is full
+                        traceback.print_exc()
 
     def remove(self) -> None:
         """Remove this run's files. A persistent data directory and its logs are kept."""

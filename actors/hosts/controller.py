@@ -313,7 +313,8 @@ class Controller:
             if (newer := self._newer_spec()) is None:
                 break
             self._spec = newer
-        if newest_spec_on_hosts(files_by_host, self._spec.marker) is None:
+        is_first_start = newest_spec_on_hosts(files_by_host, self._spec.marker) is None
+        if is_first_start:
             await self._check_hosts(files_by_host)
         self._plan = self._spec.plan()
         self._registry = ProcessRegistry(self._plan)
@@ -326,7 +327,9 @@ class Controller:
         for each in self._plan:
             if command := each.settings.get("program", {}).get("awaited"):
                 self._emit("awaited", component=each.actor_name, command=command)
-        await asyncio.gather(*(self._deliver(address) for address in files_by_host if address in self._agents))
+        answered = files_by_host.keys() & self._agents.keys()
+        # Later, one host's full disk must not keep the controller from serving the others.
+        await (asyncio.gather(*map(self._deliver, answered)) if is_first_start else self._deliver_to(answered))
         self._handles = await asyncio.to_thread(self._ray.ClusterActors(self._spec).ensure_components, self._plan)
         self._emit("actors-created", actors=len(self._plan))
 
@@ -417,16 +420,23 @@ class Controller:
                     raise NewerSpecFound(
                         f"{address} has spec version {report.order_version}, the controller has {self._spec.version}"
                     )
-                if not report.delivered or report.order_version < self._spec.version:
-                    await self._deliver(address)
+                await self._update_files(address, report)
                 self._on_report(address, report)
-                await self._send_endpoints(address)
             except NewerSpecFound:
                 raise
             except Exception as error:
                 known = ""
                 self._on_unreachable(address, error)
                 await asyncio.sleep(RETRY_S)
+
+    async def _update_files(self, address: str, report: HostReport) -> None:
+        """Send a host the files that it lacks. A host whose disk is full gets them after a later report."""
+        try:
+            if not report.delivered or report.order_version < self._spec.version:
+                await self._deliver(address)
+            await self._send_endpoints(address)
+        except OSError as error:
+            self._log.warning("writing files on host failed", host=address, error=str(error)[-ERROR_LENGTH_MAX:])
 
     async def _recreate_killed_actors(self) -> None:
         """Recreate the actors that Ray does not restart, which are those that `ray.kill` removed."""

@@ -13,13 +13,14 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
+import errno
 import fcntl
 import os
 import signal
 import subprocess
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -40,6 +41,7 @@ START_S_MAX = 120.0
 STOP_S_MAX = 15.0
 LOCK_TRIES_MAX = 50
 POLL_S = 0.2
+STDOUT = 1
 STARTING = "starting"
 RUNNING = "running"
 
@@ -102,7 +104,7 @@ class WatchdogFiles:
                 time.sleep(POLL_S)  # the holder is only probing the lock
             else:
                 os.ftruncate(descriptor, 0)
-                os.pwrite(descriptor, state_text(STARTING), 0)
+                _write_when_space(lambda: os.pwrite(descriptor, state_text(STARTING), 0))
                 return descriptor
         os.close(descriptor)
         return None
@@ -164,7 +166,8 @@ class Watchdog:
         return is_running
 
     def _write_state(self, state: str) -> None:
-        os.pwrite(self._lock, state_text(state), 0)
+        with contextlib.suppress(OSError):  # a full disk must not keep Ray from being restarted
+            os.pwrite(self._lock, state_text(state), 0)
 
     def _wait_for_exit(self) -> bool:
         """Wait until an essential Ray process exits or a stop is requested. Return whether that was deliberate."""
@@ -217,7 +220,21 @@ def state_text(state: str) -> bytes:
 
 
 def _log(text: str) -> None:
-    print(time.strftime("%Y-%m-%dT%H:%M:%S"), text, flush=True)
+    with contextlib.suppress(OSError):  # the disk is full
+        os.write(STDOUT, f"{time.strftime('%Y-%m-%dT%H:%M:%S')} {text}\n".encode())
+
+
+def _write_when_space(write: Callable[[], object]) -> None:
+    """Call *write*, and repeat it for as long as the disk is full."""
+    while True:
+        try:
+            write()
+            return
+        except OSError as error:
+            if error.errno not in (errno.ENOSPC, errno.EDQUOT):
+                raise
+        _log(f"the disk of {ROOT} is full; waiting for space")
+        time.sleep(RESTART_PAUSE_S)
 
 
 def launch(files: WatchdogFiles, config: WatchdogConfig) -> subprocess.Popen[bytes]:
@@ -259,7 +276,8 @@ def run_in_foreground(files: WatchdogFiles, config: WatchdogConfig) -> int:
 
 def _write_config(files: WatchdogFiles, config: WatchdogConfig) -> None:
     files.create_root()
-    write_file(files.config, msgspec.json.encode(config), private=True)  # may contain a Redis password
+    content = msgspec.json.encode(config)  # may contain a Redis password
+    _write_when_space(lambda: write_file(files.config, content, private=True))
 
 
 def main(arguments: Sequence[str]) -> int:

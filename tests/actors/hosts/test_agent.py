@@ -17,6 +17,7 @@ from flashblocks.actors.cluster.stored_secrets import read_secrets
 from flashblocks.actors.hosts.agent import HostAgent, delivered_file_name
 from flashblocks.actors.hosts.registry import HostReport
 from flashblocks.actors.hosts.spec import ClusterSpec
+from flashblocks.wire.durable import write_file
 from tests.actors.hosts.test_spec import cluster_spec
 
 MARKER = "00ff"
@@ -213,3 +214,24 @@ def test_rotation_on_an_edge_host_keeps_the_raft_password_only_for_a_group_in_it
     agent.write_secrets({"jwt.hex": b"12"})
     password = {"raft-password": b"cd", "raft-password.next": b"34"} if has_group else {}
     assert read_secrets(tmp_path / "run/data") == {"jwt.hex": b"12", **password}
+
+
+@pytest.mark.parametrize("failing", ["size.json", "settings.json", "order.json"])
+async def test_delivery_to_a_full_disk_is_not_reported_as_done(agent: HostAgent, monkeypatch, failing: str) -> None:
+    def write(path: Path, content: bytes, **options: bool) -> None:
+        if path.name == failing:
+            Path("/dev/full").write_bytes(content)
+        write_file(path, content, **options)
+
+    async def version() -> int:
+        return msgspec.json.decode((await agent.poll_report("", 0))[1], type=HostReport).order_version
+
+    agent.deliver(FILES)
+    newer = FILES | {"order.json": msgspec.json.encode(cluster_spec().with_host_replaced("10.0.0.12", "10.0.0.99"))}
+    with monkeypatch.context() as patch:
+        patch.setattr("flashblocks.actors.hosts.agent.write_file", write)
+        with pytest.raises(OSError, match="No space"):
+            agent.deliver(newer)
+    assert await version() == 1
+    agent.deliver(newer)
+    assert await version() == 2

@@ -18,6 +18,7 @@ import pytest
 from flashblocks.actors.cluster.reaper import descendants
 from flashblocks.actors.hosts import ray_watchdog
 from flashblocks.actors.hosts.ray_watchdog import WatchdogConfig, WatchdogFiles, launch
+from flashblocks.wire.durable import write_file
 from tests.waiting import wait_until
 
 WAIT_S_MAX = 40.0
@@ -185,3 +186,25 @@ def test_status_is_none_if_watchdog_exits_during_read(tmp_path: Path, monkeypatc
     # The watchdog removes its lock right after this check.
     monkeypatch.setattr(ray_watchdog, "is_locked", lambda path: True)
     assert WatchdogFiles("127.0.0.9").read_status() is None
+
+
+def test_restarts_ray_while_its_log_cannot_be_written(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setattr(WatchdogFiles, "open_log", lambda _: os.open("/dev/full", os.O_WRONLY))
+    ray = WatchedRay(tmp_path)
+    try:
+        os.kill(ray.raylet(), signal.SIGKILL)
+        wait_until(lambda: ray.starts.read_text().count("started") == 2 and ray.is_running())
+    finally:
+        ray.process.terminate()
+    assert ray.process.wait(WAIT_S_MAX) == 0
+
+
+def test_waits_for_space_to_store_its_options(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setattr(ray_watchdog, "main", lambda _: 0)
+    monkeypatch.setattr(ray_watchdog, "write_file", lambda *_, **__: Path("/dev/full").write_bytes(b"x"))
+    monkeypatch.setattr(ray_watchdog.time, "sleep", lambda _: setattr(ray_watchdog, "write_file", write_file))
+    files = WatchdogFiles("10.0.0.11")
+    assert ray_watchdog.run_in_foreground(files, config_for(tmp_path / "ray")) == 0
+    assert files.read_config() == config_for(tmp_path / "ray")
