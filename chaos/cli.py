@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import asyncio
 import os
 import sys
 import traceback
@@ -23,12 +24,13 @@ from flashblocks.chaos.catalogue import ALL, CATALOGUE, DRILLS, select_drills
 from flashblocks.chaos.chain import Chain
 from flashblocks.chaos.custom_drills import is_drill_file, load_drills
 from flashblocks.chaos.drill import Drill, Scenario
-from flashblocks.chaos.drill_cluster import drill_cluster
+from flashblocks.chaos.drill_cluster import drill_cluster, sigterm_as_sigint
 from flashblocks.chaos.evaluation import DrillResult
 from flashblocks.chaos.faults import ACTORS, HANG, KILL, TRANSFER, WHOLE_GROUP
 from flashblocks.chaos.history import HistoryEvent
 from flashblocks.chaos.html_report import render_report
 from flashblocks.chaos.incident_drills import upgrade_day_drill
+from flashblocks.chaos.operations.drill import OPERATIONS_DRILL, STEPS_DEFAULT, format_operations_result, run_operations
 from flashblocks.chaos.result_store import REPORT_FILE, SUMMARY_FILE, ResultStore, load_results, pretty_json
 from flashblocks.chaos.runner import DrillOptions, DrillRunner
 from flashblocks.chaos.simulation import cli as simulation
@@ -89,7 +91,7 @@ def parser() -> argparse.ArgumentParser:
         default="",
         help="network upgrade that the upgrade-day drill activates (default: the chain's next upgrade)",
     )
-    _add_run_options(running, count=1)
+    _add_run_options(running, count=None)
     _add_block_time(
         running,
         _parse_block_times,
@@ -138,9 +140,10 @@ def parser() -> argparse.ArgumentParser:
     return root
 
 
-def _add_run_options(parser: argparse.ArgumentParser, count: int) -> None:
+def _add_run_options(parser: argparse.ArgumentParser, count: int | None) -> None:
     defaults = DrillOptions()
-    parser.add_argument("--count", type=int, default=count, help="number of faults to inject per drill")
+    steps = "" if count else f" (default: 1), or of steps for `{OPERATIONS_DRILL.name}` (default: {STEPS_DEFAULT})"
+    parser.add_argument("--count", type=int, default=count, help=f"number of faults to inject per drill{steps}")
     parser.add_argument(
         "--seed", type=int, default=defaults.seed, help="random seed for the timing and victims of the faults"
     )
@@ -177,7 +180,8 @@ def _parse_block_times(text: str) -> tuple[int | float, ...]:
 
 
 def _list_command(options: argparse.Namespace, print_progress: ProgressPrinter) -> int:
-    print(pretty_json(catalogue_json(DRILLS)).decode() if options.json else catalogue_table(DRILLS))
+    drills = (*DRILLS, OPERATIONS_DRILL)
+    print(pretty_json(catalogue_json(drills)).decode() if options.json else catalogue_table(drills))
     return 0
 
 
@@ -193,6 +197,9 @@ def _report_command(options: argparse.Namespace, print_progress: ProgressPrinter
 
 
 def _run_command(options: argparse.Namespace, print_progress: ProgressPrinter) -> int:
+    if OPERATIONS_DRILL.name in options.drills:
+        return _operations_command(options, print_progress)
+    options.count = 1 if options.count is None else options.count
     selected = [load_drills(name) if is_drill_file(name) else select_drills([name]) for name in options.drills]
     drills = list({drill.name: drill for group in selected for drill in group}.values())
     if options.fork:
@@ -220,6 +227,36 @@ def _run_command(options: argparse.Namespace, print_progress: ProgressPrinter) -
     return _exit_status(results)
 
 
+def _operations_command(options: argparse.Namespace, print_progress: ProgressPrinter) -> int:
+    if (
+        len(options.drills) > 1
+        or options.name
+        or options.fork
+        or options.block_time != (ClusterOptions().block_time_s,)
+    ):
+        raise DrillError(
+            f"{OPERATIONS_DRILL.name} starts a cluster of its own, which --seed chooses; "
+            "run it without other drills, --name, --fork and --block-time"
+        )
+    options.count = STEPS_DEFAULT if options.count is None else options.count
+    _check_run_options(options)
+    drill_options = DrillOptions(count=options.count, seed=options.seed, tps=options.tps)
+    store = ResultStore(_report_directory(options))
+    with sigterm_as_sigint():
+        result = asyncio.run(run_operations(drill_options, store, print_progress, always_save=bool(options.report)))
+    print(pretty_json([result]).decode() if options.json else format_operations_result(result))
+    return EXIT_FAILED if result.violations else 0
+
+
+def _check_run_options(options: argparse.Namespace) -> None:
+    if options.count < 1 or options.tps < 0:
+        raise DrillError("--count must be at least 1, and --tps must not be negative")
+
+
+def _report_directory(options: argparse.Namespace) -> Path:
+    return Path(options.report or Path(f"drill-{os.getpid()}").absolute())
+
+
 def _leader_drill_command(options: argparse.Namespace, print_progress: ProgressPrinter) -> int:
     name = TRANSFER if options.kind == TRANSFER else f"{options.kind}-{options.actor}"
     (result,) = _run_drills([CATALOGUE[name]], options, print_progress, options.history)
@@ -242,11 +279,10 @@ def _run_drills(
 
     Ctrl-C or a broken cluster skips the remaining drills.
     """
-    if options.count < 1 or options.tps < 0:
-        raise DrillError("--count must be at least 1, and --tps must not be negative")
+    _check_run_options(options)
     found: list[tuple[str, list[HistoryEvent], DrillResult]] = []
     skipped: list[str] = []
-    store = ResultStore((options.report or Path(f"drill-{os.getpid()}").absolute()) / subdirectory)
+    store = ResultStore(_report_directory(options) / subdirectory)
     pruned = any(drill.needs_pruned_chain for drill in drills)
     dev = all(drill.needs_dev_chain for drill in drills)
     fork = getattr(options, "fork", "")

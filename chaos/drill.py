@@ -38,22 +38,27 @@ class Scenario(msgspec.Struct, frozen=True):
     function: Callable[[Any], object]
 
 
-class Drill(msgspec.Struct, frozen=True, kw_only=True):
-    """A built-in or custom drill. `fault` creates a new fault for each run, or is a scenario that each run calls."""
+class DrillEntry(msgspec.Struct, frozen=True, kw_only=True):
+    """What `drill list` shows of a drill."""
 
     name: str
     title: str
     row: str
     """The failure scenario that the drill covers; listed as `row` in `drill list --json`."""
-    fault: Callable[[FaultContext], Fault] | Scenario
     expect: StreamExpectation = StreamExpectation.CONTINUES
     bound: RecoveryBound | None = None
     guarantees: tuple[int, ...] = (1, 2, 3, 4, 5, 6)
     groups_min: int = 3
-    destroys_cluster: bool = False
-    """Whether the drill kills a process that is never restarted, so that no other drill can follow on the cluster."""
     slow: bool = False
     """Whether the drill takes over a minute, which excludes it from `drill run all`."""
+
+
+class Drill(DrillEntry, frozen=True, kw_only=True):
+    """A built-in or custom drill. `fault` creates a new fault for each run, or is a scenario that each run calls."""
+
+    fault: Callable[[FaultContext], Fault] | Scenario
+    destroys_cluster: bool = False
+    """Whether the drill kills a process that is never restarted, so that no other drill can follow on the cluster."""
     needs_dev_chain: bool = False
     """Whether the drill needs a development chain. A temporary cluster is one only if all its drills need that."""
     needs_pruned_chain: bool = False

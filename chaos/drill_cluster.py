@@ -56,7 +56,7 @@ def drill_cluster(
     if name is not None and name not in running:
         raise DrillError(f"no cluster named {name!r} is running; start one: flashblocks up --name {name}")
     with (
-        _sigterm_as_sigint(),
+        sigterm_as_sigint(),
         contextlib.nullcontext(running[name or next(iter(running))])
         if running
         else _temporary_cluster(print_progress, block_time_s, fork, pruned, dev) as directory,
@@ -76,7 +76,7 @@ def open_chain(directory: RunDirectory) -> Iterator[Chain]:
 
 
 @contextlib.contextmanager
-def _sigterm_as_sigint() -> Iterator[None]:
+def sigterm_as_sigint() -> Iterator[None]:
     """Treat SIGTERM like Ctrl-C, so that no stopped process or firewall rule is left behind."""
     if threading.current_thread() is not threading.main_thread():  # only the main thread can handle signals
         yield

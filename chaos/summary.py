@@ -6,14 +6,14 @@ from collections.abc import Sequence
 from typing import Any
 
 from flashblocks.chaos.catalogue import CATALOGUE
-from flashblocks.chaos.drill import Drill
+from flashblocks.chaos.drill import DrillEntry
 from flashblocks.chaos.evaluation import DrillResult
 from flashblocks.chaos.expectation import RecoveryBound
 
 VIOLATIONS_SHOWN = 20
 
 
-def catalogue_json(drills: Sequence[Drill]) -> list[dict[str, Any]]:
+def catalogue_json(drills: Sequence[DrillEntry]) -> list[dict[str, Any]]:
     """Return the JSON-serialisable fields of each drill."""
     return [
         {
@@ -30,7 +30,7 @@ def catalogue_json(drills: Sequence[Drill]) -> list[dict[str, Any]]:
     ]
 
 
-def catalogue_table(drills: Sequence[Drill]) -> str:
+def catalogue_table(drills: Sequence[DrillEntry]) -> str:
     """Format the catalogue as a table of each drill's name, expected stream behaviour, bound and fault."""
     width = max(len(drill.name) for drill in drills)
     lines = [f"{'drill':<{width}}  {'stream':<10}  {'bound p50/p99':<15}  fault"]

@@ -1,0 +1,127 @@
+"""The checks after each step: the chain advances, no sealed block has changed, and all nodes agree."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+
+from flashblocks.actors.cluster.client import EXECUTION_CLIENTS
+from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
+from flashblocks.chaos.operations.cluster import POLL_S, Block, OperatedCluster, address_of
+from flashblocks.chaos.operations.shell import Violation
+from flashblocks.chaos.senders import Sender
+from flashblocks.chaos.target import DrillError
+
+
+class ChainChecker:
+    """Remembers the sealed blocks that users have seen since the last check. Their hashes cover all earlier ones."""
+
+    def __init__(self, cluster: OperatedCluster) -> None:
+        self._cluster = cluster
+        self._sealed: dict[int, str] = {}
+        self._is_going_back = False
+
+    @property
+    def newest(self) -> Block:
+        """The newest block that must never change."""
+        return Block(*max(self._sealed.items()))
+
+    async def watch(self) -> None:
+        """Record the rpc-node's head until cancelled, except while the chain may be going back."""
+        while True:
+            with suppress(RpcRejected, RpcNoResponse, DrillError):  # the node or the cluster is down
+                head = await self._cluster.block(self._cluster.rpc_url, "latest")
+                if not self._is_going_back:
+                    self.record(head)
+            await asyncio.sleep(POLL_S)
+
+    def record(self, block: Block) -> None:
+        """Remember a sealed block."""
+        self._sealed.setdefault(block.number, block.hash)
+
+    def expect_going_back(self) -> None:
+        """Stop recording until the next check has passed, because nodes follow a rewind one by one."""
+        self._is_going_back = True
+
+    def went_back_to(self, block: Block) -> None:
+        """Forget the blocks that an announced rewind or a restore has replaced."""
+        self._sealed = {block.number: block.hash}
+
+    async def check(self) -> None:
+        """Raise `Violation` unless the chain seals a new transaction on the known blocks, and every node follows."""
+        with _described_as("the chain does not advance"):
+            await self._seal_a_transaction()
+        with _described_as("the nodes do not agree"):
+            await self._wait_for_agreement()
+        with _described_as("a sealed block has changed"):
+            await self._cluster.wait_until(self._compare_sealed_blocks)
+        with _described_as("`status` reports a healthy cluster as unhealthy"):
+            await self._cluster.wait_until(self._status_problem)
+        self._is_going_back = False
+
+    async def _seal_a_transaction(self) -> None:
+        cluster = self._cluster
+        endpoints = cluster.target.endpoints()
+        sender = Sender(endpoints["chain_id"], **endpoints["accounts"][-1])
+        nonces: list[int] = []
+
+        async def problem() -> str:
+            client = cluster.target.client(cluster.rpc_url)
+            sender.nonce = int(await client.call("eth_getTransactionCount", sender.address, "latest"), 16)
+            nonces.append(sender.nonce)
+            if sender.nonce > min(nonces):
+                return ""
+            # The same nonce always gives the same bytes, so a transaction that a rewind returned is not in the way.
+            raw, nonce = sender.sign(to=bytes.fromhex(sender.address[2:]))
+            try:
+                await client.call("eth_sendRawTransaction", "0x" + raw.hex())
+            except RpcRejected as error:
+                return f"a transaction with nonce {nonce} is not sealed; sending it again gives: {error}"
+            return f"a transaction with nonce {nonce} is accepted, but not sealed"
+
+        await cluster.wait_until(problem)
+
+    async def _wait_for_agreement(self) -> None:
+        cluster = self._cluster
+        heads: list[Block] = []
+
+        async def problem() -> str:
+            head = await cluster.chain_block("latest")
+            heads.append(head)
+            members = (await cluster.configuration()).members
+            nodes = {each["name"]: each["http"] for each in cluster.target.endpoints()["rpc_nodes"]}
+            for group in cluster.target.groups():
+                if group["name"] in members:  # an unfinished `scale` leaves groups that follow no chain
+                    nodes |= {f"{group['name']}/{each}": address_of(group, each) for each in EXECUTION_CLIENTS}
+            for name, url in nodes.items():
+                own = await cluster.block(url, "latest")
+                if own.number < min(heads).number or own != await cluster.chain_block(own.number):
+                    return f"{name} is at block {own.number} {own.hash}, and the leader at {head.number} {head.hash}"
+            return ""
+
+        await cluster.wait_until(problem)
+
+    async def _compare_sealed_blocks(self) -> str:
+        cluster = self._cluster
+        sealed = sorted(self._sealed.items())
+        earliest, head = await cluster.chain_block("earliest"), await cluster.chain_block("latest")
+        for number, block_hash in sealed:
+            if number > head.number:
+                return f"block {number} was sealed, but the chain is at block {head.number}"
+            if number >= earliest.number and (found := await cluster.chain_block(number)).hash != block_hash:
+                raise Violation(f"block {number} was {block_hash}, and is now {found.hash}")
+        self._sealed = {head.number: head.hash}
+        return ""
+
+    async def _status_problem(self) -> str:
+        outcome = await self._cluster.shell.run("status", "--name", self._cluster.name, listed=False)
+        return "" if outcome.succeeded else f"it exits with {outcome.status}: {outcome.message}"
+
+
+@contextmanager
+def _described_as(rule: str) -> Iterator[None]:
+    try:
+        yield
+    except Violation as error:
+        raise Violation(f"{rule}: {error}") from None

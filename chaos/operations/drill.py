@@ -1,0 +1,148 @@
+"""Runs a seed's steps under load, and reports how to reproduce a failure."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import tempfile
+import time
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from random import Random
+
+import msgspec
+
+from flashblocks.actors.cluster.plan import LOG_DIRECTORY
+from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
+from flashblocks.chaos.drill import DrillEntry
+from flashblocks.chaos.load import LoadError, LoadGenerator, LoadOptions
+from flashblocks.chaos.operation_faults import PROGRAM
+from flashblocks.chaos.operations.checks import ChainChecker
+from flashblocks.chaos.operations.cluster import ChainKind, OperatedCluster
+from flashblocks.chaos.operations.shell import Shell, Violation
+from flashblocks.chaos.operations.steps import Operator, Result
+from flashblocks.chaos.result_store import RESULT_SUFFIX, ResultStore, pretty_json
+from flashblocks.chaos.runner import DrillOptions
+from flashblocks.chaos.target import DrillError
+
+OPERATIONS_DRILL = DrillEntry(
+    name="operations",
+    title="a random sequence of operator commands, kills and interruptions, on a temporary cluster",
+    row="operation: combinations",
+    guarantees=(3,),
+    groups_min=1,
+    slow=True,
+)
+STEPS_DEFAULT = 10
+FIRST_GROUP_COUNTS = (1, 3, 3)
+
+
+class Step(msgspec.Struct, frozen=True):
+    """A step that passed its checks."""
+
+    name: str
+    result: Result
+    took_s: float
+
+
+class OperationsResult(msgspec.Struct, kw_only=True):
+    """The drill's result as printed by ``--json``. `commands` is the transcript of everything that it did."""
+
+    drill: str = OPERATIONS_DRILL.name
+    verdict: str = "pass"
+    seed: int
+    chain: ChainKind
+    steps: list[Step] = []
+    violations: list[str] = []
+    reproduce: str = ""
+    commands: list[str]
+
+
+def chain_kind(seed: int) -> ChainKind:
+    """Return the kind of chain that a seed runs on. Consecutive seeds take the kinds in turn."""
+    return list(ChainKind)[(seed - 1) % len(ChainKind)]
+
+
+async def run_operations(
+    options: DrillOptions,
+    store: ResultStore,
+    print_progress: Callable[[str], None],
+    *,
+    always_save: bool = False,
+    program: Sequence[str] = PROGRAM,
+) -> OperationsResult:
+    """Run `options.count` steps on a temporary cluster. The result and the logs of a failure are saved in *store*.
+
+    Raises:
+        DrillError: If the cluster does not start.
+    """
+    shell = Shell(program)
+    result = OperationsResult(seed=options.seed, chain=chain_kind(options.seed), commands=shell.transcript)
+    with tempfile.TemporaryDirectory(prefix="flashblocks-drill-") as root:
+        cluster = OperatedCluster(f"ops-{os.getpid()}", Path(root), result.chain, shell)
+        try:
+            await _run_steps(cluster, options, result, print_progress)
+        except Violation as error:
+            result.verdict = "fail"
+            result.violations.append(str(error))
+            words = f"--seed {options.seed} --count {len(result.steps) + 1} --tps {options.tps:g}"
+            result.reproduce = f"flashblocks drill run {OPERATIONS_DRILL.name} {words}"
+        finally:
+            await asyncio.shield(cluster.remove())
+        if always_save or result.violations:
+            store.directory.mkdir(parents=True, exist_ok=True)
+            (store.directory / f"{OPERATIONS_DRILL.name}{RESULT_SUFFIX}").write_bytes(pretty_json(result))
+            store.save_logs(cluster.data_dir / LOG_DIRECTORY)
+            print_progress(f"the result and the cluster's logs are saved in {store.directory}")
+    return result
+
+
+async def _run_steps(
+    cluster: OperatedCluster, options: DrillOptions, result: OperationsResult, print_progress: Callable[[str], None]
+) -> None:
+    random = Random(options.seed)
+    groups = random.choice(FIRST_GROUP_COUNTS)
+    print_progress(f"seed {options.seed}: starting a {cluster.kind} chain with --groups {groups} …")
+    await cluster.create(groups)
+    checker = ChainChecker(cluster)
+    operator = Operator(cluster, checker)
+    weights = {name: weight for name, (weight, _) in operator.steps().items()}
+    await checker.check()
+    watching = asyncio.create_task(checker.watch())
+    try:
+        for number in range(1, options.count + 1):
+            (name,) = random.choices(list(weights), list(weights.values()))
+            cluster.shell.comment(f"step {number}: {name}")
+            started_at = time.monotonic()
+            load = asyncio.create_task(_send_load(cluster, options.tps))
+            try:
+                outcome = await operator.run(name, Random(random.random()))
+            except (DrillError, RpcRejected, RpcNoResponse, TimeoutError) as error:
+                raise Violation(f"the cluster does not respond: {error}") from None
+            finally:
+                load.cancel()
+                await asyncio.gather(load, return_exceptions=True)
+            step = Step(name, outcome, round(time.monotonic() - started_at, 1))
+            result.steps.append(step)
+            print_progress(f"{number:3}/{options.count}  {name}: {outcome} in {step.took_s:.0f} s")
+    finally:
+        watching.cancel()
+
+
+async def _send_load(cluster: OperatedCluster, tps: float) -> None:
+    """Send transfers during one step. The next one reads the nonces again, which a rewind or restore changes."""
+    endpoints = cluster.target.endpoints()
+    with suppress(LoadError):  # no load was asked for, or the step stopped the cluster before the load began
+        await LoadGenerator({**endpoints, "accounts": endpoints["accounts"][:-1]}, LoadOptions(tps=tps)).run()
+
+
+def format_operations_result(result: OperationsResult) -> str:
+    """Format the verdict, and for a failure the commands that reproduce it."""
+    counts = ", ".join(f"{sum(step.result is each for step in result.steps)} {each}" for each in Result)
+    lines = [f"{result.verdict.upper()}: seed {result.seed}, {result.chain} chain; steps: {counts}"]
+    if result.violations:
+        lines += [f"  violation: {text}" for text in result.violations]
+        lines += ["", "The drill ran:", *(f"  {line}" for line in result.commands)]
+        lines += ["", "To reproduce it:", f"  {result.reproduce}"]
+    return "\n".join(lines)
