@@ -71,7 +71,7 @@ def format_development_access(options: argparse.Namespace) -> list[str]:
             f"they can set balances and act as any account{page}"
         ]
     can_change_state = options.address is None and is_loopback(options.host) and not options.no_dev_methods
-    if not options.rpc_nodes or not (can_change_state or options.rewindable):
+    if options.rpc_nodes == 0 or not (can_change_state or options.rewindable):
         return []
     example = "anvil_setBalance" if can_change_state else "evm_revert"
     switch = "without --dev, " if options.rewindable else ""

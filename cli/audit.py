@@ -13,6 +13,7 @@ from typing import Any
 import msgspec
 
 from flashblocks.cli.output import CommandError, print_json, print_line
+from flashblocks.wire.durable import write_file
 
 VIOLATION_STATUS = 1
 NOTHING_SEEN_STATUS = 2
@@ -125,6 +126,4 @@ def _write_report(audit: Any, options: argparse.Namespace, now: float) -> None:
     """Write the HTML report atomically."""
     from flashblocks.chaos.audit.html_report import render_audit_report
 
-    temporary = options.report.with_name(options.report.name + ".new")
-    temporary.write_text(render_audit_report(audit, options.rpc, now))
-    temporary.replace(options.report)
+    write_file(options.report, render_audit_report(audit, options.rpc, now).encode())

@@ -9,10 +9,10 @@ from typing import Any
 
 import orjson
 
-from flashblocks.actors.cluster.data_directory import write_atomically
 from flashblocks.actors.cluster.run_directory import RunDirectory, running_clusters
 from flashblocks.actors.hosts.ray_watchdog import watched_addresses
 from flashblocks.cli.output import CommandError, print_notice
+from flashblocks.wire.durable import write_file
 from flashblocks.wire.keys import Secret
 
 DEFAULT_NAME = "default"
@@ -80,7 +80,7 @@ def _fetch_from_controller(run: RunDirectory) -> dict[str, Any] | None:
     if content is None:
         print_notice("the cluster controller is not responding; pids and restart counts may be stale")
         return None
-    write_atomically(run.endpoints, content)
+    write_file(run.endpoints, content, durable=False)
     found: dict[str, Any] = orjson.loads(content)
     return found
 

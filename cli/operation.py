@@ -68,9 +68,14 @@ def _locate(options: argparse.Namespace) -> tuple[RunDirectory, str]:
 
 async def _run(directory: RunDirectory, ray_address: str, name: str, operation: Operation) -> dict[str, Any]:
     from flashblocks.actors.operations.cluster import open_cluster
+    from flashblocks.cli.unfinished import OperationRecord
 
     task = asyncio.current_task()
     assert task is not None
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
     async with open_cluster(directory, ray_address, name, print_notice) as cluster:
-        return await operation(cluster)
+        record = OperationRecord(directory, name)
+        cluster.on_change = record.begin
+        result = await operation(cluster)
+        record.finish()
+        return result

@@ -8,6 +8,7 @@ from typing import Any
 
 from flashblocks.actors.cluster.preparation import PREPARING_EVENT
 from flashblocks.actors.cluster.start import LocalClusterHandle
+from flashblocks.actors.cluster.stored_cluster import NOTE_EVENT
 from flashblocks.actors.component.host_health import with_host_problems
 from flashblocks.actors.hosts.start import MultiHostClusterHandle
 from flashblocks.cli.output import CommandError
@@ -25,6 +26,8 @@ class StartProgress:
 
     def __init__(self, show: Callable[[str], None]) -> None:
         self._show = show
+        self.notes: list[str] = []
+        """What the start says about its options, to be printed where the progress lines do not bury it."""
         self._total = 0
         self._up: set[str] = set()
         self._quiet_until_s: dict[str, float] = {}  # by component
@@ -33,7 +36,9 @@ class StartProgress:
         """Print the line for one event. Unknown events are ignored."""
         kind = event["event"]
         after = f"{event['after_s']:6.1f} s"
-        if kind == "starting":
+        if kind == NOTE_EVENT:
+            self.notes.append(event["text"])
+        elif kind == "starting":
             self._total = event["components"]
             self._show(f"{after}  starting Ray for {self._total} actors")
         elif kind == "joining":

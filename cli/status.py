@@ -6,6 +6,9 @@ import argparse
 import asyncio
 import sys
 import time
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
 
 from flashblocks.actors.component.host_health import with_host_problems
 from flashblocks.cli.discovery import add_name_option, find_cluster, load_endpoints
@@ -22,14 +25,18 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Print the status. Exit with 0 if there is an active leader and all components respond, else with 3."""
-    from flashblocks.actors.cluster.client import ClusterClient, iter_components
+    """Print the status. Exit with 0 if the chain advances and all components respond, else with 3."""
+    from flashblocks.actors.cluster.client import iter_components
+    from flashblocks.cli.diagnosis import Blocker, describe_blocker
     from flashblocks.cli.lag import describe_lag
-    from flashblocks.cli.snapshot import describe_upgrades, take_snapshot_and_close
+    from flashblocks.cli.snapshot import describe_upgrades
     from flashblocks.cli.switches import describe_halt, describe_switches, describe_unused_builder
+    from flashblocks.cli.unfinished import describe_unfinished, find_unfinished
 
     directory = find_cluster(options.name)
-    snapshot = asyncio.run(take_snapshot_and_close(ClusterClient(directory.endpoints), load_endpoints(directory)))
+    endpoints = load_endpoints(directory)
+    snapshot = asyncio.run(_inspect(directory.endpoints, endpoints))
+    snapshot["unfinished"] = find_unfinished(directory, endpoints)
     silent = [
         f"{instance}/{component}"
         for instance, component, entry, _ in iter_components(snapshot)
@@ -49,6 +56,8 @@ def run(options: argparse.Namespace) -> int:
         if rules := describe_upgrades(snapshot, time.time()):
             console.print(f"\n{rules}")
         if remarks := [
+            *describe_voters(snapshot),
+            *describe_unfinished(snapshot["unfinished"]),
             *describe_versions(snapshot),
             *describe_incompatible_peers(snapshot),
             *describe_switches(snapshot),
@@ -64,5 +73,45 @@ def run(options: argparse.Namespace) -> int:
             )
     if silent:
         print_notice(with_host_problems(f"no response from: {', '.join(silent)}", snapshot["data_dir"]))
-    healthy = not silent and snapshot["leader"] is not None and snapshot["leader"]["active"]
-    return 0 if healthy else UNHEALTHY_STATUS
+    if snapshot["blocker"] is not None:
+        blocker = describe_blocker(Blocker(**snapshot["blocker"]), snapshot["data_dir"])
+        print_notice(f"the chain does not advance, because of {blocker}")
+    return 0 if snapshot["advancing"] and not silent else UNHEALTHY_STATUS
+
+
+async def _inspect(endpoints_path: Path, endpoints: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a snapshot with the `voters`, whether the chain is `advancing` and, unless it is halted, its `blocker`."""
+    import msgspec
+
+    from flashblocks.actors.cluster.client import ClusterClient
+    from flashblocks.cli.diagnosis import find_blocker, is_advancing, read_voters
+    from flashblocks.cli.snapshot import take_snapshot
+    from flashblocks.cli.switches import describe_halt
+
+    cluster = ClusterClient(endpoints_path)
+    try:
+        snapshot = await take_snapshot(cluster, endpoints)
+        is_active = (snapshot["leader"] or {}).get("active", False)
+        advancing = is_active and await is_advancing(cluster, snapshot, endpoints["block_time_s"])
+        if is_active and not advancing:
+            snapshot = await take_snapshot(cluster, endpoints)
+        voters = await read_voters(cluster, snapshot)
+    finally:
+        await cluster.close()
+    is_blocked = not advancing and not describe_halt(snapshot, or_leader=True)
+    blocker = msgspec.to_builtins(find_blocker(snapshot, voters, time.time())) if is_blocked else None
+    return {**snapshot, "voters": voters, "advancing": advancing, "blocker": blocker}
+
+
+def describe_voters(snapshot: Mapping[str, Any]) -> list[str]:
+    """Return a line with the number of voters and their quorum, or none if they are unknown."""
+    voters = snapshot["voters"]
+    if voters is None:
+        return []
+    groups = [group["name"] for group in snapshot["groups"]]
+    text = f"{len(voters)} voter{'' if len(voters) == 1 else 's'}; a quorum is {len(voters) // 2 + 1}"
+    if not_voting := [name for name in groups if name not in voters]:
+        text += f"; not voting: {', '.join(not_voting)}"
+    if unknown := [name for name in voters if name not in groups]:
+        text += f"; voting without a group here: {', '.join(unknown)}"
+    return [text]

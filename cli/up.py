@@ -8,51 +8,45 @@ import os
 import signal
 import sys
 import time
-from collections.abc import AsyncIterator, Coroutine, Mapping
-from contextlib import aclosing, suppress
+from collections.abc import AsyncIterator, Coroutine, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from http import HTTPStatus
 from pathlib import Path
 from typing import Any
-
-import msgspec
-import orjson
 
 from flashblocks.actors.cluster.data_directory import ChainMismatch, CustomGenesis, read_custom_genesis
 from flashblocks.actors.cluster.jaeger import JAEGER, JaegerError, find_jaeger
 from flashblocks.actors.cluster.plan import GENESIS_FILE, ClusterOptions, OptionsError, parse_block_time
 from flashblocks.actors.cluster.ports import NoFreePorts
 from flashblocks.actors.cluster.preflight import DirectoryInUse
-from flashblocks.actors.cluster.preparation import PREPARING_EVENT, extend_deadline
-from flashblocks.actors.cluster.run_directory import AlreadyRunning, RunDirectory
+from flashblocks.actors.cluster.run_directory import AlreadyRunning
 from flashblocks.actors.cluster.start import LocalClusterHandle, start
+from flashblocks.actors.cluster.stored_cluster import undo_first_start
 from flashblocks.actors.component.aliases import RAFT_ALWAYS_SYNCS, parse_duration_s
-from flashblocks.actors.component.chain_files import CHAIN_FILE, parse_chain_id, read_block_time_s, read_chain_id
+from flashblocks.actors.component.chain_files import CHAIN_FILE, parse_chain_id, read_chain_id
 from flashblocks.actors.component.host_health import with_host_problems
 from flashblocks.actors.component.log_levels import LOG_LEVELS, parse_log_level
 from flashblocks.actors.component.startup_progress import ProgressReporter
 from flashblocks.actors.hosts import start as multi_host
-from flashblocks.actors.hosts.spec import SPEC_FILE, ClusterSpec
 from flashblocks.actors.hosts.start import MissingRayToken, MultiHostClusterHandle
 from flashblocks.cli import access_options, fork_options
 from flashblocks.cli.discovery import read_endpoints
+from flashblocks.cli.first_flashblock import StartFailed, read_launched, wait_for_first_flashblock
 from flashblocks.cli.init_process import limit_shutdown_time
 from flashblocks.cli.output import CommandError, print_json, print_line, print_notice, print_or_discard
-from flashblocks.cli.scale import COUNTS, format_size
-from flashblocks.cli.start_progress import FirstFlashblockDetector, StartProgress, progress_events
+from flashblocks.cli.start_progress import progress_events
+from flashblocks.cli.unfinished import describe_unfinished, find_unfinished
 from flashblocks.execution.block.genesis_files import UPGRADES
 from flashblocks.wire.forwarded_for import is_loopback
 from flashblocks.wire.genesis_outline import is_large_file
 
-READY_S_MAX = 200.0
-FIRST_FLASHBLOCK_S_MAX = 60.0
 RPC_NODE_READY_S_MAX = 60.0
 RPC_NODE_POLL_S = 0.1
-SWITCHES_POLL_S = 0.25
 SNAPSHOT_INTERVAL_S = 1.0
 DRAW_INTERVAL_S = 0.2
 STATUS_LINE_INTERVAL_S = 5.0
-LOG_TAIL_BYTES = 2000
-RAY_NOISE_PREFIX = "SIGTERM handler is not set"
+STORED_FIELDS = ("groups", "proxies", "rpc_nodes", "ingresses", "keep_blocks")
+"""The options whose default is what the data directory has stored."""
 EXTERNAL_BINARY_HELP = {
     "op-node": "op-node binary or command to run, or the URL of a running op-node",
     "fallback-el": "op-geth or op-reth binary or command to run as the fallback EL, or the URLs of a running one",
@@ -129,7 +123,8 @@ def _add_size_options(group: argparse._ArgumentGroup, defaults: ClusterOptions) 
         ),
     )
     for flag, default, text in counts:
-        group.add_argument(flag, type=int, default=default, metavar="N", help=text)
+        stored = f"(default: that of the cluster in --data-dir, else {default})"
+        group.add_argument(flag, type=int, metavar="N", help=f"{text} {stored}")
 
 
 def _add_chain_options(group: argparse._ArgumentGroup, defaults: ClusterOptions) -> None:
@@ -180,15 +175,15 @@ def _add_chain_options(group: argparse._ArgumentGroup, defaults: ClusterOptions)
         "--rewindable",
         dest="rewindable",
         action="store_true",
-        help="run a development chain, with anvil's test methods for snapshots, mining, time and state",
+        help="run a development chain, with anvil's test methods for snapshots, mining, time and state; "
+        "--data-dir remembers it",
     )
     group.add_argument(
         "--keep-blocks",
         type=int,
-        default=0,
         metavar="N",
         help="delete the blocks and states that are more than N blocks behind the head, once they are finalized, "
-        "which takes 13 minutes on the simulated L1 (default: 0, keep all)",
+        "which takes 13 minutes on the simulated L1; 0 keeps all (default: as before in --data-dir, else 0)",
     )
     group.add_argument(
         "--skip-gap",
@@ -289,11 +284,15 @@ def run(options: argparse.Namespace) -> int:
     command_at = _process_started_at()
     if options.raft_fsync:
         print_notice(f"--raft-fsync has no effect: {RAFT_ALWAYS_SYNCS}")
-    if options.block_time is None and options.data_dir is not None:
-        options.block_time = read_block_time_s(options.data_dir) or None
+    omitted = [field for field in STORED_FIELDS if getattr(options, field) is None]
+    for field in omitted:
+        setattr(options, field, getattr(ClusterOptions(), field))
     jaeger = _jaeger_path(options)
     fork = fork_options.prepare_fork(options)
+    if options.chain_id is None and options.genesis is None and fork is None:
+        omitted.append("chain_id")
     if options.block_time is None:
+        omitted.append("block_time_s")
         options.block_time = (fork and fork.block_time_s) or ClusterOptions().block_time_s
     for path in (options.genesis, options.alloc):
         if path is not None and is_large_file(path):
@@ -335,34 +334,49 @@ def run(options: argparse.Namespace) -> int:
     if options.otlp is not None:
         os.environ[OTLP_VARIABLE] = options.otlp  # every actor's process inherits it
     resumed = options.data_dir is not None and (options.data_dir / CHAIN_FILE).exists()
+    with _undone_if_start_fails(None if resumed or options.address else options.data_dir):
+        try:
+            cluster = _start(wanted, omitted, options, command_at, custom, fork)
+        except START_ERRORS as error:
+            raise StartFailed(str(error)) from None
+        del custom  # a large alloc takes gigabytes
+        for number in STOP_SIGNALS:
+            signal.signal(number, _interrupt)
+        try:
+            return asyncio.run(cancel_on_signal(_run_cluster(cluster, options, command_at, resumed)))
+        except (KeyboardInterrupt, asyncio.CancelledError):
+            print_notice("stopping the cluster …")
+            return 0
+        finally:
+            if not cluster.detached:
+                limit_shutdown_time()
+                cluster.stop()
+
+
+@contextmanager
+def _undone_if_start_fails(data_dir: Path | None) -> Iterator[None]:
+    """Remove the new chain from *data_dir* after `StartFailed`, so that the next start may have other options."""
+    entries_before = [] if data_dir is None else [path.name for path in data_dir.glob("*")]
     try:
-        cluster = _start(wanted, options, command_at, custom, fork)
-    except START_ERRORS as error:
-        raise CommandError(str(error)) from None
-    del custom  # a large alloc takes gigabytes
-    for number in STOP_SIGNALS:
-        signal.signal(number, _interrupt)
-    try:
-        return asyncio.run(cancel_on_signal(_run_cluster(cluster, options, command_at, resumed)))
-    except (KeyboardInterrupt, asyncio.CancelledError):
-        print_notice("stopping the cluster …")
-        return 0
-    finally:
-        if not cluster.detached:
-            limit_shutdown_time()
-            cluster.stop()
+        yield
+    except StartFailed:
+        if data_dir is not None:
+            undo_first_start(data_dir, entries_before)
+        raise
 
 
 def _start(
     wanted: ClusterOptions,
+    omitted: list[str],
     options: argparse.Namespace,
     command_at: float,
     custom: CustomGenesis | None,
     fork: fork_options.ForkSetup | None,
 ) -> LocalClusterHandle | MultiHostClusterHandle:
+    install_chain = None if fork is None else fork.install
     if options.address is None:
         progress = ProgressReporter(lambda report: print_notice(f"{report.task}, {report.percent} %"))
-        return start(wanted, options.data_dir, command_at, custom, None if fork is None else fork.install, progress)
+        return start(wanted, options.data_dir, command_at, custom, install_chain, progress, omitted)
     if wanted.dashboard:
         raise OptionsError("with --address, the Ray head runs the dashboard: flashblocks ray start --head --dashboard")
     if wanted.dev_access == "open":
@@ -379,7 +393,8 @@ def _start(
         port_offset=options.port_offset,
         wait_s=options.wait,
         otlp_url=options.otlp or "",
-        install_chain=None if fork is None else fork.install,
+        install_chain=install_chain,
+        omitted=omitted,
     )
 
 
@@ -442,7 +457,7 @@ async def _run_cluster(
     stream = StreamView()
     write_line = print_or_discard if options.detach else print_line
     show = print_notice if options.json else write_line
-    first_at, switches = await _wait_for_first_flashblock(cluster, stream, show, options.wait, resumed)
+    first_at, remarks = await wait_for_first_flashblock(cluster, stream, show, options.wait, resumed)
     endpoints = read_endpoints(cluster.directory)
     if endpoints is None:
         raise CommandError("the cluster is serving but wrote no endpoints.json; see its supervisor.log")
@@ -461,14 +476,14 @@ async def _run_cluster(
             *format_exposed_ports(options.host, endpoints, options.insecure_dev_access),
         ):
             write_line(line)
-    size = format_size(*(len(endpoints[kind]) for kind in COUNTS))
-    if size != format_size(*(getattr(options, kind) for kind in COUNTS)):
-        print_notice(f"the cluster keeps the size to which it was scaled, {size}; change it with: flashblocks scale")
+    launched, _ = read_launched(cluster.directory)
+    options.rewindable = launched.rewindable
+    options.rpc_nodes = launched.rpc_nodes
     for line in access_options.format_development_access(options):
         show(line)
     if first_at is not None:
         show(f"first flashblock {first_at - command_at:.1f} s after the command")
-    for line in switches:
+    for line in (*remarks, *describe_unfinished(find_unfinished(cluster.directory, endpoints))):
         print_notice(line)
     if resumed and first_at is not None and not options.skip_gap:
         from flashblocks.cli.lag import describe_resumed_chain
@@ -485,75 +500,6 @@ async def _run_cluster(
         return await _show_until_exit(cluster, stream, command_at, plain_output=options.json)
     finally:
         following.cancel()
-
-
-async def _wait_for_first_flashblock(
-    cluster: LocalClusterHandle | MultiHostClusterHandle, stream: Any, show: Any, wait_s: int, resumed: bool
-) -> tuple[float | None, list[str]]:
-    """Print progress until all components are serving, then wait for the first flashblock.
-
-    Returns:
-        Its arrival time, and lines about the operator switches of a resumed chain. The time is None if switches may be
-        holding back the stream: the cluster must then keep running, so that the operator can clear them.
-    """
-    from flashblocks.actors.cluster.client import ClusterClient
-    from flashblocks.cli.snapshot import take_snapshot_and_close
-    from flashblocks.cli.stream import SeenFlashblock, follow_stream
-    from flashblocks.cli.switches import describe_halt, describe_switches, describe_unused_builder
-
-    directory = cluster.directory
-    first: asyncio.Task[float] | None = None
-
-    async def first_flashblock(urls: list[str]) -> float:
-        first = FirstFlashblockDetector(resumed)
-        async with aclosing(follow_stream(urls)) as seen:
-            async for event in seen:
-                stream.add(event)
-                if isinstance(event, SeenFlashblock) and (at := first.on_flashblock(event.epoch, event.at)) is not None:
-                    return at
-        raise AssertionError("the stream never ends")
-
-    progress = StartProgress(show)
-    is_ready = False
-    switches: list[str] = []
-    try:
-        async with asyncio.timeout(READY_S_MAX + wait_s) as deadline:
-            async for event in progress_events(cluster):
-                progress.add(event)
-                if event["event"] == PREPARING_EVENT:
-                    extend_deadline(deadline, READY_S_MAX + wait_s)
-                if event["event"] == "actors-created":
-                    first = asyncio.create_task(first_flashblock(_stream_urls(directory)))
-                if event["event"] == "failed":
-                    if tail := _log_tail(directory):
-                        print_notice(tail)
-                    raise CommandError(f"the cluster failed to start: {event['error']}")
-                if event["event"] == "ready":
-                    break
-        is_ready = True
-        assert first is not None
-        async with asyncio.timeout(FIRST_FLASHBLOCK_S_MAX):
-            while resumed and (endpoints := read_endpoints(directory)) is not None:
-                snapshot = await take_snapshot_and_close(ClusterClient(directory.endpoints), endpoints)
-                switches = describe_switches(snapshot)
-                if cause := describe_halt(snapshot) or describe_unused_builder(snapshot):
-                    return None, switches + cause
-                if not switches or (snapshot["leader"] or {}).get("active"):
-                    break
-                await asyncio.sleep(SWITCHES_POLL_S)
-            return await first, switches
-    except TimeoutError:
-        if switches:
-            return None, [*switches, f"no flashblock within {FIRST_FLASHBLOCK_S_MAX:.0f} s, maybe because of them"]
-        if is_ready and isinstance(cluster, MultiHostClusterHandle):
-            # The cluster is healthy on its own hosts, so keep it running even though this host cannot reach it.
-            cluster.detach()
-            raise CommandError(format_unreachable_stream(directory.name, _stream_urls(directory))) from None
-        text = f"timed out waiting for the first flashblock; {progress.summary()}; logs: {_log_dir(directory)}"
-        raise CommandError(with_host_problems(text, _log_dir(directory))) from None
-    finally:
-        if first is not None:
-            first.cancel()
 
 
 async def wait_for_rpc_node(name: str, url: str, log_dir: str, wait_s_max: float = RPC_NODE_READY_S_MAX) -> None:
@@ -583,37 +529,6 @@ async def wait_for_rpc_node(name: str, url: str, log_dir: str, wait_s_max: float
         text = f"the chain is running, but {name} does not follow it ({reason}); logs: {log_dir}"
         raise CommandError(with_host_problems(text, log_dir))
     print_notice(f"{name} is still catching up, at block {heights[-1]}")
-
-
-def _stream_urls(directory: RunDirectory) -> list[str]:
-    if directory.is_multi_host():
-        order = msgspec.json.decode((directory.path / SPEC_FILE).read_bytes(), type=ClusterSpec)
-        return [each.addresses["ws"] for each in order.plan() if each.component == "websocket-proxy"]
-    plan = orjson.loads(directory.options.read_bytes())["plan"]
-    return [each["addresses"]["ws"] for each in plan if each["component"] == "websocket-proxy"]
-
-
-def _log_dir(directory: RunDirectory) -> str:
-    state = directory.read_state()
-    return f"{state.data_dir}/logs" if state is not None else "gone"
-
-
-def _log_tail(directory: RunDirectory) -> str:
-    """Return the end of the supervisor's log, without the warning that Ray always prints."""
-    try:
-        lines = directory.supervisor_log.read_text(errors="replace")[-LOG_TAIL_BYTES:].splitlines()
-    except OSError:
-        return ""
-    return "\n".join(line for line in lines if line.strip() and not line.startswith(RAY_NOISE_PREFIX))
-
-
-def format_unreachable_stream(name: str, urls: list[str]) -> str:
-    """Return the error message for a serving multi-host cluster whose stream this host cannot reach."""
-    return (
-        f"all components are serving, but this host received no flashblock within {FIRST_FLASHBLOCK_S_MAX:.0f} s from "
-        f"{' or '.join(urls)}: check the firewall. The cluster is still running; inspect it on one of its hosts "
-        f"with: flashblocks status --name {name}; stop it with: flashblocks down --name {name}"
-    )
 
 
 def format_hosts(endpoints: Mapping[str, Any]) -> list[str]:

@@ -9,7 +9,9 @@ from __future__ import annotations
 import logging
 import os
 import sys
+import time
 import weakref
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
@@ -21,6 +23,7 @@ from flashblocks.tracing.context import parse_frame_context, transaction_root
 LOG_FILE_BYTES_MAX = 64 * 1024 * 1024
 LINE_BYTES_MAX = 32 * 1024
 SHORTENED_LENGTH = 1024  # characters kept at each end of each value in an oversized line
+SUMMARY_LENGTH_MAX = 300
 COLLECTOR_WARNING_INTERVAL_S = 60.0
 TX_HASH_TEXT_LENGTH = 66
 LOGGER_CLASS_NAME = "OwnLogger"
@@ -88,6 +91,8 @@ def get_logger(
     """
     file = LogFile(log_dir / f"{component}-{group}.jsonl") if log_dir is not None else None
     sink: Any = file if file is not None and not stderr else _TeeWriter(file)
+    warnings = _LastWarning()
+    filtering = structlog.make_filtering_bound_logger(LEVELS[level])
     logger: Logger = structlog.wrap_logger(
         structlog.BytesLogger(sink),
         processors=[
@@ -95,9 +100,10 @@ def get_logger(
             structlog.processors.TimeStamper(fmt="iso", utc=True, key="time"),
             structlog.processors.format_exc_info,
             _add_trace_id,
+            warnings,
             _encode,
         ],
-        wrapper_class=type(LOGGER_CLASS_NAME, (structlog.make_filtering_bound_logger(LEVELS[level]),), {}),
+        wrapper_class=type(LOGGER_CLASS_NAME, (filtering,), {"last_warning": warnings}),
         component=component,
         group=group,
     ).bind()  # the lazy proxy would create a new logger for every call
@@ -110,6 +116,35 @@ def set_level(logger: Logger, level: str) -> None:
     assert own.__name__ == LOGGER_CLASS_NAME, "the logger was not created by get_logger"
     # Each logger has its own class. Swapping its base class keeps filtered events as cheap as before.
     own.__bases__ = (structlog.make_filtering_bound_logger(LEVELS[level]),)
+
+
+def last_warning(logger: Logger) -> dict[str, Any] | None:
+    """Return the `text` and `age_s` of the last warning or error of a logger from `get_logger`, or None."""
+    last: _LastWarning | None = getattr(type(logger), "last_warning", None)
+    if last is None or last.event is None:
+        return None
+    return {"text": summarize_event(last.event), "age_s": round(time.monotonic() - last.at, 1)}
+
+
+def summarize_event(event: Mapping[str, Any]) -> str:
+    """Return a log event's message and error as one short line."""
+    cause = str(event.get("exception") or "").strip().rpartition("\n")[2] or event.get("error") or event.get("fault")
+    text = ": ".join(str(part) for part in (event.get("event"), cause) if part)
+    return text[:SUMMARY_LENGTH_MAX].encode(errors="backslashreplace").decode()
+
+
+class _LastWarning:
+    """A processor that remembers the last warning or error, with which a component explains why it is stuck."""
+
+    def __init__(self) -> None:
+        self.event: Mapping[str, Any] | None = None
+        self.at = 0.0
+
+    def __call__(self, _logger: Any, _method: str, event: structlog.typing.EventDict) -> structlog.typing.EventDict:
+        if event["level"] in ("warning", "error"):
+            self.event = event
+            self.at = time.monotonic()
+        return event
 
 
 def _add_trace_id(_logger: Any, _method: str, event: structlog.typing.EventDict) -> structlog.typing.EventDict:

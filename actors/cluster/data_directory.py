@@ -37,11 +37,11 @@ from flashblocks.execution.block.genesis_files import (
 from flashblocks.execution.chain.store import FORMAT_FILE, Progress, StoreError, check_format
 from flashblocks.execution.state.world import Account, WorldState
 from flashblocks.l1.headers import chain_config
+from flashblocks.wire.durable import make_directory, write_file
 from flashblocks.wire.files import FileError, read_json
 from flashblocks.wire.genesis_outline import is_large_file
 
 SECRET_BYTES = 32
-PRIVATE_MODE = 0o600
 PRIVATE_DIRECTORY_MODE = 0o700
 BACKUP_MANIFEST_FILE = "backup.json"
 INCOMPLETE_FILE = "INCOMPLETE"  # marks a directory that a backup or a restore has not finished
@@ -106,7 +106,7 @@ def prepare_data_directory(
     chain, files, imported = _existing_chain(data_dir, options, now, custom) or _new_chain(
         data_dir, options, now, custom, progress
     )
-    (data_dir / LOG_DIRECTORY).mkdir(parents=True, exist_ok=True)
+    make_directory(data_dir / LOG_DIRECTORY)
     write_secret(data_dir / JWT_FILE)
     write_secret(data_dir / RAFT_PASSWORD_FILE)
     _write_json_files(data_dir, files)
@@ -142,9 +142,12 @@ def check_chain(data_dir: Path, options: ClusterOptions) -> bool:
         chain = read_json(path)
     except FileError as error:
         raise ChainMismatch(str(error)) from None
-    for key, value in {"chain_id": options.chain_id, "block_time_s": options.block_time_s}.items():
-        if chain[key] != value:
-            raise ChainMismatch(f"{data_dir} holds a chain with {key} {chain[key]}, not {value}")
+    for key, flag in (("chain_id", "--chain-id"), ("block_time_s", "--block-time")):
+        if chain[key] != (value := getattr(options, key)):
+            raise ChainMismatch(
+                f"{data_dir} holds a chain with {key} {chain[key]}, not {value}; "
+                f"omit {flag} to continue it, or start a new chain in another --data-dir"
+            )
     return (data_dir / ROLLUP_FILE).exists()
 
 
@@ -171,8 +174,7 @@ def _existing_chain(
         if not options.upgrades and _with_relaxed_rules(outline, options) == outline:
             return read_json(data_dir / CHAIN_FILE), {}, None
     genesis = _read_stored_genesis(data_dir)
-    if custom is not None:
-        _check_same_genesis(data_dir, genesis, _requested_genesis(custom, options, int(genesis["timestamp"], 0)))
+    _check_same_genesis(data_dir, genesis, custom, options)
     changed = _with_relaxed_rules(_with_rescheduled_upgrades(data_dir, genesis, options.upgrades, now), options)
     block_time_s = options.slow_block_time_s
     files = (
@@ -192,8 +194,8 @@ def _new_chain(
         genesis = _requested_genesis(custom or CustomGenesis(), options, now)
     else:
         genesis = existing
-        if custom is not None:
-            _check_same_genesis(data_dir, existing, _requested_genesis(custom, options, int(existing["timestamp"], 0)))
+        _check_same_genesis(data_dir, existing, custom, options)
+    _check_genesis_rules_stay(genesis, options.upgrades)
     if options.single_flashblock_blocks:
         genesis = _with_upgrades(genesis, {"denim": 0})
     genesis = _with_relaxed_rules(_with_upgrades(genesis, options.upgrades), options)
@@ -218,6 +220,17 @@ def _new_chain(
     files = {GENESIS_FILE: first.genesis} if first.genesis != existing else {}
     files |= _external_config_files(first.genesis, options.slow_block_time_s, state)
     return chain, files | {CHAIN_FILE: chain}, (first.genesis["alloc"], state)
+
+
+def _check_genesis_rules_stay(genesis: dict[str, Any], upgrades: Mapping[str, int]) -> None:
+    """Refuse to postpone Jovian past a genesis block whose `extraData` already has Jovian's format."""
+    timestamp = int(genesis["timestamp"], 0)
+    jovian = activation_time(genesis, "jovian")
+    if jovian is not None and jovian <= timestamp < upgrades.get("jovian", 0):
+        raise ChainMismatch(
+            "--upgrade jovian: the genesis block already follows Jovian rules; "
+            "omit the upgrade, or use a genesis from before Jovian"
+        )
 
 
 def _read_stored_genesis(data_dir: Path, *, with_state: bool = True) -> dict[str, Any]:
@@ -251,7 +264,8 @@ def _is_funded_eoa(account: Account | None) -> bool:
 def _development_genesis(options: ClusterOptions, timestamp: int) -> dict[str, Any]:
     """Build the default genesis, with a gas limit that still fits the largest transaction after Denim.
 
-    Denim produces ten times as many blocks, each with a tenth of the gas.
+    Denim produces ten times as many blocks, each with a tenth of the gas. A chain that upgrades to Jovian starts under
+    Isthmus rules.
     """
     from flashblocks.execution.block.genesis import DENIM_GAS_LIMIT, default_genesis
     from flashblocks.wire.base_time import GAS_LIMIT_DIVISOR
@@ -261,8 +275,8 @@ def _development_genesis(options: ClusterOptions, timestamp: int) -> dict[str, A
         chain_id=options.chain_id,
         timestamp=timestamp,
         gas_limit=gas_limit,
-        jovian_time=0,
-        karst_time=0,
+        jovian_time=options.upgrades.get("jovian", 0),
+        karst_time=options.upgrades.get("karst") if "jovian" in options.upgrades else 0,
         denim_time=0 if options.single_flashblock_blocks else None,
     )
 
@@ -326,7 +340,14 @@ def _load_genesis(genesis: dict[str, Any], progress: Progress = lambda *_: None)
         raise OptionsError(f"invalid genesis: {error}") from None
 
 
-def _check_same_genesis(data_dir: Path, existing: dict[str, Any], wanted: dict[str, Any]) -> None:
+def _check_same_genesis(
+    data_dir: Path, existing: dict[str, Any], custom: CustomGenesis | None, options: ClusterOptions
+) -> None:
+    if custom is None:
+        return
+    if jovian := activation_time(existing, "jovian"):  # the generated genesis block depends on it
+        options = msgspec.structs.replace(options, upgrades=options.upgrades | {"jovian": jovian})
+    wanted = _requested_genesis(custom, options, int(existing["timestamp"], 0))
     if existing["alloc"] == wanted["alloc"]:  # a large state takes long to build
         blocks = [_load_genesis({**genesis, "alloc": {}})[1] for genesis in (existing, wanted)]
         if blocks[0] == blocks[1]:
@@ -355,7 +376,7 @@ def _encode_json(content: Any) -> bytes:
 
 def _write_json_files(data_dir: Path, files: Mapping[str, Any]) -> None:
     for name, content in files.items():
-        write_atomically(data_dir / name, _encode_json(content))
+        write_file(data_dir / name, _encode_json(content))
 
 
 def build_rollup_config(genesis: dict[str, Any], block_time_s: int, state: WorldState | None = None) -> dict[str, Any]:
@@ -372,28 +393,5 @@ def build_rollup_config(genesis: dict[str, Any], block_time_s: int, state: World
 
 def write_secret(path: Path) -> None:
     """Write a random hex secret that only its owner can read, unless *path* already exists."""
-    try:
-        descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, PRIVATE_MODE)
-    except FileExistsError:
-        return
-    with os.fdopen(descriptor, "w") as file:
-        file.write(secrets.token_hex(SECRET_BYTES))
-
-
-def write_atomically(path: Path, content: bytes) -> None:
-    """Replace *path* atomically: readers see the old content or the new, never a partial file."""
-    temporary = path.with_name(f".{path.name}.{os.getpid()}")
-    temporary.write_bytes(content)
-    os.replace(temporary, path)
-
-
-def write_private(path: Path, content: bytes, *, sync: bool = False) -> None:
-    """Replace *path* atomically with a file that is never readable by other users; with *sync*, even on power loss."""
-    temporary = path.with_name(f".{path.name}.{os.getpid()}.{secrets.token_hex(4)}")
-    descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, PRIVATE_MODE)
-    with os.fdopen(descriptor, "wb") as file:
-        file.write(content)
-        if sync:
-            file.flush()
-            os.fsync(descriptor)
-    os.replace(temporary, path)
+    if not os.path.lexists(path):
+        write_file(path, secrets.token_hex(SECRET_BYTES).encode(), private=True)

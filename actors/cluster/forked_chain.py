@@ -9,7 +9,7 @@ from typing import Any, Final
 import msgspec
 import orjson
 
-from flashblocks.actors.cluster.data_directory import ChainMismatch, write_atomically, write_private
+from flashblocks.actors.cluster.data_directory import ChainMismatch
 from flashblocks.actors.cluster.endpoints import ACCOUNTS_FILE
 from flashblocks.actors.cluster.plan import GENESIS_FILE
 from flashblocks.actors.component.chain_files import FORK_FILE
@@ -18,6 +18,7 @@ from flashblocks.actors.fork.reader import ForkFile
 from flashblocks.execution.accounts import FundedAccount
 from flashblocks.execution.primitives.keccak import keccak256
 from flashblocks.execution.primitives.secp256k1 import public_key
+from flashblocks.wire.durable import make_directory, write_file
 
 ACCOUNT_COUNT: Final = 10
 
@@ -36,12 +37,12 @@ def read_existing_genesis(data_dir: Path | None) -> dict[str, Any] | None:
 
 def install_fork(data_dir: Path, forked: PreparedFork, generated: tuple[FundedAccount, ...]) -> None:
     """Write a forked chain into an empty *data_dir*. Any *generated* accounts replace anvil's defaults."""
-    data_dir.mkdir(parents=True, exist_ok=True)
-    write_private(data_dir / FORK_FILE, msgspec.json.encode(forked.file))
+    make_directory(data_dir)
+    write_file(data_dir / FORK_FILE, msgspec.json.encode(forked.file), private=True)
     if generated:
         accounts = [{"address": one.address.hex(), "private_key": one.private_key.hex()} for one in generated]
-        write_private(data_dir / ACCOUNTS_FILE, orjson.dumps(accounts))
-    write_atomically(data_dir / GENESIS_FILE, orjson.dumps(forked.genesis))
+        write_file(data_dir / ACCOUNTS_FILE, orjson.dumps(accounts), private=True)
+    write_file(data_dir / GENESIS_FILE, orjson.dumps(forked.genesis))
 
 
 def set_fork_endpoints(data_dir: Path, urls: tuple[str, ...], calls_per_s: float) -> None:
@@ -57,4 +58,5 @@ def set_fork_endpoints(data_dir: Path, urls: tuple[str, ...], calls_per_s: float
         raise ChainMismatch(
             f"the chain in {data_dir} is not a fork; start it without --fork or use another --data-dir"
         ) from None
-    write_private(path, msgspec.json.encode(msgspec.structs.replace(file, urls=urls, calls_per_s=calls_per_s)))
+    file = msgspec.structs.replace(file, urls=urls, calls_per_s=calls_per_s)
+    write_file(path, msgspec.json.encode(file), private=True)

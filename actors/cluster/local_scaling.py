@@ -6,7 +6,6 @@ from pathlib import Path
 
 import msgspec
 
-from flashblocks.actors.cluster.data_directory import write_atomically
 from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.actors.cluster.plan import build_plan
 from flashblocks.actors.cluster.ports import ClusterPorts, cluster_ports
@@ -14,6 +13,7 @@ from flashblocks.actors.cluster.run_directory import RunDirectory, ports_of_runn
 from flashblocks.actors.cluster.size import SIZE_FILE, ClusterSize, encode_settings, encode_size, resized_options
 from flashblocks.actors.cluster.start import LaunchSpec, is_port_free, ports_lock
 from flashblocks.actors.component.address_updates import SETTINGS_FILE
+from flashblocks.wire.durable import write_file
 
 
 def resized_spec(spec: LaunchSpec, size: ClusterSize) -> LaunchSpec:
@@ -35,9 +35,9 @@ def store_spec(directory: RunDirectory, spec: LaunchSpec) -> None:
     assert spec.ports is not None
     try:
         _reserve_ports(directory, spec.ports, spec.options.host)
-        write_atomically(Path(spec.data_dir) / SIZE_FILE, encode_size(spec.options))
-        write_atomically(directory.options, msgspec.json.encode(spec))
-        write_atomically(directory.path / SETTINGS_FILE, encode_settings(spec.plan))
+        write_file(Path(spec.data_dir) / SIZE_FILE, encode_size(spec.options))
+        write_file(directory.options, msgspec.json.encode(spec))
+        write_file(directory.path / SETTINGS_FILE, encode_settings(spec.plan))
     except OSError as error:
         raise ClusterError(f"cannot record the new size: {error}") from None
 
@@ -50,4 +50,4 @@ def _reserve_ports(directory: RunDirectory, ports: ClusterPorts, host: str) -> N
         new = sorted(set(ports.all_ports()) - set(state.ports))
         if busy := [str(port) for port in new if port in reserved or not is_port_free(host, port)]:
             raise ClusterError(f"the new components need ports that are in use: {', '.join(busy)}; free them first")
-        write_atomically(directory.state, msgspec.json.encode(msgspec.structs.replace(state, ports=ports.all_ports())))
+        write_file(directory.state, msgspec.json.encode(msgspec.structs.replace(state, ports=ports.all_ports())))

@@ -93,8 +93,8 @@ class ClusterOptions(msgspec.Struct, frozen=True, kw_only=True):
     chain_id: int = 901
     log_level: str = "info"
     rewindable: bool = False
-    keep_blocks: int = 0
     """Whether `evm_revert` and `anvil_reset` may rewind the chain. For development only."""
+    keep_blocks: int = 0
     skip_gap_before: int = 0
     """With `--skip-gap`, the Unix time of the command. Blocks that were due before it are not built."""
     upgrades: dict[str, int] = {}

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, BinaryIO
 
@@ -17,7 +18,7 @@ class ProgressWriter:
     """Appends events to a JSON-lines file, timed in seconds since the user's command started."""
 
     def __init__(self, path: Path, command_at: float) -> None:
-        self._file: BinaryIO = open(path, "ab", buffering=0)  # noqa: SIM115 – stays open for the life of the process
+        self._file: BinaryIO = open(path, "ab", buffering=0)  # noqa: SIM115 – `close` closes it
         self._command_at = command_at
 
     def emit(self, event: str, **details: Any) -> None:
@@ -26,8 +27,13 @@ class ProgressWriter:
         self.forward({"event": event, "after_s": after_s, **details})
 
     def forward(self, event: Mapping[str, Any]) -> None:
-        """Append an event that another process emitted, unchanged."""
-        self._file.write(orjson.dumps(event) + b"\n")
+        """Append an event that another process emitted, unchanged. On a full disk, the event is lost."""
+        with suppress(OSError):
+            self._file.write(orjson.dumps(event) + b"\n")
+
+    def close(self) -> None:
+        """Close the file."""
+        self._file.close()
 
 
 class ProgressReader:
@@ -46,4 +52,8 @@ class ProgressReader:
         while part := os.read(self._file, READ_BYTES):
             self._buffer += part
         *lines, self._buffer = self._buffer.split(b"\n")
-        return [orjson.loads(line) for line in lines]
+        events = []
+        for line in lines:
+            with suppress(orjson.JSONDecodeError):  # a full disk cut it short
+                events.append(orjson.loads(line))
+        return events

@@ -21,8 +21,11 @@ import sys
 import threading
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
+
+from flashblocks.wire.durable import write_file
 
 if TYPE_CHECKING:
     from flashblocks.tracing.logs import Logger
@@ -32,6 +35,7 @@ STATUS_S_MAX = 1.0
 STOP_S_MAX = 5.0
 DELIVERY_POLL_S = 0.1
 WAKE_PIPE = "wake"  # file name, in the directory of the pid files
+PID_FILE_RETRY_S = 1.0
 RESTART_PAUSE_S = 1.0  # minimum interval between attempts to start a component that fails at startup
 
 
@@ -59,6 +63,7 @@ class ComponentActor:
         self._wait_for = wait_for
         self._started = threading.Event()
         self._stopped = threading.Event()
+        self._pid_file_lock = threading.Lock()
         self._component: Any = None
         self._loop: asyncio.AbstractEventLoop | None = None
         self._stopping: asyncio.Event | None = None
@@ -111,16 +116,16 @@ class ComponentActor:
 
     def _write_pid_file(self) -> None:
         """Publish the pid and serving state. After a restart this is two seconds faster than a Ray call."""
-        pid = getattr(self._component, "pid", None) or os.getpid()
-        self._write_atomically(self._pid_file, format_pid_file(pid, self._started.is_set()))
-
-    def _write_atomically(self, path: Path, text: str) -> None:
-        temporary = path.with_name(f".{path.name}.{os.getpid()}")
-        try:
-            temporary.write_text(text)
-            os.replace(temporary, path)
-        except OSError:
-            pass  # the run directory is being removed, so the cluster is shutting down
+        with self._pid_file_lock:
+            pid = getattr(self._component, "pid", None) or os.getpid()
+            try:
+                write_file(self._pid_file, format_pid_file(pid, self._started.is_set()).encode(), durable=False)
+            except FileNotFoundError:
+                pass  # the run directory is being removed, so the cluster is shutting down
+            except OSError:  # a full disk; until the file is written, nothing knows of this process
+                retry = threading.Timer(PID_FILE_RETRY_S, self._write_pid_file)
+                retry.daemon = True
+                retry.start()
 
     def _run_thread(self) -> None:
         # After a host reboots, Ray may restart the actor before the host's files have been delivered again.
@@ -146,7 +151,8 @@ class ComponentActor:
             asyncio.run(_host_component(lambda: self._create_component(log), lambda: self._on_started(log)))
         except BaseException as error:
             if not self._started.is_set():
-                self._write_atomically(start_error_path(self._pid_file), str(error) if str(error) else repr(error))
+                with suppress(OSError):
+                    write_file(start_error_path(self._pid_file), (str(error) or repr(error)).encode(), durable=False)
             log.error("component failed; exiting so that Ray restarts it", exc_info=True, pid=os.getpid())
             if not self._started.is_set():
                 time.sleep(RESTART_PAUSE_S)

@@ -67,6 +67,7 @@ class RunDirectory:
         self.pid_dir = self.path / PID_FILES_DIRECTORY
         self.requests = self.path / "requests"
         self.operation_lock = self.path / "operation"
+        self.unfinished = self.path / "unfinished"  # a file for each unfinished operation, with its command line
         self.ray = self.path / "r"
         self.temporary_data = self.path / "data"
 

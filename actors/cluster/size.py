@@ -44,6 +44,9 @@ class StoredSize(msgspec.Struct, frozen=True, kw_only=True):
     revision: int
     size: ClusterSize
     placement: Placement | None = None
+    ingresses: int | None = None
+    keep_blocks: int | None = None
+    """Like `ingresses`, None in a file of an earlier release."""
 
 
 def resized_options(options: ClusterOptions, size: ClusterSize) -> ClusterOptions:
@@ -64,25 +67,33 @@ def _with_size(options: ClusterOptions, size: ClusterSize, revision: int) -> Clu
 
 
 def encode_size(options: ClusterOptions, placement: Placement | None = None) -> bytes:
-    """Return the content of `SIZE_FILE` for a cluster that has been scaled to *options*."""
-    stored = StoredSize(revision=options.size_revision, size=ClusterSize.of(options), placement=placement)
+    """Return the content of `SIZE_FILE` for a cluster with these *options*."""
+    stored = StoredSize(
+        revision=options.size_revision,
+        size=ClusterSize.of(options),
+        placement=placement,
+        ingresses=options.ingresses,
+        keep_blocks=options.keep_blocks,
+    )
     return msgspec.json.encode(stored)
 
 
 def read_stored_size(data_dir: Path) -> StoredSize | None:
-    """Return the size to which the cluster in *data_dir* was scaled, or None. Raise `OptionsError` if it is damaged."""
+    """Return the size that is stored in *data_dir*, or None. Raise `OptionsError` if it is damaged."""
     path = data_dir / SIZE_FILE
     try:
         return msgspec.json.decode(path.read_bytes(), type=StoredSize)
     except (FileNotFoundError, NotADirectoryError):
         return None
     except msgspec.DecodeError as error:
-        raise OptionsError(f"{path} is damaged ({error}); delete it, and pass the cluster's size as options") from None
+        raise OptionsError(f"{path} is damaged ({error}); delete it, and `up` infers the size") from None
 
 
-def with_stored_size(options: ClusterOptions, stored: StoredSize | None) -> ClusterOptions:
-    """Return the options of ``up`` with the stored size, which wins because the Raft log holds the same members."""
-    return options if stored is None else _with_size(options, stored.size, stored.revision)
+def with_stored_size(options: ClusterOptions, stored: StoredSize) -> ClusterOptions:
+    """Return *options* with the stored size."""
+    if stored.ingresses is not None:
+        options = msgspec.structs.replace(options, ingresses=stored.ingresses)
+    return _with_size(options, stored.size, stored.revision)
 
 
 def encode_settings(plan: Iterable[ComponentPlan]) -> bytes:

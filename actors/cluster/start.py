@@ -13,8 +13,8 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import closing, contextmanager
 from functools import partial
 from pathlib import Path
 
@@ -32,7 +32,7 @@ from flashblocks.actors.cluster.preflight import (
     check_host,
     lock_data_directory,
 )
-from flashblocks.actors.cluster.progress import ProgressReader
+from flashblocks.actors.cluster.progress import ProgressReader, ProgressWriter
 from flashblocks.actors.cluster.ray_environment import TOKEN_FILE, local_ray_environment, missing_dashboard_extra
 from flashblocks.actors.cluster.run_directory import (
     ENDPOINTS_FILE,
@@ -45,8 +45,16 @@ from flashblocks.actors.cluster.run_directory import (
     ports_of_running_clusters,
     run_root,
 )
-from flashblocks.actors.cluster.size import read_stored_size, with_stored_size
+from flashblocks.actors.cluster.size import SIZE_FILE, encode_size
+from flashblocks.actors.cluster.stored_cluster import (
+    NOTE_EVENT,
+    StoredCluster,
+    is_dev_genesis,
+    read_stored_cluster,
+    reconcile,
+)
 from flashblocks.tracing.cluster_variables import cluster_variables
+from flashblocks.wire.durable import make_directory, write_file
 
 DETACH_MESSAGE = b"detach"
 STOP_S_MAX = 20.0
@@ -114,6 +122,7 @@ def start(
     custom: CustomGenesis | None = None,
     install_chain: Callable[[Path], None] | None = None,
     progress: Callable[[str, int, int], None] = lambda *_: None,
+    omitted: Collection[str] = (),
 ) -> LocalClusterHandle:
     """Launch a cluster and return immediately. Progress events go to ``RunDirectory.progress``.
 
@@ -125,18 +134,21 @@ def start(
         custom: The operator's genesis and accounts.
         install_chain: Called with the data directory to write a prebuilt chain, such as a fork, into it.
         progress: Receives (task, done, total) while a large genesis is imported.
+        omitted: The fields of *options* that the operator did not choose, and that the data directory may.
 
     Raises:
         OptionsError, AlreadyRunning, DirectoryInUse, NoFreePorts, ChainMismatch, OSError: If the cluster cannot start.
     """
-    options = with_stored_size(options, None if data_dir is None else read_stored_size(data_dir))
-    options.check()
     if options.dashboard and (remedy := missing_dashboard_extra()):
         raise OptionsError(remedy)
-    check_host(options.host)
-    check_external_binaries(options)
     data_lock = None if data_dir is None else lock_data_directory(data_dir)
     try:
+        stored = read_stored_cluster(data_dir, wants_dev_chain=options.rewindable) if data_dir else StoredCluster()
+        if custom is not None and is_dev_genesis(custom.genesis):
+            stored = msgspec.structs.replace(stored, is_dev_chain=True)
+        options, notes = reconcile(options, omitted, stored)
+        check_host(options.host)
+        check_external_binaries(options)
         claim = claim_name(options.name)
         temporary = data_dir is None
         data = (data_dir or claim.directory.temporary_data).absolute()
@@ -149,9 +161,13 @@ def start(
             if custom is not None or options.upgrades or not check_chain(data, options):
                 prepare_data_directory(data, options, int(command_at), custom, progress)
             spec = LaunchSpec(options=options, plan=plan, data_dir=str(data), command_at=command_at, ports=ports)
+            make_directory(data)
             if data_lock is None and not temporary:
-                data.mkdir(parents=True, exist_ok=True)
                 data_lock = lock_data_directory(data)
+            write_file(data / SIZE_FILE, encode_size(options))
+            with closing(ProgressWriter(claim.directory.progress, command_at)) as events:
+                for note in notes:
+                    events.emit(NOTE_EVENT, text=note)
             return launch(claim, spec, [] if temporary else [data / ENDPOINTS_FILE], data_lock)
         except BaseException:
             claim.directory.remove()

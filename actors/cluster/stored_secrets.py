@@ -13,14 +13,14 @@ from enum import IntEnum
 from pathlib import Path
 from typing import NamedTuple
 
-from flashblocks.actors.cluster.data_directory import ChainMismatch, write_private
+from flashblocks.actors.cluster.data_directory import ChainMismatch
 from flashblocks.actors.cluster.endpoints import GROUP_COMPONENTS
 from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.actors.cluster.plan import JWT_FILE, RAFT_PASSWORD_FILE, ComponentPlan
 from flashblocks.actors.cluster.requests import Handler
 from flashblocks.actors.component.registry import PROGRAM_KEY
 from flashblocks.actors.component.secret_files import NEXT_SUFFIX, PREVIOUS_SUFFIX
-from flashblocks.raft.journal import sync_directory
+from flashblocks.wire.durable import sync_directory, write_file
 
 SECRET_NAMES = (JWT_FILE, RAFT_PASSWORD_FILE)
 SUFFIXES = (NEXT_SUFFIX, PREVIOUS_SUFFIX, "")
@@ -85,8 +85,7 @@ def write_secrets(data_dir: Path, files: Files, *, keep: Iterable[str] = ()) -> 
     wanted = [name + suffix for name in SECRET_NAMES for suffix in SUFFIXES if name + suffix in files]
     for name in wanted:
         if stored.get(name) != files[name]:
-            write_private(data_dir / name, files[name], sync=True)
-            sync_directory(data_dir)
+            write_file(data_dir / name, files[name], private=True)
     for name in stored.keys() - wanted:
         (data_dir / name).unlink(missing_ok=True)
         sync_directory(data_dir)

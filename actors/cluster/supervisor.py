@@ -46,11 +46,13 @@ from flashblocks.actors.cluster.size import ClusterSize, describe_resize, instan
 from flashblocks.actors.cluster.start import DETACH_MESSAGE, LaunchSpec
 from flashblocks.actors.cluster.stored_secrets import LocalSecrets
 from flashblocks.actors.component.host_health import describe_host_problems, with_host_problems
+from flashblocks.wire.durable import write_file
 
 STOP_COMPONENTS_S_MAX = 4.0
 START_S_MAX = 180.0
 PID_FILE_POLL_S = 0.05
 EXIT_POLL_S = 0.1
+WRITE_RETRY_S = 1.0
 FIRST_BATCH_S_MAX = 2.0
 """How long the remaining components wait for those that the first block needs.
 
@@ -91,6 +93,7 @@ class Supervisor:
         self._watchers: set[asyncio.Task[None]] = set()
         self._actor_watchers: dict[str, asyncio.Task[None]] = {}  # by actor name
         self._resizing = asyncio.Lock()
+        self._endpoints_retry: asyncio.TimerHandle | None = None
         self._rollout: LocalRollout | None = None
         self._secrets = LocalSecrets(self._data_dir, lambda: self._spec.plan)
         self._request_server = RequestServer(directory, self._data_dir, self.requests)
@@ -135,7 +138,7 @@ class Supervisor:
         state = self._directory.read_state()
         if state is not None:
             updated = msgspec.structs.replace(state, supervisor_pid=os.getpid())
-            data_directory.write_atomically(self._directory.state, msgspec.json.encode(updated))
+            write_file(self._directory.state, msgspec.json.encode(updated), durable=False)
 
     def _install_stop_handlers(self) -> None:
         loop = asyncio.get_running_loop()
@@ -295,7 +298,7 @@ class Supervisor:
         name = plan.actor_name
         pid_file = self._directory.pid_dir / plan.pid_file_name
         while True:
-            pid = await self._wait_for_new_pid(pid_file, self._pids.get(name))
+            pid = await self._wait_for_new_pid(plan, must_start=not serving.is_set())
             self._without_process.discard(name)
             self._pids[name] = pid
             self._write_endpoints()
@@ -327,13 +330,15 @@ class Supervisor:
             try:
                 await self._in_ray_thread(partial(self._cluster.recreate_missing, set(self._without_process)))
             except Exception:  # a failed Ray call must not stop the chain
-                traceback.print_exc()
+                _log_exception()
 
-    async def _wait_for_new_pid(self, pid_file: Path, last: int | None) -> int:
-        """Wait until the pid file holds a pid other than *last*, and return it."""
+    async def _wait_for_new_pid(self, plan: ComponentPlan, *, must_start: bool) -> int:
+        """Wait until the actor's pid file holds a new pid, and return it."""
+        pid_file = self._directory.pid_dir / plan.pid_file_name
+        last = self._pids.get(plan.actor_name)
         while (found := read_pid_file(pid_file)) is None or found[0] == last:
-            if last is None and start_error_path(pid_file).exists():
-                raise RuntimeError(f"{pid_file.name}: {start_error_path(pid_file).read_text()}")
+            if must_start and last is None and start_error_path(pid_file).exists():
+                raise RuntimeError(f"{plan.actor_name} cannot start: {start_error_path(pid_file).read_text()}")
             await asyncio.sleep(PID_FILE_POLL_S)
         return found[0]
 
@@ -375,7 +380,9 @@ class Supervisor:
             self._stop("failed")
 
     def _write_endpoints(self) -> None:
-        """Rewrite ``endpoints.json`` once every actor has a pid."""
+        """Rewrite ``endpoints.json`` once every actor has a pid. On a full disk, retry until there is space."""
+        if self._endpoints_retry is not None:
+            self._endpoints_retry.cancel()
         if len(self._pids) < len(self._spec.plan):
             return
         found = describe_endpoints(
@@ -388,9 +395,12 @@ class Supervisor:
         )
         found["ray"] = {"address": self._cluster.address, "dashboard": self._cluster.dashboard_url}
         content = orjson.dumps(found, option=orjson.OPT_INDENT_2)
-        data_directory.write_atomically(self._directory.endpoints, content)
-        data_directory.write_atomically(self._data_dir / ENDPOINTS_FILE, content)
-        data_directory.write_atomically(self._data_dir / OPERATOR_CONFIG_FILE, operator_config(found).encode())
+        try:
+            write_file(self._directory.endpoints, content, durable=False)
+            write_file(self._data_dir / ENDPOINTS_FILE, content, durable=False)
+            write_file(self._data_dir / OPERATOR_CONFIG_FILE, operator_config(found).encode(), durable=False)
+        except OSError:
+            self._endpoints_retry = asyncio.get_running_loop().call_later(WRITE_RETRY_S, self._write_endpoints)
 
     async def _shut_down(self) -> None:
         """Stop the components, then Ray. The reaper cleans up the rest after this process exits."""
@@ -413,7 +423,12 @@ class Supervisor:
             async with asyncio.timeout(2 * STOP_COMPONENTS_S_MAX):
                 await step
         except Exception:
-            traceback.print_exc()
+            _log_exception()
+
+
+def _log_exception() -> None:
+    with suppress(OSError):  # the log's disk is full
+        traceback.print_exc()
 
 
 def _with_genesis_hash(plan: ComponentPlan, genesis_hash: str) -> ComponentPlan:
@@ -474,7 +489,8 @@ def main(arguments: list[str]) -> int:
     if os.getppid() != reaper_pid:
         os.close(lock)  # the reaper died, so clean up here
         clean_after_crash(directory)
-    sys.stdout.flush()
+    with suppress(OSError):
+        sys.stdout.flush()
     os._exit(status)  # do not wait for Ray's threads
 
 

@@ -25,6 +25,12 @@ def describe_host_problems(*directories: Path | str) -> str:
     cores = os.sched_getaffinity(0)
     if load > LOAD_PER_CORE_MAX * len(cores) and _idle_fraction(cores) < IDLE_FRACTION_MIN:
         found.append(f"this machine is overloaded: load average {load:.0f} on {len(cores)} cores")
+    return "; ".join([*found, *describe_full_disks(*directories)])
+
+
+def describe_full_disks(*directories: Path | str) -> list[str]:
+    """Return a description of each of `directories` whose disk is full."""
+    found = []
     for directory in directories:
         try:
             free = shutil.disk_usage(directory).free
@@ -32,7 +38,7 @@ def describe_host_problems(*directories: Path | str) -> str:
             continue
         if free < DISK_FREE_BYTES_MIN:
             found.append(f"the disk of {directory} is full")
-    return "; ".join(found)
+    return found
 
 
 def with_host_problems(text: str, *directories: Path | str) -> str:

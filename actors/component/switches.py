@@ -7,7 +7,6 @@ differ from their defaults, and is absent if none does.
 from __future__ import annotations
 
 import asyncio
-import os
 import threading
 from pathlib import Path
 from typing import Any, Final, Generic, TypeVar
@@ -15,6 +14,7 @@ from typing import Any, Final, Generic, TypeVar
 import msgspec
 
 from flashblocks.tracing.logs import Logger
+from flashblocks.wire.durable import make_directory, sync_directory, write_file
 from flashblocks.wire.files import FileError, read_json
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 
@@ -74,21 +74,12 @@ class SwitchStore(Generic[S]):
         # Reading `current` under the lock lets the newest value win, in whichever order the threads run.
         with self._write_lock:
             switches = self.current
-            path.parent.mkdir(parents=True, exist_ok=True)
+            make_directory(path.parent)
             if switches == type(switches)():
                 path.unlink(missing_ok=True)
+                sync_directory(path.parent)
             else:
-                temporary = path.with_suffix(".new")
-                with open(temporary, "wb") as file:
-                    file.write(msgspec.json.encode(switches) + b"\n")
-                    file.flush()
-                    os.fsync(file.fileno())
-                os.replace(temporary, path)
-            directory = os.open(path.parent, os.O_RDONLY)
-            try:
-                os.fsync(directory)
-            finally:
-                os.close(directory)
+                write_file(path, msgspec.json.encode(switches) + b"\n")
             self._saved = switches
 
 

@@ -47,7 +47,7 @@ from flashblocks.conductor.events import (
 )
 from flashblocks.raft.node import RaftNode
 from flashblocks.raft.settings import RaftSettings, read_password, scale_for_round_trip
-from flashblocks.tracing.logs import Logger
+from flashblocks.tracing.logs import Logger, last_warning
 from flashblocks.wire.frames import Frame
 from flashblocks.wire.jwt import derive_stream_secret
 
@@ -300,6 +300,7 @@ class Conductor:
             "rollup_boost": core.health.rollup_boost_status,
             "published": self.stream.published_count,
             "subscribers": len(self.stream_server.peers),
+            "last_warning": last_warning(self.log),
             "last_failover": self.trace.failover.last_summary,
             "raft": self.raft.status(),
             "raft_peers": sorted(self.settings.raft_peers),

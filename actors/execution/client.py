@@ -41,7 +41,7 @@ from flashblocks.actors.links.jsonrpc.operator_methods import guard_operator_met
 from flashblocks.actors.links.jsonrpc.server import Method, Probes
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.execution.pool.pool import PoolLimits
-from flashblocks.tracing.logs import Logger
+from flashblocks.tracing.logs import Logger, last_warning
 from flashblocks.wire import transactions as handover
 from flashblocks.wire.hexadecimal import data, to_bytes
 
@@ -235,6 +235,7 @@ class ExecutionClient:
             "index": followed[-1].last_index if followed else None,
             "following": followed[-1].number if followed else None,
             "pool": len(self.live.pool),
+            "last_warning": last_warning(self.live.log),
             **self.sync.describe(),
             "switches": self.live.miner.switches.describe(),
             **self._status(),

@@ -19,6 +19,7 @@ from flashblocks.execution.state.fork_import import FetchedAccount, FetchedState
 from flashblocks.fork.pacing import Pacer
 from flashblocks.fork.pinned_block import PinnedBlock, parse_pinned_block
 from flashblocks.fork.requests import StateKey
+from flashblocks.wire.durable import write_file
 from flashblocks.wire.hexadecimal import WireError, data
 
 BLOCK_FILE: Final = "block.json"
@@ -43,9 +44,7 @@ def save_block(root: Path, block: PinnedBlock) -> Path:
     """Write the pinned block to its cache directory and return that directory."""
     directory = block_directory(root, block)
     _make_directory(directory)
-    fresh = directory / f".{BLOCK_FILE}.{os.getpid()}"
-    fresh.write_bytes(orjson.dumps(block.to_json(), option=orjson.OPT_INDENT_2))
-    fresh.replace(directory / BLOCK_FILE)
+    write_file(directory / BLOCK_FILE, orjson.dumps(block.to_json(), option=orjson.OPT_INDENT_2))
     return directory
 
 

@@ -122,8 +122,7 @@ class HostAgent:
     def _store_spec(self, content: bytes) -> None:
         """Write the spec after the files derived from it, so that the controller repeats a delivery that failed."""
         spec = msgspec.json.decode(content, type=ClusterSpec)
-        if spec.options.size_revision:
-            write_file(self._data_dir / SIZE_FILE, encode_size(spec.options, spec.placement), private=True)
+        write_file(self._data_dir / SIZE_FILE, encode_size(spec.options, spec.placement), private=True)
         if spec.options.size_revision or spec.version > 1:
             write_file(self._run_dir / SETTINGS_FILE, encode_settings(spec.plan()), private=True)
         # A reboot clears /tmp. With the second copy, the host can recover even if no other host comes back.

@@ -23,10 +23,11 @@ from flashblocks.actors.cluster.placement import (
     read_hosts,
     resize_placement,
 )
-from flashblocks.actors.cluster.plan import JWT_FILE
+from flashblocks.actors.cluster.plan import JWT_FILE, OptionsError
 from flashblocks.actors.cluster.progress import ProgressWriter
 from flashblocks.actors.cluster.run_directory import RunDirectory
-from flashblocks.actors.cluster.size import StoredSize, with_stored_size
+from flashblocks.actors.cluster.size import StoredSize
+from flashblocks.actors.cluster.stored_cluster import NOTE_EVENT, StoredCluster, merge_hosts, reconcile
 from flashblocks.actors.hosts import ray_cluster
 from flashblocks.actors.hosts.spec import REQUEST_FILE, SEED_FILES_DIRECTORY, SPEC_FILE, ClusterSpec, JoinRequest
 from flashblocks.wire.durable import write_file
@@ -56,11 +57,11 @@ def wait_for_hosts(request: JoinRequest, progress: ProgressWriter) -> list[Host]
         time.sleep(HOSTS_POLL_S)
 
 
-def find_stored_size(request: JoinRequest, hosts: Sequence[Host]) -> StoredSize | None:
-    """Return the size to which the cluster in the hosts' data directories was last scaled, if it ever was."""
+def find_stored_cluster(request: JoinRequest, hosts: Sequence[Host]) -> StoredCluster:
+    """Return what the hosts' data directories say about the cluster."""
     addresses = [] if request.temporary_data else [host.address for host in hosts if host.sequencer or host.edge]
-    sizes = ray_cluster.read_stored_sizes(addresses, request.data_dir, STORED_SIZE_S_MAX) if addresses else {}
-    return max(sizes.values(), key=lambda stored: stored.revision, default=None)
+    is_dev = request.options.rewindable
+    return merge_hosts(ray_cluster.read_stored_clusters(addresses, request.data_dir, is_dev, STORED_SIZE_S_MAX))
 
 
 def build_spec(
@@ -68,9 +69,9 @@ def build_spec(
 ) -> ClusterSpec:
     """Build the cluster spec for *request* on *hosts*. Raise `PlacementError` if they cannot run it.
 
-    A cluster that was scaled keeps its *stored* size and, if Ray has all its hosts, its placement.
+    A cluster keeps its *stored* placement if Ray has all its hosts.
     """
-    options = with_stored_size(request.options, stored)
+    options = request.options
     if stored and stored.placement and set(stored.placement.hosts()) <= {host.address for host in hosts}:
         placement = resize_placement(stored.placement, hosts, **options.counts)
     else:
@@ -98,12 +99,15 @@ def join(request: JoinRequest, directory: RunDirectory, progress: ProgressWriter
             f"stop it with: flashblocks down --name {request.options.name} --address {request.address}"
         )
     hosts = wait_for_hosts(request, progress)
-    stored = find_stored_size(request, hosts)
-    if stored is not None and stored.size.groups > request.options.groups:
-        hosts = wait_for_hosts(
-            msgspec.structs.replace(request, options=with_stored_size(request.options, stored)), progress
-        )
-    spec = build_spec(request, directory, hosts, stored)
+    stored = find_stored_cluster(request, hosts)
+    options, notes = reconcile(request.options, request.omitted, stored)
+    for note in notes:
+        progress.emit(NOTE_EVENT, text=note)
+    needs_more_hosts = options.groups > request.options.groups
+    request = msgspec.structs.replace(request, options=options)
+    if needs_more_hosts:
+        hosts = wait_for_hosts(request, progress)
+    spec = build_spec(request, directory, hosts, stored.size)
     placement = spec.placement
     progress.emit("placed", hosts=list(placement.hosts()), remarks=list(placement.remarks))
     write_file(directory.path / SPEC_FILE, msgspec.json.encode(spec), private=True)
@@ -151,7 +155,7 @@ def main(arguments: list[str]) -> int:
         progress.emit("joining", address=request.address)
         with ray_cluster.connect(request.address, request.options.name):
             return 0 if join(request, directory, progress) else 1
-    except (AlreadyDeployed, PlacementError) as error:
+    except (AlreadyDeployed, OptionsError, PlacementError) as error:
         progress.emit("failed", error=str(error))
         return 1
     except Exception as error:

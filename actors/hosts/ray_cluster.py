@@ -29,7 +29,7 @@ from flashblocks.actors.cluster.plan import LOG_DIRECTORY, ComponentPlan
 from flashblocks.actors.cluster.ray_actor import actor_class
 from flashblocks.actors.cluster.ray_environment import NAMESPACE, namespace_of
 from flashblocks.actors.cluster.run_directory import PID_FILES_DIRECTORY
-from flashblocks.actors.cluster.size import StoredSize, read_stored_size
+from flashblocks.actors.cluster.stored_cluster import StoredCluster, read_stored_cluster
 from flashblocks.actors.hosts.agent import HostAgent, delivered_file_name
 from flashblocks.actors.hosts.spec import CONTROLLER_NAME, ClusterSpec
 from flashblocks.tracing.cluster_variables import cluster_variables
@@ -303,10 +303,12 @@ def _collect_results(by_reference: Mapping[Any, str], timeout_s: float) -> dict[
     return found
 
 
-def read_stored_sizes(addresses: Collection[str], data_dir: str, timeout_s: float) -> dict[str, StoredSize]:
-    """Return the sizes that the hosts *addresses* store in *data_dir*, as far as they respond in time."""
-    found = _ask_hosts(addresses, read_stored_size, Path(data_dir), timeout_s)
-    return {address: stored for address, stored in found.items() if stored is not None}
+def read_stored_clusters(
+    addresses: Collection[str], data_dir: str, wants_dev_chain: bool, timeout_s: float
+) -> list[StoredCluster]:
+    """Return what the hosts *addresses* store in *data_dir*, as far as they respond in time."""
+    found = _ask_hosts(addresses, lambda path: read_stored_cluster(path, wants_dev_chain), Path(data_dir), timeout_s)
+    return list(found.values())
 
 
 def list_data_directories(addresses: Collection[str], data_dir: str, timeout_s: float) -> dict[str, list[str]]:

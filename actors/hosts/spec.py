@@ -60,6 +60,7 @@ class JoinRequest(msgspec.Struct, frozen=True, kw_only=True):
     marker: str
     command_at: float
     otlp_url: str = ""
+    omitted: tuple[str, ...] = ()  # the fields of `options` that the operator did not choose
 
 
 class ClusterSpec(msgspec.Struct, frozen=True, kw_only=True):

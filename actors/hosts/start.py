@@ -9,18 +9,18 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
 
 import msgspec
 import orjson
 
-from flashblocks.actors.cluster.data_directory import write_atomically
 from flashblocks.actors.cluster.plan import ClusterOptions
 from flashblocks.actors.cluster.progress import ProgressReader
 from flashblocks.actors.cluster.ray_environment import TOKEN_PATH_DEFAULT, driver_environment
 from flashblocks.actors.cluster.run_directory import RunDirectory, RunState, claim_name
 from flashblocks.actors.hosts.spec import REQUEST_FILE, SEED_FILES_DIRECTORY, JoinRequest
+from flashblocks.wire.durable import write_file
 
 TEARDOWN_S_MAX = 120.0
 
@@ -65,6 +65,7 @@ def start(
     wait_s: int,
     otlp_url: str,
     install_chain: Callable[[Path], None] | None = None,
+    omitted: Collection[str] = (),
 ) -> MultiHostClusterHandle:
     """Start deploying the cluster to the Ray cluster at *address*, and return immediately.
 
@@ -75,6 +76,7 @@ def start(
         command_at: Unix time in seconds at which the user's command started.
         wait_s: How long to wait for one host per group plus an edge host.
         install_chain: Called with a directory to write a prebuilt chain, such as a fork, into it.
+        omitted: The fields of *options* that the operator did not choose, and that the data directories may.
 
     Raises:
         OptionsError, AlreadyRunning, PermissionError, MissingRayToken: If the cluster cannot start.
@@ -95,6 +97,7 @@ def start(
             marker=claim.marker,
             command_at=command_at,
             otlp_url=otlp_url,
+            omitted=tuple(omitted),
         )
         (directory.path / REQUEST_FILE).write_bytes(msgspec.json.encode(request))
         if install_chain is not None:
@@ -109,7 +112,7 @@ def start(
             ports=(),
             ray_address=address,
         )
-        write_atomically(directory.state, msgspec.json.encode(state))
+        write_file(directory.state, msgspec.json.encode(state), durable=False)
         with open(directory.supervisor_log, "ab") as log:
             process = subprocess.Popen(
                 [sys.executable, "-P", "-m", "flashblocks.actors.hosts.join", directory.name],

@@ -38,7 +38,7 @@ from flashblocks.op_node.rollup import (
     read_rollup_json,
     rollup_config_from_genesis,
 )
-from flashblocks.tracing.logs import Logger, set_level
+from flashblocks.tracing.logs import Logger, last_warning, set_level
 from flashblocks.wire.genesis_outline import read_json_outline
 from flashblocks.wire.hexadecimal import to_int
 
@@ -179,6 +179,7 @@ class OpNode:
             "peers": sum(lifeline.up for lifeline in self._peer_lifelines),
             "known_peers": len(self._peers),
             "waiting_payloads": len(core.queue),
+            "last_warning": last_warning(self.log),
             "highest_block": None if target is None else target.payload.block_number,
             "switches": self.switches.describe() | ({"leader_overridden": True} if core.leader_overridden else {}),
         }

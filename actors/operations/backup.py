@@ -18,6 +18,7 @@ from flashblocks.actors.cluster.data_directory import BACKUP_MANIFEST_FILE
 from flashblocks.actors.cluster.endpoints import ACCOUNTS_FILE
 from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.actors.cluster.plan import GENESIS_FILE, JWT_FILE, RAFT_PASSWORD_FILE
+from flashblocks.actors.cluster.size import SIZE_FILE
 from flashblocks.actors.component.chain_files import CHAIN_FILE, FORK_FILE
 from flashblocks.actors.component.restored_data import EXECUTION_DATA, RESTORED_DIRECTORY
 from flashblocks.actors.component.startup_progress import ProgressReporter
@@ -142,6 +143,7 @@ async def _back_up_from(
     names |= {
         f"{source.group['name']}/op-node/{name}": f"{RESTORED_DIRECTORY}/op-node/{name}" for name in OP_NODE_FILES
     }
+    names[SIZE_FILE] = f"{RESTORED_DIRECTORY}/{SIZE_FILE}"  # for --keep-blocks; a restored cluster may have any size
     host = source.group["actors"][source.client].get("host", "")
     await _copy(cluster, host, f"{source.name}/{CHAIN_DIRECTORY}", names, directory, progress)
     for l1 in (each for each in cluster.endpoints()["others"] if each["name"] == "l1"):  # later, so it has every origin

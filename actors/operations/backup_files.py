@@ -22,10 +22,10 @@ from flashblocks.actors.cluster.data_directory import (
     BACKUP_MANIFEST_FILE,
     INCOMPLETE_FILE,
     PRIVATE_DIRECTORY_MODE,
-    PRIVATE_MODE,
 )
 from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.execution.chain.store import sync_path
+from flashblocks.wire.durable import PRIVATE_MODE
 
 BACKUP_FORMAT = 1
 FILES_DIRECTORY = "files"

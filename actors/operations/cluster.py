@@ -20,6 +20,7 @@ from flashblocks.actors.hosts.lease import already_running, describe_holder
 from flashblocks.actors.hosts.spec import CONTROLLER_NAME
 from flashblocks.actors.hosts.start import MissingRayToken, checked_driver_environment
 
+CHANGING_REQUESTS = ("resize", "restart", "write-secrets", "deliver-replacement")
 REQUEST_S_MAX = 30.0
 CONNECT_S_MAX = 120.0  # Ray takes a minute to notice that the controller's host is lost
 RELAY_EXIT_S_MAX = 10.0
@@ -37,6 +38,8 @@ class ManagedCluster(ClusterClient):
         super().__init__(directory.endpoints)
         self.directory = directory
         self.progress = progress
+        self.on_change: Callable[[], None] = lambda: None
+        """Called before each request that changes the cluster."""
         self._requests = requests
 
     def hosts(self) -> list[str]:
@@ -45,6 +48,8 @@ class ManagedCluster(ClusterClient):
 
     async def ask_manager(self, request: str, /, timeout_s: float = REQUEST_S_MAX, **arguments: Any) -> Any:
         """Send a request to the supervisor or controller and return its result. Raises ClusterError on failure."""
+        if request in CHANGING_REQUESTS and not arguments.get("dry_run"):
+            self.on_change()
         return await self._requests.ask(None, request, arguments, timeout_s)
 
     async def ask_host(self, host: str, request: str, /, timeout_s: float = REQUEST_S_MAX, **arguments: Any) -> Any:

@@ -12,12 +12,13 @@ from collections.abc import Collection
 from functools import partial
 from typing import Any
 
-from flashblocks.actors.cluster.data_directory import SECRET_BYTES, write_private
+from flashblocks.actors.cluster.data_directory import SECRET_BYTES
 from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.actors.cluster.plan import JWT_FILE, RAFT_PASSWORD_FILE
 from flashblocks.actors.cluster.stored_secrets import Files, Phase, StoredSecret, without_secrets
 from flashblocks.actors.operations.cluster import ManagedCluster
 from flashblocks.actors.operations.health import check_quorum, wait_until
+from flashblocks.wire.durable import write_file
 from flashblocks.wire.jwt import read_secret
 
 SETTLE_S = 2.0
@@ -76,7 +77,7 @@ async def _enter_phase(cluster: ManagedCluster, files: Files) -> None:
     await cluster.reload_secret()
     own_copy = cluster.directory.path / JWT_FILE  # on the machine that started a multi-host cluster
     if own_copy.exists():
-        write_private(own_copy, files[JWT_FILE])
+        write_file(own_copy, files[JWT_FILE], private=True)
     await asyncio.sleep(SETTLE_S)
     is_rotating_raft = StoredSecret.from_files(files, RAFT_PASSWORD_FILE).phase is Phase.USE_NEW
     await wait_until(cluster, "Raft", partial(_raft_problem, cluster, is_rotating_raft), LINKS_S_MAX)

@@ -61,7 +61,7 @@ from flashblocks.rollup_boost.events import (
 )
 from flashblocks.rollup_boost.health import HEALTHY, STATUS_TEXTS, Health, compute_health
 from flashblocks.rollup_boost.selection import ExecutionMode
-from flashblocks.tracing.logs import Logger
+from flashblocks.tracing.logs import Logger, last_warning
 from flashblocks.tracing.upstream_metrics import version_info
 from flashblocks.wire.frames import (
     CommittedFrame,
@@ -254,6 +254,7 @@ class RollupBoost:
             "index": index,
             "execution_mode": self.core.mode.value,
             "builder_connected": self._builder_stream.connected,
+            "last_warning": last_warning(self._log),
             "switches": ({} if mode is None else {"execution_mode": mode.value}) | self._miner.describe(),
         }
 

@@ -116,7 +116,7 @@ def test_all_excludes_slow_and_destructive_drills():
 def test_list_command_prints_catalogue(capsys):
     assert app(["list", "--json"]) == 0
     listed = json.loads(capsys.readouterr().out)
-    assert [one["name"] for one in listed] == list(CATALOGUE)
+    assert [one["name"] for one in listed] == [*CATALOGUE, "operations"]
     assert listed[0]["bound_ms"] == {"p50": 200.0, "p99": 400.0}
     assert app(["list"]) == 0
     assert all(name in capsys.readouterr().out for name in ("transfer",))

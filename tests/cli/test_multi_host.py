@@ -10,7 +10,6 @@ import orjson
 import pytest
 from aiohttp import web
 
-import flashblocks.cli.up
 from flashblocks.actors.cluster.client import iter_components
 from flashblocks.actors.cluster.placement import Host, place_components
 from flashblocks.actors.cluster.plan import ClusterOptions
@@ -30,6 +29,7 @@ from flashblocks.actors.hosts.start import (
     TeardownResult,
     checked_driver_environment,
 )
+from flashblocks.cli import first_flashblock
 from flashblocks.cli.discovery import find_cluster
 from flashblocks.cli.down import format_teardown
 from flashblocks.cli.output import CommandError
@@ -86,16 +86,19 @@ async def test_serving_cluster_keeps_running_when_stream_is_unreachable(
     placement = place_components(here, groups=5, proxies=1, rpc_nodes=1, ingresses=1)
     spec = cluster_spec(placement=placement, options=ClusterOptions(name="x", proxies=1))
     (directory.path / SPEC_FILE).write_bytes(msgspec.json.encode(spec))
+    endpoints = describe_hosts(spec, spec.plan(), pids={}, restarts={}, chain={}, alive=set())
+    directory.endpoints.write_bytes(orjson.dumps(endpoints))
     events = [{"event": event, "after_s": 0.1} for event in ("actors-created", "going-on-without", "ready")]
     events[1]["hosts"] = ["127.0.0.10"]
     directory.progress.write_bytes(b"".join(orjson.dumps(event) + b"\n" for event in events))
-    monkeypatch.setattr(flashblocks.cli.up, "FIRST_FLASHBLOCK_S_MAX", 0.1)
+    monkeypatch.setattr(first_flashblock, "FIRST_FLASHBLOCK_S_MAX", 0.1)
+    monkeypatch.setattr(first_flashblock, "DIAGNOSIS_AFTER_S", 0.1)
     process = subprocess.Popen(["true"])  # noqa: ASYNC220
     process.wait()
     started = MultiHostClusterHandle(directory, process)
     shown = list[str]()
     with pytest.raises(CommandError, match=r"ws://127\.0\.0\.9:8550/ws: check the firewall"):
-        await flashblocks.cli.up._wait_for_first_flashblock(started, StreamView(), shown.append, 0, False)
+        await first_flashblock.wait_for_first_flashblock(started, StreamView(), shown.append, 0, False)
     assert started.detached
     assert shown == ["   0.1 s  continuing without unresponsive hosts: 127.0.0.10"]
 

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from flashblocks.actors.cluster.run_directory import run_root
 from tests.system.command_line import Cluster, flashblocks
 
 SHORT_DRILLS = ["hang-op-node", "failing-transactions"]
@@ -43,3 +44,14 @@ def test_the_whole_catalogue_passes(tmp_path: Path) -> None:
     )
     assert run.returncode == 0, run.stdout + run.stderr
     assert {one["verdict"] for one in json.loads(run.stdout)} == {"pass"}
+
+
+@pytest.mark.cluster
+@pytest.mark.long
+@pytest.mark.timeout(900)
+def test_short_sequence_of_operations_passes(tmp_path: Path) -> None:
+    arguments = ("drill", "run", "operations", "--seed", "17", "--count", "4", "--json", "--report", str(tmp_path))
+    run = flashblocks(*arguments, root=run_root(), check=False, timeout_s=900)
+    (result,) = json.loads(run.stdout)
+    assert (run.returncode, result["verdict"]) == (0, "pass"), result
+    assert [step["name"] for step in result["steps"]] == ["restart", "restart", "restore", "rewind"]

@@ -1,5 +1,7 @@
 """The data directory keeps secrets private, keeps its genesis, and never mixes chains."""
 
+import json
+import os
 from pathlib import Path
 
 import orjson
@@ -7,9 +9,9 @@ import pytest
 
 from flashblocks.actors.cluster.data_directory import (
     ChainMismatch,
+    CustomGenesis,
     prepare_data_directory,
     read_custom_genesis,
-    write_atomically,
     write_secret,
 )
 from flashblocks.actors.cluster.plan import ClusterOptions, OptionsError
@@ -111,14 +113,6 @@ def test_secrets_are_private_random_and_never_overwritten(tmp_path: Path) -> Non
     assert (tmp_path / "other").read_text() != content
 
 
-def test_atomic_write_leaves_no_temporary_file(tmp_path: Path) -> None:
-    path = tmp_path / "file"
-    write_atomically(path, b"one")
-    write_atomically(path, b"two")
-    assert path.read_bytes() == b"two"
-    assert list(tmp_path.iterdir()) == [path]
-
-
 def test_upgrade_can_be_rescheduled_until_it_activates(tmp_path: Path) -> None:
     first = prepare_data_directory(tmp_path, ClusterOptions(upgrades={"karst": 1_800_000_060}), 1_800_000_000)
     options = ClusterOptions(upgrades={"karst": 1_800_000_090, "lagoon": 1_800_000_100})
@@ -171,3 +165,32 @@ def test_chain_of_200_ms_blocks_accepts_a_skipped_gap_in_later_runs(tmp_path: Pa
 def test_gap_cannot_be_skipped_with_an_external_component() -> None:
     with pytest.raises(OptionsError, match="--skip-gap cannot be used with --builder: upstream's"):
         ClusterOptions(skip_gap_before=1, seats={"builder": ["1=op-rbuilder"]}).check()
+
+
+@pytest.mark.parametrize("upgrades", [{"jovian": 1_700_000_060, "karst": 1_700_000_090}, {"jovian": 1_700_000_060}])
+def test_new_chain_that_upgrades_to_jovian_starts_under_isthmus_rules(tmp_path: Path, upgrades) -> None:
+    custom = CustomGenesis(alloc={"0x" + "77" * 20: {"balance": "0x1"}})
+    first = prepare_data_directory(tmp_path, ClusterOptions(upgrades=upgrades), 1_700_000_000, custom)
+    genesis = json.loads((tmp_path / "genesis.json").read_text())
+    assert len(bytes.fromhex(genesis["extraData"][2:])) == 9  # Jovian's has 17 bytes
+    assert (genesis["config"]["jovianTime"], genesis["config"].get("karstTime")) == (
+        1_700_000_060,
+        upgrades.get("karst"),
+    )
+    assert prepare_data_directory(tmp_path, ClusterOptions(), 1_800_000_000, custom) == first
+
+
+def test_jovian_cannot_be_postponed_past_a_jovian_genesis(tmp_path: Path) -> None:
+    custom = CustomGenesis(genesis=default_genesis(901, 1_700_000_000, jovian_time=0))
+    with pytest.raises(ChainMismatch, match="already follows Jovian rules"):
+        prepare_data_directory(tmp_path, ClusterOptions(upgrades={"jovian": 1_700_000_060}), 1_700_000_000, custom)
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_every_file_of_a_new_chain_is_synced(tmp_path: Path, monkeypatch) -> None:
+    synced = set()
+    monkeypatch.setattr(os, "fsync", lambda descriptor: synced.add(os.fstat(descriptor).st_ino))
+    prepare_data_directory(tmp_path / "new", ClusterOptions(), 1_700_000_000)
+    files = [path for path in (tmp_path / "new").iterdir() if path.is_file()]
+    assert {"genesis.json", "chain.json", "jwt.hex", "raft-password"} <= {path.name for path in files}
+    assert {path.stat().st_ino for path in (*files, tmp_path / "new", tmp_path)} <= synced

@@ -82,7 +82,7 @@ def test_first_rpc_node_brings_an_ingress():
 
 
 def test_up_takes_the_stored_size(tmp_path):
-    assert with_stored_size(THREE, read_stored_size(tmp_path)) == THREE
+    assert read_stored_size(tmp_path) is None
     scaled = resized_options(THREE, size(5, rpc_nodes=2, joining=1))
     (tmp_path / SIZE_FILE).write_bytes(encode_size(scaled))
     assert with_stored_size(THREE, read_stored_size(tmp_path)) == scaled

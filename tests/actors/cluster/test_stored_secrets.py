@@ -7,6 +7,7 @@ import pytest
 from flashblocks.actors.cluster import stored_secrets
 from flashblocks.actors.cluster.data_directory import ChainMismatch
 from flashblocks.actors.cluster.stored_secrets import StoredSecret, merge_secrets, read_secrets, write_secrets
+from flashblocks.wire import durable
 
 NAME = "jwt.hex"
 STEPS = [
@@ -22,7 +23,8 @@ STEPS = [
 def test_host_is_compatible_with_both_phases_after_every_single_write(tmp_path, monkeypatch, before, after):
     write_secrets(tmp_path, before.to_files(NAME))
     seen = []
-    monkeypatch.setattr(stored_secrets, "sync_directory", lambda _: seen.append(read_secrets(tmp_path)))
+    for module in (stored_secrets, durable):
+        monkeypatch.setattr(module, "sync_directory", lambda _: seen.append(read_secrets(tmp_path)))
     write_secrets(tmp_path, after.to_files(NAME))
     assert seen[-1] == after.to_files(NAME)
     for files in seen:

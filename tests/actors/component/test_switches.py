@@ -1,5 +1,6 @@
 import asyncio
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 import structlog
@@ -48,14 +49,13 @@ def test_a_damaged_file_is_reported_with_its_path_and_a_remedy(tmp_path: Path, c
         open_store(tmp_path)
 
 
-async def test_a_failed_write_is_reported_keeps_the_old_file_and_can_be_repeated(tmp_path: Path) -> None:
+async def test_a_failed_write_is_reported_keeps_the_old_file_and_can_be_repeated(tmp_path: Path, monkeypatch) -> None:
     store = open_store(tmp_path)
     await store.update(limits=(1, 2))
-    obstacle = tmp_path / "example-switches.new"
-    obstacle.mkdir()
+    monkeypatch.setattr("os.fsync", Mock(side_effect=OSError(28, "No space left on device")))
     with pytest.raises(SwitchNotSaved, match="in effect, but a restart would undo it"):
         await store.update(paused=True)
     assert (store.current.paused, open_store(tmp_path).current) == (True, Example(limits=(1, 2)))
-    obstacle.rmdir()
+    monkeypatch.undo()
     await store.update(paused=True)
     assert open_store(tmp_path).current.paused

@@ -13,11 +13,11 @@ import pytest
 import pytest_asyncio
 import structlog
 
-from flashblocks.actors.cluster.data_directory import write_atomically
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
 from flashblocks.actors.links.jsonrpc.server import RpcServer
 from flashblocks.cli.page import actor
 from flashblocks.cli.page.actor import Page, Settings
+from flashblocks.wire.durable import write_file
 from tests.ports import CLOSED_ADDRESS
 
 ENDPOINTS = {
@@ -87,7 +87,7 @@ async def test_open_page_learns_of_a_new_proxy(page: Page, monkeypatch: pytest.M
     async with aiohttp.ClientSession() as session, session.ws_connect(page.server.url + "/ws") as websocket:
         await websocket.send_json(FOLLOW)
         await websocket.receive_json(), await websocket.receive_json()
-        write_atomically(Path(page.settings.endpoints_path), orjson.dumps({**ENDPOINTS, "proxies": [proxy]}))
+        write_file(Path(page.settings.endpoints_path), orjson.dumps({**ENDPOINTS, "proxies": [proxy]}))
         while (message := await websocket.receive_json()).get("method") != "page_cluster":
             pass
     assert message["params"]["others"] == {"proxy-0": ["websocket-proxy"]}

@@ -1,0 +1,113 @@
+"""Restarts of real clusters on one data directory: other options, a failed first start, a full disk."""
+
+import json
+import os
+import signal
+import subprocess
+import time
+import urllib.request
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from flashblocks.actors.cluster.run_directory import run_root
+from flashblocks.chaos.full_disk import fill_file_system
+from tests.system.command_line import flashblocks
+
+pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
+
+NAME = f"dir-{os.getpid()}"
+WAIT_S_MAX = 120
+
+
+def run(*arguments, check=True):
+    return flashblocks(*map(str, arguments), "--name", NAME, root=run_root(), check=check)
+
+
+@contextmanager
+def cluster(data_dir, *options):
+    """Yield the endpoints of a cluster, and what `up` printed to stderr."""
+    try:
+        done = run("up", "--data-dir", data_dir, "--detach", "--json", "--no-page", *options)
+        yield json.loads(done.stdout), done.stderr
+    finally:
+        run("down")
+
+
+def call(url, method, *params):
+    body = json.dumps({"jsonrpc": "2.0", "id": 1, "method": method, "params": params}).encode()
+    request = urllib.request.Request(url, body, {"Content-Type": "application/json"})
+    with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=60) as response:
+        return json.load(response)["result"]
+
+
+def wait_for_status(condition):
+    """Return the exit status and the result of the first `status --json` for which `condition` holds."""
+    deadline = time.monotonic() + WAIT_S_MAX
+    while True:
+        done = run("status", "--json", check=False)
+        status = json.loads(done.stdout)
+        if condition(status):
+            return done.returncode, status
+        assert time.monotonic() < deadline, done.stderr
+
+
+@pytest.mark.extended
+def test_directory_keeps_its_voters_and_kind_and_status_explains_a_stall(tmp_path):
+    with cluster(tmp_path, "--groups", 2, "--proxies", 1, "--dev") as (endpoints, _):
+        url = endpoints["rpc"]["http"]
+        call(url, "evm_increaseTime", 7 * 86_400)
+        call(url, "evm_mine")
+        sealed = call(url, "eth_getBlockByNumber", "latest", False)
+    with cluster(tmp_path, "--groups", 1) as (endpoints, printed):
+        assert "flashblocks scale --groups 1" in printed
+        assert call(endpoints["rpc"]["http"], "eth_getBlockByNumber", sealed["number"], False) == sealed
+        assert call(endpoints["rpc"]["http"], "evm_snapshot")
+        exit_status, status = wait_for_status(lambda status: status["advancing"])
+        assert (exit_status, status["voters"], len(status["proxies"])) == (0, ["sequencer-0", "sequencer-1"], 1)
+
+        pid = endpoints["groups"][1]["actors"]["conductor"]["pid"]
+        os.kill(pid, signal.SIGSTOP)
+        try:
+            exit_status, status = wait_for_status(lambda status: status["leader"] is None)
+        finally:
+            os.kill(pid, signal.SIGCONT)
+        assert (exit_status, status["blocker"]["component"]) == (3, "sequencer-1/conductor")
+
+
+@pytest.mark.long
+def test_failed_first_start_leaves_nothing_in_the_way(tmp_path):
+    options = ("--groups", 2, "--chain-id", 7, "--fallback-el", "/bin/false", "--detach", "--no-page")
+    assert run("up", "--data-dir", tmp_path, *options, check=False).returncode == 1
+    assert [path.name for path in tmp_path.iterdir()] == ["logs"]
+    upgrades = ("--upgrade", "jovian@+6s", "--upgrade", "karst@+8s")
+    with cluster(tmp_path, "--groups", 1, *upgrades) as (endpoints, _):
+        assert (endpoints["chain_id"], len(endpoints["groups"])) == (901, 1)
+        wait_for_status(lambda status: status["rpc_nodes"][0]["status"]["number"] > 5)
+        blocks = [call(endpoints["rpc"]["http"], "eth_getBlockByNumber", tag, False) for tag in ("0x0", "latest")]
+        assert [len(bytes.fromhex(each["extraData"][2:])) for each in blocks] == [9, 17]
+
+
+@pytest.mark.long
+@pytest.mark.skipif(os.geteuid() != 0, reason="mounting a file system needs root")
+def test_cluster_outlasts_a_full_disk_that_also_holds_its_run_directory(monkeypatch):
+    disk = Path(f"/tmp/fbd{os.getpid()}")  # short, because Ray's socket paths are limited to 107 bytes
+    disk.mkdir()
+    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=600m,mode=700", "flashblocks", disk], check=True)
+    monkeypatch.setenv("FLASHBLOCKS_RUN_ROOT", str(disk))
+    try:
+        with cluster(disk / "data", "--groups", 1, "--proxies", 1) as (endpoints, _):
+            victims = [endpoints["proxies"][0]["pid"], endpoints["groups"][0]["actors"]["op-node"]["pid"]]
+            fill_file_system(disk / "ballast")
+            for pid in victims:
+                os.kill(pid, signal.SIGKILL)
+            time.sleep(10)  # a restart that takes longer only meets a disk with space
+            (disk / "ballast").unlink()
+            _, status = wait_for_status(
+                lambda status: status["advancing"] and status["proxies"][0]["pid"] not in victims
+            )
+            assert status["proxies"][0]["restarts"] >= 1
+    finally:
+        subprocess.run(["umount", "-l", disk], check=True)
+        disk.rmdir()
