@@ -2,6 +2,9 @@
 
 Elections start with a pre-vote, so that a node returning from a partition does not depose a healthy leader. When the
 leader's connection breaks, the remaining members start elections immediately, in staggered order.
+
+A log without stored members may have been written by fewer voters than are configured now, so a majority of them need
+not have its newest entries. The first election on such a log therefore waits for the pre-votes of all voters.
 """
 
 from __future__ import annotations
@@ -9,7 +12,7 @@ from __future__ import annotations
 import random
 from typing import Any, Final, Protocol
 
-from flashblocks.raft.journal import Journal
+from flashblocks.raft.journal import EMPTY_LOG_INDEX, Journal
 from flashblocks.raft.leader_loss import LeaderWatch
 from flashblocks.raft.membership import Membership
 from flashblocks.raft.replication import Message, PreVotes, election_rank, is_log_up_to_date
@@ -33,6 +36,8 @@ LOW_PRIORITY_DELAY_S: Final = 0.25
 """Extra delay before a low-priority member starts an election; about the time another member needs to win."""
 PREVOTE_HOLD_S: Final = 0.05
 """How long a granted pre-vote excludes other candidates; about the length of an election on a busy machine."""
+UNANIMOUS_ELECTION_S_MAX: Final = 20.0
+"""How long after its start a node whose log has no stored members waits for all voters, before a majority suffices."""
 
 
 def prevote_retry_s(rounds: int) -> tuple[float, float]:
@@ -60,6 +65,7 @@ class ElectionMixin:
     _pre_votes: PreVotes
     _deadline: float
     _leader_contact_at: float
+    _started_at: float
     transport: Transport
     membership: Membership
     rejoining: bool
@@ -170,8 +176,15 @@ class ElectionMixin:
 
     def _on_pre_vote_granted(self, node: Peer, message: Message) -> None:
         leading = self._SyncObj__raftState == LEADER
-        if not leading and self._pre_votes.record_grant(node.id, message["round"], self._leader_contact_at):
+        if not leading and self._pre_votes.record_grant(
+            node.id, message["round"], self._leader_contact_at, unanimous=self._needs_all_voters()
+        ):
             self._SyncObj__raftElectionDeadline = 0.0
+
+    def _needs_all_voters(self) -> bool:
+        is_first_election = self._leader_contact_at < self._started_at
+        is_unstored = not self.membership.is_stored and self._journal.last_index > EMPTY_LOG_INDEX
+        return is_first_election and is_unstored and self.clock() - self._started_at < UNANIMOUS_ELECTION_S_MAX
 
     def _step_down(self, term: int) -> None:
         """Become a follower in a higher term that a peer reported (Raft, section 5.1)."""

@@ -36,10 +36,13 @@ from flashblocks.raft.records import (
     read_segment,
     segment_header,
 )
+from flashblocks.wire.durable import make_directory, sync_directory, write_file
 
 LogEntry = tuple[bytes, int, int]
 """A log entry: (command, index, term)."""
 
+EMPTY_LOG_INDEX: Final = 1
+"""Index of the placeholder entry that every log starts with."""
 VOTE_FILE: Final = "vote"
 SLOW_WRITE_S: Final = 0.08
 """Duration above which a write counts as slow. A healthy disk takes milliseconds; a flashblock is due every 200."""
@@ -124,7 +127,7 @@ class Journal:
         """While True, `deleteEntriesFrom` does nothing (see `replication.repair_append`)."""
         self.fresh = False
         """Whether the directory contained no log when it was opened."""
-        directory.mkdir(parents=True, exist_ok=True)
+        make_directory(directory)
         self._lock = _lock(directory)
         try:
             self._vote = _read_vote(directory / VOTE_FILE)
@@ -240,7 +243,7 @@ class Journal:
         encoded += zlib.crc32(encoded).to_bytes(4, "big")
         try:
             if self._vote_file < 0:
-                replace_file(self._directory / VOTE_FILE, [encoded])
+                write_file(self._directory / VOTE_FILE, encoded)
                 self._vote_file = os.open(self._directory / VOTE_FILE, os.O_WRONLY)
             else:
                 os.pwrite(self._vote_file, encoded, 0)
@@ -384,7 +387,7 @@ def quarantine_journal(directory: Path) -> Path:
     while (target := directory / f"damaged-{number}").exists():
         number += 1
     target.mkdir()
-    replace_file(directory / REJOINING_FILE, [b"rejoining\n"])
+    write_file(directory / REJOINING_FILE, b"rejoining\n")
     moved = [*directory.glob("log-*"), directory / SNAPSHOT_FILE]
     try:
         _read_vote(directory / VOTE_FILE)
@@ -395,30 +398,6 @@ def quarantine_journal(directory: Path) -> Path:
             path.rename(target / path.name)
     sync_directory(directory)
     return target
-
-
-def replace_file(path: Path, parts: list[bytes]) -> None:
-    """Replace a file atomically and durably. On OSError the old file is left in place."""
-    temporary = path.with_suffix(".tmp")
-    try:
-        with temporary.open("wb") as file:
-            file.writelines(parts)
-            file.flush()
-            os.fsync(file.fileno())
-        temporary.rename(path)
-    except OSError:
-        temporary.unlink(missing_ok=True)
-        raise
-    sync_directory(path.parent)
-
-
-def sync_directory(directory: Path) -> None:
-    """Make renames and new files in a directory durable."""
-    descriptor = os.open(directory, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 def _lock(directory: Path) -> int:

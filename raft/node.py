@@ -22,6 +22,7 @@ from flashblocks.raft.elections import LEADER
 from flashblocks.raft.journal import Journal, StorageError, is_disk_full
 from flashblocks.raft.leader_loss import DISK_FULL, LeaderLoss, LeaderLossCallback
 from flashblocks.raft.membership import MemberChange, MemberChangeRejected, Membership
+from flashblocks.raft.probe import identify_member
 from flashblocks.raft.settings import RaftSettings
 from flashblocks.raft.syncobj import (
     COMMAND_ENTRY_PREFIX,
@@ -32,6 +33,7 @@ from flashblocks.raft.syncobj import (
     ROLES,
     SUCCESS,
     Consensus,
+    GroupHead,
 )
 from flashblocks.replicated_state.commands import (
     ENTRY_SIZE_BYTES_MAX,
@@ -64,7 +66,7 @@ class LeadershipTransferred(msgspec.Struct, frozen=True):
 
 
 class Member(msgspec.Struct, frozen=True):
-    """A member as seen by this node. Only the leader knows `match_index` and `lag_entries`."""
+    """A member as seen by this node. Only the leader knows the fields from `match_index` on."""
 
     id: str
     address: str
@@ -72,6 +74,11 @@ class Member(msgspec.Struct, frozen=True):
     connected: bool
     match_index: int | None
     lag_entries: int | None
+    caught_up: bool = True
+    """Whether the member is connected and keeps up with the leader's log."""
+    reports_head: bool = False
+    """Whether `group_head` is known. Members of earlier releases do not report it."""
+    group_head: GroupHead = None
 
 
 StateChangeCallback = Callable[[StateChange, bool], None]
@@ -161,6 +168,15 @@ class RaftNode:
         self._low_priority = low_priority
         if self._consensus is not None:
             self._consensus.low_priority = low_priority
+
+    def set_group_head(self, head: GroupHead) -> None:
+        """Set the head that this member reports to the leader."""
+        if self._consensus is not None:
+            self._consensus.group_head = head
+
+    async def identify(self, address: str) -> str:
+        """Return the name of the Raft node of this cluster that listens at *address*; see `identify_member`."""
+        return await identify_member(self._settings, address)
 
     def set_peers(self, peers: dict[str, str], joining_peers: dict[str, str]) -> None:
         """Replace the configured peers. Only `change_member` changes who is a member of a running node's cluster."""
@@ -352,11 +368,14 @@ class RaftNode:
             return [Member(name, address, name in membership.voters, False, None, None) for name, address in addresses]
         matches = consensus.match_indices()
         connected = consensus.transport.connected() | {self.node_id}
+        caught_up = consensus.caught_up_members() | {self.node_id}
+        heads = consensus.reported_heads.copy()
         members = []
         for name, address in addresses:
             match = None if matches is None else matches.get(name, 0)
             lag = None if matches is None or match is None else max(0, matches[self.node_id] - match)
-            members.append(Member(name, address, name in membership.voters, name in connected, match, lag))
+            progress = (match, lag, name in caught_up, name in heads, heads.get(name))
+            members.append(Member(name, address, name in membership.voters, name in connected, *progress))
         return members
 
     @property
@@ -371,9 +390,9 @@ class RaftNode:
     async def change_member(self, change: MemberChange, timeout_s: float) -> Rejected | UnknownOutcome | None:
         """Add, promote, demote or remove a member and return None once the change is committed.
 
-        A new member may start before or after it is added. The change is rejected on a follower (not_leader) and while
-        an earlier change is pending (membership). A removed member is not notified: it keeps running as an ignored
-        follower and should be stopped.
+        A new member is added as a non-voter, and can be promoted once it has caught up. The change is rejected on a
+        follower (not_leader) and while an earlier change is pending (membership). A removed member is not notified: it
+        keeps running as an ignored follower and should be stopped.
         """
         if not self.is_leader or self._loop is None or self._consensus is None:
             return Rejected(RejectionReason.NOT_LEADER, f"leader is {self.leader()}")

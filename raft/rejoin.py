@@ -24,16 +24,15 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from flashblocks.raft.elections import prevote_retry_s
-from flashblocks.raft.journal import REJOINING_FILE, Journal, replace_file, sync_directory
+from flashblocks.raft.journal import EMPTY_LOG_INDEX, REJOINING_FILE, Journal
 from flashblocks.raft.replication import Message, election_rank, term_at
 from flashblocks.raft.settings import RaftSettings
 from flashblocks.raft.transport import Peer, Transport
+from flashblocks.wire.durable import sync_directory, write_file
 
 if TYPE_CHECKING:
     from flashblocks.raft.membership import Membership
 
-EMPTY_LOG_INDEX: Final = 1
-"""Index of the placeholder entry that every log starts with."""
 MESSAGES_REQUIRING_STORED_TERM: Final = ("append_entries", "higher_term")
 """Message types that a member ignores until it knows in which terms it may have voted."""
 WAIT_LOG_INTERVAL_ROUNDS: Final = 64
@@ -89,7 +88,7 @@ def needs_rejoin(directory: Path, journal: Journal) -> bool:
     """Return whether the disk may have lost acknowledged data, and record that in a marker file."""
     marker = directory / REJOINING_FILE
     if not marker.exists() and (journal.fresh or not journal.has_stored_vote):
-        replace_file(marker, [b"rejoining\n"])
+        write_file(marker, b"rejoining\n")
     return marker.exists()
 
 

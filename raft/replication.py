@@ -63,6 +63,8 @@ def is_well_formed(message: Message, own_term: int = 0) -> bool:
         return False
     if message.get("term", 0) - own_term > TERM_STEP_MAX:
         return False
+    if kind == "next_node_idx":
+        return message.get("head") is None or _types(message["head"]) == (int, bytes)
     return kind != "append_entries" or _is_well_formed_append(message)
 
 
@@ -164,12 +166,12 @@ class PreVotes:
         self._won = False
         return self._round
 
-    def record_grant(self, node: str, round_: int, leader_contact_at: float) -> bool:
-        """Count a granted pre-vote and return True only if it completes a majority."""
+    def record_grant(self, node: str, round_: int, leader_contact_at: float, *, unanimous: bool = False) -> bool:
+        """Count a granted pre-vote and return True only if it completes a majority or, if `unanimous`, all members."""
         if round_ != self._round or self._won or leader_contact_at > self._started_at:
             return False
         self._granted.add(node)
-        self._won = len(self._granted) * 2 > self.members
+        self._won = len(self._granted) >= (self.members if unanimous else self.members // 2 + 1)
         return self._won
 
     def try_grant(self, candidate: str, now: float) -> bool:

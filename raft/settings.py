@@ -60,7 +60,7 @@ class RaftSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
 
     node_id: str
     peers: dict[str, str]
-    """The "host:port" of each member by node id; identical on all nodes."""
+    """The "host:port" of each member by node id. At the first start, these become the voters on all nodes."""
     joining_peers: dict[str, str] = {}
     """The "host:port" of nodes that are not voters from the start, but may be added."""
     data_dir: Path

@@ -17,9 +17,10 @@ from typing import Any, BinaryIO, Final
 
 import msgspec
 
-from flashblocks.raft.journal import Journal, JournalDamaged, LogEntry, NewerFormat, sync_directory
+from flashblocks.raft.journal import Journal, JournalDamaged, LogEntry, NewerFormat
 from flashblocks.raft.membership import MembershipOverlay
 from flashblocks.replicated_state.state import ReplicatedState, snapshot_parts
+from flashblocks.wire.durable import sync_directory
 
 MAGIC: Final = b"FBRSNAP\x01"
 CHUNK_BYTES: Final = 256 * 1024

@@ -13,6 +13,7 @@ Differences from PySyncObj:
 - A position report from an earlier term is ignored, because it could count entries overwritten since.
 - Elections start with a pre-vote, and immediately when the leader's connection breaks (`elections.py`).
 - Membership follows the log across overlapping messages, truncations and snapshots (`membership.py`).
+- A position report names the head of the member's own group, so that the leader can tell whether it is in sync.
 - Non-voters are the library's read-only nodes: a leader replicates to them and does not count them.
 - A node with an empty or damaged disk does not vote until it has caught up (`rejoin.py`).
 
@@ -86,6 +87,9 @@ FOLLOWER_WAIT_S: Final = 0.08
 REPORT_INTERVAL_S: Final = 0.09
 """Interval at which a follower with an unchanged log responds to heartbeats: a third of the leader's timeout."""
 
+CAUGHT_UP_ENTRIES_MAX: Final = 16
+"""Committed entries that a member may lack and still count as caught up: about three seconds of flashblocks."""
+
 NEVER: Final = float("inf")
 
 _log = logging.getLogger(__name__)
@@ -117,6 +121,9 @@ _REQUIRED_PRIVATE_NAMES: Final = (
 """PySyncObj's private attributes and methods that `Consensus` uses, without the `_SyncObj__` prefix."""
 _OVERRIDDEN_PRIVATE_METHODS: Final = ("doApplyCommand", "loadDumpFile")
 """PySyncObj's private methods that `Consensus` overrides. If one were renamed, its override would never be called."""
+
+GroupHead = tuple[int, bytes] | None
+"""The number and hash of the newest block that a member's op-node has, or None while the op-node does not respond."""
 
 ProposalCallback = Callable[[CommandResult | None, int], None]
 """Called with (result, reason). `reason` is one of PySyncObj's FAIL_REASON codes; SUCCESS comes with a result."""
@@ -158,6 +165,8 @@ class Consensus(RejoinMixin, ElectionMixin, RestoreMixin, SyncObj):  # type: ign
     _SyncObj__raftCommitIndex: int
     _SyncObj__pipeNotifier: Any
     _SyncObj__readonlyNodes: set[Any]
+    group_head: GroupHead = None
+    """The head that this member reports to the leader. Any thread may set it."""
 
     def __init__(
         self,
@@ -172,7 +181,7 @@ class Consensus(RejoinMixin, ElectionMixin, RestoreMixin, SyncObj):  # type: ign
         self._listener = listener
         self._init_rejoin_state()
         self.state_machine = StateMachine(settings.genesis_number, settings.genesis_hash, settings.restored_head)
-        self._ticked_at = self._deadline = monotonic()
+        self._started_at = self._ticked_at = self._deadline = monotonic()
         self.leader_watch = LeaderWatch(settings.node_id)
         self._leader_contact_at = self._appended_at = -1e9
         self._replayed_to = journal[-1][1] if len(journal) else 0
@@ -185,6 +194,8 @@ class Consensus(RejoinMixin, ElectionMixin, RestoreMixin, SyncObj):  # type: ign
         self._pre_votes = PreVotes(len(settings.peers), PREVOTE_HOLD_S)
         self.malformed_messages = 0
         self.membership = Membership(settings.peers, settings.joining_peers)
+        self.reported_heads: dict[str, GroupHead] = {}
+        """The head that each member last reported to this node as leader. Earlier releases report none."""
         self._member_change_pending = False
         self._nodes = {name: MemberNode(name, address) for name, address in settings.peers.items()}
         snapshot_path = settings.data_dir / SNAPSHOT_FILE
@@ -207,9 +218,19 @@ class Consensus(RejoinMixin, ElectionMixin, RestoreMixin, SyncObj):  # type: ign
         _close_pipe(self._SyncObj__pipeNotifier, self._poller)
         self._SyncObj__pipeNotifier = self._waker = Waker(self._poller)
         self._restore_from_disk()
+        self._log_ignored_peers()
         journal.set_callbacks(self._on_entry_added, self._on_log_truncated)
         # A new node knows no leader. A pre-vote is not disruptive, so it need not wait a full election timeout.
         self._SyncObj__raftElectionDeadline = monotonic() + random.uniform(*PREVOTE_RETRY_S)
+
+    def _log_ignored_peers(self) -> None:
+        if self.membership.voters != set(self._settings.peers):
+            _log.warning(
+                "the configured peers %s differ from the voters %s in the Raft log, which stay in effect; to change "
+                "them, use `flashblocks scale`, or conductor_addServerAsVoter and conductor_removeServer",
+                sorted(self._settings.peers),
+                sorted(self.membership.voters),
+            )
 
     def _check_library_internals(self) -> None:
         """Raise UnsupportedLibrary if PySyncObj lacks a private name that this class uses or overrides."""
@@ -327,7 +348,7 @@ class Consensus(RejoinMixin, ElectionMixin, RestoreMixin, SyncObj):  # type: ign
             raise MemberChangeRejected("this leader has committed nothing in its term yet: try again")
         own = self._settings.node_id
         commit_index = self._SyncObj__raftCommitIndex
-        self.membership.validate_change(change, own, self.transport.connected(), commit_index)
+        self.membership.validate_change(change, own, self.caught_up_members(), commit_index)
         if self._member_change_pending:
             raise MemberChangeRejected("another membership change is pending: try again")
         self._member_change_pending = True
@@ -339,7 +360,7 @@ class Consensus(RejoinMixin, ElectionMixin, RestoreMixin, SyncObj):  # type: ign
         self._applyCommand(encode_change(change), on_result)
 
     def set_configured_addresses(self, addresses: Mapping[str, str]) -> None:
-        """Move the members that were added at their configured address to these addresses."""
+        """Move the members to these addresses, except those that an operator added at another address."""
         if self.membership.set_configured(addresses):
             self._apply_membership()
 
@@ -370,6 +391,12 @@ class Consensus(RejoinMixin, ElectionMixin, RestoreMixin, SyncObj):  # type: ign
         matches = {node.id: index for node, index in self._SyncObj__raftMatchIndex.copy().items()}
         return matches | {self._settings.node_id: self._journal.last_index}
 
+    def caught_up_members(self) -> set[str]:
+        """Return the connected members whose logs keep up with this leader's; none if not leader. Thread-safe."""
+        needed = max(1, self._SyncObj__raftCommitIndex - CAUGHT_UP_ENTRIES_MAX)
+        matches = self.match_indices() or {}
+        return {name for name in self.transport.connected() if matches.get(name, 0) >= needed}
+
     def stats(self) -> dict[str, Any]:
         """Return counters and log positions for the status. Thread-safe."""
         return {
@@ -380,6 +407,7 @@ class Consensus(RejoinMixin, ElectionMixin, RestoreMixin, SyncObj):  # type: ign
             "log_entries": len(self._journal),
             "log_bytes": self._journal.entry_bytes,
             "rejoining": self.rejoining,
+            "members_stored": self.membership.is_stored,
             "rejected_connections": self.transport.rejected_connections,
             "malformed_messages": self.malformed_messages,
             "snapshot_failure": self._snapshots.failure,
@@ -404,6 +432,9 @@ class Consensus(RejoinMixin, ElectionMixin, RestoreMixin, SyncObj):  # type: ign
 
     def _checkCommandsToApply(self) -> None:
         if self._SyncObj__raftState == LEADER:
+            if not self.membership.is_stored:
+                entry = self.membership.initial_members_entry()
+                self._journal.add(entry, self._journal.last_index + 1, self._SyncObj__raftCurrentTerm)
             super()._checkCommandsToApply()
             if not self._SyncObj__otherNodes and self._journal.last_index > self._SyncObj__raftCommitIndex:
                 self.wake()  # a single voter commits in the next tick, and no response would start that
@@ -471,7 +502,7 @@ class Consensus(RejoinMixin, ElectionMixin, RestoreMixin, SyncObj):  # type: ign
     # Messages.
 
     def intercept_outgoing(self, message: Message) -> Message | None:
-        """Sync the journal before a message is sent, and add the term to position reports.
+        """Sync the journal before a message is sent, and add the term and the group's head to position reports.
 
         A leader's entries acknowledge nothing, so they are sent while its own disk is still writing them (see `tick`).
         Return None to suppress a report that the leader has just received.
@@ -483,7 +514,7 @@ class Consensus(RejoinMixin, ElectionMixin, RestoreMixin, SyncObj):  # type: ign
         else:
             self._journal.sync()
         if message["type"] == "next_node_idx":
-            return {**message, "term": self._SyncObj__raftCurrentTerm}
+            return {**message, "term": self._SyncObj__raftCurrentTerm, "head": self.group_head}
         return message
 
     def _is_duplicate_report(self, message: Message) -> bool:
@@ -510,6 +541,8 @@ class Consensus(RejoinMixin, ElectionMixin, RestoreMixin, SyncObj):  # type: ign
             self._on_append(deliver, node, message)
         elif kind == "next_node_idx":
             if message["term"] == term and node in self._SyncObj__raftMatchIndex:
+                if "head" in message:
+                    self.reported_heads[node.id] = message["head"] and tuple(message["head"])
                 deliver(node, message)
         elif kind == "leader_notice":
             self._on_leader_notice(message)
@@ -565,6 +598,7 @@ class Consensus(RejoinMixin, ElectionMixin, RestoreMixin, SyncObj):  # type: ign
     def intercept_connected(self, deliver: Callable[[Peer], None], node: Peer) -> None:
         """Reset a reconnected member's match index, because it may have lost the end of its log."""
         self._last_report = None, 0.0
+        self.reported_heads.pop(node.id, None)
         if node.id not in self._nodes:
             return
         if self._SyncObj__raftState == LEADER:

@@ -15,6 +15,7 @@ from pathlib import Path
 from flashblocks.raft.journal import JournalDamaged, is_disk_full, quarantine_journal
 from flashblocks.raft.node import RaftNode
 from flashblocks.tracing.logs import Logger
+from flashblocks.wire.durable import make_directory
 
 DISK_POLL_S = 0.5
 LOG_REPEAT_S = 60.0
@@ -33,7 +34,7 @@ class RaftSupervisor:
 
     async def open(self) -> None:
         """Start the Raft node. On a full disk it stays stopped until `supervise` finds free space."""
-        self._directory.mkdir(parents=True, exist_ok=True)
+        make_directory(self._directory)
         try:
             await self._open()
         except Exception as error:

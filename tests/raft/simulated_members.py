@@ -76,7 +76,7 @@ class World:
         path = Path(os.readlink(f"/proc/self/fd/{descriptor}"))
         if path in self.disks:
             self.disks[path].sync_names()
-        else:
+        elif path != self.directory:
             self.disks[path.parent].sync_file(path)
 
     def delay(self) -> float:
@@ -362,11 +362,12 @@ def inject_fault(world: World) -> None:
 
 
 def change_members(leader: CheckedConsensus, name: str, as_non_voter: bool = False) -> None:
-    """Make a node a non-voter, or else remove a voter or make any other node one. At least three voters remain."""
+    """Make a node a non-voter, or else remove a voter, promote a non-voter or add a node. Three voters remain."""
     votes = name in leader.membership.voters
     if votes and len(leader.membership.voters) <= MEMBERS_MIN:
         return
-    change = MemberChange(name, None if votes and not as_non_voter else address_of(name), voter=not as_non_voter)
+    is_promoted = name in leader.membership.addresses and not as_non_voter
+    change = MemberChange(name, None if votes and not as_non_voter else address_of(name), voter=is_promoted)
     with contextlib.suppress(MemberChangeRejected):
         leader.propose_change(change, lambda result, reason: None)
 

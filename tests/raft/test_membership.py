@@ -59,6 +59,7 @@ class TestRules:
             (MemberChange("n1", "h:2", voter=False), "no majority"),
             (added("n3", "h:2"), "has the address"),
             (added("n3", "nowhere"), "host:port"),
+            (added("n3"), "must catch up as a non-voter"),
         ],
     )
     def test_rejects_invalid_changes(self, change, text):
@@ -81,7 +82,9 @@ class TestRules:
         assert not members.is_quorum({"n0", "n3"})
         assert members.is_quorum({"n0", "n1"})
         with pytest.raises(MemberChangeRejected, match="no majority of the 4 voters"):
-            members.validate_change(added("n3"), "n0", {"n1"}, 5)
+            members.validate_change(added("n3"), "n0", {"n3"}, 5)
+        with pytest.raises(MemberChangeRejected, match="n3 has no Raft link or has not caught up"):
+            members.validate_change(added("n3"), "n0", {"n1", "n2"}, 5)
         members.validate_change(added("n3"), "n0", {"n1", "n3"}, 5)
         assert members.on_entry(encode_change(added("n3")), 6)
         assert not members.is_quorum({"n0", "n1"})
@@ -103,6 +106,22 @@ class TestRules:
         overlay = msgspec.msgpack.decode(msgspec.msgpack.encode([{"n3": "h:4"}, 1]), type=MembershipOverlay)
         members.restore(overlay, 4, [(b"\x02" + msgspec.msgpack.encode(["n4", "h:5"]), 5, 1)])
         assert members.voters == {*BASE, "n3", "n4"}
+
+    @pytest.mark.parametrize(
+        "peers", [{"n0": "new:1"}, {**BASE, "n0": "new:1", "n3": "h:4"}, {"n0": "new:1", "x": "h:7", "y": "h:8"}]
+    )
+    def test_configuration_moves_stored_members_but_does_not_replace_them(self, peers):
+        log = [(Membership(BASE).initial_members_entry(), 3, 1)]
+        members = Membership(peers)
+        members.restore(MembershipOverlay(), 0, log)
+        assert (members.addresses, members.voters, members.version) == ({**BASE, "n0": "new:1"}, set(BASE), 1)
+        compacted = Membership(peers)
+        compacted.restore(members.overlay(3), 3, [])
+        assert describe(compacted) == describe(members)
+        assert members.set_configured({"n1": "new:2"})
+        assert members.addresses == {**BASE, "n1": "new:2"}
+        assert members.on_truncate(3)
+        assert (members.is_stored, members.voters) == (False, set(peers))
 
     def test_limits_member_count(self):
         members = Membership({f"n{number}": f"h:{number + 1}" for number in range(MEMBERS_MAX)})
@@ -174,7 +193,31 @@ async def grow_chain(group, head_number: int) -> None:
             await leader.propose(seal, TIMEOUT_S)
 
 
+async def add_voter(leader: RaftNode, name: str, address: str, until) -> None:
+    assert await leader.identify(address) == name
+    assert await leader.change_member(MemberChange(name, address, voter=False), TIMEOUT_S) is None
+    await until(lambda: all(member.caught_up for member in leader.members()))
+    assert await leader.change_member(added(name, address), TIMEOUT_S) is None
+
+
 class TestNodes:
+    async def test_stored_members_outlast_other_peers_and_follow_new_addresses(self, make_group, until, caplog):
+        group = make_group()
+        await group.start()
+        await grow_chain(group, 1)
+        await until(lambda: all(node.replicated_state.head_number == 1 for node in group.nodes.values()))
+        await group.close()
+        *ports, spare = (f"127.0.0.1:{port}" for port in free_ports(4))
+        moved = dict(zip(group.peers, ports, strict=True))
+        configured = {"n0": {"n0": moved["n0"]}, "n1": {**moved, "n3": spare}, "n2": moved}
+        group.nodes = {name: RaftNode(group.settings(name, peers=peers)) for name, peers in configured.items()}
+        await group.start()
+        assert "the configured peers ['n0'] differ from the voters ['n0', 'n1', 'n2']" in caplog.text
+        await grow_chain(group, 2)
+        await until(lambda: all(node.replicated_state.head_number == 2 for node in group.nodes.values()))
+        for node in group.nodes.values():
+            assert [member.id for member in node.members() if member.voter] == ["n0", "n1", "n2"]
+
     async def test_added_member_catches_up_and_counts_toward_quorum(self, make_group, until):
         group = make_group()
         await group.start()
@@ -184,10 +227,10 @@ class TestNodes:
         address = f"127.0.0.1:{free_ports(1)[0]}"
         newcomer = group.nodes["n3"] = RaftNode(group.settings("n3", peers={**group.peers, "n3": address}))
         await newcomer.start()
-        assert await leader.change_member(added("n3", address), TIMEOUT_S) is None
+        await add_voter(leader, "n3", address, until)
         await until(lambda: newcomer.caught_up and newcomer.replicated_state.head_number == 3)
         assert [member.id for member in leader.members()] == ["n0", "n1", "n2", "n3"]
-        assert {node.membership_version for node in group.nodes.values()} == {2}
+        await until(lambda: {node.membership_version for node in group.nodes.values()} == {3})
         # A quorum of four is three, so the two remaining original members need the new one to commit.
         others = [node for node in group.nodes.values() if node not in (leader, newcomer)]
         await others[0].close()
@@ -199,6 +242,7 @@ class TestNodes:
         leader = await group.leader()
         epoch = await claim(leader)
         gone, stays = (node for node in group.nodes.values() if node is not leader)
+        await until(lambda: all(member.caught_up for member in leader.members()))
         assert await leader.change_member(removed(gone.node_id), TIMEOUT_S) is None
         await until(lambda: stays.membership_version == 2)
         term = leader.term
@@ -214,15 +258,15 @@ class TestNodes:
         await group.start()
         leader = await group.leader()
         lost = next(node for node in group.nodes.values() if node is not leader)
+        await until(lambda: all(member.caught_up for member in leader.members()))
         await lost.close()
         assert await leader.change_member(removed(lost.node_id), TIMEOUT_S) is None
         address = f"127.0.0.1:{free_ports(1)[0]}"
         peers = {name: at for name, at in group.peers.items() if name != lost.node_id} | {"n3": address}
-        assert await leader.change_member(added("n3", address), TIMEOUT_S) is None
         del group.nodes[lost.node_id]
         newcomer = group.nodes["n3"] = RaftNode(group.settings("n3", peers=peers))
         await newcomer.start()
-        await until(lambda: newcomer.caught_up)
+        await add_voter(leader, "n3", address, until)
         await grow_chain(group, 30)  # enough to compact the membership changes into snapshots
         await group.close()
         await group.start()

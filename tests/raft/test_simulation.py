@@ -153,7 +153,7 @@ def commit_on_three_nodes(world: World, at_once: bool) -> list[SimulatedNode]:
     for _ in range(3):
         state = leader.consensus.state_machine.state
         assert submit(world, leader, next_append(state, state.epoch, leader.name, 100)) == [Accepted()]
-    assert {node.consensus.stats()["last_index"] for node in nodes[3:]} == {1 if at_once else 2}
+    assert {node.consensus.stats()["last_index"] for node in nodes[3:]} == {1 if at_once else 3}
     return nodes
 
 
