@@ -225,7 +225,7 @@ class Conductor:
         for task in self._peer_tasks:
             task.cancel()
         await asyncio.gather(*self._peer_tasks, return_exceptions=True)
-        self.settings = self.rpc.settings = settings
+        self.settings = self.rpc.settings = self.rpc.membership.settings = settings
         self.raft.set_peers(settings.raft_peers, settings.raft_joining_peers)
         self.control.dispatch(PeersChangedEvent(tuple(self._peer_urls), health_limits(settings).min_peer_count))
         await self._peer_blocks.set_urls(settings.peer_execution_urls)
@@ -296,6 +296,7 @@ class Conductor:
             "number": open_block.number if open_block is not None else state.head_number,
             "index": open_block.last_index if open_block is not None else None,
             "sealed": state.head_number,
+            "rewind_count": state.rewind_count,
             "forks": core.fork_schedule,
             "rollup_boost": core.health.rollup_boost_status,
             "published": self.stream.published_count,

@@ -26,6 +26,7 @@ from flashblocks.conductor.actions import (
     CancelStopSequencerAction,
     CompleteTransferRequestAction,
     FindCommonAncestorAction,
+    FindRewindTargetAction,
     ProposeAction,
     PublishAction,
     PushBlockAction,
@@ -58,6 +59,7 @@ from flashblocks.conductor.events import (
     ProposalResultEvent,
     PushBlockResultEvent,
     RewindOpNodeResultEvent,
+    RewindTargetResultEvent,
     RollupBoostConnectionEvent,
     RollupBoostHealthEvent,
     StartSequencerResultEvent,
@@ -67,7 +69,7 @@ from flashblocks.conductor.events import (
     TransferRequestedEvent,
     TransferResultEvent,
 )
-from flashblocks.conductor.health import HealthLimits
+from flashblocks.conductor.health import HealthLimits, UnhealthyReason
 from flashblocks.conductor.health_poller import TICK_DELAY_S
 from flashblocks.conductor.operations import CONTROL_LOOP_TOKEN
 from flashblocks.raft.leader_loss import Cause, LeaderLoss
@@ -188,6 +190,8 @@ class ControlLoop:
                 "health", sickness=control.health.unhealthy_reason.name, readiness=control.health.readiness.name
             )
         self._health = control.health
+        is_down = control.health.unhealthy_reason is UnhealthyReason.CONNECTION_DOWN
+        self._raft.set_group_head(None if is_down else self.core.op_node_head)
 
     def _execute(self, action: Action) -> None:
         match action:
@@ -218,6 +222,8 @@ class ControlLoop:
                 self.tasks.spawn(self._rewind_op_node(action), "rewind op-node")
             case FindCommonAncestorAction():
                 self.tasks.spawn(self._find_common_ancestor(action), "find common ancestor")
+            case FindRewindTargetAction():
+                self.tasks.spawn(self._find_rewind_target(action), "find rewind target")
             case AdoptBlocksAction():
                 self.tasks.spawn(self._adopt_blocks(action), "adopt blocks")
             case QueryOpNodeAction():
@@ -368,6 +374,13 @@ class ControlLoop:
         self.dispatch(
             RewindOpNodeResultEvent(request, outcome is RewindOutcome.DONE, outcome is RewindOutcome.TIMED_OUT)
         )
+
+    async def _find_rewind_target(self, request: FindRewindTargetAction) -> None:
+        target = None
+        if self._raft.caught_up:  # otherwise this node's log may be what is behind
+            head = request.head_number, request.head_hash
+            target = await self._op_node_repair.find_rewind_target(head, self._raft.replicated_state)
+        self.dispatch(RewindTargetResultEvent(request, *(target or (0, None))))
 
     async def _find_common_ancestor(self, request: FindCommonAncestorAction) -> None:
         self._log.error("op-node's safe chain conflicts with the committed chain", block=request.number)

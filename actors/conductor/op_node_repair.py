@@ -1,4 +1,4 @@
-"""Backfill and rewind for upstream op-nodes and execution clients, which do neither by themselves."""
+"""Repairs of an op-node: leaving a discarded branch, and the backfill and rewind that upstream's binaries lack."""
 
 from __future__ import annotations
 
@@ -10,10 +10,12 @@ from flashblocks.actors.conductor.op_node_client import OpNodeClient, RewindOutc
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.engine_client import EngineClient, EngineNoResponse, EngineRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import PayloadBackfill
+from flashblocks.conductor.catch_up import rewind_candidates
 from flashblocks.op_node.rewinds import RESEND_AFTER_S, TIMEOUT_S_MIN
+from flashblocks.replicated_state.state import ReplicatedState
 from flashblocks.tracing.logs import Logger
 from flashblocks.wire.engine import ForkchoiceState
-from flashblocks.wire.hexadecimal import WireError, quantity, to_int
+from flashblocks.wire.hexadecimal import WireError, quantity, to_bytes, to_int
 
 BACKFILL_BATCH_BLOCKS: Final = 256
 STALL_S_MAX: Final = 15.0
@@ -50,6 +52,31 @@ class OpNodeRepair:
                 if envelope is None or not await self._op_node.push_block(envelope):
                     return
             head = await self._wait_for_import(last)
+
+    async def find_rewind_target(self, head: tuple[int, bytes], state: ReplicatedState) -> tuple[int, bytes] | None:
+        """Return a committed ancestor of the op-node's `head`; None if the head is committed or nothing is certain."""
+        number, block_hash = head
+        if number <= state.head_number and state.hash_at(number) is None:  # older than the hashes that the state keeps
+            committed = await self._blocks.fetch(number)
+            if committed is None or committed.payload.block_hash == block_hash:
+                return None
+        try:
+            if await self._execution_hash_at(number) != block_hash:
+                return None  # the execution client is already moving to another chain
+            for candidate in rewind_candidates(number, state):
+                if await self._execution_hash_at(candidate[0]) == candidate[1]:
+                    self._log.warning("op-node is on a discarded branch; rewinding", head=number, block=candidate[0])
+                    return candidate
+        except (RpcNoResponse, WireError) as error:
+            self._log.info("failed to compare the op-node's chain with the committed chain", error=str(error))
+        return None
+
+    async def _execution_hash_at(self, number: int) -> bytes | None:
+        try:
+            block = await self._execution.call("eth_getBlockByNumber", quantity(number), False)
+        except RpcRejected:  # it has pruned the block
+            return None
+        return to_bytes(block.get("hash"), 32, "hash") if isinstance(block, dict) else None
 
     async def rewind(self, number: int, block_hash: bytes) -> RewindOutcome:
         """Set the execution client's head to that block, and reset the op-node so that it follows."""

@@ -15,6 +15,7 @@ import msgspec
 
 from flashblocks.actors.component.switches import SwitchStore
 from flashblocks.actors.conductor.control import ControlLoop
+from flashblocks.actors.conductor.membership import MembershipRpc
 from flashblocks.actors.conductor.miner_relay import MERGE_METHOD, MinerRelay
 from flashblocks.actors.conductor.op_node_client import OpNodeClient
 from flashblocks.actors.conductor.override import LeaderOverride
@@ -28,29 +29,26 @@ from flashblocks.actors.links.jsonrpc.engine_client import EngineClient, EngineN
 from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.actors.links.stories import story_lines
 from flashblocks.conductor.events import ConductorPausedEvent, ConductorResumedEvent, ConductorStoppedEvent
+from flashblocks.conductor.lag import BlockStatus
 from flashblocks.conductor.proposals import (
     COMMIT_S_MAX,
-    LEADERSHIP_LOST,
     NOT_LEADER,
     commit_error_message,
     is_sealed,
     seal_command,
 )
-from flashblocks.raft.membership import MemberChange
-from flashblocks.raft.node import Member
-from flashblocks.replicated_state.commands import Rejected, RejectionReason, SealWithPayload
+from flashblocks.replicated_state.commands import Rejected, SealWithPayload
 from flashblocks.tracing.logs import Logger
 from flashblocks.wire.assembly import attributes_from_flashblock
 from flashblocks.wire.engine import Envelope
 from flashblocks.wire.flashblock import decode_body
-from flashblocks.wire.hexadecimal import data, quantity
+from flashblocks.wire.hexadecimal import data, quantity, to_bytes, to_int
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
-from flashblocks.wire.suffrage import NON_VOTER, VOTER
+from flashblocks.wire.suffrage import VOTER
 
 PROXY_S_MAX = 5.0
-DIAL_S_MAX = 5.0
 PAUSE_S_MAX = 5.0
-MEMBERSHIP_S_MAX = 5.0
+TRANSFER_SYNC_S_MAX = 1.0
 NO_ELIGIBLE_TARGET = (
     "all other members are paused or unhealthy; use conductor_transferLeaderToServer to force a transfer"
 )
@@ -75,6 +73,7 @@ class ConductorRpc:
         log: Logger,
     ) -> None:
         self.settings = settings
+        self.membership = MembershipRpc(settings, state_selector.raft, control, log)
         self._log = log
         self._trace = trace
         self._state_selector = state_selector
@@ -102,19 +101,20 @@ class ConductorRpc:
             "sequencerHealthy": self.sequencer_healthy,
             "leader": self.leader,
             "leaderWithID": self.leader_with_id,
-            "addServerAsVoter": self.add_server,
-            "addServerAsNonvoter": self.add_nonvoter,
-            "demoteVoter": self.demote_voter,
-            "removeServer": self.remove_server,
+            "addServerAsVoter": self.membership.add_voter,
+            "addServerAsNonvoter": self.membership.add_nonvoter,
+            "demoteVoter": self.membership.demote_voter,
+            "removeServer": self.membership.remove_server,
             "transferLeader": self.transfer_leader,
             "transferLeaderToServer": self.transfer_leader_to_server,
-            "clusterMembership": self.cluster_membership,
+            "clusterMembership": self.membership.cluster_membership,
             "commitUnsafePayload": self.commit_unsafe_payload,
         }
         return {
             **{f"conductor_{name}": method for name, method in own.items()},
             **(self._proxies() if self.settings.rpc_enable_proxy else {}),
             "flashblocks_openBlock": self.open_block,
+            "flashblocks_blockStatus": self.block_status,
             "flashblocks_readiness": self.readiness,
             "flashblocks_story": self.story,
             MERGE_METHOD: self._miner_relay.merge,
@@ -206,7 +206,7 @@ class ConductorRpc:
         if self._override.requested:
             return {"id": "N/A (Leader overridden)", "addr": "N/A", "suffrage": VOTER}
         leader = self._raft.leader() or ""
-        member = self._member(leader)
+        member = self.membership.member(leader)
         return {"id": leader, "addr": "" if member is None else member.address, "suffrage": VOTER}
 
     async def transfer_leader(self) -> None:
@@ -216,92 +216,20 @@ class ConductorRpc:
         await self._transfer(None)
 
     async def transfer_leader_to_server(self, server_id: str, addr: str) -> None:
-        """Transfer leadership to the named voter."""
-        member = self._member(server_id)
+        """Transfer leadership to the named voter. A healthy leader requires it to be in sync."""
+        member = self.membership.member(server_id)
         if not self._raft.is_leader:
             raise RpcError(SERVER_ERROR, NOT_LEADER)
         if member is None or not member.voter or (addr and member.address != addr):
             raise RpcError(SERVER_ERROR, f"server {server_id} at {addr} is not a voter of this cluster")
+        is_checked = member.id != self.settings.name and self._control.core.control.health.healthy
+        if is_checked and (problem := await self.membership.wait_until_in_sync(member.id, TRANSFER_SYNC_S_MAX)):
+            raise RpcError(SERVER_ERROR, f"{member.id} cannot lead: {problem}; choose another member, or try again")
         await self._transfer(server_id)
 
     async def _transfer(self, target: str | None) -> None:
         if self._raft.is_leader and not await self._control.transfer(target):
             raise RpcError(SERVER_ERROR, "leadership transfer timeout")
-
-    # Membership
-
-    def _member(self, server_id: str) -> Member | None:
-        return next((member for member in self._raft.members() if member.id == str(server_id)), None)
-
-    async def cluster_membership(self) -> dict[str, Any]:
-        """Return all members, and a version that increases with every membership change."""
-        servers = [
-            {"id": member.id, "addr": member.address, "suffrage": VOTER if member.voter else NON_VOTER}
-            for member in self._raft.members()
-        ]
-        return {"servers": servers, "version": self._raft.membership_version}
-
-    async def add_server(self, server_id: str, addr: str, version: int = 0) -> None:
-        """Add a voter or promote a non-voter. It must be reachable, as in op-conductor. A voter stays as it is."""
-        await self._dial(addr)
-        self._validate_membership_change(version)
-        member = self._member(server_id)
-        if member is None or member.address != addr or not member.voter:
-            await self._set_member(str(server_id), str(addr), voter=True)
-
-    async def add_nonvoter(self, server_id: str, addr: str, version: int = 0) -> None:
-        """Add a member that receives the log without voting. It must be reachable. A member keeps its suffrage."""
-        await self._dial(addr)
-        self._validate_membership_change(version)
-        member = self._member(server_id)
-        if member is None or member.address != addr:
-            await self._set_member(str(server_id), str(addr), voter=False)
-
-    async def demote_voter(self, server_id: str, version: int = 0) -> None:
-        """Make a voter other than the leader a non-voter. Demoting any other server succeeds and changes nothing."""
-        self._validate_membership_change(version)
-        member = self._member(server_id)
-        if member is not None and member.voter:
-            await self._set_member(member.id, member.address, voter=False)
-
-    async def remove_server(self, server_id: str, version: int = 0) -> None:
-        """Remove a member other than the leader. Removing a non-member succeeds."""
-        self._validate_membership_change(version)
-        if self._member(server_id) is not None:
-            await self._change_membership(MemberChange(str(server_id), None))
-
-    async def _set_member(self, server_id: str, addr: str, *, voter: bool) -> None:
-        configured = {**self.settings.raft_joining_peers, **self.settings.raft_peers}.get(server_id) == addr
-        await self._change_membership(MemberChange(server_id, addr, voter, configured))
-
-    def _validate_membership_change(self, version: int) -> None:
-        if not self._raft.is_leader:
-            raise RpcError(SERVER_ERROR, NOT_LEADER)
-        latest = self._raft.membership_version
-        if version not in (0, latest):
-            raise RpcError(SERVER_ERROR, f"configuration changed since {version} (latest is {latest})")
-
-    async def _change_membership(self, change: MemberChange) -> None:
-        outcome = await self._raft.change_member(change, MEMBERSHIP_S_MAX)
-        self._log.warning(
-            "membership", node=change.node, address=change.address, voter=change.voter, outcome=str(outcome)
-        )
-        if isinstance(outcome, Rejected):
-            text = NOT_LEADER if outcome.reason is RejectionReason.NOT_LEADER else outcome.detail
-            raise RpcError(SERVER_ERROR, text)
-        if outcome is not None:
-            text = "timed out enqueuing operation" if outcome.reason == "timeout" else LEADERSHIP_LOST
-            raise RpcError(SERVER_ERROR, text)
-
-    @staticmethod
-    async def _dial(addr: str) -> None:
-        host, _, port = str(addr).rpartition(":")
-        try:
-            async with asyncio.timeout(DIAL_S_MAX):
-                _, writer = await asyncio.open_connection(host, int(port))
-            writer.close()
-        except (OSError, ValueError, OverflowError, TimeoutError) as error:
-            raise RpcError(SERVER_ERROR, f"failed to dial server: {error or 'timed out'}") from None
 
     # Replicated state
 
@@ -368,6 +296,16 @@ class ConductorRpc:
         }
 
     # Methods for other conductors and tools
+
+    async def block_status(self, number: Any, block_hash: Any) -> str:
+        """Return the `BlockStatus` of a block according to the replicated state."""
+        state = self._state_selector.replicated_state
+        height, claimed = to_int(number), to_bytes(block_hash, 32, "block hash")
+        if state.is_canonical(height, claimed):
+            return BlockStatus.COMMITTED.value
+        is_ahead = height > state.head_number and self._raft.is_leader and self._raft.caught_up
+        is_contradicted = is_ahead or state.hash_at(height) is not None or claimed in state.rewound_hashes
+        return BlockStatus.NOT_COMMITTED.value if is_contradicted else BlockStatus.UNKNOWN.value
 
     async def readiness(self) -> dict[str, Any]:
         """Return this group's readiness to lead."""

@@ -43,7 +43,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     raft_peers: Annotated[
         dict[str, str],
         Meta(
-            description="Raft addresses of all conductors, including this one, as comma-separated NAME=HOST:PORT pairs"
+            description="Raft addresses of all conductors, including this one, as comma-separated NAME=HOST:PORT "
+            "pairs; the first start makes them the voters, and later starts only update their addresses"
         ),
     ]
     raft_joining_peers: Annotated[

@@ -178,6 +178,15 @@ class SimulatedRaftNode(ElectionsMixin):
     def set_low_priority(self, reluctant: bool) -> None:
         """Do nothing: the model does not delay the candidacy of a paused or unhealthy group."""
 
+    def set_group_head(self, head: tuple[int, bytes] | None) -> None:
+        """Do nothing: the model has no membership changes, for which a leader needs the members' heads."""
+
+    @property
+    def caught_up(self) -> bool:
+        """Whether this member knows the leader and has applied what that leader has committed."""
+        committed = self.commit if self.role_leader else self._leader_committed
+        return self.leader() is not None and committed is not None and self.applied >= committed
+
     def status(self) -> dict[str, Any]:
         """Return the current leader and term."""
         return {"leader": self.leader(), "term": self.term}

@@ -103,6 +103,13 @@ class FindCommonAncestorAction(BaseAction, frozen=True):
     number: int
 
 
+class FindRewindTargetAction(BaseAction, frozen=True):
+    """Find a committed ancestor of the op-node's head, if that head is not on the committed chain."""
+
+    head_number: int
+    head_hash: bytes
+
+
 class AdoptBlocksAction(BaseAction, frozen=True):
     """Commit the op-node's blocks up to this one, which were built without a quorum."""
 
@@ -172,6 +179,7 @@ Action = (
     | BackfillOpNodeAction
     | RewindOpNodeAction
     | FindCommonAncestorAction
+    | FindRewindTargetAction
     | AdoptBlocksAction
     | TransferLeadershipAction
     | CompleteTransferRequestAction

@@ -72,6 +72,27 @@ def plan_catch_up(head_number: int, head_hash: bytes, state: ReplicatedState, re
     )
 
 
+def may_be_discarded(number: int, block_hash: bytes, state: ReplicatedState) -> bool:
+    """Return whether a block is above the target of a rewind, and not known to be on the committed chain.
+
+    The state lists only the newest discarded blocks, and none of a restored backup.
+    """
+    return bool(state.rewinds) and number > state.rewinds[0].number and not state.is_canonical(number, block_hash)
+
+
+def rewind_candidates(head_number: int, state: ReplicatedState) -> list[tuple[int, bytes]]:
+    """Return the committed blocks, newest first, that may be ancestors of a head that is not on the committed chain.
+
+    A discarded branch begins at the target of a rewind. The other candidates, at doubling distances, keep the rewind
+    short for a branch that begins later.
+    """
+    top = min(head_number - 1, state.head_number)
+    heights = (top + 1 - 2**power for power in range(len(state.recent_hashes).bit_length()))
+    recent = {number: block_hash for number in heights if (block_hash := state.hash_at(number)) is not None}
+    targets = {rewind.number: rewind.block_hash for rewind in state.rewinds if rewind.number <= top}
+    return sorted((recent | targets).items(), reverse=True)
+
+
 def envelope_of(block: SealedBlock) -> Envelope:
     """Return the payload of a sealed block, assembling it from its flashblocks if it has any.
 

@@ -19,6 +19,7 @@ from collections.abc import Callable, Iterable
 
 from flashblocks.conductor.actions import Action, ScheduleTickAction, SetElectionPriorityAction
 from flashblocks.conductor.candidates import PeerReports
+from flashblocks.conductor.catch_up import may_be_discarded
 from flashblocks.conductor.context import NEVER, StepContext
 from flashblocks.conductor.control_table import ControlState
 from flashblocks.conductor.epoch_claim import EpochClaimer
@@ -43,6 +44,7 @@ from flashblocks.conductor.events import (
     PushBlockResultEvent,
     RaftStatus,
     RewindOpNodeResultEvent,
+    RewindTargetResultEvent,
     RollupBoostConnectionEvent,
     RollupBoostHealthEvent,
     RunningChangedEvent,
@@ -91,6 +93,10 @@ class ConductorCore:
     _head_seen = (b"", 0.0)
     """The hash of the op-node's head, and when it was first reported."""
     _evaluated_at = 0.0
+    _on_committed_chain_at = float("-inf")
+    """When the op-node's head was last found not to contradict the replicated state."""
+    op_node_head: tuple[int, bytes] | None = None
+    """The number and hash of the op-node's head, or None while the op-node does not respond."""
 
     def __init__(
         self,
@@ -220,6 +226,7 @@ class ConductorCore:
                 | StopSequencerResultEvent()
                 | PushBlockResultEvent()
                 | BackfillFinishedEvent()
+                | RewindTargetResultEvent()
                 | RewindOpNodeResultEvent()
                 | AdoptBlocksResultEvent()
             ):
@@ -322,6 +329,7 @@ class ConductorCore:
         if up:
             self.poller.on_op_node_connected()
         else:
+            self.op_node_head = None
             self.control.on_active(False)  # a dead op-node does not sequence, and a restarted one starts stopped
 
     def _on_op_node_status(self, event: OpNodeStatusEvent, now: float) -> None:
@@ -330,6 +338,9 @@ class ConductorCore:
         if status is not None and self.op_node_up:
             head_s, safe_s = self._head_times(status, now)
             self.health.on_op_node_status(now, status.head_number, head_s, status.peers, safe_s)
+            self.op_node_head = status.head_number, status.head_hash
+            if self.context.raft_status.replicated_state.is_canonical(*self.op_node_head):
+                self._unadopted_head_number = 0
             self.watchdog.on_head(head_s)
             self.finalized_number = 0 if self._rewindable else status.finalized_number
             self.fork_schedule = status.fork_schedule
@@ -365,6 +376,8 @@ class ConductorCore:
                 self._on_sync_result(self._sync.on_push_result(event))
             case BackfillFinishedEvent():
                 self._on_sync_result(self._sync.on_backfill_finished(event))
+            case RewindTargetResultEvent():
+                self._on_sync_result(self._sync.on_rewind_target(event))
             case RewindOpNodeResultEvent():
                 self._on_sync_result(self._sync.on_rewind_result(event))
             case AdoptBlocksResultEvent(request, ok, permanent):
@@ -404,6 +417,8 @@ class ConductorCore:
         self._evaluated_at = now
         self._resume_after_rewind()
         self.health.on_committed_head(now, self.context.raft_status.replicated_state.head_number)
+        if self.op_node_head is not None and not self._is_on_other_branch():
+            self._on_committed_chain_at = now
         control.on_health(self._evaluate_health(now))
         self._update_election_priority()
         self._operations.advance_transfers()
@@ -426,6 +441,17 @@ class ConductorCore:
             self.router.send_leadership()  # makes rollup-boost resubmit the flashblocks rejected during the rewind
         self._rewind_was_pending = self._sync.rewind_pending
 
+    def _is_on_other_branch(self) -> bool:
+        """Return whether the op-node's head contradicts the replicated state, whatever its height."""
+        raft_status = self.context.raft_status
+        state = raft_status.replicated_state
+        if self.op_node_head is None or raft_status.standalone:
+            return False
+        number, block_hash = self.op_node_head
+        if number > state.head_number:  # a leader adopts or rewinds such blocks at once
+            return not raft_status.is_leader and may_be_discarded(number, block_hash, state)
+        return state.hash_at(number) not in (None, block_hash)
+
     def _evaluate_health(self, now: float) -> Health:
         health = self.health.evaluate(now)
         if self.context.peers.majority_disagrees_with(self.fork_schedule):
@@ -434,10 +460,12 @@ class ConductorCore:
         elif self.watchdog.is_stuck(now) and not self.control.paused:
             reason = UnhealthyReason.NO_PROGRESS
         elif self.context.raft_status.replicated_state.head_number < self._unadopted_head_number:
-            # The op-node has blocks that the quorum rejected; lasts until the committed head passes them.
+            # The op-node has blocks that the quorum rejected; lasts until they are rewound or replaced.
             reason = UnhealthyReason.LAGGING
         elif self.op_node_up and self._sync.rewind_pending and not is_in_sync(now - self._sync.rewound_at):
             reason = UnhealthyReason.LAGGING  # its head is above the committed head, but on the discarded chain
+        elif self._is_on_other_branch() and not is_in_sync(now - self._on_committed_chain_at):
+            reason = UnhealthyReason.LAGGING
         elif self.context.raft_status.disk_slow:
             reason = UnhealthyReason.DISK_SLOW
         else:

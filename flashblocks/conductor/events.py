@@ -8,6 +8,7 @@ from flashblocks.conductor.actions import (
     AdoptBlocksAction,
     BackfillOpNodeAction,
     FindCommonAncestorAction,
+    FindRewindTargetAction,
     ProposeAction,
     PushBlockAction,
     QueryOpNodeAction,
@@ -164,6 +165,14 @@ class CommonAncestorResultEvent(BaseEvent, frozen=True):
     block_hash: bytes | None = None
 
 
+class RewindTargetResultEvent(BaseEvent, frozen=True):
+    """The committed block to rewind the op-node to; `block_hash` is None if it needs no rewind or none was found."""
+
+    request: FindRewindTargetAction
+    number: int = 0
+    block_hash: bytes | None = None
+
+
 class AdoptBlocksResultEvent(BaseEvent, frozen=True):
     """The result of committing the op-node's blocks. `permanent` means that a retry cannot succeed."""
 
@@ -270,6 +279,7 @@ Event = (
     | BackfillFinishedEvent
     | RewindOpNodeResultEvent
     | CommonAncestorResultEvent
+    | RewindTargetResultEvent
     | AdoptBlocksResultEvent
     | RollupBoostConnectionEvent
     | RollupBoostHealthEvent

@@ -160,6 +160,10 @@ class HealthMonitor:
         """Record the number of the newest sealed block in this node's replicated state."""
         self._committed_heads.record(now, head_number)
 
+    def is_recent(self, now: float, number: int) -> bool:
+        """Return whether a node whose head is the committed block `number` lags little enough to be in sync."""
+        return is_in_sync(self._committed_heads.lag_s(now, number))
+
     def on_rollup_boost_health(self, now: float, status: int | None) -> None:
         """Record rollup-boost's health status (200, 206 or 503), or None if the connection is down."""
         if status == ROLLUP_BOOST_PARTIAL and self._limits.partial_tolerance_limit > 0:
@@ -209,7 +213,7 @@ class HealthMonitor:
             return UnhealthyReason.CONNECTION_DOWN
         if now - self._op_node_responded_at > limits.silence_s_max:
             return UnhealthyReason.CONNECTION_DOWN
-        if not is_in_sync(self._committed_heads.lag_s(now, self._head_number)):
+        if not self.is_recent(now, self._head_number):
             return UnhealthyReason.LAGGING
         if self._safe_head_is_old(now):
             return UnhealthyReason.SAFE_HEAD_OLD

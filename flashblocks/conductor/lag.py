@@ -1,11 +1,13 @@
-"""The definition of "in sync": a node lags the chain's head by at most LAG_S_MAX, whatever the block time.
+"""The definition of "in sync": a node's head is a committed block, and lags the chain's head by at most LAG_S_MAX.
 
-The conductor's health (`lagging` in `flashblocks status`), its readiness to lead and the drills all use `is_in_sync`.
+The conductor's health (`lagging` in `flashblocks status`), its readiness to lead, promotions and the drills all compare
+the head's hash with the replicated state, and use `is_in_sync` for the lag, whatever the block time.
 """
 
 from __future__ import annotations
 
 from collections import deque
+from enum import Enum
 from typing import Final
 
 FOLLOWER_BATCH_INTERVAL_S: Final = 1.0
@@ -15,6 +17,15 @@ IMPORT_S_MAX: Final = 2.0
 LAG_S_MAX: Final = FOLLOWER_BATCH_INTERVAL_S + IMPORT_S_MAX
 BLOCK_TIME_S_MIN: Final = 0.2
 HEADS_KEPT_MAX: Final = 1024
+
+
+class BlockStatus(Enum):
+    """Whether a block is on the committed chain: the result of `flashblocks_blockStatus`."""
+
+    COMMITTED = "committed"
+    NOT_COMMITTED = "not_committed"
+    UNKNOWN = "unknown"
+    """The block is older than the hashes that the state keeps, or above the head of a node that does not lead."""
 
 
 def is_in_sync(lag_s: float) -> bool:

@@ -8,6 +8,7 @@ request that this head calls for, and queries again:
             QUERYING -> OFFERING    -> QUERYING     the op-node is far behind, so its engine may sync to the head
             QUERYING -> BACKFILLING -> QUERYING     the op-node does not import the pushed blocks
             QUERYING -> REWINDING   -> QUERYING     the op-node is on a chain that was rewound
+            QUERYING -> SEARCHING   -> REWINDING    the op-node is stuck on an unlisted discarded branch
             QUERYING -> ADOPTING    -> QUERYING     the op-node has blocks that the quorum lacks
     IDLE -> FAST_PUSHING -> IDLE                    the head is already known, so both queries are skipped
     IDLE -> REWINDING -> IDLE                       the op-node is sequencing a development chain that was reverted
@@ -22,11 +23,19 @@ from typing import Final
 from flashblocks.conductor.actions import (
     AdoptBlocksAction,
     BackfillOpNodeAction,
+    FindRewindTargetAction,
     PushBlockAction,
     QueryOpNodeAction,
     RewindOpNodeAction,
 )
-from flashblocks.conductor.catch_up import CATCH_UP_BATCH_BLOCKS, AheadOfLog, InSync, PushBlocks, plan_catch_up
+from flashblocks.conductor.catch_up import (
+    CATCH_UP_BATCH_BLOCKS,
+    AheadOfLog,
+    InSync,
+    PushBlocks,
+    may_be_discarded,
+    plan_catch_up,
+)
 from flashblocks.conductor.context import RequestSlot, StepContext
 from flashblocks.conductor.control_table import ControlState
 from flashblocks.conductor.events import (
@@ -36,8 +45,10 @@ from flashblocks.conductor.events import (
     OpNodeStatusEvent,
     PushBlockResultEvent,
     RewindOpNodeResultEvent,
+    RewindTargetResultEvent,
 )
 from flashblocks.conductor.lag import FOLLOWER_BATCH_INTERVAL_S
+from flashblocks.conductor.reorgs import FORCED_REORG_REASON
 from flashblocks.replicated_state.state import ReplicatedState
 from flashblocks.wire.engine import ENGINE_SYNC_GAP_BLOCKS
 
@@ -53,7 +64,14 @@ Upstream's op-node without peers stalls like this: it does not fetch missing blo
 has lost blocks.
 """
 
-SyncRequest = QueryOpNodeAction | PushBlockAction | BackfillOpNodeAction | RewindOpNodeAction | AdoptBlocksAction
+SyncRequest = (
+    QueryOpNodeAction
+    | PushBlockAction
+    | BackfillOpNodeAction
+    | FindRewindTargetAction
+    | RewindOpNodeAction
+    | AdoptBlocksAction
+)
 
 
 class SyncPhase(Enum):
@@ -65,6 +83,7 @@ class SyncPhase(Enum):
     FAST_PUSHING = auto()
     OFFERING = auto()
     BACKFILLING = auto()
+    SEARCHING = auto()
     REWINDING = auto()
     ADOPTING = auto()
 
@@ -193,6 +212,7 @@ class OpNodeSync:
         self._schedule = SyncSchedule()
         self._progress = _PassProgress()
         self._stall_timer = _StallTimer()
+        self._search_timer = _StallTimer()
         self._cached_head: tuple[int, bytes] | None = None
         """The last known head of a non-sequencing op-node, which saves a status query."""
 
@@ -279,6 +299,9 @@ class OpNodeSync:
         if status.head_hash in self._state.rewound_hashes or (self.rewind_pending and status.active):
             return self._rewind(status)
         self.rewind_pending = False
+        if self._is_stuck_on_other_branch(status):
+            self._search_timer.restart(self._context.now)
+            return self._enter(SyncPhase.SEARCHING, FindRewindTargetAction(status.head_number, status.head_hash))
         if 0 < self._schedule.required_number <= status.head_number <= self._state.head_number:
             return self._succeed()
         match plan_catch_up(status.head_number, status.head_hash, self._state, self._progress.reorg_depth):
@@ -303,7 +326,7 @@ class OpNodeSync:
             return
         if self.phase is SyncPhase.IDLE:  # otherwise the pass may have moved the head since
             self._cache_head(status)
-        if status.head_number < self._state.head_number:
+        if status.head_number < self._state.head_number or self._may_be_discarded(status):
             self.request_pass()
 
     def _cache_head(self, status: OpNodeStatus) -> None:
@@ -382,6 +405,25 @@ class OpNodeSync:
         # The op-node only has to drop the block that it is building.
         return self._enter(SyncPhase.REWINDING, RewindOpNodeAction(status.head_number, status.head_hash))
 
+    def _may_be_discarded(self, status: OpNodeStatus) -> bool:
+        is_own_work = status.active or self._context.raft_status.standalone
+        return not is_own_work and may_be_discarded(status.head_number, status.head_hash, self._state)
+
+    def _is_stuck_on_other_branch(self, status: OpNodeStatus) -> bool:
+        now = self._context.now
+        self._search_timer.observe(now, status.head_hash)
+        return self._may_be_discarded(status) and self._search_timer.has_expired(now)
+
+    def on_rewind_target(self, event: RewindTargetResultEvent) -> SyncResult:
+        """Rewind the op-node to the committed ancestor that was found, unless a leader can adopt what follows it."""
+        if not self._slot.complete(event.request):
+            return SyncResult.UNDECIDED
+        self._search_timer.restart(self._context.now)
+        may_adopt = self._context.raft_status.is_leader and event.block_hash == self._state.head_hash
+        if event.block_hash is None or may_adopt:
+            return self._query()
+        return self._enter(SyncPhase.REWINDING, RewindOpNodeAction(event.number, event.block_hash))
+
     def on_rewind_result(self, event: RewindOpNodeResultEvent) -> SyncResult:
         """Query the op-node again after it rewound, or failed to because it lacks the target block."""
         if not self._slot.complete(event.request):
@@ -401,6 +443,13 @@ class OpNodeSync:
     def _adopt(self, status: OpNodeStatus, epoch: int | None) -> SyncResult:
         if epoch is None:
             return self._fail()
+        state = self._state
+        last = state.rewinds[-1] if self._may_be_discarded(status) else None
+        if last is not None and last.number == state.head_number and last.reason != FORCED_REORG_REASON:
+            # Nothing has been sealed since the rewind, so adopting the op-node's blocks would undo it.
+            if self._progress.failed_rewinds:
+                return self._fail()
+            return self._enter(SyncPhase.REWINDING, RewindOpNodeAction(last.number, last.block_hash))
         return self._enter(SyncPhase.ADOPTING, AdoptBlocksAction(epoch, status.head_number, status.head_hash))
 
     def on_adopt_result(self, event: AdoptBlocksResultEvent) -> SyncResult:

@@ -42,6 +42,7 @@ READ_ONLY_METHODS = frozenset(
         "debug_traceCall",
         "debug_traceTransaction",
         "flashblocks_deposits",
+        "flashblocks_blockStatus",
         "flashblocks_openBlock",
         "flashblocks_readiness",
         "flashblocks_status",
