@@ -7,7 +7,7 @@ import contextlib
 import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import orjson
 
@@ -16,7 +16,7 @@ from flashblocks.actors.cluster.plan import JWT_FILE
 from flashblocks.actors.component.chain_files import read_jwt_secret
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.conductor.health import UnhealthyReason
-from flashblocks.conductor.lag import is_in_sync
+from flashblocks.conductor.lag import BlockStatus, is_in_sync
 from flashblocks.wire.jsonrpc import METHOD_NOT_FOUND
 from flashblocks.wire.jwt import TokenError
 from flashblocks.wire.keys import Secret
@@ -38,6 +38,12 @@ STATUS_ADDRESS_KEYS = {
 
 Group = dict[str, Any]
 """A sequencer group's entry in ``endpoints.json``."""
+
+
+class _Block(NamedTuple):
+    number: int
+    hash: str
+    timestamp: int
 
 
 class ClusterClient:
@@ -147,25 +153,59 @@ class ClusterClient:
             raise ClusterError(f"{leader['name']} did not transfer leadership: {error}") from None
 
     async def is_in_sync(self, group: Group) -> bool:
-        """Return whether a group's conductor reports no lag, and its execution clients are in sync with the newest."""
+        """Return whether a group's conductor reports no lag, and its execution clients have a recent committed head."""
         conductor = await self.status(group["actors"]["conductor"]["rpc"], "conductor")
         if conductor is None or conductor.get("health") == UnhealthyReason.LAGGING.name.lower():
             return False
         clients = [(one["name"], one["actors"][actor]["rpc"]) for one in self.groups() for actor in EXECUTION_CLIENTS]
-        timestamps = await asyncio.gather(*(self._head_timestamp(url) for _, url in clients))
-        newest = max((timestamp for timestamp in timestamps if timestamp is not None), default=0)
-        return all(
-            timestamp is not None and is_in_sync(newest - timestamp)
-            for (name, _), timestamp in zip(clients, timestamps, strict=True)
-            if name == group["name"]
+        heads = await asyncio.gather(*(self._block(url, "latest") for _, url in clients))
+        own = {head for (name, _), head in zip(clients, heads, strict=True) if name == group["name"]}
+        reference = await self.best_informed_conductor()
+        if reference is None:
+            return False
+        committed = {
+            head
+            for head in set(heads)
+            if head is not None and await self.block_status(reference, head.number, head.hash) is BlockStatus.COMMITTED
+        }
+        newest = max((head.timestamp for head in committed), default=0)
+        return own <= committed and all(is_in_sync(newest - head.timestamp) for head in committed & own)
+
+    async def best_informed_conductor(self) -> tuple[Group, dict[str, Any]] | None:
+        """Return the (group, conductor status) of the leader or else of the newest replicated state; None if none."""
+        groups = self.groups()
+        statuses = await asyncio.gather(
+            *(self.status(each["actors"]["conductor"]["rpc"], "conductor") for each in groups)
+        )
+        found = [(group, status) for group, status in zip(groups, statuses, strict=True) if status is not None]
+        return select_leader(found) or max(
+            found, key=lambda each: (each[1].get("epoch") or 0, each[1].get("sealed") or 0), default=None
         )
 
-    async def _head_timestamp(self, url: str) -> int | None:
+    async def block_status(self, reference: tuple[Group, dict[str, Any]], number: int, block_hash: str) -> BlockStatus:
+        """Return whether a block is on the committed chain, according to the `best_informed_conductor`.
+
+        Its group's execution clients answer for blocks that are too old for the replicated state, and for conductors
+        that lack the method.
+        """
+        group, status = reference
+        conductor = self.client(group["actors"]["conductor"]["rpc"])
+        with contextlib.suppress(RpcRejected, RpcNoResponse):
+            found = BlockStatus(await conductor.call("flashblocks_blockStatus", hex(number), block_hash))
+            if found is not BlockStatus.UNKNOWN or number > status["sealed"]:
+                return found
+        if status.get("health") != UnhealthyReason.LAGGING.name.lower():
+            for client in EXECUTION_CLIENTS:
+                if (block := await self._block(group["actors"][client]["rpc"], hex(number))) is not None:
+                    return BlockStatus.COMMITTED if block.hash == block_hash else BlockStatus.NOT_COMMITTED
+        return BlockStatus.UNKNOWN
+
+    async def _block(self, url: str, tag: str) -> _Block | None:
         try:
-            block = await self.client(url).call("eth_getBlockByNumber", "latest", False, timeout_s=STATUS_S_MAX)
+            block = await self.client(url).call("eth_getBlockByNumber", tag, False, timeout_s=STATUS_S_MAX)
         except (RpcRejected, RpcNoResponse):
             return None
-        return None if block is None else int(block["timestamp"], 16)
+        return None if block is None else _Block(int(block["number"], 16), block["hash"], int(block["timestamp"], 16))
 
     async def head(self, url: str) -> int | None:
         """Return a node's block number, or None if it does not respond."""

@@ -16,6 +16,7 @@ import msgspec
 from flashblocks.actors.component.chain_files import CHAIN_FILE
 from flashblocks.actors.component.startup_progress import ProgressReporter, component_progress
 from flashblocks.tracing.logs import Logger
+from flashblocks.wire.durable import make_directory, sync_directory
 from flashblocks.wire.files import read_json
 from flashblocks.wire.hexadecimal import to_bytes
 
@@ -65,16 +66,19 @@ def copy_restored_data(component: str, settings: Any, log: Logger) -> None:
     is_archive = getattr(settings, "archive", False) or getattr(settings, "rewindable", False)
     skipped = shutil.ignore_patterns("*.mdb") if is_archive and point.archives_reindex else None
     log.info("copying the restored data", block=point.number)
-    data_dir.mkdir(parents=True, exist_ok=True)
+    make_directory(data_dir)
     with component_progress(data_dir, log) as progress:
         copy = partial(_copy_file, progress=progress)
         for path in missing:
             temporary = data_dir / f".{path.name}.partial"
             if path.is_dir():
                 shutil.copytree(path, temporary, ignore=skipped, copy_function=copy, dirs_exist_ok=True)
+                for directory, _, _ in os.walk(temporary):
+                    sync_directory(Path(directory))
             else:
                 copy(str(path), str(temporary))
             temporary.rename(data_dir / path.name)
+    sync_directory(data_dir)
 
 
 def _copy_file(source: str, target: str, progress: ProgressReporter) -> None:

@@ -38,6 +38,7 @@ from flashblocks.actors.operations.backup_files import (
 from flashblocks.actors.operations.backup_source import IDLE_S_MAX, Chunk
 from flashblocks.actors.operations.cluster import ManagedCluster
 from flashblocks.actors.operations.health import group_problem
+from flashblocks.conductor.lag import BlockStatus
 from flashblocks.execution.chain.store import Progress, StoreError
 from flashblocks.execution.chain.verification import verify_store
 from flashblocks.wire.files import FileError, read_json
@@ -48,7 +49,6 @@ FORK_SECRETS = (FORK_FILE, ACCOUNTS_FILE)  # endpoint URLs and the keys of funde
 CLUSTER_SECRETS = (JWT_FILE, RAFT_PASSWORD_FILE)
 OP_NODE_FILES = (DEPOSITS_FILE, DROPPED_FILE, CHECKPOINTS_FILE)
 STORE_DIRECTORY = f"{RESTORED_DIRECTORY}/{EXECUTION_DATA}/{CHAIN_DIRECTORY}"
-SOURCES_MAX = 3
 CATCH_UP_S_MAX = 5.0
 STOP_S_MAX = 2.0
 
@@ -73,7 +73,7 @@ class Source(NamedTuple):
 async def back_up(cluster: ManagedCluster, destination: Path, *, include_secrets: bool = False) -> dict[str, Any]:
     """Write a verified backup to a new or empty directory, and return its summary.
 
-    If a client's copy fails or turns out to be damaged, another group is tried.
+    If a client's copy fails, is damaged or is not on the committed chain, the next group is tried.
 
     Raises:
         ClusterError: If there is no backup. Nothing is left in the directory.
@@ -82,7 +82,7 @@ async def back_up(cluster: ManagedCluster, destination: Path, *, include_secrets
     failure = "no built-in execution client responds; see `flashblocks status`"
     try:
         try:
-            for source in (await find_sources(cluster))[:SOURCES_MAX]:
+            for source in await find_sources(cluster):
                 directory.begin()
                 try:
                     manifest = await _back_up_from(cluster, source, directory, include_secrets)
@@ -120,7 +120,7 @@ async def find_sources(cluster: ManagedCluster) -> list[Source]:
         return None
 
     found = [source for source in await asyncio.gather(*map(inspect, cluster.groups())) if source is not None]
-    newest = max((source.number for source in found), default=0)
+    newest = max((source.number for source in found if source.is_healthy), default=0)
     found.sort(
         key=lambda each: (each.is_healthy, each.has_history, each.is_healthy and each.is_follower, each.number),
         reverse=True,
@@ -150,7 +150,24 @@ async def _back_up_from(
         names = {f"l1/l1/{TRANSACTIONS_FILE}": f"{RESTORED_DIRECTORY}/l1/{TRANSACTIONS_FILE}"}
         await _copy(cluster, l1.get("host", ""), "", names, directory, progress)
     cluster.progress("verifying the copy")
-    return await _run_interruptibly(partial(_verify, directory.path / FILES_DIRECTORY, source.name), progress)
+    manifest = await _run_interruptibly(partial(_verify, directory.path / FILES_DIRECTORY, source.name), progress)
+    await _check_committed(cluster, manifest.summary)
+    return manifest
+
+
+async def _check_committed(cluster: ManagedCluster, copy: BackupSummary) -> None:
+    """Raise `ClusterError` if the copy's last block may be on a discarded branch."""
+    reference = await cluster.best_informed_conductor()
+    if reference is None:
+        raise ClusterError("no conductor responds, so it cannot be compared with the committed chain; start one")
+    status = await cluster.block_status(reference, copy.number, copy.hash)
+    if status is BlockStatus.NOT_COMMITTED:
+        raise ClusterError(f"its block {copy.number} is not on the committed chain; try again once it is in sync")
+    # Without a quorum, a restarted conductor does not know that its newest entries are committed.
+    if status is BlockStatus.UNKNOWN and reference[1].get("rewind_count") != 0:
+        raise ClusterError(
+            f"no conductor can confirm that its block {copy.number} is committed; see `flashblocks status`"
+        )
 
 
 async def _copy(

@@ -5,7 +5,9 @@ import os
 
 import pytest
 
+from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from flashblocks.chaos.target import DrillError, DrillTarget
+from flashblocks.wire.jsonrpc import METHOD_NOT_FOUND
 
 HEAD = 1000
 
@@ -13,24 +15,31 @@ HEAD = 1000
 class ScriptedTarget(DrillTarget):
     """A cluster whose second group's builder is `behind_s` behind the head; None means that it does not respond."""
 
-    def __init__(self, endpoints_path, block_time_s, behind_s, health):
+    def __init__(self, endpoints_path, block_time_s, behind_s, health, branch="0xaa", has_method=True):
         super().__init__(endpoints_path)
         self._block_time_s = block_time_s
         self._behind_s = behind_s
         self._health = health
+        self._branch = branch
+        self._has_method = has_method
 
     def client(self, url):
         target = self
-        behind_s = self._behind_s if url == self.groups()[1]["actors"]["builder"]["rpc"] else 0
+        is_scripted = url == self.groups()[1]["actors"]["builder"]["rpc"]
+        behind_s, branch = (self._behind_s, self._branch) if is_scripted else (0, "0xaa")
 
         class Client:
-            async def call(self, method, *params, timeout_s):
+            async def call(self, method, *params, timeout_s=None):
                 if method == "flashblocks_status":
-                    return {"health": target._health}
+                    return {"health": target._health, "sealed": HEAD}
+                if method == "flashblocks_blockStatus":
+                    if not target._has_method:
+                        raise RpcRejected(METHOD_NOT_FOUND, "method not found")
+                    return "committed" if params[1] == "0xaa" else "not_committed"
                 if behind_s is None:
                     return None
                 number = HEAD - round(behind_s / target._block_time_s)
-                block = {"number": hex(number), "timestamp": hex(int(number * target._block_time_s))}
+                block = {"number": hex(number), "timestamp": hex(int(number * target._block_time_s)), "hash": branch}
                 return block["number"] if method == "eth_blockNumber" else block
 
         return Client()
@@ -50,6 +59,13 @@ class ScriptedTarget(DrillTarget):
 async def test_in_sync_is_measured_in_time(target, block_time_s, behind_s, health, in_sync):
     scripted = ScriptedTarget(target.endpoints_path, block_time_s, behind_s, health)
     assert await scripted.is_in_sync(scripted.groups()[1]) is in_sync
+
+
+@pytest.mark.parametrize("has_method", [True, False])
+@pytest.mark.parametrize("behind_s", [0, -400])
+async def test_only_the_group_on_a_discarded_branch_is_not_in_sync(target, behind_s, has_method):
+    scripted = ScriptedTarget(target.endpoints_path, 2, behind_s, "healthy", "0xbb", has_method)
+    assert [await scripted.is_in_sync(group) for group in scripted.groups()[:2]] == [True, False]
 
 
 @pytest.mark.parametrize(

@@ -19,6 +19,7 @@ from flashblocks.actors.operations.backup import STORE_DIRECTORY, back_up
 from flashblocks.actors.operations.backup_files import NewDirectory
 from flashblocks.actors.operations.restore import Hosts, restore
 from flashblocks.cli.main import main
+from flashblocks.conductor.lag import BlockStatus
 from flashblocks.execution.chain.database import ACCOUNT_NODES, BLOCKS, DATABASE_FILE
 from flashblocks.execution.chain.store import StoreCorrupt
 from flashblocks.execution.chain.verification import verify_store
@@ -34,6 +35,8 @@ class Stores:
         self.lines = []
         self.progress = self.lines.append
         self.on_read = lambda: None
+        self.block_statuses = []
+        self.rewind_count = 1
         chain = {"chain_id": 901, "block_time_s": 2, "genesis_hash": "0x" + self.models[0].genesis.hash.hex()}
         files = {"chain.json": json.dumps(chain), "genesis.json": "{}", "jwt.hex": "jwt", "raft-password": "raft"}
         for name, content in files.items():
@@ -57,6 +60,12 @@ class Stores:
 
     async def is_in_sync(self, group):
         return True
+
+    async def best_informed_conductor(self):
+        return self.groups()[0], {"rewind_count": self.rewind_count}
+
+    async def block_status(self, reference, number, block_hash):
+        return self.block_statuses.pop(0) if self.block_statuses else BlockStatus.COMMITTED
 
     async def ask_host(self, host, request, timeout_s=0, **arguments):
         result = await handle_host_request(HostPaths(self.data_dir, self.data_dir), request, arguments)
@@ -136,6 +145,22 @@ async def test_backup_is_consistent_while_the_store_is_written_and_pruned(stores
     model.check(summary["earliest"] if "archive" in options else 38)
     model.extend(5)
     model.check(45)
+
+
+async def test_every_group_is_tried_until_a_copy_is_on_the_committed_chain(stores, tmp_path: Path):
+    cluster = stores(groups=4, blocks=1)
+    cluster.block_statuses = [BlockStatus.NOT_COMMITTED, BlockStatus.UNKNOWN, BlockStatus.NOT_COMMITTED]
+    assert (await back_up(cluster, tmp_path / "backup"))["source"] == "sequencer-0/fallback-el"
+
+
+async def test_unconfirmed_copy_is_saved_only_if_the_chain_was_never_rewound(stores, tmp_path: Path):
+    cluster = stores(blocks=1)
+    cluster.block_statuses = [BlockStatus.UNKNOWN] * 2
+    with pytest.raises(ClusterError, match="no conductor can confirm that its block 1 is committed"):
+        await back_up(cluster, tmp_path / "backup")
+    assert not (tmp_path / "backup").exists()
+    cluster.rewind_count = 0
+    assert (await back_up(cluster, tmp_path / "backup"))["number"] == 1
 
 
 async def test_follower_that_is_downloading_old_blocks_is_not_preferred(stores, tmp_path: Path):
