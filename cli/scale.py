@@ -52,8 +52,11 @@ def describe(result: dict[str, Any]) -> str:
     size, before = (format_size(*(counts[kind] for kind in COUNTS)) for counts in (result, result["before"]))
     lines = [f"the cluster has {size}" if size == before else f"scaled from {before} to {size}"]
     groups = result["groups"]
-    if joining := result["joining_groups"]:
-        lines.append(f"only {groups - joining} of the groups vote; repeat the interrupted command to finish")
+    voting = f"{result['voters']} of the {groups} groups vote"
+    if result["unfinished"]:
+        lines.append(f"a scale is unfinished, and {voting}; finish it with `flashblocks scale --groups N`")
+    elif result["joining_groups"]:
+        lines.append(f"only {voting}; `flashblocks scale --groups {groups}` makes them all voters")
     elif groups % 2 == 0 and groups != result["before"]["groups"]:
         lines.append(f"{groups} groups survive no more failures than {groups - 1}; an odd number is better")
     return "\n".join(lines)

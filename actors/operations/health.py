@@ -38,7 +38,7 @@ async def check_quorum(cluster: ClusterClient, stopping: Collection[str] = ()) -
     groups = cluster.groups()
     statuses = await asyncio.gather(*(_conductor_status(cluster, group) for group in groups))
     available = [group for group, status in zip(groups, statuses, strict=True) if not _raft_problem(status)]
-    voters = await _read_voters(cluster, available) or {group["name"] for group in groups}
+    voters = await read_voters(cluster, available) or {group["name"] for group in groups}
     if reason := quorum_risk(voters, {group["name"] for group in available}, set(stopping)):
         raise ClusterError(reason)
 
@@ -54,7 +54,7 @@ async def group_problem(cluster: ClusterClient, name: str) -> str:
     health = status.get("health", "healthy")
     if health != "healthy" and not (health == WITHOUT_BUILDER and await is_builder_switched_off(cluster, group)):
         return f"its conductor reports {health}"
-    return "" if await cluster.is_in_sync(group) else "its execution clients are not in sync"
+    return "" if await cluster.is_in_sync(group) else "its execution clients are not in sync with the committed chain"
 
 
 async def wait_for_group(cluster: ManagedCluster, name: str, timeout_s: float = IN_SYNC_S_MAX) -> None:
@@ -111,7 +111,7 @@ def _raft_problem(status: dict[str, Any] | None) -> str:
     return ""
 
 
-async def _read_voters(cluster: ClusterClient, groups: Collection[Group]) -> set[str]:
+async def read_voters(cluster: ClusterClient, groups: Collection[Group]) -> set[str]:
     """Return the voters according to the first of *groups* that responds, or nothing if none does."""
     for group in groups:
         try:

@@ -2,6 +2,9 @@
 
 Every step compares the cluster with the target and can be repeated, so another run finishes an interrupted one. New
 components start first, and the highest-numbered ones leave last. The Raft membership changes one group at a time.
+
+The stored size counts the groups that are being added or removed as `joining_groups`. It is never more than one voter
+away from the Raft membership, so a conductor that falls back on its configured peers cannot form a second quorum.
 """
 
 from __future__ import annotations
@@ -17,13 +20,16 @@ from flashblocks.actors.cluster.client import HTTP_OK, ClusterError, Group
 from flashblocks.actors.cluster.size import ClusterSize
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.operations.cluster import ManagedCluster
-from flashblocks.actors.operations.health import check_quorum, group_problem, wait_until
-from flashblocks.wire.suffrage import VOTER
+from flashblocks.actors.operations.health import check_quorum, group_problem, read_voters, wait_until
+from flashblocks.conductor.proposals import LEADERSHIP_LOST, NOT_LEADER
+from flashblocks.wire.suffrage import CHANGE_TIMED_OUT, DIAL_FAILED, VOTER
 
 STEP_S_MAX = 60.0
 LEADER_S_MAX = 10.0
 RESIZE_S_MAX = 180.0
-CHANGE_S_MAX = 12.0  # the leader dials the member for up to 5 s, and waits as long for the commit
+CHANGE_S_MAX = 15.0  # the leader dials the member, waits for it to be in sync, and waits for the commit
+TRANSIENT_REJECTIONS = ("try again", "no majority", NOT_LEADER, LEADERSHIP_LOST, DIAL_FAILED, CHANGE_TIMED_OUT)
+"""Parts of the messages with which a leader rejects a membership change that may succeed later."""
 
 
 class Leader(NamedTuple):
@@ -62,12 +68,15 @@ async def scale(cluster: ManagedCluster, counts: dict[str, int], sync_timeout_s:
     """Give the cluster the *counts* of `groups`, `proxies` and `rpc_nodes` that are named, and describe the result.
 
     Raises:
-        ClusterError: If a count is invalid, a step would cost the quorum, or a component is not ready in time.
+        ClusterError: If a count is invalid, the chain is halted, a step would cost the quorum, the leader rejects
+            a change, or a component is not ready in time.
     """
     before = msgspec.convert(await cluster.ask_manager("size"), ClusterSize)
     target = msgspec.structs.replace(before, **counts, **({"joining_groups": 0} if "groups" in counts else {}))
     scaler = _Scaler(cluster, before, target, sync_timeout_s)
     await cluster.ask_manager("resize", size=msgspec.to_builtins(target), dry_run=True)
+    if counts:
+        await _refuse_halted_chain(cluster)
     if "groups" in counts:
         await scaler.check_groups()
     await scaler.start_new_components()
@@ -78,7 +87,29 @@ async def scale(cluster: ManagedCluster, counts: dict[str, int], sync_timeout_s:
         if kind in counts:
             await scaler.wait_for_edge(kind)
     await scaler.resize(target)
-    return {**msgspec.structs.asdict(target), "before": msgspec.structs.asdict(before)}
+    voters = await _count_voters(cluster, target)
+    return {
+        **msgspec.structs.asdict(target),
+        "joining_groups": max(0, target.groups - voters),
+        "voters": voters,
+        "unfinished": target.joining_groups > 0,
+        "before": msgspec.structs.asdict(before),
+    }
+
+
+async def _refuse_halted_chain(cluster: ManagedCluster) -> None:
+    found = await cluster.find_leader(cluster.groups())
+    status = {} if found is None else found[1]
+    if not status.get("active") and {"paused", "stopped"} & set(status.get("switches", ())):
+        raise ClusterError(
+            "the chain is halted, so new components could not become ready; resume it as `flashblocks status` shows"
+        )
+
+
+async def _count_voters(cluster: ManagedCluster, size: ClusterSize) -> int:
+    """Return the number of voters according to Raft, or according to the stored *size* if no conductor responds."""
+    found = await cluster.best_informed_conductor()
+    return len(await read_voters(cluster, [found[0]] if found else [])) or size.voters
 
 
 class _Scaler:
@@ -185,7 +216,7 @@ class _Scaler:
         return ""
 
     async def _configure_voters(self, count: int) -> None:
-        """Record the voters in the conductors' settings, which are all that a conductor knows after losing its disk."""
+        """Record the voters in the stored size and the conductors' settings, for a conductor that loses its disk."""
         await self.resize(msgspec.structs.replace(self._size, joining_groups=self._size.groups - count))
 
     # Removing groups
@@ -206,6 +237,7 @@ class _Scaler:
         if leader.group["name"] in members:
             return await self._transfer_to_staying_group(leader)
         name = max(members, key=lambda each: (each not in leader.connected, each))  # a dead voter first
+        await self._configure_voters(min(self._size.voters, max(map(group_names(self._size.groups).index, members))))
         await self._change_membership(leader, "conductor_removeServer", name)
         self._cluster.progress(f"{name}: no longer a member")
         return f"{name} has just been removed"
@@ -281,7 +313,12 @@ class _Scaler:
 
     async def _change_membership(self, leader: Leader, method: str, *params: str) -> None:
         conductor = self._cluster.client(leader.group["actors"]["conductor"]["rpc"])
-        await conductor.call(method, *params, 0, timeout_s=CHANGE_S_MAX)
+        try:
+            await conductor.call(method, *params, 0, timeout_s=CHANGE_S_MAX)
+        except RpcRejected as error:
+            if any(text in error.message for text in TRANSIENT_REJECTIONS):
+                raise
+            raise _Refused(f"{leader.group['name']} rejected {method} for {params[0]}: {error.message}") from None
 
     def _group(self, name: str) -> Group:
         return next(group for group in self._cluster.groups() if group["name"] == name)
