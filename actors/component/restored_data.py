@@ -18,6 +18,7 @@ from flashblocks.actors.component.startup_progress import ProgressReporter, comp
 from flashblocks.tracing.logs import Logger
 from flashblocks.wire.durable import make_directory, sync_directory
 from flashblocks.wire.files import read_json
+from flashblocks.wire.frames import RewindFrame
 from flashblocks.wire.hexadecimal import to_bytes
 
 RESTORED_DIRECTORY = "restored"
@@ -28,6 +29,7 @@ DATA_BY_COMPONENT = {
     "l1": "l1",
 }
 COPY_CHUNK_BYTES = 1 << 20
+RESTORE_REASON = "restored from a backup"
 
 
 class RestorePoint(msgspec.Struct, frozen=True):
@@ -37,6 +39,11 @@ class RestorePoint(msgspec.Struct, frozen=True):
     hash: str
     archives_reindex: bool
     """Whether an archive node builds its database from the block log, because the backup has no old states."""
+    epoch: int = 0
+    """The Unix time of the restore, above which the new log's leader epochs begin; 0 if an earlier release restored.
+
+    The backup cannot know the epochs that followed it, but the clock advances faster than they do.
+    """
 
 
 def read_restore_point(genesis_path: str) -> RestorePoint | None:
@@ -51,6 +58,14 @@ def read_restored_head(genesis_path: str) -> tuple[int, bytes] | None:
     """Return the number and hash of the block on which a restored chain continues, or None for any other chain."""
     point = read_restore_point(genesis_path)
     return None if point is None else (point.number, to_bytes(point.hash, 32, "restored.hash"))
+
+
+def read_restore_rewind(genesis_path: str) -> RewindFrame | None:
+    """Return the rewind that announces a restore to the subscribers of the original chain, or None if there is none."""
+    point = read_restore_point(genesis_path)
+    if point is None or not point.epoch:
+        return None
+    return RewindFrame(point.epoch, point.number, to_bytes(point.hash, 32, "restored.hash"), 0, RESTORE_REASON)
 
 
 def copy_restored_data(component: str, settings: Any, log: Logger) -> None:

@@ -14,7 +14,7 @@ from typing import Any
 from prometheus_client import CollectorRegistry
 
 from flashblocks.actors.component.chain_files import read_genesis_hash, read_genesis_number, read_jwt_secret
-from flashblocks.actors.component.restored_data import read_restored_head
+from flashblocks.actors.component.restored_data import read_restore_rewind, read_restored_head
 from flashblocks.actors.component.secret_files import follow_secret
 from flashblocks.actors.component.switches import SwitchStore
 from flashblocks.actors.conductor.adoption import BlockAdopter
@@ -68,7 +68,8 @@ class Conductor:
         self.switches = SwitchStore(ConductorSwitches, settings.data_dir, "conductor", log)
         self.journal = journal or create_raft_supervisor(settings, log)
         self.raft = self.journal.raft
-        self.state_selector = StateSelector(self.raft)
+        restore = read_restore_rewind(settings.genesis_path)
+        self.state_selector = StateSelector(self.raft, 0 if restore is None else restore.epoch)
         registry = CollectorRegistry()
         stages = platform.stages("conductor", settings.name, settings.data_dir, registry)
         self.trace = ConductorTrace(
@@ -86,7 +87,7 @@ class Conductor:
             settings.ws_port,
             "/ws",
             greet=lambda query: self.control.core.router.initial_frames(
-                self.state_selector.replicated_state, query.start
+                self.state_selector.replicated_state, query.start, restore
             ),
             traceparent_in_metadata=settings.traceparent_in_metadata,
             own_secret=derive_stream_secret(secret),

@@ -13,10 +13,14 @@ from flashblocks.replicated_state.state import ReplicatedState
 
 
 class StateSelector:
-    """Route all of the conductor's state reads and proposals to Raft or to the standalone state machine."""
+    """Route all of the conductor's state reads and proposals to Raft or to the standalone state machine.
 
-    def __init__(self, raft: RaftNode) -> None:
+    `restore_epoch` is the epoch in which the chain was restored from a backup. Every claimed epoch is higher.
+    """
+
+    def __init__(self, raft: RaftNode, restore_epoch: int = 0) -> None:
         self.raft = raft
+        self._restore_epoch = restore_epoch
         self.standalone: StandaloneStateMachine | None = None
         """Blocks built without a quorum and not yet committed by one; kept if the override ends first."""
         self.override_active = False
@@ -58,19 +62,23 @@ class StateSelector:
                 self._cached_follower_status = RaftStatus(
                     replicated_state=raft.replicated_state,
                     is_raft_leader=False,
-                    epoch_min=raft.replicated_state.epoch + 1,
+                    epoch_min=self._epoch_min(),
                 )
             return self._cached_follower_status
         return RaftStatus(
             replicated_state=self.replicated_state,
             is_raft_leader=is_raft_leader,
-            epoch_min=max(raft.replicated_state.epoch, 0 if standalone is None else standalone.epoch) + 1,
+            epoch_min=self._epoch_min(),
             voters=self._voters() if is_raft_leader else (),
             disk_slow=raft.disk_slow,
             overridden=self.override_active,
             standalone=standalone is not None,
             override_changing=self.override_lock.locked() or (standalone is not None and is_raft_leader),
         )
+
+    def _epoch_min(self) -> int:
+        standalone_epoch = 0 if self.standalone is None else self.standalone.epoch
+        return max(self.raft.replicated_state.epoch, standalone_epoch, self._restore_epoch) + 1
 
     def _voters(self) -> tuple[Voter, ...]:
         return tuple(

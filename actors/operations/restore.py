@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import secrets
+import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
@@ -108,7 +109,8 @@ def _read_file(backup: Path, manifest: BackupManifest, name: str) -> bytes:
 
 def _restored_chain(content: bytes, summary: BackupSummary) -> dict[str, Any]:
     """Return ``chain.json`` for the restored chain. Its new run id keeps it apart from the chain that was backed up."""
-    point = RestorePoint(summary.number, summary.hash, archives_reindex=not summary.archive and not summary.pruned)
+    archives_reindex = not summary.archive and not summary.pruned
+    point = RestorePoint(summary.number, summary.hash, archives_reindex, epoch=int(time.time()))
     return {**orjson.loads(content), "run": secrets.token_hex(RUN_ID_BYTES), "restored": msgspec.to_builtins(point)}
 
 

@@ -6,6 +6,7 @@ The public stream is fed only by state changes, so every published flashblock is
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import reduce
 from typing import Final
 
 import msgspec
@@ -40,6 +41,7 @@ from flashblocks.wire.frames import (
     RejectedFrame,
     RewindFrame,
     SealedFrame,
+    merge_rewind,
 )
 
 APPEND_S_MAX: Final = 2.0
@@ -131,15 +133,18 @@ class FlashblockRouter:
                 CommittedFrame(msgspec.structs.replace(frame, epoch=event.request.command.epoch))
             )
 
-    def initial_frames(self, state: ReplicatedState, start: tuple[int, int] | None) -> list[Frame]:
+    def initial_frames(
+        self, state: ReplicatedState, start: tuple[int, int] | None, restore: RewindFrame | None = None
+    ) -> list[Frame]:
         """Return the frames for a new subscriber.
 
         These are all rewinds, followed by the flashblocks from `start`. Without `start`, only the publishing node adds
-        the open block.
+        the open block. `restore` is the rewind that precedes the log of a chain that was restored from a backup.
         """
+        rewinds = state.rewinds if restore is None else reduce(merge_rewind, state.rewinds, merge_rewind((), restore))
         if start is not None:
-            return [*state.rewinds, *frames_from(state, *start)]
-        return [*state.rewinds, *(open_block_frames(state) if self.publisher.epoch is not None else [])]
+            return [*rewinds, *frames_from(state, *start)]
+        return [*rewinds, *(open_block_frames(state) if self.publisher.epoch is not None else [])]
 
     def send_full_state(self) -> None:
         """Send rollup-boost the rewinds, the leadership status and the open block's committed flashblocks."""
