@@ -65,6 +65,7 @@ class OpNode:
         self.core = OpNodeCore(config, l1, settings.sealing_duration_ms / 1000, auto_start)
         self.core.driver.dev_clock = DevClock(config) if settings.rewindable else None
         self.core.driver.skip_gap_before = settings.skip_gap_before
+        self.core.driver.deposits_synced_number = l1.first_block.number
         self.core.engine_sync.enabled = settings.execution_layer_sync and bool(settings.peer_urls)
         secret = read_jwt_secret(settings.jwt_secret_path)
         self._engine = EngineClient(platform.rpc_client(settings.engine_url, jwt_secret=secret))
@@ -127,7 +128,7 @@ class OpNode:
         self._driver.dispatch(HeadInvalidatedEvent())
         async with asyncio.TaskGroup() as group:
             group.create_task(self._driver.tasks.wait())
-            group.create_task(self._deposits.catch_up())
+            group.create_task(self._deposits.run(group))
             group.create_task(self._maintain_l1())
 
     async def update_addresses(self, settings: Settings) -> None:
@@ -142,7 +143,7 @@ class OpNode:
         while True:
             await self._checkpoints.update()
             await asyncio.sleep(MAINTENANCE_INTERVAL_S)
-            self._deposits.prune(self.core.labels.finalized.l1_origin.number, rewindable=self.settings.rewindable)
+            self._deposits.prune(self.core.labels.finalized.l1_origin.number)
 
     async def close(self) -> None:
         """Close all connections and the server. Idempotent."""

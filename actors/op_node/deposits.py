@@ -2,7 +2,11 @@
 
 The op-node that receives a deposit picks an L1 block at least `DEPOSIT_LEAD_TIME_S` ahead, stores the deposit and sends
 it to its peers. The op-node that starts the first L2 block of that L1 epoch includes the deposits that it knows, and
-the others import that block. A restarted op-node loads its own file and fetches missed deposits from its peers.
+the others import that block.
+
+A send can fail, and a new op-node has missed them all. Each op-node therefore fetches a peer's deposits when it first
+reaches it, and the recent ones again shortly before every L1 block. The sequencer stays on its L1 origin until a
+majority of the op-nodes has been asked for the next one's deposits.
 
 `evm_revert` drops the deposits made after its snapshot. Their ids are remembered, so that an op-node that was down at
 the time drops them too, instead of spreading them again.
@@ -11,8 +15,9 @@ the time drops them too, instead of spreading them again.
 from __future__ import annotations
 
 import asyncio
+import os
+import threading
 from collections.abc import Callable, Collection
-from contextlib import suppress
 from pathlib import Path
 from secrets import token_bytes
 from typing import Any
@@ -21,22 +26,27 @@ import orjson
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.server import Method
-from flashblocks.actors.op_node.files import replace_file
 from flashblocks.op_node.deposits import DepositRejected, UserDeposit
-from flashblocks.op_node.events import DepositAddedEvent, DepositsDroppedEvent
+from flashblocks.op_node.events import DepositAddedEvent, DepositsDroppedEvent, DepositsSyncedEvent
 from flashblocks.op_node.l1 import SimulatedL1
 from flashblocks.tracing.logs import Logger
+from flashblocks.wire.durable import make_directory, write_file
 from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes, to_int
+from flashblocks.wire.jsonrpc import METHOD_NOT_FOUND
 
 DEPOSITS_FILE = "deposits.jsonl"
 DROPPED_FILE = "dropped_deposits.bin"  # concatenated ids
 DEPOSIT_ID_BYTES = 16
 DROPPED_IDS_MAX = 4_096
 PEER_CALL_S_MAX = 1.0
-CATCH_UP_TRIES_MAX = 20
-CATCH_UP_RETRY_S = 0.5
-LOOK_BACK_L1_BLOCKS = 8
-REWINDABLE_USAGE_MAX = 0.5
+FETCH_S_MAX = 10.0
+SYNC_INTERVAL_S = 1.0
+CLOCK_SKEW_S = 0.5
+MAJORITY_WAIT_S_MAX = 60.0
+"""How long the L1 origin waits for a majority of the op-nodes. Their loss must not end the chain."""
+FINALIZED_USAGE_MAX = 0.5
+
+Entry = tuple[int, bytes, UserDeposit]  # L1 block number, id, deposit
 
 
 class DepositRegistry:
@@ -48,7 +58,7 @@ class DepositRegistry:
         peers: Collection[RpcClient],
         data_dir: str,
         beat_time: Callable[[], float],
-        dispatch: Callable[[DepositAddedEvent | DepositsDroppedEvent], None],
+        dispatch: Callable[[DepositAddedEvent | DepositsDroppedEvent | DepositsSyncedEvent], None],
         log: Logger,
     ) -> None:
         self._l1 = l1
@@ -58,6 +68,15 @@ class DepositRegistry:
         self._log = log
         self._path = Path(data_dir) / DEPOSITS_FILE if data_dir else None
         self._dropped: dict[bytes, None] = {}
+        self._fetched: dict[str, int] = {}  # by peer URL: the L1 block up to which its deposits are known here
+        self._fetching: set[str] = set()
+        self._synced_number = -1
+        self._waiting_since_s: float | None = None
+        self._unsaved: list[Entry] = []
+        self._needs_rewrite = False
+        self._has_save_failed = False
+        self._save_lock = asyncio.Lock()
+        self._write_lock = threading.Lock()  # a cancelled save leaves its thread running
 
     def methods(self) -> dict[str, Method]:
         """Return the RPC handlers by method name."""
@@ -76,27 +95,20 @@ class DepositRegistry:
     async def _drop_on_request(self, deposit_ids: Any) -> None:
         """flashblocks_dropDeposits: drop these L1 deposits and all queued forced deposits, ahead of an `evm_revert`."""
         self._drop(_parse_ids(deposit_ids))
+        await self.save()
 
     def _drop(self, deposit_ids: tuple[bytes, ...]) -> None:
         self._l1.remove_deposits(deposit_ids)
         self._dispatch(DepositsDroppedEvent(deposit_ids))
         self._dropped = dict.fromkeys([*self._dropped, *deposit_ids][-DROPPED_IDS_MAX:])
-        if deposit_ids and self._path is not None:
-            replace_file(self._path.with_name(DROPPED_FILE), b"".join(self._dropped))
-            self._rewrite(self._path)
+        self._needs_rewrite |= bool(deposit_ids)
 
-    def prune(self, finalized_origin: int, *, rewindable: bool) -> None:
-        """Free the deposits that finalized L2 blocks contain. A rewindable chain keeps them while it has room."""
-        if rewindable and self._l1.deposit_usage < REWINDABLE_USAGE_MAX:
-            return
-        if self._l1.prune_deposits(finalized_origin) and self._path is not None:
-            try:
-                self._rewrite(self._path)
-            except OSError as error:
-                self._log.warning("failed to prune the deposits file", error=str(error))
+    def prune(self, finalized_origin: int) -> None:
+        """Free the deposits that finalized L2 blocks contain, if memory is short. A rewind may still need them."""
+        if self._l1.deposit_usage >= FINALIZED_USAGE_MAX:
+            self._needs_rewrite |= self._l1.prune_deposits(finalized_origin)
 
-    def _rewrite(self, path: Path) -> None:
-        replace_file(path, b"".join(orjson.dumps(each) + b"\n" for each in self.list_from_block(0)))
+    # Files
 
     def load(self) -> None:
         """Load the deposits file, skipping any line that a crash truncated."""
@@ -105,7 +117,8 @@ class DepositRegistry:
         dropped_path = self._path.with_name(DROPPED_FILE)
         ids = dropped_path.read_bytes() if dropped_path.exists() else b""
         self._dropped = dict.fromkeys(ids[at : at + DEPOSIT_ID_BYTES] for at in range(0, len(ids), DEPOSIT_ID_BYTES))
-        for line in self._path.read_bytes().splitlines():
+        for line in self._path.read_bytes().splitlines(keepends=True):
+            self._needs_rewrite |= not line.endswith(b"\n")  # the next line would be joined to it
             try:
                 number, deposit_id, deposit = _from_json(orjson.loads(line))
                 if deposit_id not in self._dropped:
@@ -113,38 +126,116 @@ class DepositRegistry:
             except (orjson.JSONDecodeError, WireError, DepositRejected) as error:
                 self._log.warning("skipping invalid stored deposit", error=str(error))
 
-    async def catch_up(self) -> None:
-        """Fetch the deposits that were injected while this op-node was down, retrying until a peer responds."""
-        for _ in range(CATCH_UP_TRIES_MAX if self._peers else 0):
-            since = max(0, self._l1.head_number(self._beat_time()) - LOOK_BACK_L1_BLOCKS)
-            if any(await asyncio.gather(*(self._fetch_from_peer(peer, since) for peer in self._peers))):
-                if self._l1.deposits_from(0):
-                    await asyncio.gather(*(self._fetch_dropped_ids(peer) for peer in self._peers))
+    async def save(self) -> None:
+        """Make all changes durable. If the disk fails, they stay in effect, and the next call writes them."""
+        async with self._save_lock:
+            added = self._unsaved
+            self._unsaved = []
+            if self._path is None or not (added or self._needs_rewrite):
                 return
-            await asyncio.sleep(CATCH_UP_RETRY_S)
+            dropped = None
+            if self._needs_rewrite or not self._path.exists():
+                added = self._l1.deposits_from(0)
+                dropped = b"".join(self._dropped)
+            self._needs_rewrite = False
+            is_saved = False
+            try:
+                await asyncio.to_thread(self._write, self._path, added, dropped)
+                is_saved = True
+            except OSError as error:
+                if not self._has_save_failed:
+                    self._log.warning("failed to store the deposits; retrying", error=str(error))
+            finally:
+                self._has_save_failed = not is_saved
+                self._needs_rewrite |= not is_saved
 
-    async def _fetch_from_peer(self, peer: RpcClient, since: int) -> bool:
+    def _write(self, path: Path, entries: list[Entry], dropped: bytes | None) -> None:
+        """Append `entries` to the file, or replace both files if `dropped` is given."""
+        lines = b"".join(orjson.dumps(_to_json(*entry)) + b"\n" for entry in entries)
+        with self._write_lock:
+            if dropped is None:
+                with open(path, "ab") as file:
+                    file.write(lines)
+                    file.flush()
+                    os.fdatasync(file.fileno())
+                return
+            make_directory(path.parent)
+            if dropped:
+                write_file(path.with_name(DROPPED_FILE), dropped)
+            write_file(path, lines)
+
+    # Peers
+
+    async def run(self, tasks: asyncio.TaskGroup) -> None:
+        """Keep the deposits in sync with the peers and the disk, until cancelled. The fetches run in `tasks`."""
+        while True:
+            number = self._last_closed_block()
+            for peer in self._peers:
+                if self._fetched.get(peer.url, -1) < number and peer.url not in self._fetching:
+                    self._fetching.add(peer.url)
+                    tasks.create_task(self._sync_from(peer, number))
+            self._report_synced()
+            await self.save()
+            await asyncio.sleep(SYNC_INTERVAL_S)
+
+    def _last_closed_block(self) -> int:
+        """Return the newest L1 block to which no op-node adds deposits any more."""
+        return self._l1.next_deposit_block(self._beat_time() - CLOCK_SKEW_S) - 1
+
+    async def _sync_from(self, peer: RpcClient, number: int) -> None:
         try:
-            for obj in await peer.call("flashblocks_deposits", quantity(since), timeout_s=PEER_CALL_S_MAX):
-                self._store(*_from_json(obj))
-        except (RpcRejected, RpcNoResponse, WireError, DepositRejected) as error:
-            self._log.debug("failed to fetch deposits from peer", peer=peer.url, error=str(error))
-            return False
-        return True
+            await self._fetch(peer, number)
+        except (RpcRejected, RpcNoResponse, WireError) as error:
+            # Upstream's op-node lacks the methods, and has no injected deposits.
+            if not (isinstance(error, RpcRejected) and error.code == METHOD_NOT_FOUND):
+                self._log.debug("failed to fetch deposits from peer", peer=peer.url, error=str(error))
+                return
+        finally:
+            self._fetching.remove(peer.url)
+        self._fetched[peer.url] = number
+        self._report_synced()
 
-    async def _fetch_dropped_ids(self, peer: RpcClient) -> None:
-        with suppress(RpcRejected, RpcNoResponse, WireError):  # a peer of an earlier release rejects the method
+    async def _fetch(self, peer: RpcClient, number: int) -> None:
+        since = self._fetched.get(peer.url)
+        found = await peer.call("flashblocks_deposits", quantity(since or 0), timeout_s=FETCH_S_MAX)
+        if not isinstance(found, list):
+            raise WireError("expected an array of deposits")
+        for obj in found:
+            try:
+                self._add(*_from_json(obj))
+            except DepositRejected as error:
+                self._log.warning("rejected a peer's deposit", peer=peer.url, error=str(error))
+            await asyncio.sleep(0)
+        if since != number - 1:  # the peer was out of reach, so this op-node may have missed an `evm_revert`
             dropped = _parse_ids(await peer.call("flashblocks_droppedDepositIds", timeout_s=PEER_CALL_S_MAX))
             if missed := tuple(deposit_id for deposit_id in dropped if deposit_id not in self._dropped):
                 self._drop(missed)
+
+    def _report_synced(self) -> None:
+        """Tell the core up to which L1 block a majority of the op-nodes, this one included, has been asked."""
+        now = self._beat_time()
+        closed = self._last_closed_block()
+        asked = sorted((closed, *(self._fetched.get(peer.url, -1) for peer in self._peers)), reverse=True)
+        number = asked[len(asked) // 2]
+        if number >= closed:
+            self._waiting_since_s = None
+        elif self._waiting_since_s is None:
+            self._waiting_since_s = now
+        elif now - self._waiting_since_s >= MAJORITY_WAIT_S_MAX and closed > self._synced_number:
+            self._log.warning("most op-nodes do not respond; their deposits may be missed", l1_block=closed)
+            number = closed
+        if number > self._synced_number:
+            self._synced_number = number
+            self._dispatch(DepositsSyncedEvent(number))
 
     async def inject(self, deposit: UserDeposit) -> dict[str, Any]:
         """Add a new deposit to a future L1 block and send it to every peer. Raises DepositRejected."""
         number = self._l1.next_deposit_block(self._beat_time())
         deposit_id = token_bytes(DEPOSIT_ID_BYTES)
-        self._store(number, deposit_id, deposit)
+        self._add(number, deposit_id, deposit)
         obj = _to_json(number, deposit_id, deposit)
         notified = await asyncio.gather(*(self._send_to_peer(peer, obj) for peer in self._peers))
+        await self.save()
         block = self._l1.block(number)
         return {
             "id": data(deposit_id),
@@ -169,9 +260,11 @@ class DepositRegistry:
             return False
         return True
 
-    def add_from_peer(self, obj: Any) -> bool:
+    async def add_from_peer(self, obj: Any) -> bool:
         """Store a deposit received from a peer and return whether it was new. Raises WireError or DepositRejected."""
-        return self._store(*_from_json(obj))
+        is_new = self._add(*_from_json(obj))
+        await self.save()
+        return is_new
 
     def list_from_block(self, number: int) -> list[dict[str, Any]]:
         """Return the deposits of L1 block `number` and later, as JSON."""
@@ -181,15 +274,12 @@ class DepositRegistry:
         """Close the connections to the peers."""
         await asyncio.gather(*(peer.close() for peer in self._peers))
 
-    def _store(self, number: int, deposit_id: bytes, deposit: UserDeposit) -> bool:
-        new = deposit_id not in self._dropped and self._l1.add_deposit(number, deposit_id, deposit)
-        if new:
+    def _add(self, number: int, deposit_id: bytes, deposit: UserDeposit) -> bool:
+        is_new = deposit_id not in self._dropped and self._l1.add_deposit(number, deposit_id, deposit)
+        if is_new:
             self._dispatch(DepositAddedEvent(number, deposit_id, deposit))
-        if new and self._path is not None:
-            self._path.parent.mkdir(parents=True, exist_ok=True)
-            with open(self._path, "ab") as file:
-                file.write(orjson.dumps(_to_json(number, deposit_id, deposit)) + b"\n")
-        return new
+            self._unsaved.append((number, deposit_id, deposit))
+        return is_new
 
 
 def deposit_from_json(obj: Any) -> UserDeposit:
@@ -207,7 +297,7 @@ def deposit_from_json(obj: Any) -> UserDeposit:
     )
 
 
-def _from_json(obj: Any) -> tuple[int, bytes, UserDeposit]:
+def _from_json(obj: Any) -> Entry:
     deposit = deposit_from_json(obj)
     return to_int(obj.get("l1BlockNumber"), "l1BlockNumber"), to_bytes(obj.get("id"), DEPOSIT_ID_BYTES, "id"), deposit
 

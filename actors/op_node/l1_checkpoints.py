@@ -13,9 +13,9 @@ from pathlib import Path
 from typing import Final
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
-from flashblocks.actors.op_node.files import replace_file
 from flashblocks.op_node.l1 import SimulatedL1
 from flashblocks.tracing.logs import Logger
+from flashblocks.wire.durable import make_directory, write_file
 from flashblocks.wire.hexadecimal import WireError, data, to_bytes
 
 CHECKPOINTS_FILE: Final = "l1_checkpoints.bin"  # a CRC-32, then the hashes
@@ -63,13 +63,18 @@ class L1Checkpoints:
             await asyncio.sleep(0)
         if self._path is None or l1.hashed_number == self._stored_number:
             return
-        hashes = l1.checkpoints()
+        number = l1.hashed_number
         try:
-            replace_file(self._path, _crc(hashes) + hashes)
+            await asyncio.to_thread(_write, self._path, l1.checkpoints())
         except OSError as error:
             self._log.warning("failed to store the L1 checkpoints", error=str(error))
         else:
-            self._stored_number = l1.hashed_number
+            self._stored_number = number
+
+
+def _write(path: Path, hashes: bytes) -> None:
+    make_directory(path.parent)
+    write_file(path, _crc(hashes) + hashes)
 
 
 def _crc(content: bytes) -> bytes:

@@ -285,7 +285,7 @@ class OpNodeRpc:
     async def place_deposit(self, obj: Any) -> bool:
         """Store a deposit sent by a peer and return whether it was new."""
         try:
-            return self._deposits.add_from_peer(obj)
+            return await self._deposits.add_from_peer(obj)
         except DepositRejected as error:
             raise RpcError(SERVER_ERROR, str(error)) from None
 

@@ -44,6 +44,7 @@ from flashblocks.op_node.events import (
     DepositAddedEvent,
     DepositsDroppedEvent,
     DepositsForcedEvent,
+    DepositsSyncedEvent,
     Event,
     HeadInvalidatedEvent,
     LeaderOverriddenEvent,
@@ -139,6 +140,8 @@ class OpNodeCore:
             case DepositsDroppedEvent(deposit_ids):
                 self.l1.remove_deposits(deposit_ids)
                 self.driver.forced.clear()
+            case DepositsSyncedEvent(number):
+                self.driver.deposits_synced_number = number
             case SealRequestedEvent(seal_request):
                 self.driver.on_seal_request(now, seal_request)
             case HeadInvalidatedEvent():

@@ -87,6 +87,8 @@ class SequencerDriver:
 
     dev_clock: DevClock | None = None
     """The clock of a development chain; None on any other chain."""
+    deposits_synced_number: int | None = None
+    """The newest L1 block whose deposits are all known, beyond which the origin does not move; None for no limit."""
 
     def __init__(self, config: RollupConfig, l1: SimulatedL1, sealing_duration_s: float = SEALING_DURATION_S) -> None:
         self._config = config
@@ -213,14 +215,15 @@ class SequencerDriver:
                 self._due = due
                 return None
             try:
-                origin = select_origin(config, self._l1, head, now, due_ms)  # L1 stays on the wall clock
+                # L1 stays on the wall clock.
+                origin = select_origin(config, self._l1, head, now, due_ms, self.deposits_synced_number)
             except NextOriginRequired:
                 self._due = now + TEMPORARY_ERROR_S
                 return None
             may_skip = self.dev_clock is not None or self.skip_gap_before
             lag_s = due_ms // 1000 - origin.block.timestamp
             if lag_s > (SKIPPED_ORIGIN_LAG_S_MAX if may_skip else MAX_SEQUENCER_DRIFT_S):
-                origin = catch_up_origin(self._l1, origin, now, due_ms // 1000)
+                origin = catch_up_origin(self._l1, origin, now, due_ms // 1000, self.deposits_synced_number)
             attributes = next_attributes(config, self._l1, head, origin, time_ms)
             if self.dev_clock is not None:
                 root = self.dev_clock.beacon_root(now, head, slot, attributes.parent_beacon_block_root)

@@ -68,6 +68,12 @@ class DepositsDroppedEvent(BaseEvent, frozen=True):
     deposit_ids: tuple[bytes, ...]
 
 
+class DepositsSyncedEvent(BaseEvent, frozen=True):
+    """The peers' deposits have been fetched for the L1 blocks up to `number`."""
+
+    number: int
+
+
 class SealRequestedEvent(BaseEvent, frozen=True):
     """flashblocks_requestSeal was called on a development chain."""
 
@@ -125,6 +131,7 @@ Event = (
     | DepositAddedEvent
     | DepositsForcedEvent
     | DepositsDroppedEvent
+    | DepositsSyncedEvent
     | SealRequestedEvent
     | HeadInvalidatedEvent
     | LeaderOverriddenEvent

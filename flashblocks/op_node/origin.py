@@ -32,11 +32,17 @@ class Origin(msgspec.Struct, frozen=True):
 
 
 def select_origin(
-    config: RollupConfig, l1: SimulatedL1, head: L2BlockRef, now: float, time_ms: int | None = None
+    config: RollupConfig,
+    l1: SimulatedL1,
+    head: L2BlockRef,
+    now: float,
+    time_ms: int | None = None,
+    synced_number: int | None = None,
 ) -> Origin:
     """Select the origin of the block after `head`: the next L1 block once L2 time reaches it, else the current one.
 
-    Blocks within the same second share an origin. `time_ms` overrides the block's time when slots are skipped.
+    Blocks within the same second share an origin. `time_ms` overrides the block's time when slots are skipped. An
+    L1 block above `synced_number` may have unknown deposits, and is treated as if it did not exist yet.
 
     Raises:
         NextOriginRequired: If L2 time is past the drift and the next L1 block does not exist at `now`.
@@ -44,7 +50,7 @@ def select_origin(
     timestamp = (config.next_time_ms(head) if time_ms is None else time_ms) // 1000
     current = l1.block(head.l1_origin.number)
     following = l1.block(current.number + 1)
-    is_available = following.number <= l1.head_number(now) - L1_CONFIRMATIONS
+    is_available = following.number <= _last_available(l1, now, synced_number)
     if is_available and timestamp >= following.timestamp and timestamp != head.timestamp:
         return _origin(config, following, 0, timestamp)
     if timestamp > current.timestamp + config.max_drift_s(timestamp) and timestamp != head.timestamp:
@@ -52,18 +58,25 @@ def select_origin(
     return _origin(config, current, head.sequence_number + 1, timestamp)
 
 
-def catch_up_origin(l1: SimulatedL1, selected: Origin, now: float, timestamp: int) -> Origin:
+def catch_up_origin(
+    l1: SimulatedL1, selected: Origin, now: float, timestamp: int, synced_number: int | None = None
+) -> Origin:
     """Move an origin that skipped slots have left far behind toward `timestamp`, passing only empty L1 blocks.
 
     At one L1 block per L2 block, a night's gap would hold back new deposits, and exclude the pool, for over an hour.
     """
     first = selected.block.number
-    last = min(l1.number_at(timestamp), l1.head_number(now) - L1_CONFIRMATIONS, first + JUMP_L1_BLOCKS_MAX)
+    last = min(l1.number_at(timestamp), _last_available(l1, now, synced_number), first + JUMP_L1_BLOCKS_MAX)
     if last <= first:
         return selected
     if selected.sequence_number:  # blocks within the same second share an origin
         return msgspec.structs.replace(selected, no_tx_pool=False)
     return Origin(l1.block(l1.first_with_deposits(first, last) or last), 0, no_tx_pool=False)
+
+
+def _last_available(l1: SimulatedL1, now: float, synced_number: int | None) -> int:
+    confirmed = l1.head_number(now) - L1_CONFIRMATIONS
+    return confirmed if synced_number is None else min(confirmed, synced_number)
 
 
 def _origin(config: RollupConfig, block: L1Block, sequence_number: int, timestamp: int) -> Origin:

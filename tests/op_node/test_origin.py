@@ -1,7 +1,7 @@
 import msgspec
 import pytest
 
-from flashblocks.op_node.origin import NextOriginRequired, select_origin
+from flashblocks.op_node.origin import NextOriginRequired, catch_up_origin, select_origin
 from tests.op_node.chain import CONFIG, GENESIS, GENESIS_TIME, L1
 
 
@@ -23,6 +23,14 @@ def head_at(timestamp: int, origin: int, sequence_number: int = 0):
 def test_origin_advances_when_l2_time_reaches_it(l2_time, now, origin, sequence_number) -> None:
     chosen = select_origin(CONFIG, L1, head_at(GENESIS_TIME + l2_time, 0, 5), GENESIS_TIME + now)
     assert (chosen.block.number, chosen.sequence_number, chosen.no_tx_pool) == (origin, sequence_number, False)
+
+
+def test_origin_does_not_pass_the_blocks_whose_deposits_are_known() -> None:
+    head = head_at(GENESIS_TIME + 100, 0, 5)
+    now = GENESIS_TIME + 102
+    assert select_origin(CONFIG, L1, head, now, synced_number=0).block.number == 0
+    selected = select_origin(CONFIG, L1, head, now, synced_number=3)
+    assert catch_up_origin(L1, selected, now, now, synced_number=3).block.number == 3
 
 
 def test_within_the_drift_the_origin_may_lag() -> None:

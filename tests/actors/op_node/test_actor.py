@@ -446,6 +446,19 @@ async def test_injected_deposit_reaches_the_peer_and_the_first_block_of_its_epoc
         assert harness.node.core.l1.deposits(number) == (deposit,), "deposits survive a restart"
 
 
+@on_virtual_clock
+async def test_sequencer_keeps_its_origin_until_its_peer_has_been_asked(world: World, tmp_path: Path) -> None:
+    (port,) = free_ports(1)
+    options = {"behind_s": L1_BLOCK_TIME_S - 5, "platform": world.platform}
+    async with running_harness(tmp_path, peer_op_node_urls=[f"http://127.0.0.1:{port}"], **options) as harness:
+        await harness.start_sequencer()
+        await asyncio.sleep(L1_BLOCK_TIME_S)
+        assert harness.node.core.head.number > 6
+        assert harness.node.core.head.l1_origin.number == 0
+        async with running_harness(tmp_path / "other", rpc_port=port, **options):
+            await until(lambda: harness.node.core.head.l1_origin.number == 1, "the origin advances")
+
+
 async def test_rejects_invalid_deposit(tmp_path: Path) -> None:
     async with running_harness(tmp_path) as harness:
         for bad in ({}, {"from": "0x12"}, "deposit", {"from": "0x" + "11" * 20, "mint": -1}):
