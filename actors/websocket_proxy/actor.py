@@ -331,6 +331,7 @@ class WebsocketProxy:
                 case RestartAction(epoch=epoch, number=number):
                     self._log.error("upstream chain restarted", epoch=epoch, block=number)
                     self._backlog.clear()
+                    self._rewinds = ()  # their epochs would make a new subscriber drop the stream as stale
                     self._predecessors = PredecessorTracker()
         if not self.core.ordering.gap_open:
             self._stop_replays()

@@ -8,6 +8,12 @@ from typing import Generic, NamedTuple, TypeVar
 
 Item = TypeVar("Item")
 
+REWIND_RETENTION_FACTOR = 8
+"""The first block after a rewind's target is kept this many times as long.
+
+A subscriber that missed the rewind resumes there, however short its absence was, and the chain is rebuilt quickly.
+"""
+
 
 class CatchUp(NamedTuple, Generic[Item]):
     """The items that a new subscriber gets first. `missing` is its requested position, if that is no longer kept."""
@@ -27,6 +33,7 @@ class Backlog(Generic[Item]):
         self._bytes_max = bytes_max
         self._entries: deque[tuple[tuple[int, int], int, Item]] = deque()
         self._bytes = 0
+        self._first_rebuilt: int | None = None
 
     def __len__(self) -> int:
         return len(self._entries)
@@ -46,14 +53,16 @@ class Backlog(Generic[Item]):
         assert not self._entries or (number, index) > self._entries[-1][0]
         self._entries.append(((number, index), size_bytes, item))
         self._bytes += size_bytes
-        while self._entries[0][0][0] < number and (
-            (self._entries[0][0][0] <= number - self._blocks_max and len(self._entries) > self._flashblocks_min)
-            or self._bytes > self._bytes_max
-        ):
+        while (oldest := self._entries[0][0][0]) < number:
+            factor = REWIND_RETENTION_FACTOR if oldest == self._first_rebuilt else 1
+            is_old = oldest <= number - factor * self._blocks_max and len(self) > factor * self._flashblocks_min
+            if not is_old and self._bytes <= self._bytes_max:
+                break
             self._bytes -= self._entries.popleft()[1]
 
     def truncate_after(self, number: int) -> None:
         """Discard the flashblocks after block `number`, following a rewind."""
+        self._first_rebuilt = number + 1
         while self._entries and self._entries[-1][0][0] > number:
             self._bytes -= self._entries.pop()[1]
 

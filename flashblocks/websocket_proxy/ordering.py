@@ -233,6 +233,7 @@ class StreamMerger:
         self.counters.restarts += 1
         self.epoch = arrival.epoch or 0
         self._rewinds = ()
+        self._rewind_epoch = min(self._rewind_epoch, self.epoch)  # the new stream's later rewinds must apply
         self._buffered = {arrival.key: arrival}
         self._gap = None
         if self.last is not None and arrival.key > self.last.key:

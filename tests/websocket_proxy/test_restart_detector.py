@@ -6,6 +6,7 @@ from flashblocks.websocket_proxy.actions import DeliverAction, RestartAction
 from flashblocks.websocket_proxy.events import FlashblockEvent
 from flashblocks.websocket_proxy.ordering import OrderSettings, StreamMerger
 from flashblocks.websocket_proxy.restart_detector import RestartDetector
+from flashblocks.wire.frames import RewindFrame
 
 RESTART_WAIT_S = 5.0
 
@@ -77,6 +78,14 @@ def test_restarted_chain_is_followed_from_index_0(merger: StreamMerger, epoch: i
 def test_restarted_chain_with_same_heights_is_followed(merger: StreamMerger) -> None:
     stream = [(2.0 * n + i, arrival(98 + n, i, epoch=1, chain="new")) for n in range(5) for i in (0, 1)]
     assert ("restart", 101, 0, 1) in feed(merger, *stream)
+
+
+def test_rewind_of_a_restarted_chain_applies_despite_its_lower_epoch(merger: StreamMerger) -> None:
+    merger.on_rewind(RewindFrame(57, 101, bytes(32), 1, "old"), 0.0)
+    feed(merger, *[(2.0 * n + i, arrival(n, i, epoch=2, chain="new")) for n in range(1, 6) for i in (0, 1)])
+    assert merger.on_rewind(RewindFrame(2, 1, bytes(32), 1, "replayed"), 20.0) == []
+    merger.on_rewind(RewindFrame(3, 4, bytes(32), 2, "new"), 20.0)
+    assert merger.next_position == (4, 2)
 
 
 def test_replay_of_old_blocks_is_not_a_restart(merger: StreamMerger) -> None:

@@ -25,7 +25,7 @@ from flashblocks.actors.links.backoff import Backoff
 from flashblocks.actors.links.websocket.dial import connect_websocket
 from flashblocks.actors.links.websocket.frame_client import RETRY_FIRST_S
 from flashblocks.actors.links.websocket.frame_server import OFFERED_SUBPROTOCOLS
-from flashblocks.websocket_proxy.actions import Action, AnnounceGapAction, DeliverAction
+from flashblocks.websocket_proxy.actions import Action, AnnounceGapAction, DeliverAction, RestartAction
 from flashblocks.websocket_proxy.conversion import event_from_foreign, event_from_frame
 from flashblocks.websocket_proxy.events import FlashblockEvent
 from flashblocks.websocket_proxy.ordering import StreamMerger
@@ -42,6 +42,7 @@ PONG_TIMEOUT_S = 10.0
 CLOSE_TIMEOUT_S = 1.0
 LOOKBACK_BLOCKS = 2
 """Blocks before the open one that `preconfirmed` searches, in case the transaction is already included."""
+RESTART_REASON = "the stream restarted on another chain; earlier blocks may differ too"
 
 GapCallback = Callable[[int, int, int], None]
 
@@ -79,8 +80,8 @@ async def stream(
         url: WebSocket URL of the stream, or those of several proxies, to resume at the next when one restarts.
         from_: The (block number, index) to start at; by default index 0 of the open block.
         on_gap: Called with (block number, first index, last index) for flashblocks that the server no longer has.
-        on_rewind: Called with (block number, reason) when the chain is rewound. All later blocks are discarded, and
-            their heights are streamed again.
+        on_rewind: Called with (block number, reason) when the chain is rewound or restored from a backup. All later
+            blocks are discarded, and their heights are streamed again.
 
     Raises:
         StreamRefused: If the server rejects the client permanently, for example for an invalid key or path.
@@ -187,14 +188,19 @@ class _MessageReader:
                     self._report_gap(action.arrival.number, action.arrival.index, action.arrival.index)
             elif isinstance(action, AnnounceGapAction):
                 self._report_gap(action.number, action.index_from, action.index_to)
+            elif isinstance(action, RestartAction) and self._on_rewind is not None:
+                self._on_rewind(action.number - 1, RESTART_REASON)
         return flashblocks
 
     def _apply_ordering(self, arrival: FlashblockEvent | RewindFrame | None, now: float) -> list[Action]:
         if not isinstance(arrival, RewindFrame):
             return self._ordering.on_flashblock(arrival, now) if arrival is not None else []
-        shown = self._ordering.last
-        actions = self._ordering.on_rewind(arrival, now)
-        if actions and shown is not None and self._on_rewind is not None:
+        ordering = self._ordering
+        position = ordering.next_position
+        actions = ordering.on_rewind(arrival, now)
+        # An earlier rewind may have discarded all remembered flashblocks, and this one may go further back.
+        is_affected = ordering.counters.delivered and (ordering.last is not None or ordering.next_position != position)
+        if actions and is_affected and self._on_rewind is not None:
             self._on_rewind(arrival.number, arrival.reason)
         return actions
 

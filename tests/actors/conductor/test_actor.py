@@ -1,4 +1,5 @@
 import asyncio
+import json
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
@@ -6,10 +7,13 @@ from pathlib import Path
 import pytest
 
 from flashblocks import story
+from flashblocks.actors.component.restored_data import read_restore_rewind
+from flashblocks.actors.conductor import actor as conductor_actor
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
 from flashblocks.conductor import transcript
 from flashblocks.conductor.catch_up import envelope_of
-from tests.actors.group_under_test import Cluster, Group, StreamObserver, cluster
+from flashblocks.wire.frames import RewindFrame
+from tests.actors.group_under_test import GENESIS_HASH, Cluster, Group, StreamObserver, cluster
 from tests.idle_clock import IdleClock
 from tests.ports import CLOSED_PORT
 from tests.virtual_clock import World, on_virtual_clock
@@ -29,6 +33,23 @@ async def test_leader_builds_blocks_from_flashblocks(world: World, tmp_path: Pat
         assert not block.fallback
         await until(lambda: block.block_hash in group.boost.numbers, "the sealed block is inserted")
         assert group.boost.numbers[block.block_hash] == block.number
+
+
+async def test_restored_chain_begins_with_a_rewind_above_all_earlier_epochs(tmp_path: Path, monkeypatch) -> None:
+    restored = {"number": 0, "hash": "0x" + GENESIS_HASH.hex(), "archives_reindex": False, "epoch": 1_800_000_000}
+    (tmp_path / "chain.json").write_text(json.dumps({"restored": restored}))
+    monkeypatch.setattr(
+        conductor_actor, "read_restore_rewind", lambda _: read_restore_rewind(str(tmp_path / "genesis.json"))
+    )
+    frames = []
+    (tmp_path / "cluster").mkdir()
+    async with cluster(tmp_path / "cluster") as deployment:
+        client = deployment.platform.frame_client(deployment.url(0), frames.append)
+        await client.start()
+        await until(lambda: len(frames) > 1, "a flashblock")
+        await client.close()
+    assert frames[0] == RewindFrame(1_800_000_000, 0, GENESIS_HASH, 0, "restored from a backup")
+    assert frames[1].epoch > frames[0].epoch
 
 
 async def test_replaying_story_yields_same_actions(tmp_path: Path) -> None:

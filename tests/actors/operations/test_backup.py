@@ -14,6 +14,7 @@ from flashblocks.actors.cluster.data_directory import INCOMPLETE_FILE, ChainMism
 from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.actors.cluster.host_requests import HostPaths, handle_host_request
 from flashblocks.actors.cluster.plan import ClusterOptions
+from flashblocks.actors.component.restored_data import read_restore_rewind
 from flashblocks.actors.operations import backup_source
 from flashblocks.actors.operations.backup import STORE_DIRECTORY, back_up
 from flashblocks.actors.operations.backup_files import NewDirectory
@@ -122,6 +123,8 @@ async def test_backup_is_private_and_only_an_intact_one_is_restored(stores, tmp_
     output = capsys.readouterr().out
     assert "blocks 0 to 4" in output and "later blocks and preconfirmations are not in it" in output
     assert "no secrets are included" in output and f"flashblocks up --data-dir {target}" in output
+    announced = read_restore_rewind(str(target / "genesis.json"))
+    assert (announced.number, announced.block_hash) == (4, cluster.models[1].chain.head.hash)
     restored = contents(target)
     assert main(["restore", str(backup), "--data-dir", str(target), "--json"]) == 1
     assert "is not an empty directory" in json.loads(capsys.readouterr().out)["error"]

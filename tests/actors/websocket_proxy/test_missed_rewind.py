@@ -1,7 +1,7 @@
 """A subscriber that was disconnected during a rewind receives the rebuilt blocks, or is told of the gap."""
 
 import asyncio
-from contextlib import aclosing
+from contextlib import AsyncExitStack, aclosing
 
 import pytest
 from websockets.asyncio.client import connect
@@ -67,6 +67,41 @@ async def test_client_receives_the_blocks_that_were_rebuilt_while_it_was_disconn
             await rewind_and_rebuild(cluster)  # the client reconnects only when it is iterated again
             first = await asyncio.wait_for(anext(flashblocks), 30)
     assert (first.number, first.index, gaps) == (8, 0, [])
+
+
+@pytest.mark.parametrize("restored_head", [8, 30])
+async def test_client_is_told_of_a_restore_and_receives_every_later_block(restored_head):
+    notices = []
+    restore = RewindFrame(1_800_000_000, 7, block_hash(7, last_index), 0, "restored")
+    rebuilt = blocks(*range(8, restored_head + 1), epoch=restore.epoch + 1)
+    async with ProxyHarness() as restored, AsyncExitStack() as original:
+        cluster = await original.enter_async_context(ProxyHarness())
+        restored.conductors[0].server.publish(restore)
+        restored.conductors[0].publish(*rebuilt)
+        await until(lambda: restored.proxy.core.ordering.next_position == (restored_head, last_index + 1))
+        cluster.conductors[0].server.publish(RewindFrame(50, 9, block_hash(9, last_index), 3, "earlier"))
+        cluster.conductors[0].publish(*blocks(10, epoch=50))
+        callbacks = dict.fromkeys(("on_gap", "on_rewind"), lambda *notice: notices.append(notice))
+        async with aclosing(stream([cluster.url, restored.url], **callbacks)) as flashblocks:
+            for _ in blocks(10, epoch=50):
+                await anext(flashblocks)
+            await original.aclose()
+            received = [await anext(flashblocks) for _ in rebuilt]
+    assert [(each.number, each.index) for each in received] == [each.key for each in rebuilt]
+    assert notices == [(7, "restored")]
+
+
+async def test_client_is_told_of_consecutive_rewinds_below_its_first_block():
+    targets = []
+    async with ProxyHarness() as cluster:
+        cluster.conductors[0].publish(flashblock_frame(12, 0))
+        async with aclosing(stream(cluster.url, on_rewind=lambda number, _: targets.append(number))) as flashblocks:
+            await anext(flashblocks)
+            cluster.conductors[0].server.publish(RewindFrame(2, 9, block_hash(9, last_index), 1, "first"))
+            cluster.conductors[0].server.publish(RewindFrame(3, 7, block_hash(7, last_index), 2, "second"))
+            cluster.conductors[0].publish(*blocks(8, epoch=3))
+            assert (await anext(flashblocks)).number == 8
+    assert targets == [9, 7]
 
 
 @pytest.mark.parametrize("resumable", [False, True])
