@@ -268,14 +268,14 @@ class LiveChain:
             self.drop_by_operator([tx.hash for tx in self.pending_transactions()])
 
     async def restore_state(self, block_hash: bytes) -> None:
-        """Rebuild a block's state if it left memory: a recent block's for a reorg, or any on a development chain."""
+        """Rebuild a block's state if it left memory, so that a reorg or a rewind can build on the block."""
         if self.persistence is None or self._has_state(block_hash):
             return
         async with self._restore_lock:  # a retry of a slow rewind waits here for the first attempt's result
             known = None if self._has_state(block_hash) else self.chain.block(block_hash)
-            if known is not None and (self._rewindable or self.chain.is_within_reach(known)):
+            if known is not None:
                 with suppress(MissingState):  # the caller treats the block as too old
-                    steps = self.persistence.historical_states.rebuild_steps(self.chain, known)
+                    steps = self.persistence.historical_states.rewind_steps(self.chain, known)
                     self.chain.restore_state(known, await run_in_slices(steps))
 
     def _has_state(self, block_hash: bytes) -> bool:

@@ -21,7 +21,7 @@ from flashblocks.execution.primitives.transaction import Transaction, decode_tra
 from flashblocks.execution.state.world import WorldState
 
 BLOCKS_IN_MEMORY_MAX = 300  # per branch, counted from the head; exceeds the 256 that BLOCKHASH can reach
-STATES_IN_MEMORY_MAX = 128  # per branch, counted from the head: how deep a reorg or an eth_call can reach
+STATES_IN_MEMORY_MAX = 128  # per branch, counted from the head: how deep an eth_call can reach
 INVALID_BLOCKS_CACHED_MAX = 64
 TRANSACTIONS_IN_MEMORY_MAX = 50_000  # hashes and senders: about 3 MB with storage
 STATE_BYTES_MAX = 8 << 20
@@ -60,6 +60,9 @@ class ChainStorage(Protocol):
 
     def load_state(self, chain: "Chain", block: ChainBlock) -> WorldState | None:
         """Rebuild the state after a stored block, or return None if that is not possible."""
+
+    def oldest_state_number(self, chain: "Chain") -> int:
+        """Return the number of the oldest canonical block whose state can be rebuilt."""
 
     def canonical_hash(self, number: int) -> bytes | None:
         """Return the canonical hash of a block number that the chain no longer has in memory."""
@@ -157,13 +160,22 @@ class Chain:
         return state
 
     def is_within_reach(self, block: ChainBlock) -> bool:
-        """Return whether the block is recent enough for every client to have, or to rebuild, its state."""
+        """Return whether the block is recent enough for its state to be rebuilt on any request."""
         return block.number >= self.head.number - STATES_IN_MEMORY_MAX
 
     @property
     def earliest_number(self) -> int:
         """The number of the oldest block that was not pruned. The genesis block is always available."""
         return self.genesis_number if self.storage is None else self.storage.earliest_number
+
+    def oldest_state_number(self) -> int:
+        """Return the number of the oldest block that the head can be rewound to. Raises StoreError."""
+        if self.storage is not None:
+            return self.storage.oldest_state_number(self)
+        oldest = self.head
+        while (parent := self._blocks.get(oldest.header.parent_hash)) is not None and parent.state is not None:
+            oldest = parent
+        return oldest.number
 
     def canonical_hash(self, number: int) -> bytes | None:
         """Return the hash of the canonical block with this number, or None."""

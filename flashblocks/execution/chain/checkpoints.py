@@ -1,11 +1,11 @@
 """Checkpoints: the blocks whose state is in the database. Any other state is a checkpoint plus diffs from the log.
 
-The recent checkpoints cover the blocks that a reorg can reach. Retained ones stay until they are pruned: the first
-block's, and on an archive node one every so often. A checkpoint first writes rows that nothing refers to yet, and then
-the manifest, so a crash at any point leaves the previous checkpoint intact.
+The recent checkpoints cover the blocks that a call or a rewind can reach. Retained ones stay until they are pruned: the
+first block's, and on an archive node one every so often. A checkpoint first writes rows that nothing refers to yet, and
+then the manifest, so a crash at any point leaves the previous checkpoint intact.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 import msgspec
@@ -25,8 +25,10 @@ from flashblocks.execution.chain.state_store import StateStore
 from flashblocks.execution.chain.store import BlockKey, ChainStore, StoreCorrupt, StoredBlock, StoredForkchoice
 from flashblocks.execution.state.world import WorldState
 
-RECENT_BLOCKS_MIN = 160  # the 128 states that a reorg or a call can reach, and time for running calls to finish
+RECENT_BLOCKS_MIN = 160  # the 128 states that a call can reach, and time for running calls to finish
 RECENT_CHECKPOINTS_MAX = 256  # a chain that is rewound again and again never gets far enough to expire any
+REWIND_BLOCKS_MAX = 4_096  # a deeper rewind starts from a retained checkpoint, if there is one
+RETAINED_PAGE_ROWS = 4  # most scans end at the first rows
 RETAIN_EVERY_BLOCKS = 1_024
 RETAIN_EVERY_CHANGES = 32_768
 """An archive node retains a checkpoint after this many blocks or changes, which bounds the work to rebuild a state."""
@@ -113,13 +115,31 @@ class ChainFiles:
         found = self.database.get(RETAINED_BY_HASH + block_hash)
         return None if found is None else msgspec.msgpack.decode(found, type=Checkpoint)
 
-    def unexpired(self) -> tuple[Checkpoint, ...]:
-        """Return the recent checkpoints from the last canonical one that is RECENT_BLOCKS_MIN behind the newest."""
-        recent = self.manifest.recent[-RECENT_CHECKPOINTS_MAX:]
+    def retained_checkpoints(self) -> Iterator[Checkpoint]:
+        """Yield the retained checkpoints, oldest version first."""
+        for _, value in self.database.scan(RETAINED, page_rows=RETAINED_PAGE_ROWS):
+            yield msgspec.msgpack.decode(value, type=Checkpoint)
+
+    def unexpired(self, rewindable_from: int) -> tuple[Checkpoint, ...]:
+        """Return the recent checkpoints that calls still need, and rewinds down to block `rewindable_from`.
+
+        An archive node serves rewinds from its retained checkpoints instead.
+        """
+        recent = self.manifest.recent
+        oldest = recent[-1].number - RECENT_BLOCKS_MIN
+        if self.retention.archive:
+            recent = recent[-RECENT_CHECKPOINTS_MAX:]
+        else:
+            oldest = min(oldest, rewindable_from)
         for at, each in reversed(list(enumerate(recent))):
-            if each.number <= recent[-1].number - RECENT_BLOCKS_MIN and self.canonical_hash(each.number) == each.hash:
-                return recent[at:]
-        return recent
+            if each.number <= oldest and self.canonical_hash(each.number) == each.hash:
+                recent = recent[at:]
+                break
+        if len(recent) <= RECENT_CHECKPOINTS_MAX:
+            return recent
+        # Drop the checkpoint whose neighbours are closest, so that the rest stay spread out. The oldest must remain.
+        at = min(range(1, len(recent) - 1), key=lambda at: recent[at + 1].number - recent[at - 1].number)
+        return recent[:at] + recent[at + 1 :]
 
     def write_manifest(self, manifest: Manifest, rows: Sequence[Row] = (), deleted: Sequence[bytes] = ()) -> None:
         """Write the manifest together with other changes, atomically. Raises StoreError."""

@@ -47,6 +47,23 @@ class HistoricalStates:
         self._expiries += 1
         self._cache = {key: each for key, each in self._cache.items() if each.is_lasting and not everything}
 
+    def oldest_number(self, chain: Chain) -> int:
+        """Return the number of the oldest canonical block whose state can be rebuilt. Raises StoreError."""
+        manifest = self._files.manifest
+        oldest = chain.head.number
+        for checkpoints in (manifest.recent, self._files.retained_checkpoints()):
+            for each in checkpoints:  # the blocks after a usable checkpoint must all be in the log
+                if each.number >= manifest.earliest - 1 and chain.canonical_hash(each.number) == each.hash:
+                    oldest = min(oldest, max(each.number, manifest.earliest))
+                    break
+        return oldest
+
+    def rewind_steps(self, chain: Chain, block: ChainBlock) -> Steps:
+        """Like `rebuild_steps`, but at any depth, for a block that is to become the head or a parent."""
+        if block.number < chain.earliest_number:  # the genesis block outlives its successors
+            raise MissingState(f"block {block.number} is below this node's oldest block, {chain.earliest_number}")
+        return (yield from self._rebuild_and_cache(chain, block))
+
     def rebuild_steps(self, chain: Chain, block: ChainBlock) -> Steps:
         """Rebuild the state after `block`, yielding between steps. Raises MissingState or StoreError."""
         if not chain.is_within_reach(block):
@@ -56,6 +73,9 @@ class HistoricalStates:
                 raise MissingState(f"missing trie node {root} (path ) state 0x{root} is not available")
             if not chain.is_canonical(block):
                 raise MissingState(f"block {block.number} 0x{block.hash.hex()} is on an abandoned branch")
+        return (yield from self._rebuild_and_cache(chain, block))
+
+    def _rebuild_and_cache(self, chain: Chain, block: ChainBlock) -> Steps:
         for _ in range(REBUILD_TRIES_MAX):
             expiries = self._expiries
             rebuilt = yield from self._rebuild(chain, block)

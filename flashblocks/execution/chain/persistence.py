@@ -15,7 +15,13 @@ from msgspec.structs import replace
 
 from flashblocks.execution.chain.block import ChainBlock, EncodedBody
 from flashblocks.execution.chain.chain import BLOCKS_IN_MEMORY_MAX, Chain
-from flashblocks.execution.chain.checkpoints import RECENT_CHECKPOINTS_MAX, ChainFiles, Manifest, Retention
+from flashblocks.execution.chain.checkpoints import (
+    RECENT_CHECKPOINTS_MAX,
+    REWIND_BLOCKS_MAX,
+    ChainFiles,
+    Manifest,
+    Retention,
+)
 from flashblocks.execution.chain.database import OutOfAddressSpace
 from flashblocks.execution.chain.follower import run_to_completion
 from flashblocks.execution.chain.historical_states import HistoricalStates
@@ -46,6 +52,7 @@ DURING_CHECKPOINT = "during-checkpoint"
 DURING_PRUNING = "during-pruning"
 DAMAGE_FILE = "DAMAGED"
 """Asks the next opening to check the whole log and to rebuild the database."""
+REWOUND_BELOW_OLDEST_STATE = "the chain was rewound to a block below this store's oldest state"
 
 
 class Background(NamedTuple):
@@ -87,11 +94,13 @@ class ChainPersistence:
         """Called in the middle of a checkpoint and of pruning, where drills crash the process."""
         self.is_checkpoint_requested: Callable[[], bool] = lambda: False
         self.is_serving_state: Callable[[], bool] = lambda: False
-        """Whether a peer is downloading a checkpoint, so that none should expire."""
+        """Whether a peer is downloading a checkpoint or a rewind is imminent, so that none should expire."""
         self.is_suspended = False
         """Whether a state sync is writing the database, so that no checkpoint may begin."""
         self.has_peers = False
         """Whether blocks can be fetched from peers. If not, a damaged log stays, and only reads of the damage fail."""
+        self.repair_reason: str | None = None
+        """Set by the owner if the store is intact but cannot follow the chain. `maintain` treats that as damage."""
         self._retention = Retention(archive, keep_blocks)
         self._background = background
         if keep_blocks:
@@ -187,6 +196,10 @@ class ChainPersistence:
         except MissingState:
             return None
 
+    def oldest_state_number(self, chain: Chain) -> int:
+        """Return the number of the oldest canonical block whose state can be rebuilt. Raises StoreError."""
+        return self.historical_states.oldest_number(chain)
+
     def canonical_hash(self, number: int) -> bytes | None:
         """Return the canonical hash of a block number that the chain no longer has in memory."""
         return self.files.canonical_hash(number)
@@ -210,11 +223,9 @@ class ChainPersistence:
             StoreCorrupt: If a read has found damage. Opening the store again repairs it.
             StoreError: If the log could not be flushed, or the address space is exhausted.
         """
-        damage = self.files.database.damage or (self.store.damage if self.has_peers else None)
+        damage = self.repair_reason or self.files.database.damage or (self.store.damage if self.has_peers else None)
         if damage is not None:
-            with suppress(OSError):  # the damage will be found again
-                (self.store.directory / DAMAGE_FILE).write_text(damage + "\n")
-            raise StoreCorrupt(f"{damage}; the next start repairs the store")
+            raise self.request_repair(damage)
         if self.store.sync_error is not None:
             raise self.store.sync_error
         self.files.database.release_pages()
@@ -232,6 +243,12 @@ class ChainPersistence:
         else:
             self._writing = self._background.executor.submit(write)
         return True
+
+    def request_repair(self, reason: str) -> StoreCorrupt:
+        """Have the next opening rebuild the store or start it afresh, and return the error that ends this process."""
+        with suppress(OSError):  # the reason will be found again
+            (self.store.directory / DAMAGE_FILE).write_text(reason + "\n")
+        return StoreCorrupt(f"{reason}; the next start repairs the store")
 
     def suspend(self, chain: Chain) -> bool:
         """Set `is_suspended` after a last `maintain`. Return whether no checkpoint is being written any more."""
@@ -263,7 +280,8 @@ class ChainPersistence:
         if chain.canonical_hash(newest.number) == newest.hash:  # otherwise the head rests on an older checkpoint
             chain.release_states(newest.number, newest.hash)
             if not self.is_serving_state() or len(files.manifest.recent) >= RECENT_CHECKPOINTS_MAX:
-                files.manifest = replace(files.manifest, recent=files.unexpired())
+                rewindable_from = max(self._finalized_number(chain), chain.head.number - REWIND_BLOCKS_MAX)
+                files.manifest = replace(files.manifest, recent=files.unexpired(rewindable_from))
         # A cached state that the chain has built on shares nodes with the checkpoints.
         is_shared = self._restored_states != chain.restored_states
         self.historical_states.expire(everything=is_shared or self._retention.keep_blocks > 0)
@@ -287,10 +305,13 @@ class ChainPersistence:
 
     def needed_from(self, chain: Chain) -> int:
         """Return the oldest block to keep. Forkchoice can still name any block from the finalized one on."""
+        return min(chain.head.number - self._retention.keep_blocks, self._finalized_number(chain))
+
+    def _finalized_number(self, chain: Chain) -> int:
         finalized = chain.number_of(chain.finalized_hash)
         if finalized is None:  # a client that is catching up from its peers has not heard of it yet
-            finalized = chain.genesis_number if self.has_peers else chain.head.number
-        return min(chain.head.number - self._retention.keep_blocks, finalized)
+            return chain.genesis_number if self.has_peers else chain.head.number
+        return finalized
 
     def _pause(self, step: str = "") -> None:
         self.on_step(step)

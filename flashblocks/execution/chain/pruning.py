@@ -7,7 +7,6 @@ next run completes it.
 from collections.abc import Callable
 from itertools import islice, takewhile
 
-import msgspec
 from msgspec.structs import replace
 
 from flashblocks.execution.chain.block import ChainBlock
@@ -40,8 +39,7 @@ def _move_earliest(files: ChainFiles, earliest: int) -> None:
     """Raise the number of the oldest block, and drop the retained checkpoints before it, oldest version first."""
     dropped: list[Checkpoint] = []
     base_at = None  # of the last canonical one
-    for _, value in files.database.scan(RETAINED):
-        checkpoint = msgspec.msgpack.decode(value, type=Checkpoint)
+    for checkpoint in files.retained_checkpoints():
         if files.canonical_hash(checkpoint.number) == checkpoint.hash:
             if checkpoint.number > earliest:
                 break

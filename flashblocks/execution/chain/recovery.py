@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.execution.chain.checkpoints import (
     RETAIN_EVERY_BLOCKS,
+    REWIND_BLOCKS_MAX,
     ChainFiles,
     Checkpoint,
     Manifest,
@@ -220,7 +221,8 @@ def _replay(files: ChainFiles, forkchoice: StoredForkchoice, progress: Progress)
         if changes >= REPLAY_CHANGES_MAX or len(diffs) >= RETAIN_EVERY_BLOCKS:
             state, _ = run_to_completion(apply_diffs(state, diffs))
             files.log.sync()
-            files.write_checkpoint(replace(files.manifest, recent=files.unexpired()), canonical, state, changes)
+            recent = files.unexpired(block.number - REWIND_BLOCKS_MAX)
+            files.write_checkpoint(replace(files.manifest, recent=recent), canonical, state, changes)
             files.database.release_pages()
             canonical = {block.number: block.hash}
             diffs = []

@@ -110,12 +110,12 @@ class Model:
             )
             raw = encode_deposit(source_hash=seed, sender=bytes(20), to=None, mint=0, value=0, gas_limit=1, data=b"")
             tx = decode_transaction(raw)
-            self.chain.set_head(self.chain.insert(header, [tx], [], state).hash)
+            self.chain.set_head(self.chain.insert(header, [tx], [], state).hash, finalized=self.chain.finalized_hash)
             self.expected.append((header.hash, changed(self.expected[-1][1], seed), tx.hash))
             self.storage.maintain(self.chain)
 
     def state_at(self, number):
-        steps = self.storage.historical_states.rebuild_steps(self.chain, self.chain.by_number(number))
+        steps = self.storage.historical_states.rewind_steps(self.chain, self.chain.by_number(number))
         return run_to_completion(steps)
 
     def rewind(self, number):
@@ -152,14 +152,43 @@ def test_random_histories_match_the_in_memory_trie(tmp_path: Path, mode, seed):
         model.extend(rng.randrange(4))
         head = model.chain.head.number
         highest = max(highest, head)
-        oldest = model.chain.earliest_number if "archive" in MODES[mode] else max(0, highest - REACH_BLOCKS)
+        oldest = model.chain.oldest_state_number()
+        assert oldest <= (max(0, highest - REACH_BLOCKS) if mode == "pruned" else model.chain.earliest_number)
+        model.check(oldest)
         model.check(rng.randint(oldest, head))
         action = rng.random()
         if action < 0.15:
-            model.rewind(rng.randint(oldest if action < 0.02 else max(oldest, head - 5), head))
+            model.rewind(rng.randint(oldest if action < 0.05 else max(oldest, head - 5), head))
         if rng.random() < 0.1:
             model.reopen()
         assert content(model.chain.head.state) == content(model.expected[-1][1])
+    model.storage.close()
+
+
+@pytest.mark.parametrize("mode", ["full", "pruned"])
+def test_a_recent_checkpoint_remains_at_the_finalized_block(tmp_path: Path, monkeypatch, mode):
+    monkeypatch.setattr(checkpoints, "RECENT_CHECKPOINTS_MAX", 4)
+    model = Model(tmp_path, **MODES[mode])
+    model.extend(20)
+    model.chain.set_head(model.chain.head.hash, finalized=model.expected[18][0])
+    model.extend(40)
+    recent = model.storage.files.manifest.recent
+    assert 12 < recent[0].number <= 18 and len(recent) <= 5
+    assert model.chain.oldest_state_number() == (recent[0].number if mode == "pruned" else 0)
+    model.rewind(18)
+    model.reopen()
+    model.extend(12)
+    model.reopen()
+    model.check(30)
+    model.storage.close()
+
+
+def test_checkpoints_expire_beyond_the_deepest_rewind_without_finality(tmp_path: Path, monkeypatch):
+    monkeypatch.setattr("flashblocks.execution.chain.persistence.REWIND_BLOCKS_MAX", 15)
+    model = Model(tmp_path)
+    model.storage.has_peers = True
+    model.extend(40)
+    assert 15 < model.storage.files.manifest.recent[0].number <= 25
     model.storage.close()
 
 
