@@ -129,6 +129,7 @@ class RpcDebugTrace:
             raise RpcError(SERVER_ERROR, "genesis is not traceable")
         parent = self._view.chain.block(block.header.parent_hash)
         if parent is None:
+            self._view.check_not_pruned(block.number - 1, block.number - 1)
             raise RpcError(SERVER_ERROR, f"parent {data(block.header.parent_hash)} not found")
         state, hashes = await self._view.state_after(parent), self._view.block_hashes(block.header)
         spec = self._view.spec

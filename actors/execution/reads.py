@@ -172,7 +172,9 @@ class RpcReads:
         chain = self._view.chain
         oldest = 0 if chain.earliest_number == chain.genesis_number else chain.earliest_number
         blocks: dict[str, Any] = {"disabled": False, "oldestBlock": quantity(oldest)}
-        states = blocks
+        if (oldest_state := chain.oldest_state_number()) > chain.genesis_number:
+            oldest = oldest_state  # after a state sync or a rewind, it is above the oldest block
+        states = {**blocks, "oldestBlock": quantity(oldest)}
         if kept is not None:
             window = {"type": "window", "retentionBlocks": quantity(kept)}
             states = {**blocks, "oldestBlock": quantity(max(oldest, head.number - kept)), "deleteStrategy": window}

@@ -12,7 +12,6 @@ from flashblocks.execution.primitives.header import ZERO_HASH, Header
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.execution.rpc.arguments import LATEST, BlockId, parse_block_id
 from flashblocks.execution.rpc.serialization import RpcBlock
-from flashblocks.execution.state.block_state import BlockHashes
 from flashblocks.execution.state.world import WorldState
 from flashblocks.wire.jsonrpc import PRUNED_HISTORY, SERVER_ERROR, RpcError
 
@@ -46,13 +45,15 @@ class ChainView:
 
     def check_not_pruned(self, first: int, last: int) -> None:
         """Raise RpcError if a block in `first..last` has been pruned."""
-        earliest = self.chain.earliest_number
-        if max(first, self.chain.genesis_number + 1) <= min(last, earliest - 1):
-            text = (
-                f"pruned history unavailable: this node's oldest block is {earliest}, "
-                "because of --keep-blocks or an unfinished history download"
-            )
-            raise RpcError(PRUNED_HISTORY, text)
+        if max(first, self.chain.genesis_number + 1) <= min(last, self.chain.earliest_number - 1):
+            raise self._pruned_error()
+
+    def _pruned_error(self) -> RpcError:
+        text = (
+            f"pruned history unavailable: this node's oldest block is {self.chain.earliest_number}, "
+            "because of --keep-blocks or an unfinished history download"
+        )
+        return RpcError(PRUNED_HISTORY, text)
 
     def by_number(self, number: int) -> RpcBlock | None:
         """Return the canonical block with this number, or None. Raises RpcError if it has been pruned."""
@@ -118,9 +119,19 @@ class ChainView:
         root = block.header.state_root.hex()
         raise RpcError(SERVER_ERROR, f"missing trie node {root} (path ) state 0x{root} is not available")
 
-    def block_hashes(self, header: Header) -> BlockHashes:
-        """Return the BLOCKHASH lookup for code that runs in the block of `header`."""
-        return self.chain.ancestor_hashes(header.parent_hash)
+    def block_hashes(self, header: Header) -> Callable[[int], bytes | None]:
+        """Return the BLOCKHASH lookup for code that runs in the block of `header`. It raises RpcError if pruned."""
+        chain = self.chain
+        # The oldest block's parent is gone, but the hashes of its ancestors are kept.
+        known = chain.ancestor_hashes(header.hash if header.number <= chain.earliest_number else header.parent_hash)
+
+        def lookup(number: int) -> bytes | None:
+            found = header.parent_hash if number == header.number - 1 else known(number)
+            if found is None and chain.genesis_number <= number < header.number:
+                raise self._pruned_error()
+            return found
+
+        return lookup
 
     def find_transaction(self, tx_hash: bytes) -> tuple[RpcBlock, int] | None:
         """Return the block that contains a transaction and its index there, or None."""

@@ -30,7 +30,7 @@ class RpcSimulation:
     async def simulate(self, request: Any, block: Any = None) -> list[dict[str, Any]]:
         """eth_simulateV1: simulate blocks of calls on top of any block, including the pending one."""
         header, state = await self._view.state(block)
-        hashes = self._view.chain.ancestor_hashes(header.parent_hash)
+        hashes = self._view.block_hashes(header)
         block_time_s = self._block_time_s or self._infer_block_time_s(header.number)
         return await run_with_timeout(
             self._background,

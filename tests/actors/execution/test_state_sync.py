@@ -230,6 +230,42 @@ async def test_copy_with_a_history_gap_that_no_peer_can_fill_is_valid(world, tmp
     await clients.driver("restored").build_block()
 
 
+@on_virtual_clock
+async def test_synced_client_offers_only_the_states_and_hashes_that_it_has(world, tmp_path, source, monkeypatch):
+    monkeypatch.setattr(sync_pivot, "BLOCK_HASH_WINDOW_BLOCKS", 2)
+    clients = Clients(world, tmp_path, source, ("a", "new"))
+    peer = await clients.start("a", BLOCKS, every=2, keep_blocks=10)
+    earliest = peer.component.client.live.chain.earliest_number
+    new = await clients.start("new", archive=True)
+    pivot = (await clients.follow())["state_sync_block"]
+    await until(lambda: new.component.client.live.chain.earliest_number == earliest)
+    rpc = clients.driver("new").rpc
+    capabilities = await rpc.call("eth_capabilities")
+    assert [int(capabilities[kind]["oldestBlock"], 16) for kind in ("blocks", "state")] == [earliest, pivot]
+    assert earliest < pivot
+
+    def block_hash(number):
+        return {"data": f"0x60{number:02x}405f5260205ff3"}
+
+    assert await rpc.call("eth_call", block_hash(earliest), hex(pivot)) == data(source[1][earliest - 1].header.hash)
+    for method in ("eth_call", "eth_estimateGas", "eth_createAccessList", "debug_traceCall"):
+        with pytest.raises(RpcRejected) as rejected:
+            await rpc.call(method, block_hash(1), hex(pivot))
+        assert rejected.value.code == PRUNED_HISTORY, method
+
+
+@on_virtual_clock
+async def test_synced_client_rewinds_below_its_pivot_once_it_has_the_history(world, tmp_path, source):
+    clients = Clients(world, tmp_path, source, ("a", "new"))
+    await clients.start("a", BLOCKS)
+    new = await clients.start("new")
+    await clients.follow()
+    await until(lambda: new.component.client.live.chain.oldest_state_number() == 0)
+    driver = clients.driver("new")
+    assert (await driver.forkchoice_updated(source[1][2].header.hash))["payloadStatus"]["status"] == "VALID"
+    assert (await driver.build_block()).payload.block_number == 4
+
+
 @long
 @pytest.mark.parametrize("setting", ["archive", "rewindable"])
 @on_virtual_clock
