@@ -13,6 +13,7 @@ from flashblocks.actors.execution.state_sync import StateSync
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import ExecutionPeers
 from flashblocks.execution.chain.chain import UnknownBlock
+from flashblocks.execution.chain.persistence import REWOUND_BELOW_OLDEST_STATE
 from flashblocks.execution.chain.store import StoreError
 from flashblocks.execution.errors import ExecutionError
 from flashblocks.execution.primitives.header import ZERO_HASH, Block, Header
@@ -127,9 +128,12 @@ class ChainBackfill:
         self.target_number = missing[0].header.number
         if await self._sync_state_if_needed():
             return False  # the target may now be below the head
-        while not self._can_import(missing[-1]) and len(missing) < WALK_BACK_BLOCKS_MAX:
+        if self._live.persistence is not None and await self._forks_below_oldest_state(missing[0].header):
+            self._live.persistence.repair_reason = REWOUND_BELOW_OLDEST_STATE
+            return False
+        while not await self._can_import(missing[-1]) and len(missing) < WALK_BACK_BLOCKS_MAX:
             missing.append(await self._fetch(missing[-1].header.parent_hash))
-        if not self._can_import(missing[-1]) and not await self._import_by_number(missing[-1].header.number):
+        if not await self._can_import(missing[-1]) and not await self._import_by_number(missing[-1].header.number):
             return False
         for block in reversed(missing):
             if not await self._import(block):
@@ -142,9 +146,25 @@ class ChainBackfill:
         sync = self.state_sync
         return sync is not None and await sync.sync_if_needed(self.target_number, lambda: self._target)
 
-    def _can_import(self, block: Block) -> bool:
+    async def _forks_below_oldest_state(self, target: Header) -> bool:
+        """Return whether a peer shows that the target descends from none of the local states, after a deep rewind."""
+        chain = self._live.chain
+        oldest = chain.oldest_state_number()
+        if oldest == chain.genesis_number or (target.number > oldest and target.parent_hash in chain):
+            return False
+        number = min(oldest, target.number)
+        own_hash = chain.canonical_hash(number)
+        try:  # one peer answers both calls, so the second header is an ancestor of the first
+            raws = await self.peers.call_many([("debug_getRawHeader", [quantity(n)]) for n in (target.number, number)])
+        except RpcRejected:  # the peers have pruned that block, or do not have the target yet
+            return False
+        newer, older = (Header.from_rlp(to_bytes(raw, None, "raw header")) for raw in raws)
+        return newer.hash == target.hash and own_hash not in (None, older.hash)
+
+    async def _can_import(self, block: Block) -> bool:
         """Return whether the chain has the parent's state. A followed parent may have lost its own ancestors."""
         parent_hash = block.header.parent_hash
+        await self._live.restore_state(parent_hash)
         return self._live.follower.insert_into_chain(parent_hash) and self._live.chain.state(parent_hash) is not None
 
     async def _import_by_number(self, end: int) -> bool:

@@ -17,13 +17,15 @@ from flashblocks.actors.links.jsonrpc.execution_peers import (
 )
 from flashblocks.actors.rpc_node.local_chain import LocalChain
 from flashblocks.execution.chain.execution_result import EMPTY_RESULT, ExecutionResult
+from flashblocks.execution.chain.persistence import REWOUND_BELOW_OLDEST_STATE
 from flashblocks.execution.errors import ExecutionError
-from flashblocks.execution.primitives.header import Block
+from flashblocks.execution.primitives.header import Block, Header
 from flashblocks.rpc_node.actions import BackfillAction
 from flashblocks.rpc_node.events import BlockRef, CanonicalBlockEvent
 from flashblocks.tracing.logs import Logger
 from flashblocks.wire.flashblock import Flashblock
 from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes, to_int
+from flashblocks.wire.jsonrpc import PRUNED_HISTORY
 
 CONFIRMING_CLIENTS = 2
 BACKFILL_BATCH_BLOCKS = 8
@@ -121,7 +123,7 @@ class ClientSync:
             return
         for url in self._peers.round_robin()[:BACKFILL_TRIES_MAX]:
             try:
-                if await self._fetch_from(url, request):
+                if await self._fetch_from(url, request) or await self._leave_deep_fork(url):
                     return
             except (RpcNoResponse, RpcRejected):
                 self._peers.deprioritize(url)
@@ -161,6 +163,52 @@ class ClientSync:
                 break
         return True
 
+    async def _leave_deep_fork(self, url: str) -> bool:
+        """Import the first block in which the committed chain differs from the local one. Return whether there is one.
+
+        A node can get onto a discarded branch by copying from a client that has yet to finish a deep rewind.
+
+        Raises:
+            StoreCorrupt: If the store lacks the common ancestor's state. The next start then syncs from the clients.
+        """
+        chain = self._local.chain
+        committed = self.committed
+        if committed is None:
+            return False
+
+        async def differs(number: int) -> bool:
+            return await self._hash_at(url, number) not in (None, chain.canonical_hash(number))
+
+        high = min(chain.head.number, committed.number)
+        if chain.canonical_hash(high) is None or not await differs(high):
+            return False
+        if await self._hash_at(url, committed.number) != committed.hash:  # the client is the one on the wrong branch
+            return False
+        low = min(chain.oldest_state_number(), high)
+        if await differs(low):
+            if self._local.persistence is None:
+                return False
+            raise self._local.persistence.request_repair(REWOUND_BELOW_OLDEST_STATE)
+        while high - low > 1:
+            middle = (low + high) // 2
+            if await differs(middle):
+                high = middle
+            else:
+                low = middle
+        block = Block.from_rlp(to_bytes(await self._peers.client(url).call("debug_getRawBlock", quantity(high))))
+        await self._local.restore_state(block.header.parent_hash)
+        return await self._import_with_ancestors(url, block)
+
+    async def _hash_at(self, url: str, number: int) -> bytes | None:
+        """Return the hash of a client's block, or None if it has pruned the block, which is then final."""
+        try:
+            raw = await self._peers.client(url).call("debug_getRawHeader", quantity(number))
+        except RpcRejected as error:
+            if error.code == PRUNED_HISTORY:
+                return None
+            raise
+        return Header.from_rlp(to_bytes(raw)).hash
+
     async def _import_with_ancestors(self, url: str, block: Block) -> bool:
         """Import a block, preceded by its missing ancestors if it is on another branch.
 
@@ -168,7 +216,7 @@ class ClientSync:
         """
         branch = [block]
         while not await self._local.can_build_on(branch[-1].header.parent_hash):
-            if len(branch) >= FORK_DEPTH_BLOCKS_MAX:
+            if len(branch) >= FORK_DEPTH_BLOCKS_MAX or branch[-1].header.parent_hash in self._local.chain:
                 return False
             parent_hash = branch[-1].header.parent_hash
             raw = await self._peers.client(url).call("debug_getRawBlock", "0x" + parent_hash.hex())

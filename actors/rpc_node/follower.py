@@ -379,9 +379,8 @@ class PreconfFollower:
                 self._publisher.publish_head_change(await self._local.jump(install), self.chain.head)
             case RewindAction(block):
                 self._log.error("chain rewound", block=block.number, hash=block.hash)
-                self._local.rewind_labels(block)
                 self.sync.announce(block.number)
-                await self._set_head(block.hash)
+                self._publisher.publish_head_change(await self._local.rewind(block), self.chain.head)
             case _CompleteRewind(epoch, era):
                 self.rewind_epoch = epoch
                 self.era = era

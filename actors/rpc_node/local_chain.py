@@ -12,11 +12,12 @@ from typing import TypeVar
 from flashblocks.actors.execution.chain_loader import Genesis, open_chain
 from flashblocks.actors.execution.warm_up import load_interpreter_when_idle, warm_up
 from flashblocks.actors.links.platform import Platform
-from flashblocks.execution.chain.chain import HeadChange, ImportResult
+from flashblocks.execution.chain.chain import HeadChange, ImportResult, UnknownBlock
 from flashblocks.execution.chain.execution_result import ExecutionResult
 from flashblocks.execution.chain.follower import PayloadFollower, ValidationResult, run_to_completion
+from flashblocks.execution.chain.persistence import REWOUND_BELOW_OLDEST_STATE
 from flashblocks.execution.chain.store import StoreError
-from flashblocks.execution.errors import InvalidTransaction
+from flashblocks.execution.errors import InvalidTransaction, MissingState
 from flashblocks.execution.pool.pool import LONG_RUNNING_GAS_MIN
 from flashblocks.execution.primitives.header import ZERO_HASH, Block
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction
@@ -142,6 +143,10 @@ class LocalChain:
             lambda: self.chain.state(block_hash) is not None or self._payloads.insert_into_chain(block_hash)
         )
 
+    async def restore_state(self, block_hash: bytes) -> None:
+        """Rebuild the state of an old block, so that its child can be imported. Raises MissingState."""
+        await self.run_in_chain_thread(lambda: self._restore_state(block_hash))
+
     async def import_block(self, block: Block) -> ImportResult:
         """Execute and store a sealed block, without moving the head."""
         return await self.run_in_chain_thread(lambda: self._payloads.import_block(block))
@@ -151,7 +156,7 @@ class LocalChain:
 
         def work() -> HeadChange:
             self._payloads.insert_into_chain(block_hash)
-            self._restore_archived_state(block_hash)
+            self._restore_state(block_hash)
             change = self.chain.set_head(block_hash, self._safe.hash, self._finalized.hash)
             self._payloads.prune_below(self.chain.head.number)
             if self.persistence is not None:
@@ -179,12 +184,28 @@ class LocalChain:
         self._safe = self._finalized = BlockRef(-1, ZERO_HASH)
         return await self.run_in_chain_thread(work)
 
-    def _restore_archived_state(self, block_hash: bytes) -> None:
-        """Rebuild a pruned block's state from the archive, so that an archive node can rewind to any block."""
+    async def rewind(self, target: BlockRef) -> HeadChange:
+        """Make the target of a committed rewind the head.
+
+        Raises:
+            StoreCorrupt: If the store lacks the target's state. The next start then syncs from the execution clients.
+        """
+        if self._safe.number >= target.number:
+            self._safe = target
+        if self._finalized.number >= target.number:
+            self._finalized = target
+        try:
+            return await self.set_head(target.hash)
+        except (MissingState, UnknownBlock) as error:
+            if self.persistence is None or target.number >= self.chain.oldest_state_number():
+                raise
+            raise self.persistence.request_repair(REWOUND_BELOW_OLDEST_STATE) from error
+
+    def _restore_state(self, block_hash: bytes) -> None:
         known = self.chain.block(block_hash)
         states = self.historical_states
-        if known is not None and self.chain.state(block_hash) is None and states is not None and states.is_archive:
-            self.chain.restore_state(known, run_to_completion(states.rebuild_steps(self.chain, known)))
+        if known is not None and self.chain.state(block_hash) is None and states is not None:
+            self.chain.restore_state(known, run_to_completion(states.rewind_steps(self.chain, known)))
 
     async def run_in_chain_thread(self, work: Callable[[], T]) -> T:
         """Run `work` in the thread that executes blocks and changes the chain."""
@@ -215,13 +236,6 @@ class LocalChain:
         self._safe = self._newer_label(self._safe, safe)
         self._finalized = self._newer_label(self._finalized, finalized)
         return (self._safe, self._finalized) != before
-
-    def rewind_labels(self, target: BlockRef) -> None:
-        """Move the labels back to `target` if they are above it."""
-        if self._safe.number >= target.number:
-            self._safe = target
-        if self._finalized.number >= target.number:
-            self._finalized = target
 
     def _stored_label(self, block_hash: bytes) -> BlockRef:
         block = self.chain.block(block_hash)

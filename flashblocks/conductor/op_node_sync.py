@@ -398,6 +398,10 @@ class OpNodeSync:
         """Rewind the op-node to a block that is still canonical; it may have missed more than one rewind."""
         state = self._state
         if self._progress.failed_rewinds >= len(state.rewinds):
+            # Its engine may lack the target's state, but can still reorganise if the first blocks were rebuilt alike.
+            plan = plan_catch_up(status.head_number, status.head_hash, state, self._progress.reorg_depth)
+            if isinstance(plan, PushBlocks) and plan.replaces_head and not status.active:
+                return self._push(plan, status.head_hash)
             return self._fail()
         if status.head_hash in state.rewound_hashes:
             target = state.rewinds[-1 - self._progress.failed_rewinds]

@@ -155,6 +155,18 @@ def test_failed_op_node_rewind_is_retried_after_delay() -> None:
     assert QueryOpNodeAction in harness.action_types()
 
 
+def test_op_node_that_cannot_rewind_gets_the_block_that_replaces_its_head() -> None:
+    harness = CoreHarness(blocks=4)
+    number, old_hash = harness.chain.state_machine.head
+    rewind(harness, 3)
+    harness.chain.add_blocks(3, flashblocks=2)
+    assert old_hash in harness.chain.state_machine.state.rewound_hashes
+    harness.report_op_node_status(harness.last_action(QueryOpNodeAction), (number, old_hash))
+    harness.dispatch(RewindOpNodeResultEvent(harness.last_action(RewindOpNodeAction), ok=False))
+    harness.report_op_node_status(harness.last_action(QueryOpNodeAction), (number, old_hash))
+    assert harness.last_action(PushBlockAction).block.number == number
+
+
 def test_timed_out_rewind_is_not_followed_by_a_deeper_one() -> None:
     harness = CoreHarness(blocks=6)
     rewind(harness, 4)
