@@ -50,11 +50,14 @@ async def _rewind(urls: Sequence[str], secret: Secret, options: argparse.Namespa
 
     clients = [RpcClient(url, jwt_secret=secret, timeout_s=RESPONSE_S_MAX) for url in urls]
     try:
-        statuses = [status for status in await asyncio.gather(*map(_status, clients)) if status is not None]
-        if not statuses:
+        statuses = await asyncio.gather(*map(_status, clients))
+        responses = [(status, client) for status, client in zip(statuses, clients, strict=True) if status is not None]
+        if not responses:
             raise CommandError("no conductor responded; check: flashblocks status")
-        newest = max(statuses, key=lambda status: (status["epoch"], status["number"]))
+        responses.sort(key=lambda each: (each[0]["epoch"], each[0]["number"]), reverse=True)
+        newest = responses[0][0]
         _check_block(options.block, newest)
+        await _check_rewind([client for _, client in responses], options.block)
         if not options.yes:
             print_notice(_format_warning(options.block, newest) + "\nRun the command again with --yes to rewind.")
             return UNCONFIRMED_STATUS
@@ -71,6 +74,23 @@ async def _rewind(urls: Sequence[str], secret: Secret, options: argparse.Namespa
 def _check_block(block: int, newest: Mapping[str, Any]) -> None:
     if not 0 <= block <= newest["sealed"]:
         raise CommandError(f"cannot rewind to block {block}: the latest sealed block is {newest['sealed']}")
+
+
+async def _check_rewind(clients: Sequence[Any], block: int) -> None:
+    """Ask the first conductor that has the method. During a rollout, the leader may be one that checks nothing."""
+    from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
+    from flashblocks.conductor.proposals import NOT_LEADER
+    from flashblocks.wire.jsonrpc import METHOD_NOT_FOUND
+
+    for client in clients:
+        try:
+            await client.call("conductor_checkRewind", hex(block), None)
+            return
+        except RpcRejected as error:
+            if error.code != METHOD_NOT_FOUND and NOT_LEADER not in error.message:
+                raise CommandError(error.message) from None
+        except RpcNoResponse:
+            continue
 
 
 def _format_warning(block: int, newest: Mapping[str, Any]) -> str:

@@ -36,7 +36,7 @@ from flashblocks.actors.conductor.switches import ConductorSwitches
 from flashblocks.actors.conductor.trace import ConductorTrace
 from flashblocks.actors.links.jsonrpc.client import RpcClient
 from flashblocks.actors.links.jsonrpc.engine_client import EngineClient
-from flashblocks.actors.links.jsonrpc.operator_methods import guard_operator_methods, require_token
+from flashblocks.actors.links.jsonrpc.operator_methods import guard_operator_methods
 from flashblocks.actors.links.jsonrpc.server import Probes
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.conductor.events import (
@@ -131,11 +131,12 @@ class Conductor:
             self.trace.blocks.on_imported,
             self.trace.on_peer_gap,
         )
+        operator_clients = self._operator_clients()
         self.miner_relay = MinerRelay(
             settings.name,
             self.switches,
             platform.rpc_client(settings.rollup_boost_url, jwt_secret=secret),
-            self._relay_clients(),
+            list(operator_clients.values()),
             platform.schedule_time,
             log,
         )
@@ -158,13 +159,26 @@ class Conductor:
             self.trace,
             log,
         )
-        self.rewinds = RewindRpc(settings.name, self.state_selector, self.control, log)
+        self._rewind_execution = platform.rpc_client(  # rollup-boost forwards the calls to the same client
+            settings.execution_url or settings.rollup_boost_url, jwt_secret=secret
+        )
+        self.rewinds = RewindRpc(
+            settings.name,
+            self.state_selector,
+            self.control,
+            self._rewind_execution,
+            log,
+            genesis_number=read_genesis_number(settings.genesis_path),
+            rewindable=settings.rewindable,
+        )
+        self.rewinds.peers = operator_clients
+        self.control.may_follow_reorg = self.rewinds.may_follow_reorg
         self.server = platform.rpc_server(
             settings.host,
             settings.rpc_port,
             {
                 **guard_operator_methods(self.rpc.methods(), secret, settings.operator_addresses),
-                **require_token(secret, self.rewinds.methods()),
+                **self.rewinds.methods(secret),
                 "flashblocks_status": self._status_method,
             },
             name="conductor",
@@ -215,7 +229,7 @@ class Conductor:
         await self.server.close()
         await self.stream_server.close()
         clients = (self.op_node, self.peers, self.execution, self.engine, self.op_node_repair, self.miner_relay)
-        await asyncio.gather(*(client.close() for client in clients))
+        await asyncio.gather(*(client.close() for client in clients), self._rewind_execution.close())
         await self.raft.close()
         await asyncio.to_thread(self.trace.stages.close)
 
@@ -231,7 +245,8 @@ class Conductor:
         self.control.dispatch(PeersChangedEvent(tuple(self._peer_urls), health_limits(settings).min_peer_count))
         await self._peer_blocks.set_urls(settings.peer_execution_urls)
         await self.peers.set_clients(self._polling_clients())
-        await self.miner_relay.set_peers(self._relay_clients())
+        self.rewinds.peers = self._operator_clients()
+        await self.miner_relay.set_peers(list(self.rewinds.peers.values()))
         self._start_peer_tasks()
 
     @property
@@ -241,8 +256,8 @@ class Conductor:
     def _polling_clients(self) -> dict[str, RpcClient]:
         return {node: self._platform.rpc_client(url, timeout_s=PEER_S_MAX) for node, url in self._peer_urls.items()}
 
-    def _relay_clients(self) -> list[RpcClient]:
-        return [self._platform.rpc_client(url, jwt_secret=self._secret) for url in self._peer_urls.values()]
+    def _operator_clients(self) -> dict[str, RpcClient]:
+        return {node: self._platform.rpc_client(url, jwt_secret=self._secret) for node, url in self._peer_urls.items()}
 
     def _start_peer_tasks(self) -> None:
         spawn = self.control.tasks.spawn

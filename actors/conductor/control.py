@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.conductor.adoption import BlockAdopter
@@ -85,6 +85,9 @@ STANDALONE_PEER = LeaderLoss(Cause.TRANSFER, "", "another group led without a qu
 
 class ControlLoop:
     """Run a `ConductorCore` on the event loop."""
+
+    may_follow_reorg: Callable[[int, bytes], Awaitable[bool]]
+    """Returns whether a quorum can rewind to a common ancestor. The conductor sets it before the loop runs."""
 
     def __init__(
         self,
@@ -391,6 +394,8 @@ class ControlLoop:
             if committed_hash is None or local_hash is None:
                 break
             if committed_hash == local_hash:
+                if not await self.may_follow_reorg(number, committed_hash):
+                    break
                 self.dispatch(CommonAncestorResultEvent(request, number, committed_hash))
                 return
         self.dispatch(CommonAncestorResultEvent(request))

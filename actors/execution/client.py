@@ -35,7 +35,7 @@ from flashblocks.actors.execution.pool_intake import PoolIntake
 from flashblocks.actors.execution.sync_server import SyncServer
 from flashblocks.actors.execution.warm_up import load_interpreter_when_idle
 from flashblocks.actors.fork.reader import open_reader
-from flashblocks.actors.links.jsonrpc.execution_peers import EXECUTION_RESULT_METHOD
+from flashblocks.actors.links.jsonrpc.execution_peers import EXECUTION_RESULT_METHOD, OLDEST_STATE_METHOD
 from flashblocks.actors.links.jsonrpc.limits import ServerLimits
 from flashblocks.actors.links.jsonrpc.operator_methods import guard_operator_methods, require_token
 from flashblocks.actors.links.jsonrpc.server import Method, Probes
@@ -43,7 +43,7 @@ from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.execution.pool.pool import PoolLimits
 from flashblocks.tracing.logs import Logger, last_warning
 from flashblocks.wire import transactions as handover
-from flashblocks.wire.hexadecimal import data, to_bytes
+from flashblocks.wire.hexadecimal import data, quantity, to_bytes, to_int
 
 RPC_LIMITS = ServerLimits(request_size_bytes_max=5 * 1024 * 1024)
 """The same limits as on an rpc-node. Only the Engine API carries complete blocks."""
@@ -116,10 +116,13 @@ class ExecutionClient:
             "eth_syncing": self.sync.eth_syncing,
             "flashblocks_status": self._flashblocks_status,
             EXECUTION_RESULT_METHOD: self._execution_result,
+            OLDEST_STATE_METHOD: self._oldest_state,
             **(rpc_methods or {}),
         }
+        self._sync_server = None
         if live.persistence is not None:
-            public |= SyncServer(live.chain, live.persistence, live.is_sequencing, platform).methods()
+            self._sync_server = SyncServer(live.chain, live.persistence, live.is_sequencing, platform)
+            public |= self._sync_server.methods()
         admin = PoolAdmin(live).methods()
         self.engine_server = platform.rpc_server(
             options.engine_host or options.host,
@@ -248,6 +251,18 @@ class ExecutionClient:
         """Return a flashblock's encoded execution result for another follower, or None if it has no long runs."""
         found = self.live.follower.execution_result(to_bytes(payload_id, 8, "payloadId"), index)
         return data(found.to_bytes()) if found.runs else None
+
+    async def _oldest_state(self, number: Any, block_hash: Any) -> str | None:
+        """Return the oldest block that this client can rewind to, or None if it has yet to import the given target."""
+        chain = self.live.chain
+        target_number = to_int(number, "number")
+        target_hash = to_bytes(block_hash, 32, "hash")
+        oldest = chain.oldest_state_number()
+        if target_number < oldest:
+            return quantity(oldest)
+        if self._sync_server is not None and not self.options.rewindable:  # the state must last until the rewind
+            self._sync_server.hold_checkpoints()
+        return quantity(oldest) if chain.canonical_hash(target_number) == target_hash else None
 
     def _probes(self) -> Probes:
         if self.live.store_error is not None:

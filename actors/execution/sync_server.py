@@ -88,6 +88,10 @@ class SyncServer:
         """flashblocks_syncInfo: return a `PeerInfo`."""
         return pack(PeerInfo(self._chain.earliest_number, self._chain.head.number, self._is_sequencing()))
 
+    def hold_checkpoints(self) -> None:
+        """Keep every checkpoint from expiring for the next HOLD_S."""
+        self._held_until_s = self._platform.monotonic() + HOLD_S
+
     async def pivot(self, anchor: Any) -> str:
         """flashblocks_syncPivot: return a list with a `PivotOffer` below the block with this hash, or an empty one."""
         anchor_hash = to_bytes(anchor, 32, "block hash")
@@ -95,7 +99,7 @@ class SyncServer:
             if anchor_hash in self._chain:
                 break
             await asyncio.sleep(ANCHOR_POLL_S)
-        self._held_until_s = self._platform.monotonic() + HOLD_S
+        self.hold_checkpoints()
         return await self._respond(offer_pivot(self._chain, self._files, anchor_hash), SLICE_BLOCKS)
 
     async def state(self, request: Any) -> str:
@@ -103,7 +107,7 @@ class SyncServer:
         items: StateRequest = unpack(request, StateRequest, REQUEST_BYTES_MAX)  # type: ignore[arg-type]
         if items and items[0][0].path:  # the download is past the root
             self._persistence.on_step(WHILE_SERVING_STATE)
-        self._held_until_s = self._platform.monotonic() + HOLD_S
+        self.hold_checkpoints()
         return await self._respond(read_chunk(self._files, items), SLICE_NODES)
 
     async def blocks(self, newest: Any, count: Any) -> str:

@@ -26,10 +26,11 @@ from flashblocks.actors.rpc_node.dev.arguments import parse_quantity
 from flashblocks.actors.rpc_node.follower import PreconfFollower
 from flashblocks.actors.rpc_node.sealer import DEPOSIT_BLOCKS_MAX, Sealer
 from flashblocks.execution.chain.block import ChainBlock
+from flashblocks.replicated_state.commands import RejectionReason
 from flashblocks.rpc_node.events import BlockRef
 from flashblocks.rpc_node.evm_snapshots import EvmSnapshot, EvmSnapshots, QueueContents
 from flashblocks.wire.hexadecimal import data, quantity, to_int, to_object
-from flashblocks.wire.jsonrpc import INVALID_PARAMS, SERVER_ERROR, RpcError
+from flashblocks.wire.jsonrpc import INVALID_PARAMS, REWIND_REFUSED, SERVER_ERROR, RpcError
 from flashblocks.wire.keccak import keccak256
 from flashblocks.wire.keys import Secret
 
@@ -38,8 +39,11 @@ REWIND_S_MAX = 30.0
 PROPAGATION_S_MAX = 10.0
 POLL_INTERVAL_S = 0.05
 PROPAGATION_POLL_S = 0.003
+UNCHECKED_BLOCKS_MAX = 64
+"""A revert to a snapshot this close to the head is within every client's reach, and saves the round trip of a check."""
 UNCHANGED_INDEX_MAX = 3
 """A revert leaves an empty open block with so few flashblocks alone: the next test has most of a slot anyway."""
+FINAL_REJECTIONS = (RejectionReason.UNKNOWN_HEAD.value, RejectionReason.BELOW_FINAL.value)
 NOT_REWINDABLE = "this chain cannot be rewound; to use snapshots, start it with: flashblocks up --dev"
 
 
@@ -178,6 +182,8 @@ class RpcRewind:
             await _wait_for_all(self._queues.ingresses, partial(_has_ingress_rewound, epoch))
             return epoch
 
+        if block == self._genesis or self._follower.chain.head.number - block.number > UNCHECKED_BLOCKS_MAX:
+            await self._check_rewind(block)
         old_eras = await self._queues.clear(snapshot.queued)
         await self._sealer.rewind_to(block, commit)
         self._sealer.requested_time = snapshot.requested_time
@@ -190,6 +196,15 @@ class RpcRewind:
         ours = self._follower.chain.canonical_hash(first_number)
         return block is None or (ours is not None and block["hash"] == data(ours))
 
+    async def _check_rewind(self, block: BlockRef) -> None:
+        """Raise RpcError if the rewind would be refused, while the queues are still untouched."""
+        for conductor in self.conductors:
+            try:
+                await conductor.call("conductor_checkRewind", quantity(block.number), data(block.hash))
+                return
+            except (RpcRejected, RpcNoResponse) as error:
+                _raise_if_refused(error)
+
     async def _request_rewind(self, block: BlockRef, reason: str) -> int:
         """Ask the conductors in turn until the leader commits the rewind, and return the rewind's leader epoch."""
         deadline = self._now() + REWIND_S_MAX
@@ -201,11 +216,18 @@ class RpcRewind:
                         await conductor.call("conductor_rewind", quantity(block.number), data(block.hash), reason)
                     )
                 except (RpcRejected, RpcNoResponse) as error:
-                    if isinstance(error, RpcRejected) and "unknown_head" in error.message:
-                        raise RpcError(SERVER_ERROR, f"the block is too old to rewind to: {error.message}") from None
+                    _raise_if_refused(error)
                     problem = str(error)
             await asyncio.sleep(POLL_INTERVAL_S)
         raise RpcError(SERVER_ERROR, f"no leader committed the rewind: {problem}")
+
+
+def _raise_if_refused(error: RpcRejected | RpcNoResponse) -> None:
+    """Raise RpcError if a conductor's error is final."""
+    if isinstance(error, RpcRejected) and error.message.startswith(REWIND_REFUSED):
+        raise RpcError(SERVER_ERROR, error.message) from None
+    if isinstance(error, RpcRejected) and error.message.startswith(FINAL_REJECTIONS):
+        raise RpcError(SERVER_ERROR, f"the block is too old to rewind to: {error.message}") from None
 
 
 async def _has_ingress_rewound(epoch: int, ingress: RpcClient) -> bool:

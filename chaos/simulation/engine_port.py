@@ -55,6 +55,7 @@ def _methods_of(client: Client) -> dict[str, Callable[..., Any]]:
     methods: dict[str, Callable[..., Any]] = {
         "engine_forkchoiceUpdatedV3": partial(_forkchoice, client),
         "eth_getBlockByNumber": partial(_block, client),
+        "eth_getBalance": partial(_balance, client),
         APPLY_PATH: partial(_apply, client),
     }
     methods |= {f"engine_newPayloadV{version}": partial(_new_payload, client) for version in (3, 4)}
@@ -103,6 +104,12 @@ def _block(client: Client, tag: str, _: bool = False) -> dict[str, Any] | None:
         "timestamp": quantity(block.timestamp),
         "transactions": first,
     }
+
+
+def _balance(client: Client, _: str, block: str | dict[str, str]) -> str:
+    """Answer the conductor's probe for a state. A model has no balances, and can build on every block that it has."""
+    client.block(to_int(block) if isinstance(block, str) else to_bytes(block["blockHash"]))
+    return quantity(0)
 
 
 def _input_of(deposit: bytes) -> bytes:

@@ -17,6 +17,7 @@ RESPONSE_TOO_LARGE = -32003
 LIMIT_EXCEEDED = -32005
 EXECUTION_REVERTED = 3
 PRUNED_HISTORY = 4444  # geth's error code (EIP-4444)
+REWIND_REFUSED = "cannot rewind to block"  # begins the message of a refusal that is pointless to retry
 
 
 class RpcError(Exception):

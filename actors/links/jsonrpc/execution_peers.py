@@ -14,6 +14,7 @@ from flashblocks.wire.engine import Envelope
 from flashblocks.wire.hexadecimal import WireError, quantity, to_bytes
 from flashblocks.wire.jsonrpc import PRUNED_HISTORY
 
+OLDEST_STATE_METHOD = "flashblocks_oldestState"
 EXECUTION_RESULT_METHOD = "flashblocks_found"
 """RPC method: (payload id, index) → the peer's execution result for a flashblock with long-running code, or null."""
 RESPONSE_S_MAX = 2.0

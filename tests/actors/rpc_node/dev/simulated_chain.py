@@ -98,7 +98,12 @@ def signed(account: int, nonce: int, **fields: Any) -> str:
 
 
 def run_on_dev_chain(
-    scenario: Callable[[SimulatedChain], Awaitable[None]], *, groups: int = 2, subsecond: bool = False, seed: int = 0
+    scenario: Callable[[SimulatedChain], Awaitable[None]],
+    *,
+    groups: int = 2,
+    subsecond: bool = False,
+    seed: int = 0,
+    rewindable: bool = True,
 ) -> None:
     """Run a scenario once the chain has its first block."""
     options = SimulationOptions(
@@ -107,7 +112,7 @@ def run_on_dev_chain(
         fork_s=NEVER,
         single_flashblock_from=0 if subsecond else NEVER,
         real_execution=True,
-        rewindable=True,
+        rewindable=rewindable,
     )
     cluster = SimulatedCluster(seed, options)
     clock = cluster.clock
