@@ -76,7 +76,7 @@ def build_spec(
         placement = resize_placement(stored.placement, hosts, **options.counts)
     else:
         placement = place_components(hosts, **options.counts)
-    return ClusterSpec(
+    spec = ClusterSpec(
         marker=request.marker,
         options=options,
         placement=placement,
@@ -89,6 +89,9 @@ def build_spec(
         otlp_url=request.otlp_url,
         replaced_hosts={},
     )
+    sequencers = [] if request.temporary_data else [host.address for host in hosts if host.sequencer]
+    names_by_host = ray_cluster.list_data_directories(sequencers, request.data_dir, STORED_SIZE_S_MAX)
+    return spec.with_groups_at_their_data(hosts, stored.placement if stored else None, names_by_host)
 
 
 def join(request: JoinRequest, directory: RunDirectory, progress: ProgressWriter) -> bool:

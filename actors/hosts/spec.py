@@ -7,7 +7,7 @@ the cluster.
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -131,6 +131,32 @@ class ClusterSpec(msgspec.Struct, frozen=True, kw_only=True):
         options = msgspec.structs.replace(self.options, size_revision=self.options.size_revision + 1)
         replaced = {**(self.replaced_hosts or {}), old: new}
         return self.next_version(options=options, placement=placement, replaced_hosts=replaced)
+
+    def with_groups_at_their_data(
+        self, hosts: Sequence[Host], stored: Placement | None, names_by_host: Mapping[str, Collection[str]]
+    ) -> ClusterSpec:
+        """Return this first version with each group on the host that has its Raft log, whatever that host's address.
+
+        Args:
+            stored: The placement of the previous run, which decides between hosts that both have a group's data.
+            names_by_host: The names in the data directory of each live sequencer host.
+        """
+        previous = dict(enumerate(self.placement.groups)) | dict(enumerate(stored.groups if stored else ()))
+        groups = dict.fromkeys(range(self.options.groups), "")
+        for index in groups:
+            holders = [address for address, names in names_by_host.items() if f"sequencer-{index}" in names]
+            groups[index] = previous[index] if previous[index] in holders else next(iter(holders), "")
+        if not any(groups.values()):
+            return self
+        for index in [index for index, address in groups.items() if not address]:
+            live = [host.address for host in hosts if host.sequencer]
+            groups[index] = min(live, key=lambda each: ([*groups.values()].count(each), each != previous[index]))
+        placement = msgspec.structs.replace(self.placement, groups=tuple(groups.values()))
+        placement = resize_placement(placement, hosts, **self.options.counts)
+        has_moved = stored is not None and stored.groups != placement.groups
+        # A host that is absent now must not win with its stored placement when it returns.
+        options = msgspec.structs.replace(self.options, size_revision=self.options.size_revision + has_moved)
+        return msgspec.structs.replace(self, options=options, placement=placement)
 
     def with_size(self, size: ClusterSize, hosts: Sequence[Host]) -> ClusterSpec:
         """Return the next version, with new instances on the live *hosts*. Raise `ClusterError` if that is invalid."""

@@ -101,3 +101,24 @@ def test_newest_spec_is_taken_from_any_host() -> None:
     assert found is not None
     assert found.version == 3
     assert newest_spec_on_hosts({}, "00ff") is None
+
+
+@pytest.mark.parametrize(
+    ("groups_by_host", "expected"),
+    [
+        ({11: [1], 12: [2], 13: [3], 14: [4], 99: [0]}, [99, 11, 12, 13, 14]),  # a host has a new address
+        ({11: [1], 12: [2], 13: [3], 14: [4], 99: []}, [99, 11, 12, 13, 14]),  # a host was replaced while down
+        ({10: [0], 11: [1], 13: [3], 14: [4]}, [10, 11, 10, 13, 14]),  # a host is absent
+        ({9: [2], 10: [0], 11: [1], 12: [2], 13: [3], 14: [4]}, [10, 11, 12, 13, 14]),  # a replaced host is back
+        ({10: [0], 11: [1], 12: [], 13: [3], 14: [4], 99: [2]}, [10, 11, 99, 13, 14]),  # the operator moved a group
+    ],
+)
+def test_next_start_places_each_group_at_its_data(groups_by_host: dict[int, list[int]], expected: list[int]) -> None:
+    names = {f"10.0.0.{host}": [f"sequencer-{each}" for each in groups] for host, groups in groups_by_host.items()}
+    hosts = [*(Host(address=address, sequencer=True) for address in names), HOSTS[-1]]
+    stored = cluster_spec().placement
+    first = cluster_spec(placement=place_components(hosts, **ClusterOptions().counts))
+    spec = first.with_groups_at_their_data(hosts, stored, names)
+    assert spec.placement.groups == tuple(f"10.0.0.{host}" for host in expected)
+    assert spec.options.size_revision == (spec.placement.groups != stored.groups)
+    assert first.with_groups_at_their_data(hosts, None, dict.fromkeys(names, ())) == first
