@@ -260,6 +260,8 @@ class PendingStateMachine:
             else:
                 actions += self._invalidate(self.open_block)
             self.open_block = None
+        if known_parent is None:  # the remembered blocks need not be its ancestors
+            self._canonical.clear()
         self._set_head(BlockRef(block.number, block.hash))
         self._confirm(self.head)
         return actions + self._step(now)
