@@ -334,7 +334,9 @@ def run(options: argparse.Namespace) -> int:
     if options.otlp is not None:
         os.environ[OTLP_VARIABLE] = options.otlp  # every actor's process inherits it
     resumed = options.data_dir is not None and (options.data_dir / CHAIN_FILE).exists()
-    with _undone_if_start_fails(None if resumed or options.address else options.data_dir):
+    # The stores of external execution clients do not show whether they hold a block.
+    can_undo = not resumed and options.address is None and not (options.builder and options.fallback_el)
+    with _undone_if_start_fails(options.data_dir if can_undo else None):
         try:
             cluster = _start(wanted, omitted, options, command_at, custom, fork)
         except START_ERRORS as error:

@@ -22,7 +22,7 @@ from flashblocks.actors.cluster.preflight import DirectoryInUse, lock_data_direc
 from flashblocks.actors.cluster.size import ClusterSize, StoredSize, read_stored_size, with_stored_size
 from flashblocks.actors.component.chain_files import read_block_time_s, read_chain_id, read_genesis_number
 from flashblocks.actors.component.restored_data import RESTORED_DIRECTORY
-from flashblocks.execution.chain.store import SEGMENT_MAGIC, SEGMENT_PATTERN, StoreError
+from flashblocks.execution.chain.store import SEGMENT_MAGIC, SEGMENT_PATTERN, StoreError, read_frame
 from flashblocks.wire.genesis_outline import read_json_outline
 
 NOTE_EVENT = "note"
@@ -242,9 +242,16 @@ def undo_first_start(data_dir: Path, entries_before: Collection[str]) -> None:
     with suppress(DirectoryInUse, OptionsError), ExitStack() as stack:
         if (lock := lock_data_directory(data_dir)) is not None:
             stack.callback(os.close, lock)
-        logs = data_dir.glob(f"*/*/chain/{SEGMENT_PATTERN}")
-        if all(path.stat().st_size <= len(SEGMENT_MAGIC) for path in logs):
+        if all(map(_ends_with_genesis, data_dir.glob(f"*/*/chain/{SEGMENT_PATTERN}"))):
             for path in data_dir.glob("*"):
                 if path.name not in entries_before and path.name != LOG_DIRECTORY:
                     remove = shutil.rmtree if path.is_dir() else os.unlink
                     remove(path)
+
+
+def _ends_with_genesis(block_log: Path) -> bool:
+    """Return whether a block log has no record after its first, which is the genesis block."""
+    with block_log.open("rb") as file:
+        size = os.fstat(file.fileno()).st_size
+        frame = read_frame(file.fileno(), len(SEGMENT_MAGIC), size)
+    return size <= len(SEGMENT_MAGIC) or (frame is not None and frame[2] == size)

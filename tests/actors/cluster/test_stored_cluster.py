@@ -21,7 +21,7 @@ from flashblocks.actors.cluster.stored_cluster import (
 from flashblocks.actors.conductor.actor import RAFT_DIRECTORY
 from flashblocks.execution.chain.checkpoints import Checkpoint, Manifest
 from flashblocks.execution.chain.database import MANIFEST, Database
-from flashblocks.execution.chain.store import NO_FORKCHOICE, SEGMENT_MAGIC
+from flashblocks.execution.chain.store import KIND_BLOCK, NO_FORKCHOICE, SEGMENT_MAGIC, frame_record
 from flashblocks.raft.journal import REJOINING_FILE
 
 STORED = ("groups", "proxies", "rpc_nodes", "ingresses", "keep_blocks", "chain_id", "block_time_s")
@@ -179,10 +179,10 @@ def test_failed_first_start_is_undone_unless_a_block_is_stored_or_the_directory_
     (tmp_path / "logs").mkdir()
     log = tmp_path / "sequencer-0/builder/chain/blocks-00000000.log"
     log.parent.mkdir(parents=True)
-    log.write_bytes(SEGMENT_MAGIC + b"a block")
+    log.write_bytes(SEGMENT_MAGIC + frame_record(KIND_BLOCK, b"genesis") + frame_record(KIND_BLOCK, b"block 1"))
     undo_first_start(tmp_path, ["genesis.json"])
     assert log.exists()
-    log.write_bytes(SEGMENT_MAGIC)
+    log.write_bytes(SEGMENT_MAGIC + frame_record(KIND_BLOCK, b"genesis"))
     lock = lock_data_directory(tmp_path)
     undo_first_start(tmp_path, ["genesis.json"])
     os.close(lock)
