@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from flashblocks.actors.execution.live_chain import LiveChain
 from flashblocks.actors.execution.state_sync import StateSync
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
-from flashblocks.actors.links.jsonrpc.execution_peers import ExecutionPeers
+from flashblocks.actors.links.jsonrpc.execution_peers import NOT_FOUND, ExecutionPeers
 from flashblocks.execution.chain.chain import UnknownBlock
 from flashblocks.execution.chain.persistence import REWOUND_BELOW_OLDEST_STATE
 from flashblocks.execution.chain.store import StoreError
@@ -43,6 +43,7 @@ class ChainBackfill:
             self.state_sync = StateSync(live, live.chain, live.persistence, self.peers, secret, live.log, live.platform)
         self.target_number: int | None = None
         self._target: bytes | None = None
+        self._unknown_target: bytes | None = None  # a target whose ancestors the only peer lacks too
         self._forkchoice: ForkchoiceState | None = None
         self._orphans: dict[bytes, Block] = {}
         self._wake = asyncio.Event()
@@ -104,6 +105,8 @@ class ChainBackfill:
             self._log.warning("backfill failed", target=target, error=str(error))
             if isinstance(error, StoreError):
                 self._live.on_store_error(error)
+            elif isinstance(error, RpcRejected) and NOT_FOUND in error.message and len(self.peers.urls) == 1:
+                self._unknown_target = target
             return False
         if done and self._target == target:
             self._target = None
@@ -144,7 +147,16 @@ class ChainBackfill:
     async def _sync_state_if_needed(self) -> bool:
         assert self.target_number is not None
         sync = self.state_sync
-        return sync is not None and await sync.sync_if_needed(self.target_number, lambda: self._target)
+        if sync is None:
+            return False
+        if self._unknown_target is not None and self._unknown_target == self._target:
+            # The chain has stopped, and its last blocks are only in the Raft log. op-node imports them once this client
+            # has the blocks before them, so the sync cannot be verified against a committed block.
+            raw = await self.peers.call("debug_getRawHeader", "latest")
+            head = Header.from_rlp(to_bytes(raw, None, "raw header"))
+            if head.number < self.target_number:
+                return await sync.sync_if_needed(head.number, lambda: self._target and head.hash)
+        return await sync.sync_if_needed(self.target_number, lambda: self._target)
 
     async def _forks_below_oldest_state(self, target: Header) -> bool:
         """Return whether a peer shows that the target descends from none of the local states, after a deep rewind."""

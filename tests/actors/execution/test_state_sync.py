@@ -15,6 +15,7 @@ from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from flashblocks.chaos.simulation.data_directory import DataDirectory
 from flashblocks.chaos.simulation.platform import create_platform
 from flashblocks.execution.block.genesis import default_genesis
+from flashblocks.execution.block.payloads import envelope_from_block
 from flashblocks.execution.chain import checkpoints, history_download, state_download, sync_pivot
 from flashblocks.execution.chain.persistence import ChainPersistence
 from flashblocks.execution.chain.store import ChainStore, StoredBlock, StoreFull
@@ -211,6 +212,19 @@ async def test_pruned_store_without_a_database_is_synced_from_its_only_peer(worl
     new.start()
     await asyncio.sleep(0.1)
     assert (await clients.follow())["state_sync_block"] is not None
+
+
+@on_virtual_clock
+async def test_state_is_synced_from_the_only_peer_although_it_lacks_the_last_blocks(world, tmp_path, source):
+    clients = Clients(world, tmp_path, source, ("a", "new"))
+    await clients.start("a", BLOCKS - 3, every=2, keep_blocks=6)
+    new = await clients.start("new")
+    driver = clients.driver("new")
+    while not (pivot := new.component.status()["state_sync_block"]):
+        assert (await driver.new_payload(envelope_from_block(clients.blocks[-1].block)))["status"] == "SYNCING"
+        await asyncio.sleep(1)
+    for sealed in clients.blocks[pivot:]:
+        assert (await driver.new_payload(envelope_from_block(sealed.block)))["status"] == "VALID"
 
 
 @pytest.mark.parametrize("settings", [{}, {"keep_blocks": 10}])
