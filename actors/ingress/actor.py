@@ -56,6 +56,7 @@ from flashblocks.wire.keccak import keccak256
 from flashblocks.wire.transactions import ForwardedTransaction, ForwardResult
 
 TICK_S = 0.1
+RELINK_S_MAX = 2.0  # after a start, until the rpc-nodes have forwarded the transactions that bypassed this ingress
 
 
 class Ingress:
@@ -64,6 +65,7 @@ class Ingress:
     def __init__(self, settings: Settings, log: Logger, platform: Platform = REAL_PLATFORM) -> None:
         self.settings = settings
         self._now = platform.monotonic
+        self._started_at_s = self._now()
         self._unix_time = platform.schedule_time
         self._log = log
         self._outbox = Outbox(
@@ -275,7 +277,8 @@ class Ingress:
         # A revert discards sealed transactions, so on a rewindable chain only the pools know if their nonces are used.
         next_nonce = self._outbox.table.next_nonce if self.settings.rewindable else self._outbox.next_unused_nonce
         nonce = next_nonce(sender, to_int(from_nonce))
-        builder = self._outbox.router.active_builder
+        is_linked = self._now() - self._started_at_s >= RELINK_S_MAX  # the builder may have restarted too
+        builder = self._outbox.router.active_builder if is_linked else None
         pooled = None if builder is None else await highest_pending_nonce([self._targets.by_url[builder].rpc], sender)
         if pooled is None:
             others = [target.rpc for url, target in self._targets.by_url.items() if url != builder]

@@ -198,3 +198,18 @@ async def test_standby_pools_have_a_transaction_behind_a_gap(world: World, tmp_p
     wallet.builder.kill()
     await client_of(world, wallet.nodes[1]).call("eth_sendRawTransaction", signed_transfer_hex(1))
     assert await wallet.pending_nonce(wallet.nodes[0]) == 2
+
+
+@on_virtual_clock
+async def test_ingress_and_builder_restart_before_a_bypassed_transaction_is_forwarded(world, tmp_path) -> None:
+    wallet = Wallet(world, tmp_path)
+    ingress = await wallet.add_ingress_and_two_nodes()
+    ingress.kill()
+    await wallet.send_in_turn(1)
+    wallet.nodes[0].pause()
+    wallet.builder.kill()
+    wallet.builder.start()
+    ingress.start()
+    await asyncio.sleep(0.5)
+    await announce_builder(wallet.builder)
+    assert await wallet.pending_nonce(wallet.nodes[1]) == 1
