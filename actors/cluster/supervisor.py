@@ -201,6 +201,9 @@ class Supervisor:
             if not dry_run:
                 if self._is_gcs_lost:
                     raise ClusterError("Ray's GCS has died, so no actor can start or stop; run `down` and `up` first")
+                # An interrupted scale down may have left directories with these names.
+                paths = HostPaths(self._data_dir, self._directory.path)
+                await asyncio.to_thread(remove_instances, paths, instances_of(added))
                 store_spec(self._directory, spec)
                 self._spec = spec
                 await self._remove_actors(removed)

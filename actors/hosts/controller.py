@@ -274,6 +274,8 @@ class Controller:
                 stored = await _await_result(agents[address].fetch.remote())
                 if stored.get(CHAIN_FILE) not in (None, self._files[CHAIN_FILE]):
                     raise ClusterError(f"{spec.data_dir} on {address} holds another chain; remove it first")
+            if silent := await self._delete_data(added, agents):  # left by an interrupted scale down, or on a dead host
+                raise ClusterError(f"{', '.join(sorted(silent))} did not respond; try again when all hosts are up")
             self._spec = spec
             self._plan = plan
             self._registry.set_plan(plan)
@@ -293,9 +295,14 @@ class Controller:
         handles = {each.actor_name: self._handles.pop(each.actor_name) for each in plan}
         await asyncio.to_thread(self._ray.call_all, handles, "stop", timeout_s=STOP_S_MAX)
         await asyncio.to_thread(self._ray.ClusterActors(self._spec).kill, handles)
-        agents = {each.host: self._agents[each.host] for each in plan}
+        await self._delete_data(plan, self._agents)
+
+    async def _delete_data(self, plan: list[ComponentPlan], agents: dict[str, Any]) -> set[str]:
+        """Delete the data of the instances of *plan*, and return the hosts that did not confirm it."""
+        asked = {each.host: agents[each.host] for each in plan}
         request = ("remove-instances", {"instances": instances_of(plan)})
-        await asyncio.to_thread(self._ray.call_all, agents, "request", *request, timeout_s=SILENT_S_MAX)
+        confirmed = await asyncio.to_thread(self._ray.call_all, asked, "request", *request, timeout_s=SILENT_S_MAX)
+        return asked.keys() - confirmed.keys()
 
     async def _remove_unplanned_actors(self) -> None:
         _, _, components = await asyncio.to_thread(self._ray.actors_by_role, self._spec.options.name)

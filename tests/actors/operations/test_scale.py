@@ -74,11 +74,14 @@ def test_cluster_grows_keeps_its_size_across_a_restart_and_shrinks(tmp_path: Pat
     try:
         run(*up)
         original = pids()
+        leftover = tmp_path / "sequencer-1" / "leftover"
+        leftover.parent.mkdir()
+        leftover.touch()
         assert "between 1 and 9" in run("scale", "--groups", "10", check=False).stderr
         with subprocess.Popen([FLASHBLOCKS, *grow, "--name", NAME], stderr=subprocess.PIPE, text=True) as interrupted:
             assert any("syncing as a non-voting member" in line for line in interrupted.stderr)
             interrupted.terminate()
-        assert len(members()) > 1
+        assert len(members()) > 1 and not leftover.exists()
         result = json.loads(run(*grow, "--json").stdout)
         assert (result["groups"], result["joining_groups"], members()) == (3, 0, ["voter"] * 3)
         transfer_to("sequencer-2")
