@@ -90,7 +90,7 @@ def test_cluster_grows_keeps_its_size_across_a_restart_and_shrinks(tmp_path: Pat
         assert original < pids(), "scaling restarts nothing"
 
         run("down")
-        assert "keeps the size to which it was scaled" in run(*up).stderr
+        assert "keeps --groups 3" in run(*up).stderr
         assert (len(pids()), members()) == (3 * 5 + 2 + 2 + 1, ["voter"] * 3)
         transfer_to("sequencer-2")
         hung = endpoints()["groups"][0]["actors"]["conductor"]["pid"]
