@@ -127,6 +127,11 @@ class ComponentActor:
                 retry.daemon = True
                 retry.start()
 
+    def _write_atomically(self, path: Path, text: str) -> None:
+        # In a rollout, Ray loads the previous release's actor class, which refers to every method here by name.
+        with suppress(OSError):
+            write_file(path, text.encode(), durable=False)
+
     def _run_thread(self) -> None:
         # After a host reboots, Ray may restart the actor before the host's files have been delivered again.
         while self._wait_for and not os.path.exists(self._wait_for):
@@ -151,8 +156,7 @@ class ComponentActor:
             asyncio.run(_host_component(lambda: self._create_component(log), lambda: self._on_started(log)))
         except BaseException as error:
             if not self._started.is_set():
-                with suppress(OSError):
-                    write_file(start_error_path(self._pid_file), (str(error) or repr(error)).encode(), durable=False)
+                self._write_atomically(start_error_path(self._pid_file), str(error) or repr(error))
             log.error("component failed; exiting so that Ray restarts it", exc_info=True, pid=os.getpid())
             if not self._started.is_set():
                 time.sleep(RESTART_PAUSE_S)
