@@ -53,9 +53,10 @@ class Operator:
     def __init__(self, cluster: OperatedCluster, checker: ChainChecker) -> None:
         self._cluster = cluster
         self._checker = checker
-        self._backups: list[tuple[Path, Block]] = []
+        self._backups: list[tuple[Path, Block, ChainKind]] = []
         self._is_restored = False
         self._is_rotating = False
+        self._may_be_pruned = cluster.kind is ChainKind.PRUNED
         self._random = Random()
         self._before: Configuration
 
@@ -188,7 +189,7 @@ class Operator:
         is_reset = cluster.kind is ChainKind.DEVELOPMENT and random.random() < 0.3
         target = await cluster.chain_block("earliest" if is_reset else number)
         may_refuse = (
-            cluster.kind is ChainKind.PRUNED
+            self._may_be_pruned
             or self._is_restored
             or (target.number < (await cluster.chain_block("finalized")).number and not is_reset)
         )
@@ -230,7 +231,7 @@ class Operator:
             if saved.number < sealed.number:
                 raise Violation(f"the backup ends at block {saved.number}, but block {sealed.number} was sealed before")
             self._checker.record(saved)  # the next check compares it with the chain
-            self._backups.append((path, saved))
+            self._backups.append((path, saved, cluster.kind))
         return _result(outcome)
 
     async def _restore(self) -> Result:
@@ -240,7 +241,7 @@ class Operator:
         if not self._backups:
             await self._take_backup(None)
             await self._checker.check()
-        path, saved = random.choice(self._backups)
+        path, saved, cluster.kind = random.choice(self._backups)
         self._checker.expect_going_back()
         _require(await cluster.run("down"))
         cluster.data_dir = cluster.new_directory("data")
@@ -286,6 +287,11 @@ class Operator:
         await self._checker.check()
         proxies = len(cluster.target.endpoints()["proxies"]) if "--proxies" in options else self._before.proxies
         await self._expect(self._before._replace(proxies=proxies), "`down` and `up`")
+        if outcome.succeeded or outcome.was_interrupted:  # these two options convert an ordinary chain
+            if "--dev" in options and cluster.kind is not ChainKind.PRUNED and await self._has_test_methods():
+                cluster.kind = ChainKind.DEVELOPMENT
+            if "--keep-blocks" in options and cluster.kind is not ChainKind.DEVELOPMENT:
+                self._may_be_pruned = True
         await self._expect_same_kind()
         return Result.DONE
 
@@ -304,16 +310,17 @@ class Operator:
             self._send(signal.SIGKILL, first, GROUP_COMPONENTS)
 
     async def _expect_same_kind(self) -> None:
-        """A development chain must still be one, and a pruned chain must not have become one."""
-        cluster = self._cluster
+        """Check that a development chain is still one, and that no other chain has become one."""
+        kind = self._cluster.kind
+        if (has_methods := await self._has_test_methods()) != (kind is ChainKind.DEVELOPMENT):
+            raise Violation(f"the {kind} chain {'now has' if has_methods else 'lost'} the test methods")
+
+    async def _has_test_methods(self) -> bool:
         try:
-            is_development = bool(
-                await cluster.target.client(cluster.rpc_url).call("evm_snapshot", timeout_s=WAIT_S_MAX)
-            )
+            await self._cluster.target.client(self._cluster.rpc_url).call("evm_snapshot", timeout_s=WAIT_S_MAX)
         except RpcRejected:
-            is_development = False
-        if is_development != (cluster.kind is ChainKind.DEVELOPMENT):
-            raise Violation(f"the {cluster.kind} chain {'now has' if is_development else 'lost'} the test methods")
+            return False
+        return True
 
     async def _change_membership(self) -> Result:
         cluster, random = self._cluster, self._random
