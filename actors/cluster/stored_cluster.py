@@ -28,7 +28,11 @@ from flashblocks.wire.genesis_outline import read_json_outline
 NOTE_EVENT = "note"
 """The progress event with which a start reports an option that it overrode, or that changed the directory."""
 EDGE_FLAGS = {"proxies": "--proxies", "rpc_nodes": "--rpc-nodes", "ingresses": "--ingresses"}
-EDGE_DIRECTORIES = {"proxies": "proxy", "rpc_nodes": "rpc", "ingresses": "ingress"}
+EDGE_DIRECTORIES = {
+    "proxies": ("proxy", "websocket-proxy"),
+    "rpc_nodes": ("rpc", "rpc-node"),
+    "ingresses": ("ingress", "ingress"),
+}
 REJOINING_MARKER = "conductor/raft/rejoining"  # as in `raft.journal`, which the command line does not import
 
 
@@ -65,8 +69,8 @@ def read_stored_cluster(data_dir: Path, wants_dev_chain: bool = False) -> Stored
     is_dev_chain = False
     with suppress(OSError, ValueError):  # preparing the directory reports a damaged genesis
         is_dev_chain = is_dev_genesis(read_json_outline(data_dir / GENESIS_FILE))
-    groups = _instances(data_dir, "sequencer")
-    found = {field: _instances(data_dir, prefix) for field, prefix in EDGE_DIRECTORIES.items()} | {"groups": groups}
+    groups = _instances(data_dir, "sequencer", "conductor")
+    found = {field: _instances(data_dir, *names) for field, names in EDGE_DIRECTORIES.items()} | {"groups": groups}
     return StoredCluster(
         size=size,
         found={field: max(indexes) + 1 for field, indexes in found.items() if indexes},
@@ -82,8 +86,9 @@ def read_stored_cluster(data_dir: Path, wants_dev_chain: bool = False) -> Stored
     )
 
 
-def _instances(data_dir: Path, prefix: str) -> set[int]:
-    return {int(path.name[-1]) for path in data_dir.glob(f"{prefix}-[0-9]")}
+def _instances(data_dir: Path, prefix: str, component: str) -> set[int]:
+    """Return the indexes of the instances whose component has run. An operator may have mounted empty directories."""
+    return {int(path.parent.name[-1]) for path in data_dir.glob(f"{prefix}-[0-9]/{component}")}
 
 
 def _groups_of_last_start(data_dir: Path) -> int:

@@ -25,6 +25,7 @@ from flashblocks.execution.chain.store import KIND_BLOCK, NO_FORKCHOICE, SEGMENT
 from flashblocks.raft.journal import REJOINING_FILE
 
 STORED = ("groups", "proxies", "rpc_nodes", "ingresses", "keep_blocks", "chain_id", "block_time_s")
+EDGE = ("proxy-0/websocket-proxy", "rpc-0/rpc-node", "ingress-0/ingress")
 THREE = ClusterOptions(groups=3, proxies=1)
 
 
@@ -33,7 +34,7 @@ def write_directory(path, options=None, *, groups=range(3), not_joined=(), last_
     path.mkdir(exist_ok=True)
     (path / "genesis.json").write_text(json.dumps({"config": {"chainId": 7, **({"devChain": True} if dev else {})}}))
     (path / "chain.json").write_text(json.dumps({"chain_id": 7, "block_time_s": 0.2}))
-    for name in ("proxy-0", "rpc-0", "ingress-0", *(f"sequencer-{each}/conductor/raft" for each in groups)):
+    for name in (*EDGE, *(f"sequencer-{each}/conductor/raft" for each in groups)):
         (path / name).mkdir(parents=True)
     for each in not_joined:
         (path / f"sequencer-{each}" / REJOINING_MARKER).touch()
@@ -83,6 +84,7 @@ def test_other_number_of_groups_is_overridden_with_the_command_that_changes_it(t
 
 
 def test_groups_are_free_while_none_has_data(tmp_path):
+    (tmp_path / "sequencer-2/lost+found").mkdir(parents=True)  # a disk that the operator has mounted
     assert up(write_directory(tmp_path, THREE, groups=()), groups=1)[0].groups == 1
 
 
