@@ -31,7 +31,7 @@ FIRST_FLASHBLOCK_S_MAX = 60.0
 DIAGNOSIS_AFTER_S = 3.0
 """An ordinary start has elected a leader and built a block within this time, so its steps are not reported."""
 DIAGNOSIS_PERIOD_S = 5.0
-POLL_S = 0.25
+POLL_S = 1.0
 LOG_TAIL_BYTES = 2000
 RAY_NOISE_PREFIX = "SIGTERM handler is not set"
 
@@ -136,7 +136,9 @@ async def _watch_start(
             if cause := describe_halt(snapshot) or describe_unused_builder(snapshot):
                 return None, switches + cause
             is_active = (snapshot["leader"] or {}).get("active")
-            if (await asyncio.wait([first], timeout=POLL_S))[0] and (is_active or not switches):
+            if switches and not is_active:  # the stream may only be replaying the flashblocks of a halted chain
+                await asyncio.sleep(POLL_S)
+            elif (await asyncio.wait([first], timeout=POLL_S))[0]:
                 return first.result(), switches
             has_expired = await deadline.has_expired()
             if has_expired or time.monotonic() >= report_at:
