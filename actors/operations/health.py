@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Set
-from functools import partial
 from typing import Any
 
 from flashblocks.actors.cluster.catch_up import CatchUpDeadline
@@ -55,11 +54,6 @@ async def group_problem(cluster: ClusterClient, name: str) -> str:
     if health != "healthy" and not (health == WITHOUT_BUILDER and await is_builder_switched_off(cluster, group)):
         return f"its conductor reports {health}"
     return "" if await cluster.is_in_sync(group) else "its execution clients are not in sync with the committed chain"
-
-
-async def wait_for_group(cluster: ManagedCluster, name: str, timeout_s: float = IN_SYNC_S_MAX) -> None:
-    """Wait until the group *name* is healthy and in sync. Raise `ClusterError` after *timeout_s*."""
-    await wait_until(cluster, name, partial(group_problem, cluster, name), timeout_s)
 
 
 async def wait_until(

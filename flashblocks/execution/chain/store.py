@@ -22,6 +22,7 @@ from typing import NamedTuple
 import msgspec
 
 from flashblocks.execution.state.world import StateDiff
+from flashblocks.wire.durable import write_file
 
 DATA_FORMAT = 4
 FORMAT_FILE = "FORMAT"
@@ -303,7 +304,7 @@ class ChainStore:
         path = self.directory / FORMAT_FILE
         if check_format(path) != DATA_FORMAT:
             try:
-                path.write_text(f"{DATA_FORMAT}\n")
+                write_file(path, f"{DATA_FORMAT}\n".encode())
             except OSError as error:
                 raise store_error(path, error) from error
 
