@@ -7,7 +7,9 @@ from pathlib import Path
 import pytest
 
 import flashblocks
+from flashblocks.actors.cluster.ray_actor import ComponentActor
 from flashblocks.actors.cluster.run_directory import ROOT_VARIABLE
+from flashblocks.actors.hosts.agent import HostAgent
 from flashblocks.cli.main import main
 from flashblocks.tracing import names
 from tests.promises.survey import keys, missing, options, python_names, released
@@ -64,3 +66,22 @@ def test_documented_log_events_are_logged():
         if isinstance(node, ast.Call) and node.args and isinstance(node.args[0], ast.Constant)
     }
     assert set(released("log events")) <= events
+
+
+@pytest.mark.parametrize(
+    ("actor", "methods"),
+    [
+        (
+            ComponentActor,
+            "_create_component _on_started _run_thread _write_atomically _write_pid_file "
+            "info request serve status stop",
+        ),
+        (
+            HostAgent,
+            "_chain_conflict _read_spec _read_state _report _restore _watch_controller busy_addresses deliver fetch "
+            "poll_report prepare remove request send_signal stop_watching_controller write_endpoints write_secrets",
+        ),
+    ],
+)
+def test_actor_classes_keep_the_methods_that_a_running_release_has_pickled(actor: type, methods: str) -> None:
+    assert set(methods.split()) <= set(vars(actor))
