@@ -284,8 +284,8 @@ async def test_repeated_rewind_rebuilds_the_state_once(tmp_path: Path, monkeypat
         live = component.client.live
         states = live.persistence.historical_states
         rebuilds = []
-        steps = states.rebuild_steps
-        monkeypatch.setattr(states, "rebuild_steps", lambda *inputs: rebuilds.append(inputs) or steps(*inputs))
+        steps = states.rewind_steps
+        monkeypatch.setattr(states, "rewind_steps", lambda *inputs: rebuilds.append(inputs) or steps(*inputs))
         await asyncio.gather(live.restore_state(target), live.restore_state(target))
         assert (await driver.forkchoice_updated(target))["payloadStatus"]["status"] == "VALID"
         assert len(rebuilds) == 1
