@@ -5,10 +5,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 
 from flashblocks.actors.cluster.client import EXECUTION_CLIENTS
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
-from flashblocks.chaos.operations.cluster import POLL_S, Block, OperatedCluster, address_of
+from flashblocks.chaos.operations.cluster import CALL_S_MAX, POLL_S, Block, OperatedCluster, address_of
 from flashblocks.chaos.operations.shell import Violation
 from flashblocks.chaos.senders import Sender
 from flashblocks.chaos.target import DrillError
@@ -67,15 +68,15 @@ class ChainChecker:
         nonces: list[int] = []
 
         async def problem() -> str:
-            client = cluster.target.client(cluster.rpc_url)
-            sender.nonce = int(await client.call("eth_getTransactionCount", sender.address, "latest"), 16)
+            call = partial(cluster.target.client(cluster.rpc_url).call, timeout_s=CALL_S_MAX)
+            sender.nonce = int(await call("eth_getTransactionCount", sender.address, "latest"), 16)
             nonces.append(sender.nonce)
             if sender.nonce > min(nonces):
                 return ""
             # The same nonce always gives the same bytes, so a transaction that a rewind returned is not in the way.
             raw, nonce = sender.sign(to=bytes.fromhex(sender.address[2:]))
             try:
-                await client.call("eth_sendRawTransaction", "0x" + raw.hex())
+                await call("eth_sendRawTransaction", "0x" + raw.hex())
             except RpcRejected as error:
                 return f"a transaction with nonce {nonce} is not sealed; sending it again gives: {error}"
             return f"a transaction with nonce {nonce} is accepted, but not sealed"
