@@ -17,7 +17,7 @@ from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.actors.cluster.plan import JWT_FILE, RAFT_PASSWORD_FILE
 from flashblocks.actors.cluster.stored_secrets import Files, Phase, StoredSecret, without_secrets
 from flashblocks.actors.operations.cluster import ManagedCluster
-from flashblocks.actors.operations.health import check_quorum, wait_until
+from flashblocks.actors.operations.health import check_quorum, read_voters, wait_until
 from flashblocks.wire.durable import write_file
 from flashblocks.wire.jwt import read_secret
 
@@ -91,8 +91,12 @@ async def _raft_problem(cluster: ManagedCluster, needs_new_links: bool) -> str:
         return str(error)
     if not needs_new_links:
         return ""
-    urls = (group["actors"]["conductor"]["rpc"] for group in cluster.groups())
-    for status in await asyncio.gather(*(cluster.status(url, "conductor") for url in urls)):
-        if status is not None and (outdated := status.get("raft", {}).get("outdated_links")):
+    groups = cluster.groups()
+    # An unfinished `scale` leaves groups that are no members, and that do not renew their links to each other.
+    voters = await read_voters(cluster, groups)
+    ignored = {group["name"] for group in groups} - voters if voters else set()
+    urls = (group["actors"]["conductor"]["rpc"] for group in groups if group["name"] not in ignored)
+    for status in filter(None, await asyncio.gather(*(cluster.status(url, "conductor") for url in urls))):
+        if outdated := sorted(set(status.get("raft", {}).get("outdated_links", ())) - ignored):
             return f"the links of {status['name']} to {', '.join(outdated)} still use an old certificate"
     return ""

@@ -98,6 +98,19 @@ async def test_old_password_stays_accepted_while_a_link_uses_it(tmp_path):
     assert read_secrets(tmp_path)["raft-password.previous"] == OLD["raft-password"]
 
 
+@on_virtual_clock
+async def test_links_of_a_group_that_is_no_member_do_not_hold_up_the_rotation(tmp_path):
+    async def membership(method):
+        return {"servers": [{"id": name, "suffrage": 0} for name in ("a", "b")]}
+
+    cluster = Cluster(tmp_path)
+    cluster.call = membership
+    cluster.raft["b"]["outdated_links"] = ["c"]
+    cluster.raft["c"]["outdated_links"] = ["b"]
+    await rotate_secrets(cluster, SECRET_NAMES, None)
+    assert read_secrets(tmp_path).keys() == OLD.keys()
+
+
 @pytest.mark.parametrize("reason", ["no quorum", "external binaries", "symbolic link"])
 @on_virtual_clock
 async def test_refusal_changes_nothing(tmp_path, reason):
