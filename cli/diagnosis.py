@@ -15,11 +15,10 @@ import orjson
 from flashblocks.actors.cluster.client import POLL_S, ClusterClient, Group, select_leader
 from flashblocks.actors.cluster.plan import LOG_DIRECTORY
 from flashblocks.actors.component.host_health import describe_full_disks, with_host_problems
-from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
+from flashblocks.actors.operations.health import read_voters
 from flashblocks.cli.lag import format_duration
 from flashblocks.conductor.health import ROLLUP_BOOST_HEALTHY, ROLLUP_BOOST_PARTIAL, UnhealthyReason
 from flashblocks.tracing.logs import summarize_event
-from flashblocks.wire.suffrage import VOTER
 
 STALL_S_MIN = 5.0
 """How much longer than a block time the chain may stand still before it counts as not advancing."""
@@ -44,16 +43,11 @@ class Blocker(msgspec.Struct, frozen=True):
         return f"{self.component}: {self.reason}" + (f"; it logged: {self.logged}" if self.logged else "")
 
 
-async def read_voters(cluster: ClusterClient, snapshot: Snapshot) -> list[str] | None:
+async def find_voters(cluster: ClusterClient, snapshot: Snapshot) -> list[str] | None:
     """Return the Raft voters according to the leader, or else another conductor; None if no conductor responds."""
     leader = (snapshot["leader"] or {}).get("group")
-    for group in sorted(snapshot["groups"], key=lambda each: each["name"] != leader):
-        conductor = group["actors"]["conductor"]
-        if conductor["status"] is not None:
-            with suppress(RpcRejected, RpcNoResponse):
-                membership = await cluster.client(conductor["rpc"]).call("conductor_clusterMembership")
-                return sorted(server["id"] for server in membership["servers"] if server["suffrage"] == VOTER)
-    return None
+    responding = [group for group in snapshot["groups"] if _status(group, "conductor") is not None]
+    return sorted(await read_voters(cluster, sorted(responding, key=lambda each: each["name"] != leader))) or None
 
 
 async def is_advancing(cluster: ClusterClient, snapshot: Snapshot, block_time_s: float) -> bool:

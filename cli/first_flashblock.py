@@ -117,7 +117,7 @@ async def _watch_start(
         return first.result(), []
     from flashblocks.actors.cluster.catch_up import CatchUpDeadline
     from flashblocks.actors.cluster.client import ClusterClient
-    from flashblocks.cli.diagnosis import describe_blocker, find_blocker, is_advancing, read_voters
+    from flashblocks.cli.diagnosis import describe_blocker, find_blocker, find_voters, is_advancing
     from flashblocks.cli.snapshot import take_snapshot
     from flashblocks.cli.switches import describe_halt, describe_switches, describe_unused_builder
 
@@ -142,7 +142,7 @@ async def _watch_start(
                 return first.result(), switches
             has_expired = await deadline.has_expired()
             if has_expired or time.monotonic() >= report_at:
-                blocker = find_blocker(snapshot, await read_voters(client, snapshot), time.time())
+                blocker = find_blocker(snapshot, await find_voters(client, snapshot), time.time())
                 if has_expired:
                     break
                 if blocker != reported:

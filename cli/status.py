@@ -84,7 +84,7 @@ async def _inspect(endpoints_path: Path, endpoints: Mapping[str, Any]) -> dict[s
     import msgspec
 
     from flashblocks.actors.cluster.client import ClusterClient
-    from flashblocks.cli.diagnosis import find_blocker, is_advancing, read_voters
+    from flashblocks.cli.diagnosis import find_blocker, find_voters, is_advancing
     from flashblocks.cli.snapshot import take_snapshot
     from flashblocks.cli.switches import describe_halt
 
@@ -95,7 +95,7 @@ async def _inspect(endpoints_path: Path, endpoints: Mapping[str, Any]) -> dict[s
         advancing = is_active and await is_advancing(cluster, snapshot, endpoints["block_time_s"])
         if is_active and not advancing:
             snapshot = await take_snapshot(cluster, endpoints)
-        voters = await read_voters(cluster, snapshot)
+        voters = await find_voters(cluster, snapshot)
     finally:
         await cluster.close()
     is_blocked = not advancing and not describe_halt(snapshot, or_leader=True)
