@@ -22,10 +22,13 @@ SEED ?= 1
 # Tests of the cores, which must pass on every supported Python.
 CORE_TESTS := $(addprefix tests/,wire execution replicated_state conductor op_node rollup_boost builder ingress rpc_node websocket_proxy)
 
+# Tests of everything that uses the websockets library.
+WEBSOCKET_TESTS := $(addprefix tests/,actors/links actors/websocket_proxy actors/rollup_boost actors/builder/test_sockets.py actors/cluster/test_stream_reader.py cli/test_audit.py cli/test_stream.py cli/test_libraries.py fuzz)
+
 # The Rust crate from which engine.wasm.gz is built.
 ENGINE := flashblocks/execution/evm/engine
 
-.PHONY: up test test-extended test-all stalls pythons setup tools check compiled bench drill picture lock engine clean
+.PHONY: up test test-extended test-all stalls pythons web3-7 setup tools check compiled bench drill picture lock engine clean
 
 up: setup  ## start five sequencers on this machine and watch them
 	$(BIN)/flashblocks up
@@ -38,7 +41,7 @@ test-extended: tools  ## costly variants of those tests, and short runs of the b
 	@$(BIN)/python -m tests.summary '$(PARALLEL) --files-with extended -m "extended and not cluster"' '$(CLUSTERS) --files-with extended -m "extended and cluster"'
 	$(BIN)/pytest -m long tests/benchmarks
 
-test-all: test test-extended stalls pythons  ## also the long tests: event loop stalls, other Pythons, more seeds, differential runs, Jaeger, drills, many hosts (as root)
+test-all: test test-extended stalls pythons web3-7  ## also the long tests: event loop stalls, other Pythons, web3.py 7, more seeds, differential runs, Jaeger, drills, many hosts (as root)
 	$(BIN)/pytest $(PARALLEL) -m "long and not cluster and not hosts and not slow and not soak" --ignore tests/benchmarks
 	$(BIN)/pytest -m "hosts and not slow" tests/hosts
 	$(BIN)/pytest -m "long and cluster and not slow and not soak" --ignore tests/benchmarks
@@ -53,6 +56,14 @@ pythons: tools  ## the core tests on every other installed Python from 3.11 to 3
 		$$install --require-hashes -r requirements-test.lock && $$install --no-deps --no-build-isolation -e . || exit 1; \
 		echo "Python $$version:"; $$venv/bin/pytest -q $(PARALLEL) -m "$(QUICK) and not cluster" $(CORE_TESTS) || exit 1; \
 	done
+
+web3-7: OTHER := $(CURDIR)/.venvs/web3-7/bin
+web3-7: tools  ## the WebSocket tests and the pytest example with web3.py 7 and the lowest websockets; .venv has the newest
+	@$(BIN)/uv venv --quiet --allow-existing --python $(BIN)/python $(dir $(OTHER))
+	@$(BIN)/uv pip install --quiet --system-certs --python $(OTHER)/python --require-hashes -r requirements-test.lock
+	@$(BIN)/uv pip install --quiet --system-certs --python $(OTHER)/python --no-build-isolation -e . 'web3<8' websockets==15.0
+	$(OTHER)/pytest -q $(PARALLEL) -m "not cluster and not slow" $(WEBSOCKET_TESTS)
+	$(OTHER)/pytest -q tests/cli/test_pytest_plugin.py
 
 setup: $(STAMP)  ## install the runtime dependencies into .venv
 

@@ -43,12 +43,11 @@ LIBRARIES = (
     ),
     Library(  # actors/links/websocket/connections.py
         "websockets",
-        "17.4",
+        "15",
         "17.5",
         {
-            "websockets/asyncio/connection.py": "connection_exc recv_messages process_event send_data",
+            "websockets/asyncio/connection.py": "recv_messages process_event send_data",
             "websockets/asyncio/messages.py": "frames queue",
-            "websockets/asyncio/server.py": "handler_tasks",
             "websockets/protocol.py": "parser parser_exc handshake_exc reader",
             "websockets/streams.py": "buffer",
         },

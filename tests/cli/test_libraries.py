@@ -43,7 +43,7 @@ def test_installed_libraries_pass_and_the_ranges_are_those_of_pyproject() -> Non
 @pytest.mark.parametrize(
     ("name", "version", "renamed", "problem"),
     [
-        ("websockets", "17.3", "connection_exc", "lacks connection_exc"),
+        ("websockets", "18.0", "recv_messages", "lacks recv_messages"),
         ("aiohttp", "3.15.0", "_post_start", "lacks _post_start"),
         ("ray", "2.70.0", "_temp_dir", "lacks _temp_dir"),
         ("pysyncobj", "0.4.0", "_checkCommandsToApply", "lacks _checkCommandsToApply"),

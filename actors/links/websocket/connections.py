@@ -33,6 +33,8 @@ SEND_TIMEOUT_S_DEFAULT = 5.0
 WRITE_BATCH_MESSAGES = 16  # queued messages written before yielding to the event loop
 HANDSHAKES_MAX = 256
 """Limit on connections with an unfinished handshake; one more evicts the oldest."""
+FRAGMENTS_MAX = 4096
+"""Limit on the frames of one message. Empty frames pass the size limit, and `websockets` 15 does not count them."""
 READ_BYTES_MAX = 96 * 1024  # with asyncio's default of 256 KiB, libc maps fresh memory for every read
 ALIGNED_PING_INTERVAL_S_MAX = 1.0
 """Links with a short ping interval all ping at once, to share wake-ups. A proxy's many subscribers must not."""
@@ -205,9 +207,12 @@ def release_buffers(connection: Connection) -> None:
     protocol = connection.protocol
     protocol.parser.close()
     protocol.reader.buffer = bytearray()
-    for exception in (protocol.parser_exc, protocol.handshake_exc, connection.connection_exc):
-        strip_exception(exception)
-    connection.connection_exc = None  # a UnicodeDecodeError holds the whole message
+    strip_exception(protocol.parser_exc)
+    strip_exception(protocol.handshake_exc)
+    for name, value in vars(connection).items():  # the attribute's name depends on the version
+        if isinstance(value, BaseException):
+            strip_exception(value)
+            setattr(connection, name, None)  # a UnicodeDecodeError holds the whole message
 
 
 class IdlePingConnection(Connection):
@@ -225,6 +230,7 @@ class IdlePingConnection(Connection):
         self._idle_s_max = None if ping_interval is None else self.idle_intervals * ping_interval
         self._received_at = self.loop.time()
         self._awaits_pong = False
+        self._continuation_frames = 0
         self._timer: asyncio.TimerHandle | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -257,12 +263,27 @@ class IdlePingConnection(Connection):
             timer.cancel()
             self._timer = self.loop.call_at(self._received_at + idle_s_max, self._check_idle, idle_s_max)
 
+    def process_event(self, event: Event) -> None:
+        """Handle an event, or fail the connection if its message has more than `FRAGMENTS_MAX` frames."""
+        if isinstance(event, Frame) and event.opcode is Opcode.CONT:
+            self._continuation_frames += 1
+            if self._continuation_frames >= FRAGMENTS_MAX:
+                return self._fail(CloseCode.MESSAGE_TOO_BIG, "too many fragments")
+            if event.fin:
+                self._continuation_frames = 0
+        if self._continuation_frames < FRAGMENTS_MAX:  # otherwise the frame follows a message that was cut off
+            super().process_event(event)
+
+    def _fail(self, code: CloseCode, reason: str) -> None:
+        """Send a close frame, and discard whatever the peer sends from now on."""
+        self.protocol.fail(code, reason)
+        self.send_data()
+
     def _check_idle(self, idle_s_max: float) -> None:
         """Ping an idle peer, and close the connection if that ping or the closing handshake is unanswered."""
         state = self.protocol.state
         if state is State.OPEN and self._awaits_pong:
-            self.protocol.fail(CloseCode.INTERNAL_ERROR, PING_TIMEOUT_REASON)
-            self.send_data()
+            self._fail(CloseCode.INTERNAL_ERROR, PING_TIMEOUT_REASON)
         if state in (State.CLOSING, State.CLOSED) or self._awaits_pong:
             self._timer = self.loop.call_later(self.close_timeout or 0.0, self.transport.abort)
             return
@@ -369,8 +390,6 @@ class ConnectionTracker:
             if connection.protocol.state is State.CONNECTING:
                 connection.transport.abort()
         await server.wait_closed()
-        while server.handler_tasks:
-            await asyncio.wait(list(server.handler_tasks))
 
 
 Message = bytes | Callable[[], bytes | None]
@@ -412,8 +431,7 @@ class SubscriberConnection(IdlePingConnection, ServerConnection):
             self.close_when_revoked(authorization)
             return
         # Without the closing handshake, during which the peer could go on sending.
-        self.protocol.fail(CloseCode.POLICY_VIOLATION, REVOKED_MESSAGE)
-        self.send_data()
+        self._fail(CloseCode.POLICY_VIOLATION, REVOKED_MESSAGE)
         self.transport.abort()
 
     def process_event(self, event: Event) -> None:

@@ -1,10 +1,12 @@
 """WebSocket server for pre-serialised messages, shared by frame links and the websocket-proxy."""
 
 import asyncio
+import logging
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, cast
 
 from websockets.asyncio.server import Server, ServerConnection, serve
+from websockets.exceptions import ConnectionClosed, InvalidHandshake
 from websockets.http11 import Request, Response
 from websockets.typing import Subprotocol
 
@@ -21,6 +23,16 @@ from flashblocks.actors.links.websocket.connections import (
 HANDSHAKE_TIMEOUT_S = 5.0
 CLOSE_TIMEOUT_S = 1.0
 WRITE_HIGH_WATER_BYTES = 256 * 1024
+
+
+def _is_own_error(record: logging.LogRecord) -> bool:
+    """Return False for a client's failed handshake, such as a port probe, which `websockets` 15 logs as an error."""
+    error = record.exc_info[1] if record.exc_info else None
+    return not (isinstance(error, InvalidHandshake | ConnectionClosed) and "handshake" in record.getMessage())
+
+
+_LIBRARY_LOG = logging.getLogger("websockets.server.flashblocks")
+_LIBRARY_LOG.addFilter(_is_own_error)
 
 
 class StreamServer:
@@ -77,6 +89,7 @@ class StreamServer:
                 close_timeout=CLOSE_TIMEOUT_S,
                 write_limit=WRITE_HIGH_WATER_BYTES,
                 create_connection=cast(Any, self._tracker),
+                logger=_LIBRARY_LOG,
                 **self._options,
             )
 

@@ -1,4 +1,5 @@
 import asyncio
+import logging
 import secrets
 import time
 import urllib.error
@@ -9,9 +10,10 @@ import orjson
 import pytest
 from websockets.asyncio.client import connect
 from websockets.exceptions import ConnectionClosed, InvalidStatus
+from websockets.frames import CloseCode
 
 from flashblocks.actors.links.websocket import connections
-from flashblocks.actors.links.websocket.connections import ACCEPT, LinkClientConnection, json_reply
+from flashblocks.actors.links.websocket.connections import ACCEPT, FRAGMENTS_MAX, LinkClientConnection, json_reply
 from flashblocks.actors.links.websocket.frame_client import FrameClient
 from flashblocks.actors.links.websocket.frame_server import OFFERED_SUBPROTOCOLS, FrameServer
 from flashblocks.actors.links.websocket.stream_server import HANDSHAKE_TIMEOUT_S
@@ -336,3 +338,37 @@ async def test_replayed_rewind_keeps_the_predecessors_of_current_blocks():
         server.publish(flashblock_frame(8, 0))
         assert orjson.loads(await subscriber.recv())["metadata"].get("prev_flashblock_id") == "7-2"
     await server.close()
+
+
+async def test_number_of_fragments_is_limited_for_each_message():
+    received = Inbox()
+    server = FrameServer("127.0.0.1", 0, on_frame=lambda peer, frame: received(frame))
+    message = encode_frame(flashblock_frame())
+    longest = [message, *[b""] * (FRAGMENTS_MAX - 2)]  # `send` adds a final frame
+    async with connect(await start_server(server), subprotocols=OFFERED_SUBPROTOCOLS) as client:
+        await client.send(longest)
+        await client.send(longest)
+        await received.wait_for(2)
+        with pytest.raises(ConnectionClosed) as closed:
+            await client.send([*longest, b""])
+            await client.send(message)
+            await client.recv()
+    await server.close()
+    assert (closed.value.rcvd.code, len(received.items)) == (CloseCode.MESSAGE_TOO_BIG, 2)
+
+
+@pytest.mark.parametrize(
+    ("sent", "errors"),
+    [(b"", 0), (b"hello\r\n", 0), (b"GET /ws HTTP/1.1\r\n\r\n", 0), (b"GET /bug HTTP/1.1\r\n\r\n", 1)],
+)
+async def test_failed_handshake_is_logged_only_if_the_server_is_at_fault(sent, errors, caplog):
+    server = FrameServer("127.0.0.1", 0, routes={"/bug": lambda: 1 / 0})
+    await server.start()
+    reader, writer = await asyncio.open_connection("127.0.0.1", server.port)
+    writer.write(sent)
+    if not sent:
+        writer.write_eof()
+    await reader.read()
+    writer.close()
+    await server.close()
+    assert sum(record.levelno >= logging.WARNING for record in caplog.records) == errors
