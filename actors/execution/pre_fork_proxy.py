@@ -59,6 +59,8 @@ ROUTES: Final[dict[str, ByBlock | ByTransaction | ByLogFilter | ByBlockCount]] =
     "eth_getBlockReceipts": ByBlock(),
     "eth_getTransactionByBlockNumberAndIndex": ByBlock(),
     "eth_getTransactionByBlockHashAndIndex": ByBlock(),
+    "eth_getRawTransactionByBlockNumberAndIndex": ByBlock(),
+    "eth_getRawTransactionByBlockHashAndIndex": ByBlock(),
     "debug_getRawBlock": ByBlock(),
     "debug_getRawHeader": ByBlock(),
     "debug_getRawReceipts": ByBlock(),

@@ -111,6 +111,8 @@ class RpcReads:
             "eth_getRawTransactionByHash": self.raw_transaction_by_hash,
             "eth_getTransactionByBlockNumberAndIndex": self.transaction_by_number_and_index,
             "eth_getTransactionByBlockHashAndIndex": self.transaction_by_hash_and_index,
+            "eth_getRawTransactionByBlockNumberAndIndex": self.raw_transaction_by_number_and_index,
+            "eth_getRawTransactionByBlockHashAndIndex": self.raw_transaction_by_hash_and_index,
             "eth_getTransactionReceipt": self.receipt,
             "eth_getBalance": self.balance,
             "eth_getTransactionCount": self.nonce,
@@ -317,6 +319,14 @@ class RpcReads:
         """eth_getTransactionByBlockHashAndIndex."""
         return _transaction_at(self._view.chain.block(to_bytes(block_hash, 32)), to_int(index))
 
+    async def raw_transaction_by_number_and_index(self, number: Any, index: str) -> str | None:
+        """geth's eth_getRawTransactionByBlockNumberAndIndex."""
+        return _raw_transaction_at(await self._view.block(number), to_int(index))
+
+    async def raw_transaction_by_hash_and_index(self, block_hash: str, index: str) -> str | None:
+        """geth's eth_getRawTransactionByBlockHashAndIndex."""
+        return _raw_transaction_at(self._view.chain.block(to_bytes(block_hash, 32)), to_int(index))
+
     async def receipt(self, tx_hash: str) -> dict[str, Any] | None:
         """eth_getTransactionReceipt: return the sealed receipt, or else the preconfirmed one."""
         location = self._view.find_transaction_for_caller(to_bytes(tx_hash, 32))
@@ -445,6 +455,10 @@ def _count(found: RpcBlock | None) -> str | None:
 
 def _transaction_at(found: RpcBlock | None, position: int) -> dict[str, Any] | None:
     return None if found is None or position >= found.transaction_count else included_transaction_json(found, position)
+
+
+def _raw_transaction_at(found: RpcBlock | None, position: int) -> str | None:
+    return None if found is None or position >= found.transaction_count else data(found.transactions[position].raw)
 
 
 def _height(found: RpcBlock | None, name: BlockId, head: int) -> int:

@@ -74,6 +74,7 @@ class RpcKeys:
             "eth_signTransaction": self.sign_transaction,
             "eth_sign": self.sign,
             "personal_sign": self.personal_sign,
+            "eth_signTypedData": self.sign_typed_data,
             "eth_signTypedData_v4": self.sign_typed_data,
         }
 
@@ -128,7 +129,7 @@ class RpcKeys:
         return await self.sign(account, message)
 
     async def sign_typed_data(self, account: Any, typed: Any) -> str:
-        """eth_signTypedData_v4: sign EIP-712 data, given as an object or a JSON string."""
+        """eth_signTypedData and eth_signTypedData_v4: sign EIP-712 data, given as an object or a JSON string."""
 
         def digest() -> bytes:
             try:

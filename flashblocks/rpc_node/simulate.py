@@ -254,9 +254,10 @@ def _run_calls(
     results: CallResults = []
     used = 0
     warm = precompile_addresses(working.environment.rules) | {header.fee_recipient}
+    gas_cap = working.environment.rules.transaction_gas_max if validation else None
     for call in calls:
         gas_available = min(header.gas_limit, gas_left) - used
-        gas = call.arguments.get("gas", gas_available)
+        gas = call.arguments.get("gas", min(gas_available, gas_cap or gas_available))
         if gas > header.gas_limit - used:
             raise RpcError(BLOCK_GAS_LIMIT, f"block gas limit reached: {gas} > {header.gas_limit - used}")
         tx = _call_as_transaction(spec, working, call, min(gas, gas_available))

@@ -156,6 +156,15 @@ def test_with_validation_a_call_is_a_transaction_with_nonce_and_fees() -> None:
     assert second["calls"][0] == transferred
 
 
+@pytest.mark.parametrize(("validation", "gas"), [(True, 1 << 24), (False, 50_000_000)])
+def test_default_gas_obeys_karsts_cap_only_with_validation(validation: bool, gas: int) -> None:
+    spec, genesis, state = load_genesis(default_genesis(jovian_time=0, karst_time=0))
+    request = {"blockStateCalls": [{"calls": [call(ALICE, BOB) | FEES]}], "returnFullTransactions": True}
+    simulation = parse_simulation(request | {"validation": validation})
+    (block,) = simulate(spec, genesis.header, state, simulation, lambda number: None)
+    assert (block["calls"][0]["status"], block["transactions"][0]["gas"]) == ("0x1", hex(gas))
+
+
 @pytest.mark.parametrize(
     ("changed", "code"),
     [

@@ -132,6 +132,9 @@ async def test_transactions_and_receipts_agree(tmp_path: Path) -> None:
         for position, (tx, receipt) in enumerate(zip(block["transactions"], receipts, strict=True)):
             assert tx == await call("eth_getTransactionByHash", tx["hash"])
             assert tx == await call("eth_getTransactionByBlockNumberAndIndex", "0x2", hex(position))
+            raw = await call("eth_getRawTransactionByHash", tx["hash"])
+            assert raw == await call("eth_getRawTransactionByBlockNumberAndIndex", "0x2", hex(position))
+            assert raw == await call("eth_getRawTransactionByBlockHashAndIndex", block["hash"], hex(position))
             assert receipt == await call("eth_getTransactionReceipt", tx["hash"])
             assert (receipt["transactionHash"], receipt["from"], receipt["to"]) == (tx["hash"], tx["from"], tx["to"])
             assert [log["logIndex"] for log in receipt["logs"]] == [hex(logs + n) for n in range(len(receipt["logs"]))]
@@ -145,6 +148,8 @@ async def test_transactions_and_receipts_agree(tmp_path: Path) -> None:
         price = int(block["baseFeePerGas"], 16) + 10**6
         assert int(transfer["gasPrice"], 16) == int(receipts[1]["effectiveGasPrice"], 16) == price
         assert await call("eth_getTransactionByBlockNumberAndIndex", "0x2", "0x9") is None
+        assert await call("eth_getRawTransactionByBlockNumberAndIndex", "0x2", hex(len(receipts))) is None
+        assert await call("eth_getRawTransactionByBlockHashAndIndex", data(bytes(32)), "0x0") is None
 
 
 async def test_legacy_transaction_is_served_pending_and_mined(tmp_path: Path) -> None:

@@ -69,6 +69,7 @@ async def test_signs_messages_and_typed_data(wallet: RpcClient) -> None:
     types = {"EIP712Domain": [{"name": "name", "type": "string"}], "One": [{"name": "it", "type": "uint8"}]}
     typed: dict[str, Any] = {"types": types, "domain": {"name": "x"}, "primaryType": "One", "message": {"it": 7}}
     known = data(bytes(Account.sign_message(encode_typed_data(full_message=typed), key).signature))
+    assert await wallet.call("eth_signTypedData", BOB, typed) == known
     assert await wallet.call("eth_signTypedData_v4", BOB, typed) == known
     assert await wallet.call("eth_signTypedData_v4", BOB, json.dumps(typed)) == known
 
