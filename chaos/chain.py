@@ -310,8 +310,7 @@ class Chain:
                 yield
                 self._finish_recording(recording)
         except BaseException as error:
-            reason = str(error) if isinstance(error, DrillError) else repr(error)
-            recording.history.append(DrillAborted(time.time(), reason))
+            recording.history.append(DrillAborted(time.time(), _abort_reason(error)))
             raise
         finally:
             self._recording = None
@@ -377,6 +376,12 @@ class Chain:
 
         if "loop" in vars(self):
             self.loop.run(abandon())
+
+
+def _abort_reason(error: BaseException) -> str:
+    if isinstance(error, KeyboardInterrupt):
+        return "interrupted"
+    return str(error) if isinstance(error, DrillError) else repr(error)
 
 
 def _validate_component(component: str) -> str:

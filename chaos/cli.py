@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import math
 import os
 import sys
 import traceback
@@ -57,9 +58,16 @@ def app(arguments: Sequence[str]) -> int:
         print(text, file=sys.stderr if options.json else sys.stdout, flush=True)
 
     try:
+        if "tps" in options:
+            _check_run_options(options)
         return int(options.run(options, print_progress))
     except (DrillError, OptionsError, AlreadyRunning, NoFreePorts) as error:
         print(f"flashblocks drill: {error}", file=sys.stderr)
+        return EXIT_CANNOT_RUN
+    except OSError as error:
+        if error.filename is None:
+            raise
+        print(f"flashblocks drill: {error.filename}: {error.strerror}", file=sys.stderr)
         return EXIT_CANNOT_RUN
     except KeyboardInterrupt:
         print("flashblocks drill: interrupted; injected faults were undone", file=sys.stderr)
@@ -130,7 +138,7 @@ def parser() -> argparse.ArgumentParser:
                 help="actor of the leader group to signal; `group` signals all five at once",
             )
         _add_run_options(drill, count=DrillOptions().count)
-        _add_block_time(drill, parse_block_time, ClusterOptions().block_time_s)
+        _add_block_time(drill, _parse_block_time, ClusterOptions().block_time_s)
         drill.add_argument(
             "--history",
             type=Path,
@@ -175,8 +183,15 @@ def _add_block_time(parser: argparse.ArgumentParser, read: Callable[[str], Any],
     parser.add_argument("--block-time", type=read, default=default, metavar="S", help=text)
 
 
+def _parse_block_time(text: str) -> int | float:
+    try:
+        return parse_block_time(text)
+    except ValueError:
+        raise argparse.ArgumentTypeError(f"{text!r} is not a number of seconds, such as 2 or 0.2") from None
+
+
 def _parse_block_times(text: str) -> tuple[int | float, ...]:
-    return tuple(map(parse_block_time, text.split(",")))
+    return tuple(map(_parse_block_time, text.split(",")))
 
 
 def _list_command(options: argparse.Namespace, print_progress: ProgressPrinter) -> int:
@@ -239,7 +254,6 @@ def _operations_command(options: argparse.Namespace, print_progress: ProgressPri
             "run it without other drills, --name, --fork and --block-time"
         )
     options.count = STEPS_DEFAULT if options.count is None else options.count
-    _check_run_options(options)
     drill_options = DrillOptions(count=options.count, seed=options.seed, tps=options.tps)
     store = ResultStore(_report_directory(options))
     with sigterm_as_sigint():
@@ -249,8 +263,10 @@ def _operations_command(options: argparse.Namespace, print_progress: ProgressPri
 
 
 def _check_run_options(options: argparse.Namespace) -> None:
-    if options.count < 1 or options.tps < 0:
-        raise DrillError("--count must be at least 1, and --tps must not be negative")
+    if options.count is not None and options.count < 1:
+        raise DrillError(f"--count {options.count}: must be at least 1")
+    if not 0 <= options.tps < math.inf:
+        raise DrillError(f"--tps {options.tps:g}: must be a finite number, 0 or more")
 
 
 def _report_directory(options: argparse.Namespace) -> Path:
@@ -279,7 +295,6 @@ def _run_drills(
 
     Ctrl-C or a broken cluster skips the remaining drills.
     """
-    _check_run_options(options)
     found: list[tuple[str, list[HistoryEvent], DrillResult]] = []
     skipped: list[str] = []
     store = ResultStore(_report_directory(options) / subdirectory)

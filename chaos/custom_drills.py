@@ -66,8 +66,10 @@ def load_drills(argument: str) -> list[Drill]:
     sys.path.insert(0, str(path.parent))  # as for a script, so that the file can import its neighbours
     try:
         spec.loader.exec_module(module)
-    except Exception:
-        raise DrillError(f"{file} could not be loaded:\n{traceback.format_exc(limit=-1).rstrip()}") from None
+    except Exception as error:
+        frames = [frame for frame in traceback.extract_tb(error.__traceback__) if frame.filename == str(path)]
+        lines = [*traceback.format_list(frames), *traceback.format_exception_only(error)]
+        raise DrillError(f"{file} could not be loaded:\n{''.join(lines).rstrip()}") from None
     drills = {name: value for name, value in vars(module).items() if isinstance(value, Drill)}
     if not drills:
         raise DrillError(f"{file} has no drill; decorate a function with @drill from flashblocks.chaos.api")

@@ -31,6 +31,7 @@ from flashblocks.chaos.history import (
     HistoryEvent,
     LeaderObserved,
     ObservationEnded,
+    ProcessReplaced,
     SealedBlock,
     TransactionAcknowledged,
     TransactionIncluded,
@@ -97,6 +98,8 @@ class DrillResult(msgspec.Struct, frozen=True, kw_only=True):
     seed: int
     runs: list[FaultRun]
     violations: list[str]
+    other_restarts: list[str] = []
+    """The actor of each restart that no fault in `runs` explains, such as one after `ray.kill`. `kills` counts them."""
 
 
 class FirstSighting(msgspec.Struct, frozen=True):
@@ -127,10 +130,11 @@ def evaluate(history: Sequence[HistoryEvent]) -> DrillResult:
         violations += check_failovers(history, started)
     silences = [] if silence_ms is None else [silence_ms]
     gaps = sorted(run.gap_ms for run in runs) or silences
+    restarts = _other_restarts(history)
     return DrillResult(
         drill=started.drill if started is not None else "",
         verdict="fail" if violations else "pass",
-        kills=len(runs),
+        kills=len(runs) + len(restarts),
         lost=report.count(LOST_FLASHBLOCK, LOST_TRANSACTION),
         duplicates=report.count(DUPLICATE),
         gaps=report.count(GAP),
@@ -142,8 +146,17 @@ def evaluate(history: Sequence[HistoryEvent]) -> DrillResult:
         seed=started.seed if started is not None else 0,
         runs=runs,
         violations=violations,
+        other_restarts=restarts,
         **_counts(history, report),
     )
+
+
+def _other_restarts(history: Sequence[HistoryEvent]) -> list[str]:
+    """Return the actor of each replaced process, except those that an injected fault ended."""
+    victims = {(event.run, event.pid) for event in history if isinstance(event, FaultInjected)}
+    survivors = {(event.run, event.pid) for event in history if isinstance(event, ActorRestored)}
+    ended = {pid for _, pid in victims - survivors}
+    return [event.name for event in history if isinstance(event, ProcessReplaced) and event.pid not in ended]
 
 
 def fault_runs(

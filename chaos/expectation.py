@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from enum import StrEnum
+from typing import NoReturn
 
 import msgspec
 
@@ -18,6 +19,10 @@ class StreamExpectation(StrEnum):
     """Clients see no effect of the fault."""
     HALTS = "halts"
     """The stream halts without a quorum and resumes with one: guarantee 2 (nothing lost) outranks availability."""
+
+    @classmethod
+    def _missing_(cls, value: object) -> NoReturn:
+        raise ValueError(f"expect cannot be {value!r}; choose from {', '.join(repr(each.value) for each in cls)}")
 
 
 MAY_PAUSE = (StreamExpectation.CONTINUES, StreamExpectation.SERVES)

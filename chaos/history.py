@@ -204,6 +204,14 @@ class ActorRestored(msgspec.Struct, frozen=True, tag="restored"):
     pid: int
 
 
+class ProcessReplaced(msgspec.Struct, frozen=True, tag="replaced"):
+    """A new process has replaced process `pid` of the actor `name`. Only recorded while a user's code runs."""
+
+    at: float
+    name: str
+    pid: int
+
+
 class UpgradeActivated(msgspec.Struct, frozen=True, tag="upgraded"):
     """The network upgrade named by `rules` activated at block `number`."""
 
@@ -265,6 +273,7 @@ HistoryEvent = (
     | FaultLifted
     | ObservationEnded
     | ActorRestored
+    | ProcessReplaced
     | UpgradeActivated
     | SealedBlock
 )

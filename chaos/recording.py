@@ -11,7 +11,7 @@ from collections.abc import Coroutine, Mapping, Sequence
 from typing import Any
 
 from flashblocks.chaos.evaluation import check_load_observed
-from flashblocks.chaos.history import DrillStarted, FlashblockSeen, HistoryEvent, RewindAnnounced
+from flashblocks.chaos.history import DrillStarted, FlashblockSeen, HistoryEvent, ProcessReplaced, RewindAnnounced
 from flashblocks.chaos.load import LoadError, drill_load
 from flashblocks.chaos.rpc_observer import RpcObserver
 from flashblocks.chaos.subscribers import Subscriber
@@ -79,6 +79,8 @@ class Recording:
         endpoints = {**self._target.endpoints(), "accounts": accounts}
         self._background = [asyncio.create_task(observer) for observer in self._create_observers()]
         self._background.append(asyncio.create_task(drill_load(endpoints, self.header.tps, self.history.append)))
+        if not self.header.count:
+            self._background.append(asyncio.create_task(self._record_replaced_processes()))
 
     async def stop(self) -> None:
         """Stop the load and the observers."""
@@ -114,6 +116,16 @@ class Recording:
         for node in endpoints["rpc_nodes"]:
             observers.append(RpcObserver(node["name"], node["http"], node["ws"], record).run())
         return observers
+
+    async def _record_replaced_processes(self) -> None:
+        """Record every restart, because a user's code can kill actors by its own means, such as `ray.kill`."""
+        known: dict[str, int] = {}
+        while True:
+            for name, pid in self._target.pids().items():
+                if known.get(name, pid) != pid:
+                    self.history.append(ProcessReplaced(time.time(), name, known[name]))
+                known[name] = pid
+            await asyncio.sleep(5 * POLL_S)
 
     async def wait_for_next_flashblock(self, since: float, epoch_before: int) -> None:
         """Wait until the stream resumes after `since`, either in a new epoch or lastingly in the old one."""

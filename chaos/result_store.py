@@ -19,6 +19,7 @@ RESULT_SUFFIX = ".result.json"
 REPORT_FILE = "report.html"
 SUMMARY_FILE = "report.json"
 LOG_DIRECTORY = "logs"
+HISTORY_HINT = "name a file or directory that a drill saved with --history or --report"
 
 
 class ResultStore:
@@ -60,8 +61,12 @@ def load_results(path: Path) -> list[tuple[str, list[HistoryEvent], DrillResult]
     for file in files:
         try:
             history = list(histories.read(file))
-        except (OSError, ValueError) as error:
-            raise DrillError(f"{file}: {error}") from None
+        except OSError as error:
+            raise DrillError(f"{file}: {error.strerror}; {HISTORY_HINT}") from None
+        except ValueError as error:
+            raise DrillError(f"{file}: {str(error).removeprefix(f'{file}: ')}; {HISTORY_HINT}") from None
+        if not history:
+            raise DrillError(f"{file}: the file has no events; {HISTORY_HINT}")
         name = file.name.removesuffix(HISTORY_SUFFIX)
         found.append((name, history, evaluate(history)))
     return found

@@ -64,11 +64,14 @@ def results_table(results: Sequence[DrillResult]) -> str:
 
 def format_result(result: DrillResult) -> str:
     """Format one drill's result as text."""
+    faults = "1 fault" if result.kills == 1 else f"{result.kills} faults"
     lines = [
-        f"{result.verdict.upper()}: {result.kills} faults, {result.flashblocks} flashblocks and "
+        f"{result.verdict.upper()}: {faults}, {result.flashblocks} flashblocks and "
         f"{result.transactions} transactions seen (seed {result.seed})",
         f"lost {result.lost}   duplicates {result.duplicates}   gaps {result.gaps}",
     ]
+    if result.other_restarts:
+        lines.append(f"restarted by other means, such as ray.kill or a crash: {', '.join(result.other_restarts)}")
     if result.runs:
         lines.append(
             f"next flashblock after the fault: p50 {result.gap_ms_p50:.0f} ms, p99 {result.gap_ms_p99:.0f} ms"

@@ -25,6 +25,14 @@ DrillError = ClusterError
 class DrillTarget(ClusterClient):
     """Client of the cluster that a drill injects faults into."""
 
+    def pids(self) -> dict[str, int]:
+        """Return the pid of every component that has one, by actor name."""
+        endpoints = self.endpoints()
+        entries = {entry["name"]: entry for key in (*EDGE_COMPONENTS, "others") for entry in endpoints.get(key, ())}
+        for group in endpoints["groups"]:
+            entries |= {f"{group['name']}/{component}": entry for component, entry in group["actors"].items()}
+        return {name: entry["pid"] for name, entry in entries.items() if entry.get("pid")}
+
     async def wait_for_actor(self, group: str, actor: str, old_pid: int, timeout_s: float) -> int:
         """Wait until an actor runs under a pid other than `old_pid` and its group is in sync. Return the new pid."""
         deadline = CatchUpDeadline(self, timeout_s)

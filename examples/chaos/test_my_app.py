@@ -34,6 +34,7 @@ def test_my_app_survives_the_loss_of_the_builder(flashblocks: Chain) -> None:
         ray.kill(flashblocks.leader().actor("builder"))
         run_my_app(flashblocks)
     assert report.lost == 0 and report.gap_ms_max < GAP_MS_MAX
+    assert any(name.endswith("/builder") for name in report.result.other_restarts), report
 
 
 def test_my_app_works_while_the_leader_hangs(flashblocks: Chain) -> None:

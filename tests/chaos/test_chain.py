@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import http.server
 import itertools
+import json
 import math
 import os
 import signal
@@ -24,6 +25,7 @@ from flashblocks.chaos.history import (
     FaultLifted,
     FlashblockSeen,
     ObservationEnded,
+    ProcessReplaced,
     SealedBlock,
     TransactionAcknowledged,
 )
@@ -31,6 +33,7 @@ from flashblocks.chaos.operator_faults import post_best_effort
 from flashblocks.chaos.result_store import load_results
 from flashblocks.chaos.runner import DrillOptions, DrillRunner
 from flashblocks.chaos.target import DrillTarget
+from tests.waiting import until
 
 TICK_S = 0.001
 OUTAGE_S = 0.1
@@ -131,6 +134,22 @@ def test_checked_lifts_and_reports_a_fault_that_the_block_left_in_effect(chain, 
     assert [result for _, _, result in load_results(tmp_path / "report")] == [report.result]
 
 
+def test_checked_counts_every_restart_that_the_block_caused_by_other_means(chain):
+    async def restart_builder():
+        endpoints = chain.target.endpoints()
+        builder = endpoints["groups"][1]["actors"]["builder"]
+        old = builder["pid"]
+        builder["pid"] += 10_000
+        chain.target.endpoints_path.write_text(json.dumps(endpoints))
+        await until(lambda: any(isinstance(e, ProcessReplaced) and e.pid == old for e in report.history), "recorded")
+
+    with chain.checked() as report:
+        chain.loop.run(restart_builder())
+        chain.loop.run(restart_builder())
+    assert repr(report).startswith("PASS: 2 faults")
+    assert "ray.kill or a crash: sequencer-1/builder, sequencer-1/builder" in repr(report)
+
+
 def test_pause_that_outlasts_the_block_counts_in_full(chain):
     with chain.checked() as report:
         chain.loop.run(chain.target.pause(OUTAGE_S))
@@ -206,6 +225,7 @@ def test_wait_until_healthy_names_the_problem(chain):
         (lambda chain: chain.transfer(to="nobody"), "no group named"),
         (lambda chain: chain.partition(*chain.groups()), "each side"),
         (lambda chain: chain.checked(tps=-1), "0 or more"),
+        (lambda chain: chain.checked(expect="survives"), "choose from 'goes on', 'serves', 'unnoticed', 'halts'"),
     ],
 )
 def test_bad_argument_is_rejected(chain, call, message):

@@ -60,3 +60,11 @@ def test_coroutine_function_is_rejected():
 
 async def load_forever(chain):
     pass
+
+
+def test_wrong_expectation_is_shown_at_its_line_with_the_valid_ones(tmp_path, capsys):
+    (tmp_path / "mine.py").write_text(DRILLS.replace("halts", "survives"))
+    assert app(["run", "mine.py"]) == EXIT_CANNOT_RUN
+    message = capsys.readouterr().err
+    assert '@drill(expect="survives")' in message and "choose from 'goes on', 'serves'" in message
+    assert "StreamExpectation" not in message

@@ -15,6 +15,7 @@ from flashblocks.chaos.evaluation import (
 )
 from flashblocks.chaos.expectation import RecoveryBound, StreamExpectation
 from flashblocks.chaos.history import (
+    ActorRestored,
     ConnectionChanged,
     DrillAborted,
     DrillStarted,
@@ -22,6 +23,7 @@ from flashblocks.chaos.history import (
     FaultLifted,
     FlashblockSeen,
     ObservationEnded,
+    ProcessReplaced,
     SealedBlock,
     TransactionAcknowledged,
     TransactionSent,
@@ -257,3 +259,13 @@ def test_load_that_never_reaches_the_stream_fails():
 def test_transaction_accepted_after_the_last_block_that_was_read_is_not_forgotten():
     later = [TransactionAcknowledged(110.5, "t6.3"), *stream(110.0, range(6, 16), 2, "sequencer-1/conductor")]
     assert evaluate([*failover(), *later]).violations == []
+
+
+@pytest.mark.parametrize(("kind", "pid_afterwards", "others"), [("kill", 8, []), ("hang", 7, ["sequencer-0/builder"])])
+def test_restart_is_not_counted_again_if_an_injected_fault_ended_the_process(kind, pid_afterwards, others):
+    history = [
+        FaultInjected(1.0, 1, kind, "builder", "sequencer-0", 7),
+        ActorRestored(2.0, 1, pid_afterwards),
+        ProcessReplaced(3.0, "sequencer-0/builder", 7),
+    ]
+    assert evaluate(history).other_restarts == others

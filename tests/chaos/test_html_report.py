@@ -122,6 +122,25 @@ def test_reports_missing_or_unreadable_history(tmp_path, capsys):
         load_results(tmp_path)
 
 
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        ("report missing.jsonl", "missing.jsonl: No such file or directory; name a file or directory that a drill"),
+        ("report empty.jsonl", "empty.jsonl: the file has no events; name a file"),
+        ("report good.jsonl --output missing/page.html", "missing/page.html: No such file or directory\n"),
+        ("kill-leader --tps nan", "--tps nan: must be a finite number, 0 or more\n"),
+        ("soak --tps -1", "--tps -1: must be a finite number, 0 or more\n"),
+        ("run all --count 0", "--count 0: must be at least 1\n"),
+    ],
+)
+def test_mistake_gets_a_plain_message(arguments, message, tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    write(tmp_path / "good.jsonl", failover())
+    write(tmp_path / "empty.jsonl", [])
+    assert app(arguments.split()) == EXIT_CANNOT_RUN
+    assert capsys.readouterr().err.startswith(f"flashblocks drill: {message}")
+
+
 def test_logs_are_saved_next_to_history(tmp_path):
     (tmp_path / "logs").mkdir()
     (tmp_path / "logs" / "conductor-0.jsonl").write_text("{}\n")
