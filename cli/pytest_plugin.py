@@ -1,11 +1,12 @@
 """A pytest plugin that gives users' test suites a shared chain with the chaos API (`flashblocks.chaos.api`).
 
 The fixture `flashblocks` is the running chain, started once per session. `flashblocks_clean` is the same chain, rewound
-after each test. The ini option `flashblocks_up` holds the options for ``flashblocks up``.
+after each test. The ini option `flashblocks_up` holds options for ``flashblocks up``, which add to `UP_DEFAULT`.
 """
 
 from __future__ import annotations
 
+import argparse
 import contextlib
 import os
 import shlex
@@ -39,7 +40,7 @@ def __getattr__(name: str) -> Any:
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     """Register the ini option `flashblocks_up`."""
-    parser.addini("flashblocks_up", "options passed to `flashblocks up` to start the test chain", default=UP_DEFAULT)
+    parser.addini("flashblocks_up", f"options for `flashblocks up`, which add to the test chain's {UP_DEFAULT}")
 
 
 @pytest.hookimpl(wrapper=True)
@@ -57,7 +58,7 @@ def flashblocks(request: pytest.FixtureRequest) -> Iterator[Chain]:
     from flashblocks.chaos.drill_cluster import open_chain
 
     name = f"test-{os.getpid()}"
-    command = [*_COMMAND, "up", "--name", name, "--json", *shlex.split(request.config.getini("flashblocks_up"))]
+    command = [*_COMMAND, "up", "--name", name, "--json", *up_arguments(request.config.getini("flashblocks_up"))]
     with (
         tempfile.TemporaryFile("w+") as stderr,
         subprocess.Popen(command, stdout=subprocess.PIPE, stderr=stderr, text=True) as up,
@@ -76,9 +77,43 @@ def flashblocks(request: pytest.FixtureRequest) -> Iterator[Chain]:
 @pytest.fixture
 def flashblocks_clean(flashblocks: Chain) -> Iterator[Chain]:
     """The session's chain, rewound after the test to its state before the test."""
-    snapshot = flashblocks.call("evm_snapshot")
+    try:
+        snapshot = flashblocks.call("evm_snapshot")
+    except RuntimeError as error:
+        error.add_note(
+            "flashblocks_clean needs a development chain; check that the ini option flashblocks_up has --dev"
+        )
+        raise
     yield flashblocks
     flashblocks.call("evm_revert", snapshot)
+
+
+def up_arguments(configured: str) -> list[str]:
+    """Return `UP_DEFAULT` and then the `configured` options, or only those if they choose the kind of chain."""
+    words = shlex.split(configured)
+    return words if words and _chooses_kind_of_chain(words) else [*UP_DEFAULT.split(), *words]
+
+
+def _chooses_kind_of_chain(words: list[str]) -> bool:
+    """Return whether the options name `--dev`, exclude it, or describe a chain that the defaults must not change."""
+    from flashblocks.cli import up
+    from flashblocks.cli.main import _expand_option_files
+    from flashblocks.cli.output import CommandError
+
+    parser = argparse.ArgumentParser(prog="flashblocks up")
+    up.configure(parser, words)
+    try:
+        options, _ = parser.parse_known_args(_expand_option_files(words))
+    except (SystemExit, CommandError):
+        return False  # `up` reports the mistake
+    return bool(
+        options.rewindable
+        or options.no_dev_methods
+        or options.keep_blocks
+        or options.address
+        or (options.data_dir and any(options.data_dir.glob("*")))
+        or any(getattr(options, component.replace("-", "_")) for component in up.EXTERNAL_BINARY_HELP)
+    )
 
 
 def _wait_until_up(up: subprocess.Popen[str], stderr: TextIO) -> None:

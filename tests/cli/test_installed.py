@@ -28,7 +28,7 @@ def test_the_project_has_its_own(name):
     assert importlib.import_module(name).WHOSE == "the project's"
 
 
-def test_a_chain_runs(flashblocks):
+def test_a_chain_runs(flashblocks, flashblocks_clean):
     import asyncio
 
     async def first():
@@ -151,7 +151,7 @@ def test_user_suite_imports_its_own_packages(project: Project) -> None:
 @pytest.mark.cluster
 @pytest.mark.timeout(400)
 def test_plugin_client_and_cluster_run_at_both_ends_of_the_ranges(resolved_project: Project) -> None:
-    ini = "--override-ini=flashblocks_up=--groups 1 --no-page"
+    ini = "--override-ini=flashblocks_up=--groups 1"
     assert "6 passed" in resolved_project.run(
         "python", "-m", "pytest", "-q", ini, PYTHONPATH=str(resolved_project.path)
     )

@@ -1,4 +1,4 @@
-"""The pytest examples pass when run as a user would run them."""
+"""The plugin's options, and the pytest examples when run as a user would run them."""
 
 import os
 import shutil
@@ -7,6 +7,8 @@ import sys
 from pathlib import Path
 
 import pytest
+
+from flashblocks.cli.pytest_plugin import up_arguments
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
 
@@ -38,3 +40,23 @@ def test_the_chaos_examples_pass(tmp_path: Path) -> None:
 def test_loading_the_plugin_does_not_import_the_chaos_api() -> None:
     code = "import sys, flashblocks.cli.pytest_plugin; sys.exit('flashblocks.chaos' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", code], check=False).returncode == 0
+
+
+@pytest.mark.parametrize(
+    "options", ["", "--groups 1", "--keep-blocks 0", "--data-dir new", "--groups many", "@missing"]
+)
+def test_options_add_to_the_defaults(options: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    assert up_arguments(options) == ["--groups", "3", "--dev", "--no-page", *options.split()]
+
+
+@pytest.mark.parametrize(
+    "options",
+    ["--dev", "--no-dev-methods", "--keep-blocks=64", "@pruned", "--data-dir .", "--builder 4=b", "--address auto"],
+)
+def test_options_that_choose_the_kind_of_chain_replace_the_defaults(
+    options: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "pruned").write_text("--keep-blocks 64")
+    assert up_arguments(options) == options.split()
