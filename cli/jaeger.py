@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any
 
+from flashblocks.actors.cluster.jaeger import TRACES_KEPT_MIN
 from flashblocks.cli.output import CommandError
 from flashblocks.tracing import names
 from flashblocks.tracing.context import run_name
@@ -18,7 +19,7 @@ from flashblocks.tracing.reader import Span, newest_root, spans_from_jaeger, spa
 from flashblocks.wire.forwarded_for import is_loopback
 
 RESPONSE_S_MAX = 5.0
-TRACES_MAX = 50
+TRACES_MAX = TRACES_KEPT_MIN  # Jaeger rejects a search for more traces than it keeps
 LOOK_BACK_S = 2 * 24 * 3600
 
 
@@ -64,7 +65,7 @@ class Jaeger:
         """
         if self._cluster is not None:
             tags = {**tags, names.CLUSTER: self._cluster}
-        # Try the legacy API first: early versions of the v3 API do not support filtering by tag.
+        # Try the legacy API first: early versions of the v3 API cannot filter by tag, and name parameters differently.
         spans = self._first_supported(
             lambda: self._get_spans(_legacy_search_path(service, operation, tags), spans_from_jaeger),
             lambda: self._get_spans(_v3_search_path(service, operation, tags), _spans_of_v3),
@@ -113,11 +114,11 @@ def _v3_search_path(service: str, operation: str, tags: Mapping[str, str]) -> st
     now = time.time()
     since, until = (datetime.fromtimestamp(at, UTC).isoformat() for at in (now - LOOK_BACK_S, now))
     query = {
-        "query.service_name": service,
-        "query.operation_name": operation,
-        "query.start_time_min": since,
-        "query.start_time_max": until,
-        "query.num_traces": TRACES_MAX,
+        "query.serviceName": service,
+        "query.operationName": operation,
+        "query.startTimeMin": since,
+        "query.startTimeMax": until,
+        "query.searchDepth": TRACES_MAX,
     }
     return "/api/v3/traces?" + urllib.parse.urlencode(
         {**query, "query.attributes": json.dumps(tags)} if tags else query

@@ -21,7 +21,13 @@ UI_PORT = 16686
 OTLP_PORT = 4318
 PORT_STEP = 1000  # no component's port ends in the same three digits
 PORT_TRIES_MAX = 16  # further ports would be in Linux's ephemeral range
-TRACES_KEPT_MAX = 20_000
+# Jaeger's process stays under 500 MB: its code takes about 80 MB, and the rest is Go's heap.
+STORE_BYTES = 250 * 2**20
+SPAN_BYTES = 1500  # estimated from the Go types of a span with nine attributes and a link
+HEAP_TARGET_MIB = 330  # Go would otherwise let the heap grow to twice the stored traces
+HEAP_MIB_MAX = 380
+HEAP_SPIKE_MIB = 30  # Jaeger refuses spans once its heap is this close to the maximum
+TRACES_KEPT_MIN = 20  # the number that a search in Jaeger's UI asks for
 VERSION_S_MAX = 30.0
 CONFIG_FILE = "config.yaml"
 REMEDY = (
@@ -78,21 +84,36 @@ def choose_jaeger_ports(reserved: Collection[int], is_free: Callable[[int], bool
     raise JaegerError(f"--jaeger: ports {UI_PORT} and {OTLP_PORT} and their alternatives are in use; stop a cluster")
 
 
-def jaeger_config(ports: JaegerPorts) -> str:
-    """Return a configuration (JSON, and so YAML) with in-memory storage that listens on loopback only.
+def spans_per_block(flashblocks: int = 10, groups: int = 5, edge_components: int = 3) -> int:
+    """Return an upper estimate of the spans in a block's trace. *edge_components* counts proxies and rpc-nodes.
 
-    Jaeger's built-in one opens a dozen more fixed ports, so two could not run side by side.
+    Load does not change it, because each transaction has a small trace of its own.
     """
+    return (flashblocks + 2) * (6 + 2 * groups + edge_components)
+
+
+def jaeger_config(ports: JaegerPorts, block_spans: int = spans_per_block()) -> str:
+    """Return a configuration (JSON, and so YAML) with bounded in-memory storage that listens on loopback only.
+
+    Jaeger's built-in one opens a dozen more fixed ports, so two could not run side by side. Its storage counts traces,
+    not bytes, so it is sized as if every trace were a block of *block_spans* spans. The memory limiter covers larger
+    traces, such as those of a cluster that has been scaled up.
+    """
+    traces_kept = max(TRACES_KEPT_MIN, STORE_BYTES // (block_spans * SPAN_BYTES))
     config = {
         "service": {
             "extensions": ["jaeger_storage", "jaeger_query"],
             "pipelines": {
-                "traces": {"receivers": ["otlp"], "processors": ["batch"], "exporters": ["jaeger_storage_exporter"]}
+                "traces": {
+                    "receivers": ["otlp"],
+                    "processors": ["memory_limiter", "batch"],
+                    "exporters": ["jaeger_storage_exporter"],
+                }
             },
             "telemetry": {"metrics": {"level": "none"}},
         },
         "extensions": {
-            "jaeger_storage": {"backends": {"memory": {"memory": {"max_traces": TRACES_KEPT_MAX}}}},
+            "jaeger_storage": {"backends": {"memory": {"memory": {"max_traces": traces_kept}}}},
             "jaeger_query": {
                 "storage": {"traces": "memory"},
                 "http": {"endpoint": f"{LOOPBACK}:{ports.ui}"},
@@ -100,20 +121,28 @@ def jaeger_config(ports: JaegerPorts) -> str:
             },
         },
         "receivers": {"otlp": {"protocols": {"http": {"endpoint": f"{LOOPBACK}:{ports.otlp}"}}}},
-        "processors": {"batch": {}},
+        "processors": {
+            "memory_limiter": {"check_interval": "1s", "limit_mib": HEAP_MIB_MAX, "spike_limit_mib": HEAP_SPIKE_MIB},
+            "batch": {},
+        },
         "exporters": {"jaeger_storage_exporter": {"trace_storage": "memory"}},
     }
     return json.dumps(config, indent=2)
 
 
-def jaeger_program(path: str, ports: JaegerPorts, data_dir: Path, log_path: Path) -> dict[str, Any]:
+def jaeger_program(
+    path: str, ports: JaegerPorts, data_dir: Path, log_path: Path, block_spans: int = spans_per_block()
+) -> dict[str, Any]:
     """Return the `ProgramSpec` with which the external-binary actor runs Jaeger in *data_dir*."""
     return {
         "seat": JAEGER,
         "prepare": [],
         "command": [path, f"--config=file:{data_dir / CONFIG_FILE}"],
-        "files": {CONFIG_FILE: jaeger_config(ports)},
-        "environment": {"OTEL_TRACES_SAMPLER": "always_off"},  # or Jaeger would trace its own queries
+        "files": {CONFIG_FILE: jaeger_config(ports, block_spans)},
+        "environment": {
+            "OTEL_TRACES_SAMPLER": "always_off",  # or Jaeger would trace its own queries, and export them to port 4317
+            "GOMEMLIMIT": f"{HEAP_TARGET_MIB}MiB",
+        },
         "url": http_url(LOOPBACK, ports.otlp),  # receivers start last
         "log_path": str(log_path),
     }

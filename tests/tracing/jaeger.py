@@ -1,4 +1,4 @@
-"""Runs a real Jaeger v2 for tests if `jaeger` is on the PATH, with the configuration of `flashblocks up --jaeger`."""
+"""Runs the `jaeger` on the PATH (2.19 or newer) for tests, with the configuration of `flashblocks up --jaeger`."""
 
 from __future__ import annotations
 
@@ -64,12 +64,12 @@ class Jaeger:
         """Return all spans of the traces of the last hour that have a matching span."""
         now = datetime.now(UTC)
         query = {
-            "query.service_name": service,
-            "query.operation_name": operation,
+            "query.serviceName": service,
+            "query.operationName": operation,
             "query.attributes": json.dumps(attributes),
-            "query.start_time_min": (now - timedelta(hours=1)).isoformat(),
-            "query.start_time_max": now.isoformat(),
-            "query.num_traces": 100,
+            "query.startTimeMin": (now - timedelta(hours=1)).isoformat(),
+            "query.startTimeMax": now.isoformat(),
+            "query.searchDepth": 100,
         }
         result = get_json(f"{self.url}/api/v3/traces?{urlencode(query)}").get("result")
         return list(spans_from_otlp(result)) if result else []

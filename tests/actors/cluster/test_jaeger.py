@@ -7,10 +7,20 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from flashblocks.actors.cluster.jaeger import DOWNLOAD_PAGE, JaegerError, JaegerPorts, choose_jaeger_ports, find_jaeger
+from flashblocks.actors.cluster.jaeger import (
+    DOWNLOAD_PAGE,
+    SPAN_BYTES,
+    JaegerError,
+    JaegerPorts,
+    choose_jaeger_ports,
+    find_jaeger,
+    jaeger_program,
+    spans_per_block,
+)
 from flashblocks.actors.cluster.plan import ClusterOptions, build_plan
 from flashblocks.actors.cluster.ports import OFFSET_MAX, OFFSET_STEP, cluster_ports
 from flashblocks.actors.external.actor import Settings
+from flashblocks.cli.jaeger import TRACES_MAX
 from flashblocks.cli.main import main
 
 
@@ -71,3 +81,18 @@ def test_jaeger_stays_on_loopback_when_the_cluster_is_public():
     assert set(re.findall(r'"endpoint": "(.*)"', config)) == {"127.0.0.1:17686", "127.0.0.1:5318", "127.0.0.1:0"}
     assert json.loads(config)["service"]["telemetry"]["metrics"]["level"] == "none"  # or it would bind port 8888
     assert {17686, 5318} <= set(ports.all_ports())
+    assert program.environment["OTEL_TRACES_SAMPLER"] == "always_off"  # or it would send spans to port 4317
+
+
+@pytest.mark.parametrize("size", [(), (5, 1, 2), (10, 9, 18), (300, 5, 3)])
+def test_stored_traces_fit_below_the_memory_limits(size):
+    spans = spans_per_block(*size)
+    program = jaeger_program("jaeger", JaegerPorts(1, 2), Path("/data"), Path("/log"), spans)
+    config = json.loads(program["files"]["config.yaml"])
+    kept = config["extensions"]["jaeger_storage"]["backends"]["memory"]["memory"]["max_traces"]
+    limiter = config["processors"]["memory_limiter"]
+    collects_at_mib = int(program["environment"]["GOMEMLIMIT"].removesuffix("MiB"))
+    refuses_at_mib = limiter["limit_mib"] - limiter["spike_limit_mib"]
+    assert kept * spans * SPAN_BYTES / 2**20 < collects_at_mib < refuses_at_mib < limiter["limit_mib"] < 400
+    assert kept >= TRACES_MAX
+    assert config["service"]["pipelines"]["traces"]["processors"][0] == "memory_limiter"
