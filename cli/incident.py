@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import re
 import time
 from collections.abc import Sequence
 from http import HTTPStatus
@@ -19,6 +20,7 @@ from flashblocks.cli.discovery import (
     load_endpoints,
     read_cluster_secret,
 )
+from flashblocks.cli.last_failover import wait_for_last_failover
 from flashblocks.cli.output import CommandError, print_json, print_line, print_notice
 from flashblocks.wire.files import FileError, read_text
 
@@ -28,6 +30,9 @@ STORY_ADDRESS_KEYS = {"op-node": "rpc", "rollup-boost": "debug"}
 COMPONENT_SEPARATOR = "."
 """Separator in the story names of components other than the conductor: `sequencer-0.op-node`."""
 
+CLASS_NAME = re.compile(r"(?:(?<=  )|(?<=-> )|(?<=\())(?:[A-Z][a-z]+)+\b")
+"""Matches the name of an event, an action or a nested value in a transcript."""
+
 Stories = dict[str, Sequence[str]]
 
 
@@ -35,14 +40,14 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
     """Add the options of ``flashblocks incident`` to *parser*."""
     parser.description = (
         "Show each conductor's events and actions around the last leader change. A conductor keeps its last few "
-        "thousand of them (its story, about 90 seconds) in memory. A killed conductor has lost its story, but "
-        "those of the others show what they observed."
+        "thousand of them (about 90 seconds) in memory. A killed conductor has lost its events, but those of the "
+        "others show what they observed."
     )
     parser.add_argument(
         "--save",
         metavar="DIR",
         type=Path,
-        help="save the full stories in this directory, including those of op-nodes, rollup-boosts and proxies "
+        help="save all events in this directory, including those of op-nodes, rollup-boosts and proxies "
         "(default: do not save)",
     )
     parser.add_argument(
@@ -50,7 +55,7 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
         metavar="DIR",
         type=Path,
         dest="kept",
-        help="read stories saved with --save from this directory (default: query the running cluster)",
+        help="read events saved with --save from this directory (default: query the running cluster)",
     )
     parser.add_argument(
         "--seconds", type=float, default=1.0, help="seconds to show before and after the new leader claimed its epoch"
@@ -75,7 +80,7 @@ def run(options: argparse.Namespace) -> int:
         try:
             _, moments, ahead_s = read_story(story)
         except (ValueError, KeyError, TypeError, AttributeError, RecursionError) as error:
-            raise CommandError(f"cannot read the story of {node}: {error}") from None
+            raise CommandError(f"cannot read the events of {node}: {error}") from None
         moments_by_node[node] = [moment._replace(now=moment.now + ahead_s) for moment in moments]
     claim = last_claim_time(moments_by_node)
     if claim is None:
@@ -87,9 +92,15 @@ def run(options: argparse.Namespace) -> int:
         at = time.strftime("%H:%M:%S", time.localtime(claim))
         print_line(
             f"Seconds relative to the epoch claim at {at}; -> marks an action.\n"
-            f"{format_transcript(found, claim)}".rstrip()
+            f"{CLASS_NAME.sub(_in_words, format_transcript(found, claim))}".rstrip()
         )
     return 0
+
+
+def _in_words(class_name: re.Match[str]) -> str:
+    """Turn `StateChangedEvent` into `state changed`."""
+    words = re.findall(r"[A-Z][a-z]+", class_name[0].removesuffix("Event").removesuffix("Action"))
+    return " ".join(words).lower()
 
 
 async def _fetch_stories(options: argparse.Namespace) -> Stories:
@@ -99,6 +110,7 @@ async def _fetch_stories(options: argparse.Namespace) -> Stories:
     directory = find_cluster(options.name)
     cluster = load_endpoints(directory)
     secret = read_cluster_secret(directory, cluster, options.jwt_secret)
+    await wait_for_last_failover(directory)
 
     async def fetch(name: str, url: str, path: str = "") -> tuple[str, Sequence[str]] | None:
         # Proxies authenticate cluster members with a derived secret.
@@ -112,7 +124,7 @@ async def _fetch_stories(options: argparse.Namespace) -> Stories:
                 raise RpcRejected(status, text.decode(errors="replace"))
             return name, text.decode().splitlines()
         except (RpcRejected, RpcNoResponse) as error:
-            print_notice(f"cannot fetch the story of {name}: {error}")
+            print_notice(f"cannot fetch the events of {name}: {error}")
             return None
         finally:
             await client.close()
@@ -142,7 +154,7 @@ def _save_stories(directory: Path, stories: Stories) -> None:
             (directory / f"{node}{SUFFIX}").write_text("\n".join(story) + "\n")
     except OSError as error:
         raise CommandError(f"--save {directory}: {error.strerror}") from None
-    print_notice(f"saved the stories of {len(stories)} components in {directory}")
+    print_notice(f"saved the events of {len(stories)} components in {directory}")
 
 
 def _http_origin(url: str) -> str:

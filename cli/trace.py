@@ -3,32 +3,39 @@
 from __future__ import annotations
 
 import argparse
+import asyncio
 import json
 import re
-from collections.abc import Sequence
+import time
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from flashblocks.actors.cluster.jaeger import UI_PORT
 from flashblocks.actors.cluster.run_directory import ENDPOINTS_FILE, RunDirectory, running_clusters
-from flashblocks.cli.discovery import add_name_option, find_cluster
-from flashblocks.cli.output import CommandError, print_json
+from flashblocks.cli.discovery import add_name_option, find_cluster, read_endpoints
+from flashblocks.cli.last_failover import wait_for_last_failover
+from flashblocks.cli.output import CommandError, print_json, print_notice
 
 if TYPE_CHECKING:
     from flashblocks.cli.jaeger import Jaeger
 
 LAST_FAILOVER = "last-failover"
 STANDARD_JAEGER = f"http://127.0.0.1:{UI_PORT}"
-BAR_CELLS_MIN = 8
+POLL_S = 0.2
+EXPORT_S = 2.0
+"""Time after the end of a trace by which every component has exported its spans."""
+EXPORT_S_MAX = 5.0
+BAR_CELLS_MIN = 18
 BAR_CELLS_MAX = 72
 NAME_CELLS = 30
 LINK_LABEL = "in Jaeger: "
 SERVICE_CELLS_MIN = 10
 TIME_HEADINGS = ("at ms", "took ms")
-INCOMPLETE_HINT = (
-    "traces take one or two seconds to complete, and only one in ten 200 ms blocks without user transactions is traced"
-)
+INCOMPLETE_HINT = "it may be unfinished, or not sampled, like most transactions under load and most empty 200 ms blocks"
 NO_FAILOVER_HINT = "there has been no failover yet; to trigger one, run: flashblocks leader kill"
+ONE_GROUP_HINT = "a single group only restarts; for a failover, first run: flashblocks scale --groups 3"
+NOT_EXPORTED_HINT = "it ended in epoch {epoch}, but tracing is disabled or its spans were lost"
 MULTI_HOST_HINT = "each host keeps only its own spans; collect them with up --otlp, and use --jaeger URL"
 
 
@@ -70,10 +77,14 @@ def run(options: argparse.Namespace) -> int:
         if options.jaeger is not None
         else _TraceFiles(options.data_dir or _data_directory(find_cluster(options.name)))
     )
-    spans = find_trace(source, options.what)
+    cluster = _running_cluster(options)
+    if options.what == LAST_FAILOVER:
+        spans, hint = _find_last_failover(source, cluster)
+    else:
+        spans = _find_finished_trace(source, options.what, cluster)
+        hint = INCOMPLETE_HINT
     if not spans:
-        hint = NO_FAILOVER_HINT if options.what == LAST_FAILOVER else INCOMPLETE_HINT
-        if options.jaeger is None and options.data_dir is None and find_cluster(options.name).is_multi_host():
+        if options.jaeger is None and cluster is not None and cluster.is_multi_host():
             hint = MULTI_HOST_HINT
         raise CommandError(f"no trace of {options.what} {source.location}; {hint}")
     if options.save is not None:
@@ -84,6 +95,71 @@ def run(options: argparse.Namespace) -> int:
     else:
         _print_trace(spans, link)
     return 0
+
+
+def _running_cluster(options: argparse.Namespace) -> RunDirectory | None:
+    """Return the selected cluster if it is running, and so may still be recording the trace."""
+    running = running_clusters()
+    if options.data_dir is not None:
+        states = ((cluster, cluster.read_state()) for cluster in running.values())
+        wanted = options.data_dir.resolve()
+        return next((cluster for cluster, state in states if state and Path(state.data_dir).resolve() == wanted), None)
+    if options.name is not None:
+        return running.get(options.name)
+    return find_cluster(None) if running else None
+
+
+def _find_last_failover(source: _TraceFiles | Jaeger, cluster: RunDirectory | None) -> tuple[list[Any], str]:
+    """Return the spans of the last failover, and the likely reason if there are none.
+
+    Spans are exported in batches, so a running cluster's leader knows of a failover before *source* does.
+    """
+    from flashblocks.tracing import names, reader
+
+    if cluster is None:
+        return find_trace(source, LAST_FAILOVER), NO_FAILOVER_HINT
+    failover = asyncio.run(wait_for_last_failover(cluster))
+    if failover is not None and failover["cause"] != names.CAUSE_START:
+        trace_id = failover["trace_id"]
+        spans = _poll(lambda: reader.select_trace(source.by_id(trace_id), trace_id), _has_root, EXPORT_S_MAX)
+        return spans, NOT_EXPORTED_HINT.format_map(failover)
+    spans = find_trace(source, LAST_FAILOVER)
+    if spans and failover is not None:
+        print_notice(f"this failover precedes the start in epoch {failover['epoch']}, which had no earlier leader")
+    has_one_group = len((read_endpoints(cluster) or {}).get("groups", ())) == 1
+    return spans, ONE_GROUP_HINT if has_one_group else NO_FAILOVER_HINT
+
+
+def _find_finished_trace(source: _TraceFiles | Jaeger, subject: str, cluster: RunDirectory | None) -> list[Any]:
+    """Return the spans of a block or transaction. Give a running cluster the time to finish and export them."""
+    endpoints = None if cluster is None else read_endpoints(cluster)
+    # The root span of a block is recorded when the next block is sealed.
+    wait_s_max = 0.0 if endpoints is None else 2 * endpoints["block_time_s"] + EXPORT_S_MAX
+    return _poll(lambda: find_trace(source, subject), _is_exported, wait_s_max)
+
+
+def _poll(read: Callable[[], list[Any]], is_whole: Callable[[list[Any], float], bool], wait_s_max: float) -> list[Any]:
+    """Read a trace until it is whole or *wait_s_max* has passed. *is_whole* also gets the Unix time of the read."""
+    started = time.monotonic()
+    is_announced = False
+    while True:
+        read_at = time.time()
+        spans = read()
+        waited_s = time.monotonic() - started
+        if is_whole(spans, read_at) or waited_s >= wait_s_max:
+            return spans
+        if waited_s > EXPORT_S and not is_announced:
+            print_notice(f"waiting up to {wait_s_max:.0f} s for the trace …")
+            is_announced = True
+        time.sleep(POLL_S)
+
+
+def _has_root(spans: list[Any], _: float) -> bool:
+    return bool(spans) and not spans[0].parent_id
+
+
+def _is_exported(spans: list[Any], read_at: float) -> bool:
+    return _has_root(spans, read_at) and read_at >= spans[0].end + EXPORT_S
 
 
 def _link(source: _TraceFiles | Jaeger, spans: Sequence[Any]) -> str | None:
@@ -293,13 +369,15 @@ def render_trace(spans: Sequence[Any], link: str | None, width: int) -> list[Any
     """Return the Rich renderables that show a trace on a terminal *width* columns wide."""
     from flashblocks.tracing import reader
 
-    parts: list[Any] = [_title(spans), waterfall(spans, width), stage_table(spans)]
+    parts: list[Any] = [_title(spans), waterfall(spans, width)]
+    if any(stage.count > 1 for stage in reader.summarize_stages(spans)):  # otherwise it would repeat the waterfall
+        parts.append(stage_table(spans))
     phases = reader.phase_durations(spans)
     if phases:
         parts.append("  ".join(f"[dim]{name}[/] {_ms(seconds):.1f} ms" for name, seconds in phases.items()))
     lost = reader.orphan_spans(spans)
     if reader.root_span(spans) is None:
-        parts.append(f"the root span is missing: {INCOMPLETE_HINT}")
+        parts.append("the root span is missing: the trace is unfinished, or its process was killed")
     elif lost:
         parts.append(f"{len(lost)} spans have a missing parent")
     if link is not None:
@@ -344,10 +422,13 @@ def waterfall(spans: Sequence[Any], width: int) -> Any:
     times = [(f"{_ms(span.start - zero):.1f}", f"{_ms(span.seconds):.1f}") for span in spans]
     # On a narrow terminal, shrink the labels and bars but never the numbers.
     numbers = [max(map(len, column)) for column in zip(TIME_HEADINGS, *times, strict=True)]
-    free = width - sum(numbers) - len(TIME_HEADINGS) - 3 - BAR_CELLS_MIN
+    bar_cells_min = min(BAR_CELLS_MIN, width // 4)
+    free = width - sum(numbers) - len(TIME_HEADINGS) - 3 - bar_cells_min
+    if max(map(len, labels)) + max(map(len, services)) > free:
+        services = [f"{span.service} {span.instance.rpartition('-')[2]}".strip() for span in spans]
     service_cells = min(max(map(len, services)), max(SERVICE_CELLS_MIN, 2 * free // 5))
     name_cells = min(max(map(len, labels)), max(SERVICE_CELLS_MIN, free - service_cells))
-    cells = min(BAR_CELLS_MAX, max(BAR_CELLS_MIN, free + BAR_CELLS_MIN - service_cells - name_cells))
+    cells = min(BAR_CELLS_MAX, max(bar_cells_min, free + bar_cells_min - service_cells - name_cells))
     table = Table(box=None, padding=(0, 1, 0, 0), header_style="dim")
     for heading, wide in (("span", name_cells), ("service", service_cells), ("", cells)):
         table.add_column(heading, width=wide, no_wrap=True)

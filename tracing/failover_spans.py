@@ -172,6 +172,7 @@ class FailoverTrace:
             self._stages.tracer.record_stage(root, name, started, ended, attributes, instance=instance, error=error)
         self._stages.observe(names.FAILOVER, now - start, root)
         self._stages.tracer.record_root(root, names.FAILOVER, times[0], times[-1], attributes)
+        self._stages.tracer.flush_in_background()  # if this process died now, no other would record the failover
         self.last_summary = {
             "epoch": takeover.epoch,
             "cause": detection.cause,

@@ -30,6 +30,9 @@ from tests.tracing.tracer_harness import record_failover
 PAYLOAD = b"\3" * 8
 TX = b"\x11" * 32
 BLOCK_HASH = b"\x22" * 32
+V3_PARAMETERS = {
+    f"query.{name}" for name in ("serviceName", "operationName", "startTimeMin", "startTimeMax", "searchDepth")
+}
 
 
 @pytest.fixture
@@ -92,8 +95,26 @@ def test_waterfall_shows_stages_in_order(data_dir, capsys):
     steps = [names.FAILOVER, names.DETECT, names.ELECT, names.CLAIM, names.CATCH_UP, names.RESUME]
     places = [shown.index(f"{step} ") for step in steps]
     assert places == sorted(places)
-    assert "where the time went" in shown
     assert "leader lost" in shown
+
+
+def test_stage_totals_are_shown_only_if_a_stage_repeats(data_dir):
+    spans = select_trace(read_files(data_dir), f"{failover_root(901, 4).trace_id:032x}")
+    assert "where the time went" not in rendered(spans, 80)
+    assert "where the time went" in rendered([*spans, msgspec.structs.replace(spans[-1], span_id="1")], 80)
+
+
+def test_failover_is_readable_at_80_columns(data_dir):
+    shown = rendered(select_trace(read_files(data_dir), f"{failover_root(901, 4).trace_id:032x}"), 80)
+    assert "█" * 18 in shown
+    assert f"{names.FIRST_FLASHBLOCK} " in shown
+
+
+def rendered(spans, width):
+    console = Console(width=width, record=True, file=io.StringIO())
+    for part in render_trace(spans, None, width):
+        console.print(part)
+    return console.export_text()
 
 
 def test_reports_missing_root_span(data_dir):
@@ -148,6 +169,7 @@ class _FakeJaeger(BaseHTTPRequestHandler):
             self.send_error(404)
             return
         if found == path:
+            assert not new or query.keys() - {"query.attributes"} == V3_PARAMETERS
             tagged = "query.attributes" if new else "tags"
             wanted = json.loads(query[tagged][0]) if tagged in query else {}
             tags = [{tag["key"]: tag["value"] for tag in span["tags"]} for span in spans]
@@ -228,10 +250,7 @@ def test_suggests_jaeger_when_there_are_no_files(tmp_path, capsys):
 def test_narrow_terminal_does_not_truncate_numbers(data_dir, width):
     spans = select_trace(read_files(data_dir), read_files(data_dir)[0].trace_id)
     far = [msgspec.structs.replace(spans[0], start=spans[0].start + 12_345.6789)]
-    console = Console(width=width, record=True, file=io.StringIO())
-    for part in render_trace([*spans, *far], None, width):
-        console.print(part)
-    shown = console.export_text()
+    shown = rendered([*spans, *far], width)
     assert "12345678.9" in shown
     assert all(len(line) <= width for line in shown.splitlines())
 

@@ -5,6 +5,7 @@
 
 import json
 import pkgutil
+import re
 import tarfile
 from enum import Enum
 from pathlib import Path
@@ -35,6 +36,14 @@ def test_incident_command_prints_saved_incidents(incidents, capsys):
         printed = json.loads(capsys.readouterr().out)
         assert "incident" not in missing("json", {"incident": keys(printed)})
         assert len({line["node"] for line in printed["lines"]}) >= 2
+
+
+def test_incident_command_prints_words_instead_of_class_names(incidents, capsys):
+    for incident in incidents:
+        assert main(["incident", "--from", str(incident)]) == 0
+        printed = capsys.readouterr().out
+        assert "state changed (" in printed
+        assert not re.findall(r"\b[A-Z][a-z]+[A-Z]\w+", printed)
 
 
 def test_every_step_of_a_saved_story_is_decoded(incidents):
