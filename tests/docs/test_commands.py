@@ -3,8 +3,10 @@
 import argparse
 import ast
 import importlib
+import itertools
 import re
 import shlex
+import sys
 import tomllib
 from functools import cache
 from pathlib import Path
@@ -13,17 +15,12 @@ import pytest
 
 from flashblocks.chaos.cli import parser as drill_parser
 from flashblocks.cli.host_ray import build_parser as ray_parser
-from flashblocks.cli.main import COMMANDS
+from flashblocks.cli.main import COMMANDS, main
+from tests.docs.pages import MANUAL, ROOT, code_blocks, prose
 
-ROOT = Path(__file__).parents[2]
 STANDALONE_PARSERS = {"drill": drill_parser, "ray": ray_parser}
-MANUAL = [ROOT / "README.md", *sorted((ROOT / "docs").glob("*.md"))]
 PAGES = [*MANUAL, ROOT / "CONTRIBUTING.md", ROOT / "SECURITY.md", ROOT / "CHANGELOG.md"]
 MANUAL_WORDS_MAX = 22_000
-
-
-def code_blocks(page: Path, language: str) -> list[str]:
-    return re.findall(rf"^```{language}\n(.*?)^```", page.read_text(), re.S | re.M)
 
 
 def commands() -> list[tuple[str, str]]:
@@ -35,7 +32,7 @@ def commands() -> list[tuple[str, str]]:
 
 @pytest.mark.parametrize(("page", "line"), commands())
 def test_documented_command_parses(page: str, line: str) -> None:
-    program, *tokens = shlex.split(line.removeprefix("sudo "), comments=True)
+    program, *tokens = shlex.split(line.removeprefix("sudo ").replace("$BLOCK", "1"), comments=True)
     if program == "eval":
         test_documented_command_parses(page, tokens[0].removeprefix("$(").removesuffix(")"))
         return
@@ -75,6 +72,18 @@ def check_ray(page: str, tokens: list[str]) -> None:
         test_documented_command_parses(page, tokens[-1])
 
 
+@pytest.mark.parametrize(
+    "mention", sorted({found for page in MANUAL for found in re.findall(r"`flashblocks\s([^`]+)`", prose(page))})
+)
+def test_command_in_a_sentence_has_the_options_that_it_is_given(mention: str, capsys) -> None:
+    """Such a command is often incomplete, so it is compared with its help instead of being run."""
+    command = itertools.takewhile(re.compile(r"[a-z][a-z0-9-]*").fullmatch, mention.split())
+    with pytest.raises(SystemExit, match=r"^0$"):
+        sys.exit(main([*command, "--help"]))
+    option = re.compile(r"(?<![\w-])--[a-z][\w.-]*")
+    assert set(option.findall(mention)) <= set(option.findall(capsys.readouterr().out))
+
+
 def test_the_docs_are_not_empty() -> None:
     assert len(commands()) > 10
 
@@ -107,15 +116,14 @@ def test_links_resolve(page: Path) -> None:
 
 def anchors(page: Path) -> set[str]:
     """Return the anchors that GitHub generates for a page's headings."""
-    headings = re.findall(r"^#+ (.*)$", re.sub(r"^```.*?^```", "", page.read_text(), flags=re.S | re.M), re.M)
+    headings = re.findall(r"^#+ (.*)$", prose(page), re.M)
     return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
 def test_files_that_a_page_names_exist(page: Path) -> None:
     """A path in backticks may omit its leading directories."""
-    prose = re.sub(r"^```.*?^```", "", page.read_text(), flags=re.S | re.M)
-    named = re.findall(r"`((?:\w+/)*\w+\.py)`", prose)
+    named = re.findall(r"`((?:\w+/)*\w+\.py)`", prose(page))
     missing = [path for path in named if not any(f"/{file}".endswith(f"/{path}") for file in python_files())]
     assert not missing, f"{page.name}: {missing}"
 

@@ -1,4 +1,4 @@
-"""Serve the fake exchange chain: `python -m tests.fork.serve ADDRESS` prints its URL and a swap call as JSON."""
+"""Serve the fake exchange chain: `python -m tests.fork.serve ADDRESS` prints its URL, head and a swap as JSON."""
 
 import asyncio
 import json
@@ -11,7 +11,8 @@ async def serve(address: str) -> None:
     """Serve until the process is killed."""
     exchange = live_exchange(address=address)
     async with exchange.live as live:
-        print(json.dumps({"url": live.url, "swap": exchange.swap(10**18, address_of(BOB))}), flush=True)
+        swap = exchange.swap(10**18, address_of(BOB))
+        print(json.dumps({"url": live.url, "number": live.header.number, "swap": swap}), flush=True)
         await asyncio.Event().wait()
 
 

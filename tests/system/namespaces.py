@@ -1,4 +1,4 @@
-"""Two private network namespaces joined by a veth pair: a machine with a default route, and its neighbour."""
+"""Private network namespaces: one with only loopback, or a machine with a default route and its neighbour."""
 
 import os
 import shutil
@@ -39,7 +39,10 @@ class Namespace(NamedTuple):
 
 
 @contextmanager
-def _namespace() -> Iterator[Namespace]:
+def loopback_only() -> Iterator[Namespace]:
+    """Yield a namespace without other interfaces, or skip the test if it cannot be created."""
+    if os.geteuid() != 0 or not all(map(shutil.which, ("unshare", "nsenter", "ip", "ss"))):
+        pytest.skip("needs root, util-linux and iproute2")
     holder = ["unshare", "--net", "sh", "-c", "ip link set lo up && echo up && exec cat"]
     with subprocess.Popen(holder, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
         assert process.stdout is not None
@@ -51,9 +54,7 @@ def _namespace() -> Iterator[Namespace]:
 @contextmanager
 def machine_and_neighbour() -> Iterator[tuple[Namespace, Namespace]]:
     """Yield the two namespaces, or skip the test if they cannot be created."""
-    if os.geteuid() != 0 or not all(map(shutil.which, ("unshare", "nsenter", "ip", "ss"))):
-        pytest.skip("needs root, util-linux and iproute2")
-    with _namespace() as machine, _namespace() as neighbour:
+    with loopback_only() as machine, loopback_only() as neighbour:
         machine.run("ip", "link", "add", "eth0", "type", "veth", "peer", "name", "eth0", "netns", str(neighbour.pid))
         for namespace, address in ((machine, MACHINE_ADDRESS), (neighbour, NEIGHBOUR_ADDRESS)):
             namespace.run("ip", "address", "add", f"{address}/24", "dev", "eth0")

@@ -1,0 +1,197 @@
+"""Runs the commands and Python programs of the README and docs/, as printed and in the order of each page.
+
+An example must exit with 0, unless a table below says otherwise. The tables name examples by `Example.key`.
+"""
+
+import importlib.util
+import json
+import re
+import secrets
+import shlex
+import time
+from collections.abc import Callable
+from importlib.metadata import version
+from pathlib import Path
+
+import pytest
+
+from flashblocks.tracing.upstream_metrics import DISTRIBUTION
+from flashblocks.wire.protocol import PROTOCOL
+from tests.docs.pages import CODE_BLOCK, MANUAL, ROOT, SHELL_LANGUAGES, Example, examples
+from tests.docs.terminal import Terminal, open_terminal
+from tests.installations import create_installation
+
+PAGE_S_MAX = 1800
+README = ROOT / "README.md"
+STARTS_CLUSTER = re.compile(r"(flashblocks|make) up\b")
+
+OTHER_PROGRAMS = {"docker": "needs Docker", "cast": "needs Foundry", "forge": "needs Foundry"}
+NEEDS_HOSTS = "needs OpenSSH and seven hosts; tests/hosts runs its equivalent on emulated ones"
+NEEDS_OP_NODE = "needs upstream's op-node; see tests/system/test_external_binaries.py"
+EXEMPT = {
+    "make test": "runs the test suite itself, as CI does",
+    'sudo .venv/bin/pytest -m "hosts and not slow" tests/hosts': "runs the test suite itself, as `make test-all` does",
+    "flashblocks up --jaeger": "needs Jaeger; see tests/tracing/test_jaeger.py",
+    "flashblocks up --detach --op-node ./op-node": NEEDS_OP_NODE,
+    "flashblocks up --op-node '0=./op-node --l1={l1_url} --l2={engine_url} --l2.jwt-secret={jwt_secret_path} "
+    "--rollup.config={rollup_config} …'": NEEDS_OP_NODE,
+    "ray up -y cluster.yaml": NEEDS_HOSTS,
+    "ray exec cluster.yaml 'flashblocks up --address auto --wait 300 --detach --data-dir /var/lib/flashblocks'": (
+        NEEDS_HOSTS
+    ),
+    "ray exec cluster.yaml 'flashblocks status'": NEEDS_HOSTS,
+    "ray exec cluster.yaml 'flashblocks ray restart'": NEEDS_HOSTS,
+    "ray exec cluster.yaml 'flashblocks replace-host --address auto 192.0.2.13 192.0.2.16'": NEEDS_HOSTS,
+    "flashblocks down --address auto": NEEDS_HOSTS,
+    "flashblocks ray restart": NEEDS_HOSTS,
+    "flashblocks up --address auto --wait 300 --detach --data-dir /var/lib/flashblocks": NEEDS_HOSTS,
+}
+"""The examples that are not run, with the reason."""
+
+UNTIL_INTERRUPTED = {
+    "flashblocks watch --name rehearsal": r"\d+",
+    "flashblocks metrics --serve 127.0.0.1:9464": r"127\.0\.0\.1:9464",
+    "async def listen():": r"(?m)^\d+ \d+ \d+$",
+}
+"""The examples that run until Ctrl-C, with the output after which it is pressed."""
+
+EXIT_STATUSES = {"flashblocks drill simulate --seeds 40 --mutant no-fence": 1}
+
+EXPECTED_OUTPUT = {
+    'op_node = Web3(Web3.HTTPProvider("http://127.0.0.1:9545"))': "'result'",
+    "flashblocks drill simulate --seeds 40 --mutant no-fence": "stale epoch",
+    "ray list actors": "sequencer-0/conductor",
+}
+"""Text that an example must print, where its exit status says too little."""
+
+
+def start_cluster(terminal: Terminal) -> None:
+    terminal.up("flashblocks up --detach")
+
+
+def serve_live_chain(terminal: Terminal) -> None:
+    job = terminal.start(f"cd {shlex.quote(str(ROOT))} && exec python -m tests.fork.serve 127.0.0.1")
+    job.wait_until(lambda: job.output.endswith("}\n"))
+    live = json.loads(job.output.splitlines()[-1])
+    terminal.variables |= {"RPC_URL": live["url"], "BLOCK": str(live["number"])}
+
+
+def start_network_to_audit(terminal: Terminal) -> None:
+    start_cluster(terminal)
+    terminal.variables |= {"STREAM_URL": "ws://127.0.0.1:8550/ws", "RPC_URL": "http://127.0.0.1:8545"}
+
+
+def wait_for_block_42(terminal: Terminal) -> None:
+    client = "web3.Web3(web3.HTTPProvider('http://127.0.0.1:8545'))"
+    terminal.run(f'python -c "import time, web3\nwhile {client}.eth.block_number < 42: time.sleep(1)"')
+
+
+def install_new_release(terminal: Terminal) -> None:
+    create_installation(terminal.home / "new-venv", f"{version(DISTRIBUTION)}.post1", PROTOCOL)
+
+
+def write_jwt_secret(terminal: Terminal) -> None:
+    (terminal.home / "FILE").write_text(secrets.token_hex(32))
+
+
+def require_dashboard(_: Terminal) -> None:
+    if importlib.util.find_spec("aiohttp_cors") is None:
+        pytest.skip("the earlier examples passed; the rest of the page needs ray[default]")
+
+
+PREPARATIONS: dict[tuple[str, str], Callable[[Terminal], None]] = {
+    ("developers.md", "async def listen():"): start_cluster,
+    ("developers.md", 'flashblocks up --fork "$RPC_URL"'): serve_live_chain,
+    ("developers.md", 'op_node = Web3(Web3.HTTPProvider("http://127.0.0.1:9545"))'): start_cluster,
+    ("drills.md", 'flashblocks audit --stream "$STREAM_URL" --rpc "$RPC_URL" --duration 20 --report audit.html'): (
+        start_network_to_audit
+    ),
+    ("operators.md", "flashblocks incident --save incident/"): start_cluster,
+    ("operators.md", 'flashblocks rewind 41 --reason "block 42 cannot be executed" --yes'): wait_for_block_42,
+    ("operators.md", "flashblocks rollout --python ~/new-venv/bin/python"): install_new_release,
+    ("operators.md", "flashblocks rotate-secrets --only jwt --new-jwt-secret FILE"): write_jwt_secret,
+    ("own-binaries.md", "flashblocks drill kill-leader --actor op-node --count 5 --report first-drill"): start_cluster,
+    ("ray.md", 'eval "$(flashblocks env)"'): start_cluster,
+    ("ray.md", "flashblocks up --dashboard --detach"): require_dashboard,
+}
+"""What a page's text tells or assumes the reader to have done before the first occurrence of an example."""
+
+PROGRAM_FILES = {'@drill(expect="unnoticed")': "my_drills.py", "def test_my_app_survives(flashblocks):": "test_app.py"}
+MY_APP = """
+
+def run_my_app(url):
+    from web3 import Web3
+
+    assert Web3(Web3.HTTPProvider(url)).eth.chain_id == 901
+"""
+
+
+def is_exempt(example: Example) -> bool:
+    return example.key in EXEMPT or example.key.split()[0] in OTHER_PROGRAMS
+
+
+def save_program(terminal: Terminal, example: Example) -> str:
+    """Write a Python example to a file, and return the command that runs it."""
+    name = PROGRAM_FILES.get(example.key, "example.py")
+    is_test = name.startswith("test_")
+    (terminal.home / name).write_text(example.text + MY_APP * is_test)
+    return f"{'pytest' if is_test else 'python'} {name}"
+
+
+def run_example(terminal: Terminal, example: Example) -> str:
+    command = save_program(terminal, example) if example.is_python else example.text
+    if STARTS_CLUSTER.match(command):
+        return terminal.up(command)
+    if example.key in UNTIL_INTERRUPTED:
+        job = terminal.start(command)
+        job.wait_until(lambda: re.search(UNTIL_INTERRUPTED[example.key], job.output))
+        return job.interrupt()
+    return terminal.run(command, EXIT_STATUSES.get(example.key, 0))
+
+
+def run_page(page: Path, home: Path) -> dict[str, str]:
+    """Run a page's examples, and return the output of each."""
+    outputs: dict[str, str] = {}
+    with open_terminal(home) as terminal:
+        for example in examples(page):
+            if is_exempt(example):
+                continue
+            if (page.name, example.key) in PREPARATIONS and example.key not in outputs:
+                PREPARATIONS[page.name, example.key](terminal)
+            started = time.monotonic()
+            output = outputs[example.key] = run_example(terminal, example)
+            print(f"$ {example.key}  ({time.monotonic() - started:.0f} s)\n{output}")
+            assert EXPECTED_OUTPUT.get(example.key, "") in output, example.key
+    return outputs
+
+
+@pytest.mark.extended
+@pytest.mark.cluster
+@pytest.mark.timeout(PAGE_S_MAX)
+def test_readme_runs_and_traces_the_failover_that_it_caused(tmp_path: Path) -> None:
+    outputs = run_page(README, tmp_path)
+    (epoch,) = re.findall(r"epoch (\d+)", outputs["flashblocks leader kill"])
+    assert re.findall(r"epoch\s+(\d+)", outputs["flashblocks trace last-failover"]) == [epoch]
+
+
+@pytest.mark.long
+@pytest.mark.cluster
+@pytest.mark.timeout(PAGE_S_MAX)
+@pytest.mark.parametrize(
+    "page", [page for page in MANUAL if page != README and examples(page)], ids=lambda page: page.stem
+)
+def test_page_runs(page: Path, tmp_path: Path) -> None:
+    assert run_page(page, tmp_path), "every example is exempt"
+
+
+def test_tables_name_only_printed_examples() -> None:
+    printed = {(page.name, example.key) for page in MANUAL for example in examples(page)}
+    assert PREPARATIONS.keys() <= printed
+    named = {*EXEMPT, *UNTIL_INTERRUPTED, *EXIT_STATUSES, *EXPECTED_OUTPUT, *PROGRAM_FILES}
+    assert named <= {key for _, key in printed}
+
+
+@pytest.mark.parametrize("page", MANUAL, ids=lambda page: page.stem)
+def test_commands_are_printed_only_in_blocks_that_are_run(page: Path) -> None:
+    for language, block in CODE_BLOCK.findall(page.read_text()):
+        assert language in SHELL_LANGUAGES or not re.search(r"(?m)^ *(\$ )?(flashblocks|make|ray) [a-z]", block), block
