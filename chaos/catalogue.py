@@ -413,22 +413,18 @@ def _host_drills() -> list[Drill]:
     ]
 
 
-DRILLS: tuple[Drill, ...] = (
-    *_leader_drills(),
-    *_follower_drills(),
-    *_quorum_drills(),
-    *_network_drills(),
-    *_commit_stage_drills(),
-    *_host_drills(),
-    *store_drills(),
-    *sync_drills(),
-    *incident_drills(),
-    *backup_drills(),
-    *rotation_drills(),
-    dev_methods_drill(),
-    *rollout_drills(),
-    *scale_drills(),
-)
+DRILLS_BY_TOPIC: dict[str, Sequence[Drill]] = {
+    "The leader": _leader_drills(),
+    "A follower": _follower_drills(),
+    "The quorum": _quorum_drills(),
+    "The network": _network_drills(),
+    "Crashes during a commit": _commit_stage_drills(),
+    "Clocks, disks and files": _host_drills(),
+    "Chain store and sync": (*store_drills(), *sync_drills()),
+    "Incidents and floods": incident_drills(),
+    "Operations": (*backup_drills(), *rotation_drills(), dev_methods_drill(), *rollout_drills(), *scale_drills()),
+}
+DRILLS: tuple[Drill, ...] = tuple(drill for drills in DRILLS_BY_TOPIC.values() for drill in drills)
 CATALOGUE: dict[str, Drill] = {drill.name: drill for drill in DRILLS}
 ALL = "all"
 

@@ -293,6 +293,7 @@ def cluster_summary(endpoints: dict[str, Any]) -> dict[str, Any]:
             else {}
         ),
         "rpc": endpoints["rpc"],
+        "accounts": [account["address"] for account in endpoints["accounts"]],
         "jaeger": endpoints.get("jaeger"),
         "stream": endpoints["stream"],
         "block_time_s": endpoints["block_time_s"],

@@ -44,11 +44,14 @@ class DrillRunner:
         self._running = False
 
     def available_drills(self) -> list[dict[str, Any]]:
-        """Return the drills that can run on this cluster, in the format of `flashblocks drill list --json`."""
-        from flashblocks.chaos.catalogue import DRILLS
+        """Return the drills that can run on this cluster, as in `flashblocks drill list --json` plus their topic."""
+        from flashblocks.chaos.catalogue import DRILLS_BY_TOPIC
 
-        runnable = [drill for drill in DRILLS if not drill.destroys_cluster and drill.skip_reason(self._target) is None]
-        return catalogue_json(runnable)
+        found = []
+        for topic, drills in DRILLS_BY_TOPIC.items():
+            runnable = [one for one in drills if not one.destroys_cluster and one.skip_reason(self._target) is None]
+            found += [entry | {"topic": topic} for entry in catalogue_json(runnable)]
+        return found
 
     def saved_histories(self) -> list[str]:
         """Return the names of the saved histories, newest first."""

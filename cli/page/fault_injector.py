@@ -39,6 +39,13 @@ FAULT_DESCRIPTIONS = {
     PARTITION: f"block all network traffic between this group and the others for {HANG_S:.0f} s",
     TRANSFER: "graceful leadership transfer (conductor_transferLeader)",
 }
+FAULT_REPORTS = {
+    KILL: "Killed {}.",
+    HANG: f"Suspended {{}} for {HANG_S:.0f} s.",
+    RESTART: "Restarted {}.",
+    PARTITION: f"Partitioned {{}} from the other groups for {HANG_S:.0f} s.",
+    TRANSFER: "Requested a leadership transfer.",
+}
 GROUP_FAULTS = (PARTITION, TRANSFER)
 """Faults that apply only to a whole group. The others apply to one component or to every component of a group."""
 
@@ -90,7 +97,12 @@ class FaultInjector:
         """
         if len(self._active) >= ACTIVE_FAULTS_MAX:
             raise DrillError("too many active faults; wait until one is lifted")
-        fault = await self._create_fault(kind, selector)
+        if kind not in FAULT_DESCRIPTIONS:
+            raise DrillError(f"{kind}: choose from {', '.join(FAULT_DESCRIPTIONS)}")
+        name, _, component = selector.partition("/")
+        if name == LEADER:
+            name = (await self._target.wait_for_leader(LEADER_WAIT_S_MAX))[0]["name"]
+        fault = await self._create_fault(kind, name, component)
         self._active.add(fault)
         try:
             await fault.prepare()
@@ -101,9 +113,8 @@ class FaultInjector:
             fault.abandon()
             raise
         hurt = tuple(f"{victim.group}/{victim.actor}" for victim in fault.victims)
-        self._publish(
-            FaultEvent(at, next(self._numbers), f"{kind} {selector}", hurt, at + fault.hold_s if fault.hold_s else 0.0)
-        )
+        text = FAULT_REPORTS[kind].format(_full_name(name, component))
+        self._publish(FaultEvent(at, next(self._numbers), text, hurt, at + fault.hold_s if fault.hold_s else 0.0))
         self._tasks.spawn(self._lift_after_hold(fault))
 
     async def close(self) -> None:
@@ -117,12 +128,7 @@ class FaultInjector:
         await fault.lift()
         self._active.discard(fault)
 
-    async def _create_fault(self, kind: str, selector: str) -> Fault:
-        if kind not in FAULT_DESCRIPTIONS:
-            raise DrillError(f"{kind}: choose from {', '.join(FAULT_DESCRIPTIONS)}")
-        name, _, component = selector.partition("/")
-        if name == LEADER:
-            name = (await self._target.wait_for_leader(LEADER_WAIT_S_MAX))[0]["name"]
+    async def _create_fault(self, kind: str, name: str, component: str) -> Fault:
         if kind in GROUP_FAULTS:
             return await self._create_group_fault(kind, name)
         victims = [
@@ -131,7 +137,7 @@ class FaultInjector:
             if instance == name and component in ("", each)
         ]
         if not victims or not all(victim.pid for victim in victims):
-            raise DrillError(f"{selector}: no running component with that name")
+            raise DrillError(f"{_full_name(name, component)}: no running component with that name")
         return Restart(victims) if kind == RESTART else SignalFault(self._target, kind, victims)
 
     async def _create_group_fault(self, kind: str, name: str) -> Fault:
@@ -147,3 +153,7 @@ class FaultInjector:
             )
         leader, _ = await self._target.wait_for_leader(LEADER_WAIT_S_MAX)
         return LeadershipTransfer(self._target, leader, None if leader["name"] == name else name)
+
+
+def _full_name(instance: str, component: str) -> str:
+    return f"{instance}/{component}" if component else instance

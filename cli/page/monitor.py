@@ -33,6 +33,7 @@ from flashblocks.page.events import (
     MonitoringEvent,
     RewindEvent,
 )
+from flashblocks.tracing.names import CAUSE_START
 from flashblocks.wire.engine import DEPOSIT_PREFIX
 from flashblocks.wire.flashblock import decode_body
 from flashblocks.wire.frames import AnnounceGapFrame, FlashblockFrame, RewindFrame
@@ -142,15 +143,22 @@ class ClusterMonitor:
             await asyncio.sleep(RETRY_S)
 
     async def _find_cause(self, leader: str, epoch: int) -> None:
-        """Publish why `leader` took over, which it reports once it has committed a flashblock of its own."""
+        """Publish why `leader` took over, which it reports once it has committed a flashblock of its own.
+
+        An earlier takeover is published too: after a rewind, it is still the last one.
+        """
         urls = {group["name"]: group["actors"]["conductor"]["rpc"] for group in self._target.groups()}
+        reported_epoch = None
         for _ in range(CAUSE_POLLS_MAX):
             if self._epoch != epoch or leader not in urls:
                 return
             failover = (await self._target.status(urls[leader]) or {}).get("last_failover")
-            if failover is not None and failover["epoch"] == epoch:
-                cause = (failover["failed_component"], failover["reason"], failover["trace_id"])
-                self._publish(FailoverCauseEvent(self._clock(), epoch, *cause))
+            if failover is not None and failover["epoch"] != reported_epoch:
+                reported_epoch = failover["epoch"]
+                took_ms = None if failover["cause"] == CAUSE_START else failover["took_ms"]
+                cause = (failover["failed_component"], failover["reason"], failover["trace_id"], took_ms)
+                self._publish(FailoverCauseEvent(self._clock(), reported_epoch, *cause))
+            if reported_epoch == epoch:
                 return
             await asyncio.sleep(RETRY_S)
 

@@ -48,13 +48,17 @@ class LeaderEvent(msgspec.Struct, frozen=True, tag_field="kind", tag="leads"):
 
 
 class FailoverCauseEvent(msgspec.Struct, frozen=True, tag_field="kind", tag="cause"):
-    """The leader of `epoch` reported why it took over. `component` is the one that failed, or empty."""
+    """The leader of `epoch` reported why it took over. `component` is the one that failed, or empty.
+
+    `took_ms` is the pause in the stream, or None if there was no earlier leader.
+    """
 
     at: float
     epoch: int
     component: str
     reason: str
     trace_id: str
+    took_ms: float | None = None
 
 
 class ComponentStateEvent(msgspec.Struct, frozen=True, tag_field="kind", tag="component"):
@@ -136,6 +140,8 @@ def state_key(event: Event) -> tuple[str, str | int] | None:
         return "promise", event.number
     if isinstance(event, LeaderEvent):
         return "leads", ""
+    if isinstance(event, FailoverCauseEvent):
+        return "cause", ""
     if isinstance(event, DrillEvent):
         return "drill", ""
     return None

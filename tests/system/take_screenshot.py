@@ -11,8 +11,8 @@ from tests.system.browser import CHROMIUM, browser
 from tests.system.command_line import flashblocks
 
 NAME = "picture"
-WIDTH = 1320
-HEIGHT = 1120
+WIDTH = 1366
+HEIGHT = 830
 TRAFFIC_S = 14.0
 AFTERWARDS_S = 5.0
 

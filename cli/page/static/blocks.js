@@ -1,13 +1,15 @@
 // The open block as its flashblocks arrive, and the recent blocks, coloured by the group that built them.
 
-import { html } from './vendor/preact.js';
-import { count, gas, ms, plural } from './format.js';
+import { html, useEffect } from './vendor/preact.js';
+import { count, gas, ms } from './format.js';
 
 export function cellsPerBlock(cluster) {
   return Math.round((1000 * cluster.block_time_s) / cluster.flashblock_time_ms) + 1;
 }
 
 const BLOCKS_PER_ROW = 10; // single-flashblock blocks are shown in rows of this many
+const RECENT_ROWS = 9;
+const DEPOSIT_TYPE = '0x7e';
 const isSingleFlashblock = (block) => Boolean(block?.cells[0]?.whole);
 
 export const sizeOf = (model, block) => (isSingleFlashblock(block) ? 1 : cellsPerBlock(model.cluster));
@@ -50,7 +52,7 @@ export function OpenBlock({ model, now, children }) {
     <ol class="cells" style=${`--size:${size}`}>
       ${Array.from({ length: size }, (_, index) => html`<${Cell} key=${`${block.number}/${index}`} index=${index} cell=${block.cells[index]} model=${model} />`)}
     </ol>
-    <${Runs} ...${{ model, runs, size }} />
+    <${Runs} ...${{ model, runs }} />
     ${block.gasLimit > 0 && html`<div class="gas" title="gas used, and the gas budget of the flashblocks so far">
       <i class="budget" style=${`width:${share(budget)}`}></i><i class="used" style=${`width:${share(used)}`}></i>
     </div>
@@ -71,7 +73,7 @@ function NewestBlocks({ model, now, block, children }) {
     <ol class="cells" style=${`--size:${BLOCKS_PER_ROW}`}>
       ${row.cells.map((cell, place) => html`<${BlockCell} key=${row.number + place} number=${row.number + place} cell=${cell} model=${model} />`)}
     </ol>
-    <${Runs} model=${model} runs=${producerRuns(model, row)} size=${BLOCKS_PER_ROW} />
+    <${Runs} model=${model} runs=${producerRuns(model, row)} />
     ${block.gasLimit > 0 && html`<div class="gas" title="gas used in this block"><i class="used" style=${`width:${(100 * used) / block.gasLimit}%`}></i></div>
     <p class="soft small">${gas(used)} gas used of ${gas(block.gasLimit)}</p>`}
     ${children}
@@ -89,10 +91,8 @@ function BlockCell({ number, cell, model }) {
   </li>`;
 }
 
-const Runs = ({ model, runs, size }) => html`<div class="runs" style=${`--size:${size}`}>
-  ${runs.map((run) => html`<span key=${run.epoch} class=${`run ${colour(model, run.group)}`} style=${`grid-column:${run.from + 1}/${run.to + 2}`}>
-    ${run.from > 0 && '↳ '}${run.group}<small> epoch ${run.epoch}</small></span>`)}
-</div>`;
+const Runs = ({ model, runs }) => html`<p class="small runs">built by ${runs.map((run, place) => html`${place > 0 && ', then'}
+  <span key=${run.epoch} class=${`badge ${colour(model, run.group)}`}>${run.group}, epoch ${run.epoch}</span>`)}</p>`;
 
 function Cell({ index, cell, model }) {
   if (!cell) return html`<li class="cell"><b>${index}</b></li>`;
@@ -116,21 +116,41 @@ export function Strip({ model, block, size }) {
     })}</span>`;
 }
 
-/** Return the previous rows of single-flashblock blocks, newest first. */
-function previousRows(model, shown) {
-  const newest = model.last.number - (model.last.number % BLOCKS_PER_ROW);
-  return Array.from({ length: shown }, (_, back) => ({ ...blockRow(model, newest - BLOCKS_PER_ROW * (back + 1)), rows: true }))
-    .filter((row) => row.cells.some(Boolean));
+/** Return the ranges of block numbers before the open block or row, newest first: [{ first, size }]. */
+function recentRanges(model) {
+  if (!model.last) return [];
+  const { number } = model.last;
+  const size = isSingleFlashblock(model.blocks.get(number)) ? BLOCKS_PER_ROW : 1;
+  return Array.from({ length: RECENT_ROWS }, (_, back) => ({ first: number - (number % size) - size * (back + 1), size }));
 }
 
-export function LastBlocks({ model, shown = 9 }) {
-  const blocks = isSingleFlashblock(model.last && model.blocks.get(model.last.number)) ? previousRows(model, shown) : [...model.blocks.values()].slice(-shown - 1, -1).reverse();
+const numbersOf = ({ first, size }) => Array.from({ length: size }, (_, place) => first + place);
+
+/** Fetch the recent blocks of this chain that the stream has not shown from their start. */
+function fetchEarlierBlocks(model, connection) {
+  const missing = recentRanges(model).flatMap(numbersOf)
+    .filter((number) => number > (model.cluster.forked?.number ?? 0) && !model.blocks.get(number)?.cells[0] && !model.earlierBlocks.has(number));
+  return Promise.allSettled(missing.map(async (number) => {
+    const block = await connection.call('eth_getBlockByNumber', `0x${number.toString(16)}`, true);
+    if (block) model.earlierBlocks.set(number, block.transactions.filter((each) => each.type !== DEPOSIT_TYPE).length);
+  }));
+}
+
+/** Return the number of user transactions in a block, or undefined if the block is unknown. */
+const transactionsIn = (model, number) => model.earlierBlocks.get(number) ?? model.blocks.get(number)?.cells.reduce((sum, cell) => sum + (cell?.transactions ?? 0), 0);
+
+export function LastBlocks({ model, connection }) {
+  useEffect(() => { if (connection && model.cluster.rpc) fetchEarlierBlocks(model, connection); }, [model, model.last?.number]);
   return html`<section class="past card" aria-label="The last blocks"><h2>Recent blocks</h2>
     <table><thead class="visually-hidden"><tr><th>block</th><th>built by</th><th>transactions</th></tr></thead><tbody>
-    ${blocks.map((block) => html`<tr key=${block.number}>
-      <td><a href=${`/block/${block.number}`}>${count(block.number)}${block.rows && ' …'}</a></td>
-      <td><${Strip} model=${model} block=${block} size=${block.rows ? BLOCKS_PER_ROW : sizeOf(model, block)} /></td>
-      <td class="number">${plural(block.cells.reduce((sum, cell) => sum + (cell?.transactions ?? 0), 0), 'transaction')}</td>
-    </tr>`)}</tbody></table>
+    ${recentRanges(model).map((range) => {
+      const known = numbersOf(range).filter((number) => transactionsIn(model, number) !== undefined);
+      const block = range.size > 1 ? blockRow(model, range.first) : model.blocks.get(range.first);
+      return known.length > 0 && html`<tr key=${range.first}>
+        <td><a href=${`/block/${known[0]}`}>${count(known[0])}${range.size > 1 && ' …'}</a></td>
+        <td>${block?.cells.some(Boolean) ? html`<${Strip} model=${model} block=${block} size=${range.size > 1 ? range.size : sizeOf(model, block)} />` : html`<span class="soft small">sealed</span>`}</td>
+        <td class="number">${count(known.reduce((sum, number) => sum + transactionsIn(model, number), 0))} tx</td>
+      </tr>`;
+    })}</tbody></table>
   </section>`;
 }

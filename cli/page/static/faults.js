@@ -4,34 +4,30 @@ import { html, useEffect, useRef, useState } from './vendor/preact.js';
 import { STATES } from './format.js';
 
 const LEADER_FAULTS = [
-  ['kill', 'leader/conductor', 'Kill the leader'],
-  ['kill', 'leader', 'Kill the leader’s group'],
-  ['hang', 'leader', 'Suspend the leader’s group'],
-  ['partition', 'leader', 'Partition the leader’s group'],
-  ['transfer', 'leader', 'Transfer leadership'],
+  ['kill', 'leader/conductor', 'Kill the leader', 'SIGKILL to its conductor'],
+  ['kill', 'leader', 'Kill its group', 'SIGKILL to every process'],
+  ['hang', 'leader', 'Suspend its group', 'SIGSTOP, then SIGCONT'],
+  ['partition', 'leader', 'Partition its group', 'drop its packets'],
+  ['transfer', 'leader', 'Transfer leadership', 'a planned handover'],
 ];
 const FAULT_LABELS = { kill: 'Kill', hang: 'Suspend', restart: 'Restart' };
 const GROUP_FAULT_LABELS = { partition: 'Partition this group', transfer: 'Make this group the leader', transferAway: 'Transfer leadership' };
 
-export function FaultControls({ page, model }) {
+export function FaultControls({ page }) {
   const [error, setError] = useState('');
   const inject = async (kind, selector) => {
-    try { setError(''); await page.connection.command('page_press', kind, selector); } catch (reason) { setError(`${kind} ${selector}: ${reason.message}`); }
+    try { setError(''); await page.connection.command('page_press', kind, selector); } catch (reason) { setError(reason.message); }
   };
   const button = (kind) => page.buttons.find((each) => each.kind === kind);
-  return html`<section class="card"><div class="row"><h2>Inject a fault</h2>
-      <span class="soft">and watch that no preconfirmation is lost</span></div>
-    <div class="fault-buttons">${LEADER_FAULTS.map(([kind, selector, text]) => {
-      const { text: what, missing } = button(kind);
-      return html`<button class="fault-button" disabled=${Boolean(missing)} title=${missing ?? ''} onClick=${() => inject(kind, selector)}>
-        <strong>${text}</strong><small>${missing ? 'unavailable: requires root and nft' : what}</small></button>`;
+  return html`<div class="fault-buttons" role="group" aria-label="inject a fault">${LEADER_FAULTS.map(([kind, selector, label, caption]) => {
+      const { text, missing } = button(kind);
+      return html`<button class="fault-button" disabled=${Boolean(missing)} title=${missing ?? text} onClick=${() => inject(kind, selector)}>
+        <strong>${label}</strong><small>${missing ? 'requires root and nft' : caption}</small></button>`;
     })}</div>
-    ${error && html`<p class="bad" role="alert">${error}</p>`}
-    <${Drills} page=${page} model=${model} />
-  </section>`;
+    ${error && html`<p class="bad" role="alert">${error}</p>`}`;
 }
 
-function Drills({ page, model }) {
+export function Drills({ page, model }) {
   const [chosen, setChosen] = useState(page.drills[0]?.name);
   const [error, setError] = useState('');
   const drill = page.drills.find((each) => each.name === chosen);
@@ -40,16 +36,18 @@ function Drills({ page, model }) {
     try { setError(''); await page.connection.command('page_drill', chosen); } catch (reason) { setError(reason.message); }
   };
   if (!drill) return null;
-  return html`<div class="drills">
-    <label>Or run a full drill, with load and guarantee checks:${' '}
+  const topics = [...new Set(page.drills.map((each) => each.topic))];
+  return html`<section class="card drills"><h2>Drills</h2>
+    <label>Inject a fault under load, and check the guarantees:${' '}
       <select value=${chosen} onChange=${(event) => setChosen(event.target.value)}>
-        ${page.drills.map(({ name, slow }) => html`<option key=${name} value=${name}>${name}${slow ? ' (slow)' : ''}</option>`)}</select></label>
+        ${topics.map((topic) => html`<optgroup key=${topic} label=${topic}>${page.drills.filter((each) => each.topic === topic).map(({ name, slow, title }) => html`
+          <option key=${name} value=${name} title=${title}>${name}${slow ? ' (slow)' : ''}</option>`)}</optgroup>`)}</select></label>
     <button class="quiet" disabled=${progress?.state === 'runs'} onClick=${run}>run drill</button>
     <span class="soft small">${drill.title}. The stream ${drill.expects}.</span>
     ${error && html`<p class="bad" role="alert">${error}</p>`}
     ${progress && html`<p class="progress" role="status"><strong>${progress.name}</strong> <span class=${`badge ${progress.state}`}>${{ pass: '✓ passed', fail: '✕ failed', runs: '… running', 'given up': 'aborted' }[progress.state] ?? progress.state}</span>${' '}
       ${progress.text} ${progress.kept && html`<a href=${`/replay/${progress.kept}`}>view replay</a>`}</p>`}
-  </div>`;
+  </section>`;
 }
 
 /** Dialog with the faults for one component and its group. Escape closes it. */

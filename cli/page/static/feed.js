@@ -19,7 +19,7 @@ const DESCRIBE = {
       more: entry.within && block && html`<${Strip} model=${model} block=${block} size=${sizeOf(model, block)} />`,
     };
   },
-  stall: (model, entry) => ({ glyph: '…', text: `No flashblock for ${ms(entry.idleS)}, until ${count(entry.number)}/${entry.index}.` }),
+  stall: (model, entry) => ({ glyph: '…', text: `No flashblock for ${ms(entry.idleS)}, until flashblock ${entry.index} of block ${count(entry.number)}.` }),
   gap: (model, entry) => ({ glyph: '✕', bad: true, text: `Flashblocks ${entry.index_from}–${entry.index_to} of block ${count(entry.number)} are unavailable.` }),
   rewound: (model, entry) => ({ glyph: '↶', text: `The chain was rewound to block ${count(entry.number)}: ${entry.reason || 'no reason given'}.` }),
   component: (model, entry) => ({
@@ -35,7 +35,7 @@ const SHOWN_MAX = 12;
 export function EventFeed({ model }) {
   const [all, setAll] = useState(false);
   const feed = model.feed.slice(all ? 0 : -SHOWN_MAX).reverse();
-  return html`<section class="card feed"><h2>Events</h2>
+  return html`<section class="card feed"><h2>Events</h2><div class="entries" tabindex="0">
     ${!feed.length && html`<p class="soft">No events yet. Kill the leader to see how long the failover takes.</p>`}
     <ol>${feed.map((entry) => {
       const { glyph, text, more, bad } = DESCRIBE[entry.kind](model, entry);
@@ -43,5 +43,5 @@ export function EventFeed({ model }) {
         <time>${clock(entry.at)}</time><i aria-hidden="true">${glyph}</i><span>${text} ${more}</span></li>`;
     })}</ol>
     ${model.feed.length > SHOWN_MAX && html`<button class="quiet" onClick=${() => setAll(!all)}>${all ? 'show only the newest' : `show all ${model.feed.length} from the last ten minutes`}</button>`}
-  </section>`;
+  </div></section>`;
 }

@@ -13,7 +13,7 @@ export function Lanes({ model, now, span, onPick }) {
     return right <= 0 || left >= 1 ? null : `left:${(100 * left).toFixed(2)}%;width:${(100 * (right - left)).toFixed(2)}%`;
   };
   const leader = model.leader();
-  const step = AXIS_STEPS_S.find((each) => span / each <= 8) ?? 120;
+  const step = AXIS_STEPS_S.find((each) => span / each <= 5) ?? 120;
   const ticks = Array.from({ length: Math.floor(span / step) + 1 }, (_, index) => index * step);
   return html`<div class="lanes">
     ${Object.entries(model.cluster.groups).map(([group, components]) => html`
@@ -24,7 +24,7 @@ export function Lanes({ model, now, span, onPick }) {
     <div class="lane axis" aria-hidden="true"><div></div><div class="track">
       ${ticks.map((tick) => html`<span style=${`right:${(100 * tick) / span}%`}>${tick ? `−${tick} s` : 'now'}</span>`)}
     </div></div>
-    ${Object.keys(model.cluster.others).length > 0 && html`<div class="lane others"><div class="group"><strong>other components</strong></div><div class="parts">
+    ${Object.keys(model.cluster.others).length > 0 && html`<div class="lane others"><strong>other components</strong><div class="parts">
       ${Object.entries(model.cluster.others).map(([name, [component]]) => html`<${ComponentButton} key=${name} ...${{ model, name: `${name}/${component}`, text: name, onPick }} />`)}
     </div></div>`}
   </div>`;

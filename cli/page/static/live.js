@@ -1,9 +1,9 @@
-// The live view: key figures, the open block, recent blocks, the group timeline and the event feed.
+// The live view: key figures, the group timeline with its faults and events, the open and recent blocks, and drills.
 
 import { html, useEffect, useState } from './vendor/preact.js';
 import { LastBlocks, OpenBlock } from './blocks.js';
 import { Lanes } from './lanes.js';
-import { FaultControls, ComponentMenu } from './faults.js';
+import { ComponentMenu, Drills, FaultControls } from './faults.js';
 import { EventFeed } from './feed.js';
 import { Guarantees } from './guarantees.js';
 import { count, ms } from './format.js';
@@ -17,16 +17,16 @@ export function Live({ model, now, page, initialSpan = 60 }) {
   const [span, setSpan] = useState(initialSpan);
   return html`
     <${Stats} ...${{ model, now, page }} />
-    <div class="two"><${OpenBlock} model=${model} now=${now}><${Guarantees} model=${model} /><//><${LastBlocks} model=${model} /></div>
-    ${page && html`<${FaultControls} page=${page} model=${model} />`}
     ${picked && html`<${ComponentMenu} key=${picked} ...${{ page, model, name: picked, onClose: () => setPicked(null) }} />`}
-    <section class="card"><div class="row"><h2>Sequencers</h2>
+    <div class="two"><section class="card"><div class="row"><h2>Sequencers</h2>
+      <p class="legend"><i class="key tenure"></i>leader, with its epoch <i class="key tick"></i>flashblock <i class="key outage"></i>a component is down ✕ or suspended ‖</p>
       <div class="choice" role="group" aria-label="time range">${Object.entries(SPANS).map(([text, value]) => html`
         <button aria-pressed=${span === value} onClick=${() => setSpan(value)}>${text}</button>`)}</div></div>
+      ${page && html`<${FaultControls} page=${page} />`}
       <${Lanes} ...${{ model, now, span, onPick: page && setPicked }} />
-      <p class="legend"><i class="key tenure"></i>leader, with its epoch <i class="key tick"></i>flashblock <i class="key outage"></i>a component is down ✕ or suspended ‖</p>
-    </section>
-    <${EventFeed} model=${model} />`;
+    </section><${EventFeed} model=${model} /></div>
+    <div class="two"><${OpenBlock} model=${model} now=${now}><${Guarantees} model=${model} /><//><${LastBlocks} model=${model} connection=${page?.connection} /></div>
+    ${page && html`<${Drills} page=${page} model=${model} />`}`;
 }
 
 function Stats({ model, now, page }) {
@@ -37,12 +37,12 @@ function Stats({ model, now, page }) {
   for (const block of [...model.blocks.values()].slice(-8)) {
     for (const cell of block.cells) if (cell && cell.at > now - RATE_WINDOW_S) users += cell.transactions;
   }
-  const failover = model.feed.findLast((entry) => entry.kind === 'failover');
+  const failover = model.lastFailover();
   const stats = [
     [model.leader() ?? '–', 'leader', model.last && `epoch ${model.last.epoch}`],
     [transactions ? ms(mean / 1000) : '–', 'send-to-preconfirmation latency', transactions ? 'mean of the last 10 s' : page ? html`<${SendLoad} connection=${page.connection} />` : 'no transactions sent'],
     [(users / RATE_WINDOW_S).toFixed(users ? 1 : 0), 'transactions per second', 'over the last 10 s'],
-    [failover ? ms(failover.idleS) : '–', 'last failover', failover ? 'time between flashblocks' : 'none yet'],
+    [failover ? ms(failover.idleS) : '–', 'last failover', failover ? `pause before epoch ${failover.epoch}` : 'none since the cluster started'],
     [count(model.gaps), 'gaps in the stream', 'while monitored'],
   ];
   return html`<dl class="stats">${stats.map(([value, name, more]) => html`<div key=${name}><dd>${value}</dd><dt>${name}<small>${more}</small></dt></div>`)}</dl>`;

@@ -9,8 +9,9 @@ export class ClusterModel {
   constructor(cluster) {
     this.cluster = cluster;
     this.blocks = new Map(); // number → { number, cells, gasLimit }
+    this.earlierBlocks = new Map(); // number → user transactions, of recent blocks that the stream did not show
     this.groupOf = new Map(); // epoch → group
-    this.causeOf = new Map(); // epoch → { component, reason, trace_id }
+    this.causeOf = new Map(); // epoch → { component, reason, trace_id, took_ms }
     this.tenures = []; // { epoch, from, to }
     this.components = new Map(); // name → { state, words, since }
     this.outages = []; // { name, state, from, to }
@@ -35,6 +36,13 @@ export class ClusterModel {
 
   leader() {
     return this.last && this.groupOf.get(this.last.epoch);
+  }
+
+  /** Return the last failover as { epoch, idleS }: as seen in the stream, or else as its leader reported it. */
+  lastFailover() {
+    const seen = this.feed.findLast((entry) => entry.kind === 'failover');
+    const reported = [...this.causeOf.values()].findLast((cause) => cause.took_ms !== null);
+    return reported && reported.epoch > (seen?.epoch ?? 0) ? { epoch: reported.epoch, idleS: reported.took_ms / 1000 } : seen;
   }
 
   on_flashblock(event) {
@@ -69,7 +77,9 @@ export class ClusterModel {
   }
 
   on_rewound(event) {
-    for (const number of [...this.blocks.keys()]) if (number > event.number) this.blocks.delete(number);
+    for (const blocks of [this.blocks, this.earlierBlocks]) {
+      for (const number of [...blocks.keys()]) if (number > event.number) blocks.delete(number);
+    }
     this.last = null;
     this.feed.push(event);
   }

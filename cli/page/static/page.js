@@ -6,6 +6,7 @@ import { Connection } from './connection.js';
 import { Live } from './live.js';
 import { Replay } from './replay.js';
 import { ClusterModel } from './model.js';
+import { Properties } from './widgets.js';
 import { count } from './format.js';
 
 const REDRAW_INTERVAL_MS = 200;
@@ -75,12 +76,24 @@ function App() {
   return html`
     <header><a class="brand" href="/"><img src="/icon.svg" alt="" width="22" height="22" />flashblocks</a>
       ${model && html`<span class="soft">chain ${model.cluster.chain_id}${model.cluster.forked && html`<${Forked} of=${model.cluster.forked} chain=${model.cluster.chain_id} />`}</span>`}
+      ${model && html`<${Endpoints} cluster=${model.cluster} />`}
       ${model && html`<${Search} connection=${page.connection} />`}
       <nav>${Object.entries(VIEWS).map(([text, where]) => html`<a href=${where} aria-current=${path === where ? 'page' : undefined}>${text}</a>`)}</nav>
       ${page.link === 'connecting' && html`<span class="badge" role="status">connecting …</span>`}
       ${page.link === 'lost' && html`<span class="badge fail" role="status">disconnected: is the cluster still running?</span>`}
     </header>
     <main>${model ? html`<${view(path)} ...${{ model, now, page, path }} />` : html`<p class="soft">Connecting …</p>`}</main>`;
+}
+
+/** The RPC URL, and a menu with the other URLs and the funded accounts. */
+function Endpoints({ cluster: { rpc, stream, accounts } }) {
+  const close = (event) => { if (event.target.closest('a')) event.currentTarget.open = false; };
+  return html`${rpc && html`<span class="rpc"><span class="soft">RPC</span> <code>${rpc.http}</code></span>`}
+    <details class="endpoints" onClick=${close}><summary>accounts and URLs</summary><div class="card"><${Properties} of=${{
+      WebSocket: rpc && html`<code>${rpc.ws}</code>`,
+      stream: stream.map((url) => html`<div key=${url}><code>${url}</code></div>`),
+      accounts: accounts.map((address) => html`<div key=${address}><a href=${`/address/${address}`}><code class="long">${address}</code></a></div>`),
+    }} /></div></details>`;
 }
 
 /** The block at which this chain was forked from a live chain. */

@@ -57,9 +57,9 @@ async def test_faults_hit_a_proxy_a_component_or_a_whole_group(
     wait_for(lambda: process_state(builder.pid) == process_state(op_node.pid) == DOWN)
     await injector.close()
     assert [event.text for event in events] == [
-        "restart proxy-0/websocket-proxy",
-        "hang sequencer-0/builder",
-        "kill sequencer-0",
+        "Restarted proxy-0/websocket-proxy.",
+        "Suspended sequencer-0/builder for 5 s.",
+        "Killed sequencer-0.",
     ]
     assert events[1].until - events[1].at == faults.HANG_S
     assert events[2].hurt == ("sequencer-0/builder", "sequencer-0/op-node")
