@@ -59,6 +59,7 @@ LIBRARIES = (
         {
             "ray/_private/ray_constants.py": "ENABLE_RAY_CLUSTER RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER",
             "ray/_private/worker.py": "_node_ip_address _temp_dir global_worker threads_stopped",
+            "ray/job_config.py": "_client_job",
         },
     ),
     Library(  # raft/syncobj.py, which checks the attributes of its instance itself

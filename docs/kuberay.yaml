@@ -59,6 +59,10 @@ spec:
               - {name: RAY_health_check_failure_threshold, value: "10"}
               - {name: RAY_gcs_rpc_server_reconnect_timeout_s, value: "604800"}
               - {name: RAY_worker_niceness, value: "0"}
+              - {name: RAY_memory_monitor_refresh_ms, value: "0"}
+              - {name: RAY_worker_oom_score_adjustment, value: "0"}
+              # Keeps Ray from querying cloud metadata addresses. The path is that of the image in many-hosts.md.
+              - {name: PYTHONPATH, value: /usr/local/lib/python3.13/site-packages/flashblocks/actors/cluster/ray_site}
               - {name: RAY_DEDUP_LOGS, value: "0"}
               - {name: RAY_ROTATION_MAX_BYTES, value: "52428800"}
               - {name: RAY_ROTATION_BACKUP_COUNT, value: "2"}

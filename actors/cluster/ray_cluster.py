@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import ray
+from ray.job_config import JobConfig
 
 from flashblocks.actors.cluster.plan import LOG_DIRECTORY, ComponentPlan
 from flashblocks.actors.cluster.ray_actor import actor_class, create_wake_pipe, wake_actors
@@ -45,10 +46,13 @@ class LocalRayCluster:
         with _patch_ray_startup():
             self.start(workers, dashboard=False)
 
-    def start(self, workers: int, *, dashboard: bool) -> None:
+    def start(self, workers: int, *, dashboard: bool, standard_port: bool = True) -> None:
         """Start unmodified Ray with *workers* prestarted workers. Ray's processes exit when this process does.
 
         After a failure the call may be retried, but the caller must first kill the processes that it started.
+
+        Args:
+            standard_port: Whether the dashboard may take Ray's standard port. Otherwise it takes any free one.
         """
         ray.shutdown()  # clear any state that an earlier attempt left in this process
         context = ray.init(
@@ -58,6 +62,8 @@ class LocalRayCluster:
             object_store_memory=OBJECT_STORE_BYTES,
             include_dashboard=dashboard,
             dashboard_host="127.0.0.1",
+            dashboard_port=None if standard_port else 0,
+            job_config=component_job_config(),
             configure_logging=False,
             log_to_driver=False,
             namespace=NAMESPACE,
@@ -146,6 +152,14 @@ class LocalRayCluster:
     def shutdown(self) -> None:
         """Shut Ray down (blocks for about 1.5 s)."""
         ray.shutdown()
+
+
+def component_job_config() -> Any:
+    """Return the configuration of a Ray job that creates components.
+
+    Ray puts the driver's current directory first on the import path of a job's workers, except for a client job.
+    """
+    return JobConfig(_client_job=True)
 
 
 def connected_address() -> str:

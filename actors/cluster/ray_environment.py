@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import importlib
 import importlib.util
+import os
 import shlex
 import sys
 from collections.abc import Mapping
@@ -20,6 +21,7 @@ TOKEN_PATH_DEFAULT = "~/.ray/auth_token"  # Ray's default
 GCS = "gcs_server"
 RAY_PROCESSES = ("raylet", GCS)
 """The processes without which Ray does not work."""
+SITE_DIRECTORY = Path(__file__).with_name("ray_site")
 
 CLIENT_ENVIRONMENT = {"RAY_AUTH_MODE": "token", "RAY_USAGE_STATS_ENABLED": "0"}
 """Require token authentication and disable Ray's usage reporting."""
@@ -38,6 +40,9 @@ SERVER_ENVIRONMENT = {
     "RAY_gcs_rpc_server_reconnect_timeout_s": str(HEAD_ABSENT_S_MAX),
     # Ray runs workers at nice 15 by default; a sequencer that yields to every other process misses its slots.
     "RAY_worker_niceness": "0",
+    # When other programs fill the machine, Ray would kill every worker, or have the kernel kill them first.
+    "RAY_memory_monitor_refresh_ms": "0",
+    "RAY_worker_oom_score_adjustment": "0",
     "RAY_DEDUP_LOGS": "0",
 }
 
@@ -65,13 +70,25 @@ def driver_environment(environment: Mapping[str, str]) -> dict[str, str]:
     return {**CLIENT_ENVIRONMENT, **PYTHON_MATCH_ENVIRONMENT, **environment}
 
 
+def server_environment(environment: Mapping[str, str] = os.environ) -> dict[str, str]:
+    """Return the variables to add to *environment* for starting Ray.
+
+    The import path gains `SITE_DIRECTORY`. It loses the current directory, where a user's module could hide a library.
+    """
+    entries = environment.get("PYTHONPATH", "").split(os.pathsep)
+    kept = [
+        each for each in entries if os.path.realpath(each) != os.getcwd() and Path(each).name != SITE_DIRECTORY.name
+    ]
+    return {**SERVER_ENVIRONMENT, "PYTHONPATH": os.pathsep.join([str(SITE_DIRECTORY), *kept])}
+
+
 def local_ray_environment(workers: int, token_path: Path, *, dashboard: bool = False) -> dict[str, str]:
     """Return the supervisor's environment variables for a single-machine Ray instance.
 
     They let Ray start all *workers* concurrently, and prestart the first ones during `ray.init`.
     """
     return {
-        **SERVER_ENVIRONMENT,
+        **server_environment(),
         **LOCAL_CLIENT_ENVIRONMENT,
         "RAY_AUTH_TOKEN_PATH": str(token_path),
         "RAY_worker_maximum_startup_concurrency": str(workers),

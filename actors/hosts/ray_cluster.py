@@ -27,6 +27,7 @@ from flashblocks.actors.cluster.installations import runtime_env_for
 from flashblocks.actors.cluster.placement import NODE_PREFIX, SEQUENCER
 from flashblocks.actors.cluster.plan import LOG_DIRECTORY, ComponentPlan
 from flashblocks.actors.cluster.ray_actor import actor_class
+from flashblocks.actors.cluster.ray_cluster import component_job_config
 from flashblocks.actors.cluster.ray_environment import NAMESPACE, namespace_of
 from flashblocks.actors.cluster.run_directory import PID_FILES_DIRECTORY
 from flashblocks.actors.cluster.stored_cluster import StoredCluster, read_stored_cluster
@@ -54,7 +55,13 @@ def connect(address: str, name: str) -> Iterator[None]:
     Detached actors keep running after the context exits.
     """
     try:
-        ray.init(address=address, namespace=namespace_of(name), configure_logging=False, log_to_driver=False)
+        ray.init(
+            address=address,
+            namespace=namespace_of(name),
+            job_config=component_job_config(),
+            configure_logging=False,
+            log_to_driver=False,
+        )
         yield
     finally:
         ray.shutdown()

@@ -1,6 +1,6 @@
 """Builds the ``ray start`` command and environment for a host: fixed ports, token auth, health checks.
 
-This module does no I/O. `actors/hosts/ray_watchdog.py` runs the command and keeps Ray running.
+`actors/hosts/ray_watchdog.py` runs the command and keeps Ray running.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 import msgspec
 
 from flashblocks.actors.cluster.placement import EDGE, LOOPBACK, SEQUENCER
-from flashblocks.actors.cluster.ray_environment import OBJECT_STORE_BYTES, PYTHON_MATCH_ENVIRONMENT, SERVER_ENVIRONMENT
+from flashblocks.actors.cluster.ray_environment import OBJECT_STORE_BYTES, PYTHON_MATCH_ENVIRONMENT, server_environment
 
 GCS_PORT = 6379
 NODE_MANAGER_PORT = 6380
@@ -163,7 +163,7 @@ def gcs_address(head_address: str, offset: int = 0) -> str:
 def ray_start_environment(options: RayOptions) -> dict[str, str]:
     """Return the environment variables for `ray_start_command`."""
     found = {
-        **SERVER_ENVIRONMENT,
+        **server_environment(),
         # Autoscaler v2, which `ray up` requests, mistakes the head for one of the workers that it must start.
         "RAY_enable_autoscaler_v2": "0",
         "RAY_health_check_initial_delay_ms": str(HEALTH_CHECK_INITIAL_DELAY_MS),

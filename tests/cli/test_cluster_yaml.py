@@ -118,7 +118,10 @@ def test_kuberay_settings_match_flashblocks_ray_start(name: str) -> None:
     assert resources == ({} if head else {name: 1})
     (container,) = group["template"]["spec"]["containers"]
     found = {each["name"]: each["value"] for each in container["env"]}
-    assert found == {key: value for key, value in ray_start_environment(options).items() if key != "RAY_AUTH_MODE"}
+    wanted = ray_start_environment(options)
+    site_directory = found.pop("PYTHONPATH").partition("site-packages")[2]
+    assert wanted.pop("PYTHONPATH").split(":")[0].endswith(site_directory)
+    assert found == {key: value for key, value in wanted.items() if key != "RAY_AUTH_MODE"}
 
 
 def test_kuberay_pods_use_host_network_and_persist_data() -> None:
