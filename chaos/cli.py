@@ -17,7 +17,7 @@ import msgspec
 from flashblocks.actors.cluster.plan import ClusterOptions, OptionsError, parse_block_time
 from flashblocks.actors.cluster.ports import NoFreePorts
 from flashblocks.actors.cluster.run_directory import AlreadyRunning, running_clusters
-from flashblocks.actors.component.help import HelpFormatter
+from flashblocks.actors.component.command_line import ArgumentParser, HelpFormatter
 from flashblocks.actors.component.host_health import with_host_problems
 from flashblocks.chaos import history as histories
 from flashblocks.chaos import soak
@@ -76,9 +76,7 @@ def app(arguments: Sequence[str]) -> int:
 
 def parser() -> argparse.ArgumentParser:
     """Build the argument parser for `flashblocks drill`."""
-    root = argparse.ArgumentParser(
-        prog="flashblocks drill", description="inject faults into a cluster and check its guarantees"
-    )
+    root = ArgumentParser(prog="flashblocks drill", description="inject faults into a cluster and check its guarantees")
     subcommands = root.add_subparsers(dest="word", required=True, metavar="list|run|report|simulate|soak|…-leader")
     text = "list all drills with their fault, expected stream behaviour and recovery bound"
     listing = subcommands.add_parser("list", help=text, description=text)

@@ -152,12 +152,12 @@ def format_fork_summary(endpoints: Mapping[str, Any]) -> list[str]:
         return []
     lines = [
         "Fork",
-        f"  block        {forked['number']} {forked['hash']} of chain {forked['chainId']}",
-        f"  cache        {forked['directory']}",
-        "  get funds    cast rpc anvil_setBalance ADDRESS WEI, or anvil_impersonateAccount HOLDER",
+        f"  block      {forked['number']} {forked['hash']} of chain {forked['chainId']}",
+        f"  cache      {forked['directory']}",
+        "  get funds  cast rpc anvil_setBalance ADDRESS WEI, or anvil_impersonateAccount HOLDER",
     ]
     if endpoints["chain_id"] == forked["chainId"]:
-        lines.append("  warning      same id as the live chain: what you sign here is valid there too (see --chain-id)")
+        lines.append("  warning    same id as the live chain: what you sign here is valid there too (see --chain-id)")
     return lines
 
 

@@ -16,7 +16,10 @@ import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from flashblocks.actors.cluster.ray_environment import TOKEN_PATH_DEFAULT, missing_dashboard_extra
+import msgspec
+
+from flashblocks.actors.cluster.ray_environment import TOKEN_PATH_DEFAULT, missing_dashboard_extra, server_environment
+from flashblocks.actors.component.command_line import ArgumentParser
 from flashblocks.actors.hosts.ray_options import (
     RayOptions,
     RayOptionsError,
@@ -49,9 +52,7 @@ def app(arguments: Sequence[str]) -> int:
 
 def build_parser() -> argparse.ArgumentParser:
     """Build the argument parser of ``flashblocks ray``."""
-    parser = argparse.ArgumentParser(
-        prog="flashblocks ray", description="manage Ray on one host of a multi-host cluster"
-    )
+    parser = ArgumentParser(prog="flashblocks ray", description="manage Ray on one host of a multi-host cluster")
     verbs = parser.add_subparsers(dest="verb", required=True, metavar="VERB", help="the operation to perform")
 
     def add_verb(name: str, run: Callable[[argparse.Namespace], int], text: str) -> argparse.ArgumentParser:
@@ -284,6 +285,7 @@ def _restart(options: argparse.Namespace) -> int:
     if config is None:
         raise CommandError(f"no Ray watchdog is running on {address}; start one with: flashblocks ray start")
     _stop_watchdog(files)
+    config = msgspec.structs.replace(config, environment=config.environment | server_environment())
     return _start_watchdog(files, config, address)
 
 

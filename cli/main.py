@@ -6,7 +6,6 @@ are loaded only when it runs.
 
 from __future__ import annotations
 
-import argparse
 import importlib
 import os
 import re
@@ -14,7 +13,7 @@ import shlex
 import sys
 from collections.abc import Sequence
 
-from flashblocks.actors.component.help import HelpFormatter
+from flashblocks.actors.component.command_line import ArgumentParser, HelpFormatter, suggest
 from flashblocks.cli.init_process import exit_on_sigterm
 from flashblocks.cli.output import INTERRUPTED_STATUS, CommandError, discard_stdout
 
@@ -71,7 +70,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     command = words[0]
     rest = words[1:]
     if command not in COMMANDS:
-        print(f"flashblocks: unknown command {command!r}\n\n{overview()}", file=sys.stderr)
+        print(f"flashblocks: unknown command {command!r}{suggest(command, COMMANDS)}", file=sys.stderr)
+        print("For all commands, run: flashblocks --help", file=sys.stderr)
         return 2
     try:
         _check_installation(command)
@@ -148,7 +148,7 @@ def _run(command: str, arguments: list[str]) -> int:
     module = importlib.import_module(module_name)
     if hasattr(module, "app"):  # the module parses its own subcommands
         return int(module.app(arguments) or 0)
-    parser = argparse.ArgumentParser(prog=f"flashblocks {command}", description=summary, formatter_class=HelpFormatter)
+    parser = ArgumentParser(prog=f"flashblocks {command}", description=summary, formatter_class=HelpFormatter)
     module.configure(parser, arguments)
     return int(module.run(parser.parse_args(arguments)))
 

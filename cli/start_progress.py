@@ -15,8 +15,7 @@ from flashblocks.cli.output import CommandError
 
 PROGRESS_POLL_S = 0.05
 PREPARING_LINE_EVERY_S = 10.0
-
-
+SERVING_LINE_EVERY_S = 1.0
 REPLAY_WINDOW_S = 0.5
 """Flashblocks of the previous run are replayed within this time after subscribing."""
 
@@ -30,7 +29,7 @@ class StartProgress:
         """What the start says about its options, to be printed where the progress lines do not bury it."""
         self._total = 0
         self._up: set[str] = set()
-        self._quiet_until_s: dict[str, float] = {}  # by component
+        self._quiet_until_s: dict[str, float] = {}  # by component, and "" for their count
 
     def add(self, event: Mapping[str, Any]) -> None:
         """Print the line for one event. Unknown events are ignored."""
@@ -68,7 +67,9 @@ class StartProgress:
             self._show(f"{after}  {event['component']}: {event['task']}, {event['percent']} %")
         elif kind == "component-up":
             self._up.add(event["component"])
-            self._show(f"{after}  [{len(self._up):>2}/{self._total}] {event['component']}")
+            if len(self._up) == self._total or event["after_s"] >= self._quiet_until_s.get("", 0):
+                self._quiet_until_s[""] = event["after_s"] + SERVING_LINE_EVERY_S
+                self._show(f"{after}  {self.summary()}")
         elif kind == "component-ended":
             reason = event.get("why") or "see its log"
             self._show(f"{after}  {event['component']} exited ({reason}); Ray is restarting it")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import sys
+import textwrap
 import time
 from collections.abc import Mapping
 from pathlib import Path
@@ -15,7 +15,6 @@ from flashblocks.cli.discovery import add_name_option, find_cluster, load_endpoi
 from flashblocks.cli.output import print_json, print_line, print_notice
 
 UNHEALTHY_STATUS = 3
-PIPED_WIDTH = 140  # table width when stdout is not a terminal
 
 
 def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
@@ -47,23 +46,25 @@ def run(options: argparse.Namespace) -> int:
     else:
         from rich.console import Console
 
-        from flashblocks.cli.view import describe_incompatible_peers, describe_versions, groups_table, others_table
+        from flashblocks.cli.component_states import describe_problems
+        from flashblocks.cli.view import addresses_table, describe_incompatible_peers, describe_versions, groups_table
 
-        console = Console(width=None if sys.stdout.isatty() else PIPED_WIDTH)
-        console.print(groups_table(snapshot))
-        console.print()
-        console.print(others_table(snapshot))
-        if rules := describe_upgrades(snapshot, time.time()):
-            console.print(f"\n{rules}")
-        if remarks := [
+        console = Console()
+        for row in (*groups_table(snapshot), "", *addresses_table(snapshot)):
+            console.print(row, soft_wrap=True)
+        sentences = [
+            *describe_problems(snapshot),
+            describe_upgrades(snapshot, time.time()),
             *describe_voters(snapshot),
-            *describe_unfinished(snapshot["unfinished"]),
             *describe_versions(snapshot),
             *describe_incompatible_peers(snapshot),
-            *describe_switches(snapshot),
             *describe_lag(snapshot),
-        ]:
-            print_line("\n".join(["", *remarks]))
+        ]
+        print_line()
+        for sentence in filter(None, sentences):
+            print_line(textwrap.fill(sentence, console.width, subsequent_indent="  ", break_on_hyphens=False))
+        for line in (*describe_switches(snapshot), *describe_unfinished(snapshot["unfinished"])):
+            print_line(line)
     for line in describe_halt(snapshot, or_leader=True) or describe_unused_builder(snapshot):
         print_notice(line)
     for host in snapshot.get("hosts", ()):

@@ -14,10 +14,12 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import Any
 
+import msgspec
+
 from flashblocks.actors.cluster.data_directory import ChainMismatch, CustomGenesis, read_custom_genesis
 from flashblocks.actors.cluster.jaeger import JAEGER, JaegerError, find_jaeger
 from flashblocks.actors.cluster.plan import GENESIS_FILE, ClusterOptions, OptionsError, parse_block_time
-from flashblocks.actors.cluster.ports import NoFreePorts
+from flashblocks.actors.cluster.ports import INSTANCE_STEP, RPC_PORT, NoFreePorts
 from flashblocks.actors.cluster.preflight import DirectoryInUse
 from flashblocks.actors.cluster.run_directory import AlreadyRunning
 from flashblocks.actors.cluster.start import LocalClusterHandle, start
@@ -33,8 +35,16 @@ from flashblocks.cli import access_options, fork_options
 from flashblocks.cli.discovery import read_endpoints
 from flashblocks.cli.first_flashblock import StartFailed, read_launched, wait_for_first_flashblock
 from flashblocks.cli.init_process import limit_shutdown_time
-from flashblocks.cli.output import CommandError, print_json, print_line, print_notice, print_or_discard
+from flashblocks.cli.output import (
+    INTERRUPTED_STATUS,
+    CommandError,
+    print_json,
+    print_line,
+    print_notice,
+    print_or_discard,
+)
 from flashblocks.cli.start_progress import progress_events
+from flashblocks.cli.summary import format_summary
 from flashblocks.cli.unfinished import describe_unfinished, find_unfinished
 from flashblocks.execution.block.genesis_files import UPGRADES
 from flashblocks.wire.forwarded_for import is_loopback
@@ -45,6 +55,7 @@ RPC_NODE_POLL_S = 0.1
 SNAPSHOT_INTERVAL_S = 1.0
 DRAW_INTERVAL_S = 0.2
 STATUS_LINE_INTERVAL_S = 5.0
+LIVE_ROWS_MIN = 2
 STORED_FIELDS = ("groups", "proxies", "rpc_nodes", "ingresses", "keep_blocks")
 """The options whose default is what the data directory has stored."""
 EXTERNAL_BINARY_HELP = {
@@ -100,6 +111,23 @@ def _add_general_options(group: argparse._ArgumentGroup, defaults: ClusterOption
         type=Path,
         metavar="DIR",
         help="directory that keeps the chain across restarts (default: a temporary one, deleted on exit)",
+    )
+    group.add_argument(
+        "--port",
+        type=int,
+        default=defaults.rpc_port,
+        metavar="N",
+        help=f"port of the JSON-RPC endpoint; each further rpc-node adds {INSTANCE_STEP} "
+        f"(default: {RPC_PORT}, or another if that is in use or the cluster has a --name)",
+    )
+    group.add_argument(
+        "--set",
+        action="append",
+        default=[],
+        metavar="COMPONENT.KEY=VALUE",
+        help="give a setting to every instance of a component, as in builder.max_gas_per_txn=5000000; can be repeated, "
+        "and --data-dir does not remember it; 'flashblocks run COMPONENT --help' describes the settings "
+        "(default: none)",
     )
     group.add_argument(
         "--detach",
@@ -256,7 +284,7 @@ def _add_observability_options(group: argparse._ArgumentGroup, defaults: Cluster
     group.add_argument(
         "--dashboard",
         action="store_true",
-        help="run unmodified Ray with its dashboard, for 'ray status' and 'ray list'; slower, and needs ray[default]",
+        help="run Ray with its dashboard, for 'ray status' and 'ray list'; slower, and needs ray[default]",
     )
     group.add_argument("--no-page", action="store_true", help="do not serve the live web page")
 
@@ -284,6 +312,9 @@ def run(options: argparse.Namespace) -> int:
     command_at = _process_started_at()
     if options.raft_fsync:
         print_notice(f"--raft-fsync has no effect: {RAFT_ALWAYS_SYNCS}")
+    for flag, value in (("--wait", options.wait), ("--port-offset", options.port_offset)):
+        if value and options.address is None:
+            print_notice(f"{flag} has no effect without --address")
     omitted = [field for field in STORED_FIELDS if getattr(options, field) is None]
     for field in omitted:
         setattr(options, field, getattr(ClusterOptions(), field))
@@ -311,6 +342,7 @@ def run(options: argparse.Namespace) -> int:
         flashblock_time_ms=options.flashblock_time,
         round_trip_ms=options.round_trip,
         host=options.host,
+        rpc_port=options.port,
         trusted_proxy_addresses=options.trusted_proxy_addresses,
         operator_addresses=options.operator_addresses,
         idle_timeout_s=options.idle_timeout,
@@ -331,6 +363,8 @@ def run(options: argparse.Namespace) -> int:
         dashboard=options.dashboard,
         jaeger=jaeger,
     )
+    if options.set:
+        wanted = _with_overrides(wanted, options.set)
     if options.otlp is not None:
         os.environ[OTLP_VARIABLE] = options.otlp  # every actor's process inherits it
     resumed = options.data_dir is not None and (options.data_dir / CHAIN_FILE).exists()
@@ -348,11 +382,22 @@ def run(options: argparse.Namespace) -> int:
             return asyncio.run(cancel_on_signal(_run_cluster(cluster, options, command_at, resumed)))
         except (KeyboardInterrupt, asyncio.CancelledError):
             print_notice("stopping the cluster …")
-            return 0
+            return INTERRUPTED_STATUS if options.detach else 0
         finally:
             if not cluster.detached:
                 limit_shutdown_time()
                 cluster.stop()
+
+
+def _with_overrides(wanted: ClusterOptions, assignments: list[str]) -> ClusterOptions:
+    from flashblocks.actors.cluster.overrides import check_overrides, parse_overrides
+
+    try:
+        wanted = msgspec.structs.replace(wanted, overrides=parse_overrides(assignments))
+        check_overrides(wanted)
+    except OptionsError as error:
+        raise CommandError(str(error), status=2) from None
+    return wanted
 
 
 @contextmanager
@@ -466,26 +511,21 @@ async def _run_cluster(
     if first_at is not None and isinstance(cluster, LocalClusterHandle):
         for node in endpoints["rpc_nodes"]:
             await wait_for_rpc_node(node["name"], node["http"], endpoints["log_dir"])
-    if options.json:
-        print_json(endpoints)
-    else:
-        from flashblocks.cli.snippets import introduction
-
-        write_line("\n" + introduction(endpoints) + "\n")
-        for line in (
-            *fork_options.format_fork_summary(endpoints),
-            *format_hosts(endpoints),
-            *format_exposed_ports(options.host, endpoints, options.insecure_dev_access),
-        ):
-            write_line(line)
+    if first_at is not None:
+        show(f"first flashblock {first_at - command_at:.1f} s after the command")
     launched, _ = read_launched(cluster.directory)
     options.rewindable = launched.rewindable
     options.rpc_nodes = launched.rpc_nodes
     for line in access_options.format_development_access(options):
         show(line)
-    if first_at is not None:
-        show(f"first flashblock {first_at - command_at:.1f} s after the command")
-    for line in (*remarks, *describe_unfinished(find_unfinished(cluster.directory, endpoints))):
+    summary = [*format_summary(endpoints), *format_exposed_ports(options.host, endpoints, options.insecure_dev_access)]
+    if options.json:
+        print_json(endpoints)
+    else:
+        for line in (*format_hosts(endpoints), "", *fork_options.format_fork_summary(endpoints), *summary, ""):
+            write_line(line)
+    remarks += describe_unfinished(find_unfinished(cluster.directory, endpoints))
+    for line in remarks:
         print_notice(line)
     if resumed and first_at is not None and not options.skip_gap:
         from flashblocks.cli.lag import describe_resumed_chain
@@ -493,13 +533,15 @@ async def _run_cluster(
         can_skip = not any(getattr(options, component.replace("-", "_")) for component in EXTERNAL_BINARY_HELP)
         for line in await describe_resumed_chain(endpoints, can_skip=can_skip):
             print_notice(line)
+            remarks.append(line)
     if options.detach:
         cluster.detach()
         show(f"detached; stop the cluster with: flashblocks down --name {options.name}")
         return 0
     following = asyncio.create_task(_feed_stream_view(follow_stream(endpoints["stream"]), stream))
     try:
-        return await _show_until_exit(cluster, stream, command_at, plain_output=options.json)
+        above = None if options.json else "\n".join([*summary, "", *remarks]).split("\n")
+        return await _show_until_exit(cluster, stream, command_at, above)
     finally:
         following.cancel()
 
@@ -557,7 +599,7 @@ def format_exposed_ports(host: str, endpoints: Mapping[str, Any], has_open_page:
     )
     return [
         f"ports open to anyone who can reach {host}: {', '.join(opened)}; all other components are on loopback",
-        "the keys of the funded accounts above are publicly known; do not use them for anything of value",
+        "the keys of the funded accounts are publicly known; do not use them for anything of value",
     ]
 
 
@@ -567,12 +609,16 @@ async def _feed_stream_view(events: AsyncIterator[Any], stream: Any) -> None:
 
 
 async def _show_until_exit(
-    cluster: LocalClusterHandle | MultiHostClusterHandle, stream: Any, command_at: float, *, plain_output: bool
+    cluster: LocalClusterHandle | MultiHostClusterHandle, stream: Any, command_at: float, above: list[str] | None
 ) -> int:
-    """Show the live view, or periodic status lines without a terminal, until the cluster exits."""
+    """Show the live view, or periodic status lines without a terminal, until the cluster exits.
+
+    Args:
+        above: The last lines printed, which the live view leaves on the screen; None if stdout is reserved for JSON.
+    """
     from flashblocks.actors.cluster.client import ClusterClient
     from flashblocks.cli.snapshot import take_snapshot
-    from flashblocks.cli.view import live_panel, status_line
+    from flashblocks.cli.view import live_view, status_line
 
     target = ClusterClient(cluster.directory.endpoints)
     latest: dict[str, Any] = {}
@@ -593,13 +639,13 @@ async def _show_until_exit(
     polling = asyncio.create_task(poll_snapshots())
     reading = asyncio.create_task(read_failures())
     try:
-        if plain_output or not sys.stdout.isatty():
+        if above is None or not sys.stdout.isatty():
             next_line_at = time.monotonic() + STATUS_LINE_INTERVAL_S
             while not cluster.has_exited():
                 await asyncio.sleep(DRAW_INTERVAL_S)
                 if time.monotonic() >= next_line_at:
                     next_line_at += STATUS_LINE_INTERVAL_S
-                    (print_notice if plain_output else print_line)(
+                    (print_notice if above is None else print_line)(
                         status_line(latest.get("snapshot"), stream, time.time())
                     )
         else:
@@ -607,7 +653,9 @@ async def _show_until_exit(
 
             with Live(auto_refresh=False, screen=False) as screen:
                 while not cluster.has_exited():
-                    view = live_panel(latest.get("snapshot"), stream, command_at, time.time(), screen.console.width)
+                    width, height = screen.console.size
+                    rows = max(LIVE_ROWS_MIN, height - 1 - sum(max(0, len(line) - 1) // width + 1 for line in above))
+                    view = live_view(latest.get("snapshot"), stream, command_at, time.time(), rows)
                     screen.update(view, refresh=True)
                     await asyncio.sleep(DRAW_INTERVAL_S)
     finally:

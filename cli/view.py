@@ -3,24 +3,23 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
-from rich.console import Group, RenderableType
-from rich.panel import Panel
-from rich.table import Table
+from rich.console import RenderableType
 from rich.text import Text
 
 from flashblocks.actors.component.version import version_of
+from flashblocks.cli.component_states import describe_problems, state_word, unplanned_restarts
 from flashblocks.cli.lag import describe_lag
-from flashblocks.cli.snapshot import BAD, DEGRADED, GOOD, describe_upgrades, health, health_grade, role
+from flashblocks.cli.snapshot import BAD, DEGRADED, GOOD, describe_upgrades, health_grade, role
 from flashblocks.cli.stream import SeenEvent, SeenFlashblock, SeenGap
 from flashblocks.cli.switches import describe_switches
 
 RATE_WINDOW_S = 10.0
 STALE_AFTER_S = 2.5
 SEEN_MAX = 4096
-NARROW_BELOW_COLUMNS = 120
+GROUP_COLUMNS = ("conductor", "op-node", "rollup-boost", "builder", "fallback-el")
 
 _STYLES = {GOOD: "green", DEGRADED: "yellow", BAD: "red"}
 
@@ -51,56 +50,35 @@ class StreamView:
         return sum(users for at, users in self._recent if now - at <= RATE_WINDOW_S) / RATE_WINDOW_S
 
 
-def live_panel(
-    snapshot: Mapping[str, Any] | None, stream: StreamView, started_at: float, now: float, width: int = 160
+def live_view(
+    snapshot: Mapping[str, Any] | None, stream: StreamView, started_at: float, now: float, rows_max: int
 ) -> RenderableType:
-    """Render the live view for a terminal *width* columns wide.
-
-    The most important information comes first, because a short terminal cuts off the bottom.
-    """
-    narrow = width < NARROW_BELOW_COLUMNS
-    parts: list[RenderableType] = [_headline(snapshot, stream, now, narrow=narrow)]
-    if snapshot is not None and (rules := describe_upgrades(snapshot, now)):
-        parts.append(Text(rules, style="bold", justify="center"))
+    """Render the live view in at most *rows_max* rows. The most important lines come first."""
+    lines = _headline(snapshot, stream, started_at, now)
     if snapshot is not None:
-        parts += [Text(line, style="yellow") for line in (*describe_switches(snapshot), *describe_lag(snapshot))]
-        parts += ["", groups_table(snapshot, fixed_widths=True, narrow=narrow)]
-        parts += ["", others_table(snapshot, fixed_widths=True, narrow=narrow)]
-    up_s = int(now - started_at)
-    page = (snapshot or {}).get("page")
-    title = " · ".join(filter(None, ("flashblocks", page, "Ctrl-C stops the cluster")))
-    footer = f"up {up_s // 3600:d}:{up_s // 60 % 60:02d}:{up_s % 60:02d}"
-    return Panel(Group(*parts), title=title, subtitle=footer, border_style="blue")
+        remarks = (describe_upgrades(snapshot, now), *describe_switches(snapshot), *describe_lag(snapshot))
+        lines += [Text(line, style="yellow") for line in remarks if line]
+        lines += groups_table(snapshot)
+        lines += [Text(line, style="yellow") for line in describe_problems(snapshot)]
+    return Text("\n", no_wrap=True, overflow="ellipsis").join(lines[:rows_max])
 
 
-def _headline(snapshot: Mapping[str, Any] | None, stream: StreamView, now: float, *, narrow: bool) -> Table:
+def _headline(snapshot: Mapping[str, Any] | None, stream: StreamView, started_at: float, now: float) -> list[Text]:
     leader = snapshot["leader"] if snapshot else None
     last = stream.last
-    age_s = now - last.at if last else None
-    cells = [
-        ("leader", leader["group"] if leader else "–"),
-        ("epoch", str(last.epoch if last else leader["epoch"] if leader else "–")),
-        ("block", f"{last.number:,}" if last else "–"),
-        ("index", "single" if last and last.whole else str(last.index) if last else "–"),
-        (
-            "last flashblock",
-            f"{age_s * 1000:.0f} ms ago" if age_s is not None and age_s < STALE_AFTER_S else _format_silence(age_s),
-        ),
-        ("flashblocks", f"{stream.flashblocks:,}"),
-        ("transactions", f"{stream.transactions:,} ({stream.rate_tps(now):.0f}/s)"),
-        ("gaps", str(stream.gaps)),
-    ]
-    shown = [cell for cell in cells if not narrow or cell[0] not in ("index", "flashblocks")]
-    table = Table.grid(expand=True)
-    for name, value in shown:
-        table.add_column(name, justify="center", ratio=max(len(name), len(value)) if narrow else 1, no_wrap=True)
-    table.add_row(*(Text(name, style="dim") for name, _ in shown))
-    table.add_row(*(Text(value, style="bold" if "silent" not in value else "bold red") for _, value in shown))
-    return table
-
-
-def _format_silence(age_s: float | None) -> str:
-    return "none yet" if age_s is None else f"silent for {age_s:.0f} s"
+    if last is None:
+        progress = Text("no flashblock yet", style="bold")
+    elif (age_s := now - last.at) < STALE_AFTER_S:
+        progress = Text(f"block {last.number:,}, last flashblock {age_s * 1000:.0f} ms ago", style="bold")
+    else:
+        progress = Text(f"block {last.number:,}, silent for {age_s:.0f} s", style="bold red")
+    up_s = int(now - started_at)
+    totals = (
+        f"up {up_s // 3600:d}:{up_s // 60 % 60:02d}:{up_s % 60:02d}, {stream.transactions:,} transactions "
+        f"({stream.rate_tps(now):.0f}/s), {stream.gaps} gaps; Ctrl-C stops the cluster"
+    )
+    leads = f"{leader['group']} leads (epoch {leader['epoch']})" if leader else "no leader"
+    return [Text(f"{leads}, ", style="bold") + progress, Text(totals, style="dim")]
 
 
 def status_line(snapshot: Mapping[str, Any] | None, stream: StreamView, now: float) -> str:
@@ -108,7 +86,7 @@ def status_line(snapshot: Mapping[str, Any] | None, stream: StreamView, now: flo
     leader = snapshot["leader"] if snapshot else None
     last = stream.last
     at = f"block {last.number} index {last.index} epoch {last.epoch}" if last else "no flashblock yet"
-    restarts = sum(entry["restarts"] for entry in _entries(snapshot)) if snapshot else 0
+    restarts = sum(map(unplanned_restarts, _entries(snapshot))) if snapshot else 0
     silent = sum(entry["status"] is None for entry in _entries(snapshot)) if snapshot else 0
     return (
         f"leader {leader['group'] if leader else '–'}  {at}  flashblocks {stream.flashblocks}  "
@@ -117,42 +95,61 @@ def status_line(snapshot: Mapping[str, Any] | None, stream: StreamView, now: flo
     )
 
 
-def groups_table(snapshot: Mapping[str, Any], *, fixed_widths: bool = False, narrow: bool = False) -> Table:
-    """Render one row per sequencer group and one column per component, with role, health and height.
-
-    Args:
-        fixed_widths: Give each column a fixed share of the width, so that a live table stays readable.
-        narrow: Omit roles, and the health of healthy components.
-    """
-    leader = snapshot["leader"]["group"] if snapshot["leader"] else None
-    table = Table(expand=True, box=None, padding=(0, 1, 0, 0) if narrow else (0, 1), header_style="dim")
-    longest = max((len(group["name"]) for group in snapshot["groups"]), default=0)
-    for column in ("group", "conductor", "op-node", "rollup-boost", "builder", "fallback-el"):
-        fixed = longest + 2 if narrow and column == "group" else None
-        ratio = 1 if fixed_widths and fixed is None else None
-        table.add_column(column, width=fixed, ratio=ratio, no_wrap=narrow or column == "group")
+def groups_table(snapshot: Mapping[str, Any]) -> list[Text]:
+    """Return a header and a line per sequencer group, with its latest block, its role and its components' states."""
+    rows = []
     for group in snapshot["groups"]:
-        leading = group["name"] == leader
-        name = Text(("▶ " if leading else "  ") + group["name"], style="bold green" if leading else "")
-        actors = group["actors"]
-        table.add_row(name, *(_cell(actors.get(column.header), short=narrow) for column in table.columns[1:]))
-    return table
+        states = [_state_cell(group["actors"].get(component)) for component in GROUP_COLUMNS]
+        if conductor := group["actors"].get("conductor", {}).get("status"):
+            leads = role(conductor) == "leader"
+            states[0] = Text(role(conductor), style=f"{'bold ' if leads else ''}{states[0].style}")
+        rows.append([Text(group["name"]), _block_cell(group.get("head")), *states])
+    return _table(("group", "block", *GROUP_COLUMNS), rows)
 
 
-def others_table(snapshot: Mapping[str, Any], *, fixed_widths: bool = False, narrow: bool = False) -> Table:
-    """Render one row per proxy, rpc-node and ingress. The arguments are those of `groups_table`."""
-    table = Table(expand=True, box=None, padding=(0, 1), header_style="dim")
-    for column in ("component", "state", "address"):
-        table.add_column(column, ratio=1 if fixed_widths else None, no_wrap=narrow)
-    for key, kind in (("proxies", "websocket-proxy"), ("rpc_nodes", "rpc-node"), ("ingress", "ingress")):
-        for entry in snapshot[key]:
-            name = f"  {entry['name']}" if narrow else f"  {entry['name']} ({kind})"
-            table.add_row(name, _cell(entry, short=narrow), entry.get("ws") or entry["http"])
-    return table
+def addresses_table(snapshot: Mapping[str, Any]) -> list[Text]:
+    """Return a header and a line per rpc-node, proxy, ingress and conductor, with its state and its URL."""
+    entries = [
+        *((entry["name"], entry, entry["http"]) for entry in snapshot["rpc_nodes"]),
+        *((entry["name"], entry, entry["ws"]) for entry in snapshot["proxies"]),
+        *((entry["name"], entry, entry["http"]) for entry in snapshot["ingress"]),
+        *(
+            (f"{group['name']}/conductor", entry, entry["rpc"])
+            for group in snapshot["groups"]
+            if (entry := group["actors"].get("conductor"))
+        ),
+    ]
+    rows = [
+        [Text(name), _block_cell((entry["status"] or {}).get("number")), _state_cell(entry), Text(url)]
+        for name, entry, url in entries
+    ]
+    return _table(("server", "block", "state", "URL"), rows)
+
+
+def _table(header: Sequence[str], rows: Sequence[Sequence[Text]]) -> list[Text]:
+    """Return aligned lines. Unlike those of a `rich` table, they can be counted and cut off."""
+    lines = [[Text(name, style="dim") for name in header], *rows]
+    widths = [max(len(cell) for cell in column) for column in zip(*lines, strict=True)]
+    return [
+        Text.assemble(*(cell + " " * (width + 2 - len(cell)) for cell, width in zip(line[:-1], widths, strict=False)))
+        + line[-1]
+        for line in lines
+    ]
+
+
+def _block_cell(number: int | None) -> Text:
+    return Text("" if number is None or number < 0 else str(number))
+
+
+def _state_cell(entry: Mapping[str, Any] | None) -> Text:
+    if entry is None:
+        return Text("none", style="dim")
+    status = entry["status"]
+    return Text(state_word(status), style=_STYLES[BAD if status is None else health_grade(status)])
 
 
 def describe_versions(snapshot: Mapping[str, Any]) -> list[str]:
-    """Return one line per version, naming the components that run it. A group stands for all its components."""
+    """Return one line per version. If there are several, name their components."""
     components: dict[str, list[str]] = {}
     for group in snapshot["groups"]:
         versions = {name: version_of(entry["status"]) for name, entry in group["actors"].items()}
@@ -163,6 +160,8 @@ def describe_versions(snapshot: Mapping[str, Any]) -> list[str]:
     for entry in (*snapshot["proxies"], *snapshot["rpc_nodes"], *snapshot["ingress"]):
         if (version := version_of(entry["status"])) is not None:
             components.setdefault(str(version), []).append(entry["name"])
+    if len(components) == 1:
+        return [f"version {version}" for version in components]
     return [f"version {version}: {', '.join(dict.fromkeys(names))}" for version, names in components.items()]
 
 
@@ -179,30 +178,3 @@ def describe_incompatible_peers(snapshot: Mapping[str, Any]) -> list[str]:
 def _entries(snapshot: Mapping[str, Any]) -> list[Mapping[str, Any]]:
     of_groups = [entry for group in snapshot["groups"] for entry in group["actors"].values()]
     return [*of_groups, *snapshot["proxies"], *snapshot["rpc_nodes"], *snapshot["ingress"]]
-
-
-def _cell(entry: Mapping[str, Any] | None, *, short: bool = False) -> Text:
-    """Render one component's status as a table cell."""
-    if entry is None:
-        return Text("–", style="dim")
-    status = entry.get("status")
-    restarted = f" ↻{entry['restarts']}" if entry.get("restarts") else ""
-    if status is None:
-        return Text("no response" + restarted, style="bold red")
-    is_healthy = health_grade(status) == GOOD
-    words = [] if short else [role(status)]
-    words += [_height(status)] if short and is_healthy and _height(status) else [health(status), _height(status)]
-    return Text(" ".join(word for word in words if word) + restarted, style=_STYLES[health_grade(status)])
-
-
-def _height(status: Mapping[str, Any]) -> str:
-    if status.get("number") is None:
-        return ""
-    if status.get("state_sync_percent") is not None:
-        return f"state {status['state_sync_percent']} %"
-    if status.get("highest_block") is not None:
-        return f"#{status['number']} of {status['highest_block']}"
-    index = status.get("index")
-    height = f"#{status['number']}" + (f".{index}" if index is not None and index >= 0 else "")
-    missing = status.get("missing_history_blocks")
-    return f"{height} ({missing} old blocks to fetch)" if missing else height

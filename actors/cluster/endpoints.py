@@ -6,9 +6,11 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import orjson
 
 from flashblocks.actors.cluster.plan import GENESIS_FILE, JWT_FILE, LOG_DIRECTORY, ClusterOptions, ComponentPlan
+from flashblocks.actors.cluster.restarts import Restarts
 from flashblocks.execution.accounts import TEST_ACCOUNTS, FundedAccount
 from flashblocks.wire.keccak import keccak256
 
@@ -22,7 +24,7 @@ def describe_endpoints(
     plan: Sequence[ComponentPlan],
     *,
     pids: Mapping[str, int],
-    restarts: Mapping[str, int],
+    restarts: Mapping[str, Restarts],
     data_dir: Path,
     chain: Mapping[str, Any],
 ) -> dict[str, Any]:
@@ -84,11 +86,11 @@ def read_generated_accounts(data_dir: Path) -> tuple[FundedAccount, ...]:
     return tuple(FundedAccount(bytes.fromhex(one["address"]), bytes.fromhex(one["private_key"])) for one in found)
 
 
-def _component_entry(plan: ComponentPlan, pids: Mapping[str, int], restarts: Mapping[str, int]) -> dict[str, Any]:
+def _component_entry(plan: ComponentPlan, pids: Mapping[str, int], restarts: Mapping[str, Restarts]) -> dict[str, Any]:
     name = {} if plan.component in GROUP_COMPONENTS else {"name": plan.instance}
     host = {"host": plan.host} if plan.host else {}
-    restart_count = restarts.get(plan.actor_name, 0)
-    return {**name, **host, "pid": pids.get(plan.actor_name, 0), **plan.addresses, "restarts": restart_count}
+    counts = msgspec.structs.asdict(restarts.get(plan.actor_name, Restarts()))
+    return {**name, **host, "pid": pids.get(plan.actor_name, 0), **plan.addresses, **counts}
 
 
 def checksum_address(address: bytes) -> str:

@@ -14,6 +14,7 @@ from flashblocks.actors.cluster.fork_workers import ForkedWorkers
 from flashblocks.actors.cluster.installations import Installations, runtime_env_for, take_inventory
 from flashblocks.actors.cluster.ray_actor import STOP_S_MAX, read_pid_file
 from flashblocks.actors.cluster.requests import Handler
+from flashblocks.actors.cluster.restarts import RestartCounter
 from flashblocks.actors.cluster.run_directory import RunDirectory
 
 
@@ -32,10 +33,12 @@ class LocalRollout:
         cluster: Any,
         forked: ForkedWorkers | None,
         in_ray_thread: Callable[[Callable[[], None]], Awaitable[None]],
+        restarts: RestartCounter,
     ) -> None:
         self._directory = directory
         self._cluster = cluster
         self._in_ray_thread = in_ray_thread
+        self._restarts = restarts
         self._installations = Installations()
         self._fork_servers = {} if forked is None else {sys.executable: forked}  # by installation
         self._restarting = asyncio.Lock()
@@ -72,6 +75,7 @@ class LocalRollout:
     async def _restart(self, names: list[str], python: str) -> None:
         """Stop the actors *names* gracefully and create them again from *python*, or from their own if it is empty."""
         async with self._restarting:
+            self._restarts.expect(names)
             await self._cluster.stop_components(STOP_S_MAX, names)
             if python:
                 self._installations = self._installations.with_moved(names, python)

@@ -20,7 +20,8 @@ def resized_spec(spec: LaunchSpec, size: ClusterSize) -> LaunchSpec:
     """Return *spec* at another size, in the same block of ports. Raise `ClusterError` if the size is invalid."""
     options = resized_options(spec.options, size)
     assert spec.ports is not None
-    ports = msgspec.structs.replace(cluster_ports(**options.counts, offset=spec.ports.offset), jaeger=spec.ports.jaeger)
+    ports = cluster_ports(**options.counts, offset=spec.ports.offset, rpc_port=spec.ports.rpc_port)
+    ports = msgspec.structs.replace(ports, jaeger=spec.ports.jaeger)
     return msgspec.structs.replace(
         spec, options=options, ports=ports, plan=build_plan(options, ports, Path(spec.data_dir))
     )
@@ -50,4 +51,6 @@ def _reserve_ports(directory: RunDirectory, ports: ClusterPorts, host: str) -> N
         new = sorted(set(ports.all_ports()) - set(state.ports))
         if busy := [str(port) for port in new if port in reserved or not is_port_free(host, port)]:
             raise ClusterError(f"the new components need ports that are in use: {', '.join(busy)}; free them first")
+        if shared := ports.used_twice():
+            raise ClusterError(f"two components would need port {shared[0]}; start the cluster with another --port")
         write_file(directory.state, msgspec.json.encode(msgspec.structs.replace(state, ports=ports.all_ports())))

@@ -8,6 +8,7 @@ needs.
 from __future__ import annotations
 
 import re
+from argparse import ArgumentTypeError
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Literal
@@ -21,6 +22,7 @@ from flashblocks.actors.cluster.ports import (
     INGRESSES_MAX,
     PROXIES_MAX,
     RPC_NODES_MAX,
+    RPC_PORT_MAX,
     ClusterPorts,
     GroupPorts,
 )
@@ -57,8 +59,11 @@ LOG_DIRECTORY = "logs"
 
 
 def parse_block_time(text: str) -> int | float:
-    """Parse a `--block-time` value such as `2` or `0.2`. Raise ValueError if it is not a number."""
-    return int(text) if text.isdecimal() else float(text)
+    """Parse a `--block-time` value such as `2` or `0.2`. Raise `ArgumentTypeError` if it is not a number."""
+    try:
+        return int(text) if text.isdecimal() else float(text)
+    except ValueError:
+        raise ArgumentTypeError(f"expected seconds, such as 2, or 0.2 for 200 ms blocks; got {text!r}") from None
 
 
 class OptionsError(ValueError):
@@ -85,6 +90,8 @@ class ClusterOptions(msgspec.Struct, frozen=True, kw_only=True):
     flashblock_time_ms: int = 200
     round_trip_ms: int = 0
     host: str = "127.0.0.1"
+    rpc_port: int = 0
+    """The port of the first rpc-node, or 0 to let the cluster choose."""
     trusted_proxy_addresses: tuple[str, ...] = ()
     operator_addresses: tuple[str, ...] = ()
     idle_timeout_s: int = int(ServerLimits().idle_s_max)
@@ -95,6 +102,8 @@ class ClusterOptions(msgspec.Struct, frozen=True, kw_only=True):
     rewindable: bool = False
     """Whether `evm_revert` and `anvil_reset` may rewind the chain. For development only."""
     keep_blocks: int = 0
+    overrides: dict[str, dict[str, str]] = {}
+    """The values of `--set`, by component and key."""
     skip_gap_before: int = 0
     """With `--skip-gap`, the Unix time of the command. Blocks that were due before it are not built."""
     upgrades: dict[str, int] = {}
@@ -121,6 +130,7 @@ class ClusterOptions(msgspec.Struct, frozen=True, kw_only=True):
             ("--proxies", self.proxies, 1, PROXIES_MAX),
             ("--rpc-nodes", self.rpc_nodes, 0, RPC_NODES_MAX),
             ("--ingresses", self.ingresses, 0, INGRESSES_MAX),
+            ("--port", self.rpc_port, 0, RPC_PORT_MAX),
             ("--round-trip", self.round_trip_ms, 0, 1000),
             ("--idle-timeout", self.idle_timeout_s, *IDLE_TIMEOUT_S_RANGE),
             ("--flashblock-time", self.flashblock_time_ms, 50, self.slow_block_time_s * 1000),
@@ -138,6 +148,8 @@ class ClusterOptions(msgspec.Struct, frozen=True, kw_only=True):
             raise OptionsError(f"--keep-blocks {self.keep_blocks}: must be positive, or 0 to keep all")
         if self.keep_blocks and self.rewindable:
             raise OptionsError("--keep-blocks cannot be used with --dev (--rewindable), which needs every block")
+        if self.rpc_port and not self.rpc_nodes:
+            raise OptionsError("--port is the port of an rpc-node; it cannot be used with --rpc-nodes 0")
         if self.rpc_nodes and not self.ingresses:
             raise OptionsError(
                 "--ingresses 0: an rpc-node needs an ingress to send transactions to; use --rpc-nodes 0 too"
@@ -342,6 +354,7 @@ class _PlanBuilder:
             "data_dir": str(self.data_dir / instance / component),
             "log_level": self.options.log_level,
             **settings,
+            **self.options.overrides.get(component, {}),
         }
         return ComponentPlan(
             component=component,

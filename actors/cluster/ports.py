@@ -1,7 +1,8 @@
 """Port numbers of every server in a cluster, and selection of a free block of ports.
 
 The first cluster on a machine uses the standard OP Stack ports. Group g adds ``GROUP_STEP * g``, and each further
-cluster adds its *offset* to all ports. No other module computes a component's ports.
+cluster adds its *offset* to all ports. The rpc-nodes count from an *rpc_port* of their own, if one is given.
+No other module computes a component's ports.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from collections.abc import Callable, Collection
 
 import msgspec
 
-from flashblocks.actors.cluster.jaeger import JaegerPorts
+from flashblocks.actors.cluster.jaeger import OTLP_PORT, UI_PORT, JaegerPorts
 from flashblocks.actors.cluster.placement import Placement, port_slots
 
 GROUP_STEP = 100
@@ -22,6 +23,8 @@ RPC_NODES_MAX = 9
 INGRESSES_MAX = 9
 OFFSET_STEP = 1000
 OFFSET_MAX = 21_000  # a larger offset would reach Linux's ephemeral range (from 32768); see RAFT_PORT
+RPC_PORT = 8545
+RPC_PORT_MAX = 65_535 - INSTANCE_STEP * (RPC_NODES_MAX - 1)
 CONTROLLER_PORT = 8070
 PAGE_PORT = 8090
 L1_PORT = 8500
@@ -30,7 +33,7 @@ RAFT_PORT = 5050  # upstream's 50050 is in the ephemeral range, where any outgoi
 
 
 class NoFreePorts(Exception):
-    """There is no offset at which all ports of the cluster are free."""
+    """A port that the user chose is not free, or there is no offset at which all the others are."""
 
 
 class GroupPorts(msgspec.Struct, frozen=True, kw_only=True):
@@ -63,6 +66,7 @@ class ClusterPorts(msgspec.Struct, frozen=True, kw_only=True):
     page: int
     l1: int
     batcher: int
+    rpc_port: int = 0
     jaeger: JaegerPorts | None = None
 
     def all_ports(self) -> tuple[int, ...]:
@@ -71,13 +75,20 @@ class ClusterPorts(msgspec.Struct, frozen=True, kw_only=True):
         jaeger = () if self.jaeger is None else msgspec.structs.astuple(self.jaeger)
         return (*of_groups, *self.rpc_nodes, *self.proxies, *self.ingresses, self.page, self.l1, self.batcher, *jaeger)
 
+    def used_twice(self) -> list[int]:
+        """Return the ports that a chosen `rpc_port` gives to an rpc-node although another server has them."""
+        return [port for port in self.rpc_nodes if self.all_ports().count(port) > 1]
 
-def cluster_ports(*, groups: int, proxies: int, rpc_nodes: int, ingresses: int, offset: int = 0) -> ClusterPorts:
+
+def cluster_ports(
+    *, groups: int, proxies: int, rpc_nodes: int, ingresses: int, offset: int = 0, rpc_port: int = 0
+) -> ClusterPorts:
     """Return the ports of a single-machine cluster of the given size, each increased by *offset*."""
     return ClusterPorts(
         offset=offset,
         groups=tuple(_group_ports(offset + GROUP_STEP * index) for index in range(groups)),
-        rpc_nodes=tuple(8545 + offset + INSTANCE_STEP * index for index in range(rpc_nodes)),
+        rpc_port=rpc_port,
+        rpc_nodes=tuple((rpc_port or RPC_PORT + offset) + INSTANCE_STEP * index for index in range(rpc_nodes)),
         proxies=tuple(8550 + offset + INSTANCE_STEP * index for index in range(proxies)),
         ingresses=tuple(8080 + offset - index for index in range(ingresses)),
         page=PAGE_PORT + offset,
@@ -86,12 +97,15 @@ def cluster_ports(*, groups: int, proxies: int, rpc_nodes: int, ingresses: int, 
     )
 
 
-def placed_ports(placement: Placement, offset: int = 0) -> ClusterPorts:
+def placed_ports(placement: Placement, offset: int = 0, rpc_port: int = 0) -> ClusterPorts:
     """Return the ports of a multi-host cluster. The k-th group or instance on each host uses the k-th ports."""
     return ClusterPorts(
         offset=offset,
         groups=tuple(_group_ports(offset + GROUP_STEP * slot) for slot in port_slots(placement.groups)),
-        rpc_nodes=tuple(8545 + offset + INSTANCE_STEP * slot for slot in port_slots(placement.rpc_nodes)),
+        rpc_port=rpc_port,
+        rpc_nodes=tuple(
+            (rpc_port or RPC_PORT + offset) + INSTANCE_STEP * slot for slot in port_slots(placement.rpc_nodes)
+        ),
         proxies=tuple(8550 + offset + INSTANCE_STEP * slot for slot in port_slots(placement.proxies)),
         ingresses=tuple(8080 + offset - slot for slot in port_slots(placement.ingresses)),
         page=PAGE_PORT + offset,
@@ -119,6 +133,17 @@ def _group_ports(shift: int) -> GroupPorts:
     )
 
 
+def standard_ports() -> frozenset[int]:
+    """Return every port that the default cluster may use, at any size."""
+    return frozenset((*largest_cluster_ports().all_ports(), UI_PORT, OTLP_PORT))
+
+
+def largest_cluster_ports(offset: int = 0, rpc_port: int = 0) -> ClusterPorts:
+    """Return the ports of a single-machine cluster with the most groups and instances."""
+    counts = {"groups": GROUPS_MAX, "proxies": PROXIES_MAX, "rpc_nodes": RPC_NODES_MAX, "ingresses": INGRESSES_MAX}
+    return cluster_ports(**counts, offset=offset, rpc_port=rpc_port)
+
+
 def choose_ports(
     *,
     groups: int,
@@ -128,20 +153,38 @@ def choose_ports(
     standard_first: bool,
     reserved: Collection[int],
     is_free: Callable[[int], bool],
+    rpc_port: int = 0,
 ) -> ClusterPorts:
     """Return the first block of ports that is entirely free.
 
     Args:
-        standard_first: Whether to try the standard ports (offset 0). Named clusters leave them to the default one.
+        standard_first: Whether to try the standard ports, of which the RPC's stays even if the others move. Named
+            clusters leave all of them to the default one, however either is scaled.
         reserved: Ports reserved by other clusters, which may not have bound them yet.
         is_free: Returns whether a port can be bound.
+        rpc_port: The RPC port that the user chose, or 0.
 
     Raises:
-        NoFreePorts: If no block is free.
+        NoFreePorts: If *rpc_port* or no block is free.
     """
-    for offset in range(0 if standard_first else OFFSET_STEP, OFFSET_MAX + 1, OFFSET_STEP):
-        ports = cluster_ports(groups=groups, proxies=proxies, rpc_nodes=rpc_nodes, ingresses=ingresses, offset=offset)
-        if all(port not in reserved and is_free(port) for port in ports.all_ports()):
+    counts = {"groups": groups, "proxies": proxies, "rpc_nodes": rpc_nodes, "ingresses": ingresses}
+
+    def busy(ports: Collection[int]) -> list[int]:
+        return [port for port in ports if port in reserved or not is_free(port)]
+
+    if taken := busy(cluster_ports(**counts, rpc_port=rpc_port).rpc_nodes):
+        if rpc_port:
+            raise NoFreePorts(
+                f"--port {rpc_port}: port {taken[0]} is in use, or needs privileges; stop the program that has it, "
+                "or choose another port"
+            )
+    elif standard_first:
+        rpc_port = rpc_port or RPC_PORT
+    excluded = frozenset() if standard_first else standard_ports()
+    for offset in range(0, OFFSET_MAX + 1, OFFSET_STEP):
+        ports = cluster_ports(**counts, offset=offset, rpc_port=rpc_port)
+        is_usable = not ports.used_twice() and excluded.isdisjoint(largest_cluster_ports(offset).all_ports())
+        if is_usable and not busy(ports.all_ports()):
             return ports
     raise NoFreePorts(f"no free block of ports up to offset {OFFSET_MAX}")
 

@@ -139,6 +139,7 @@ class ComponentActor:
         skip_unneeded_imports()
         from flashblocks.actors.component.crash_report import record_crashes
         from flashblocks.actors.component.fault_points import install_fault_hooks
+        from flashblocks.actors.component.log_levels import parse_log_level
         from flashblocks.actors.component.open_files import raise_open_files_limit
         from flashblocks.actors.component.process import display_name
         from flashblocks.tracing.logs import forward_standard_library, get_logger
@@ -147,7 +148,8 @@ class ComponentActor:
         raise_open_files_limit()
         group = int(self._settings.get("group", 0))
         name = display_name(self._component_name)
-        log = get_logger(name, group, log_dir=Path(self._log_dir), level=self._log_level)
+        level = parse_log_level(self._settings.get("log_level", self._log_level))
+        log = get_logger(name, group, log_dir=Path(self._log_dir), level=level)
         forward_standard_library(log)
         record_crashes(self._settings, log)
         if "uvloop" in sys.modules:  # Ray uses it if it is installed, but our links need asyncio's own transports

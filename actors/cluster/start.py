@@ -25,7 +25,14 @@ from flashblocks.actors.cluster.data_directory import CustomGenesis, check_chain
 from flashblocks.actors.cluster.jaeger import JAEGER, choose_jaeger_ports
 from flashblocks.actors.cluster.placement import LOOPBACK
 from flashblocks.actors.cluster.plan import ClusterOptions, ComponentPlan, OptionsError, build_plan
-from flashblocks.actors.cluster.ports import ClusterPorts, can_listen, choose_ports
+from flashblocks.actors.cluster.ports import (
+    RPC_PORT,
+    ClusterPorts,
+    can_listen,
+    choose_ports,
+    cluster_ports,
+    standard_ports,
+)
 from flashblocks.actors.cluster.preflight import (
     check_disk_space,
     check_external_binaries,
@@ -155,6 +162,7 @@ def start(
         try:
             check_disk_space(data, claim.directory.path)
             ports = _reserve_ports(claim, options, data, temporary)
+            notes = [*notes, *describe_moved_ports(options, ports)]
             plan = build_plan(options, ports, data)
             if install_chain is not None:
                 install_chain(data)
@@ -181,21 +189,45 @@ def start(
 
 def _reserve_ports(claim: NameClaim, options: ClusterOptions, data_dir: Path, temporary: bool) -> ClusterPorts:
     """Choose free ports and record them in ``state.json`` before another starter can choose the same."""
+    is_default = options.name == ClusterOptions().name
     with ports_lock():
+        reserved = ports_of_running_clusters()
         ports = choose_ports(
-            groups=options.groups,
-            proxies=options.proxies,
-            rpc_nodes=options.rpc_nodes,
-            ingresses=options.ingresses,
-            standard_first=options.name == ClusterOptions().name,
-            reserved=ports_of_running_clusters(),
+            **options.counts,
+            standard_first=is_default,
+            reserved=reserved,
             is_free=partial(is_port_free, options.host),
+            rpc_port=options.rpc_port,
         )
         if options.jaeger:
-            jaeger = choose_jaeger_ports(ports_of_running_clusters(), lambda port: can_listen(LOOPBACK, port))
+            taken = {*reserved, *ports.all_ports(), *(() if is_default else standard_ports())}
+            jaeger = choose_jaeger_ports(taken, lambda port: can_listen(LOOPBACK, port))
             ports = msgspec.structs.replace(ports, jaeger=jaeger)
         write_state(claim, data_dir, temporary, ports.all_ports())
     return ports
+
+
+def describe_moved_ports(options: ClusterOptions, ports: ClusterPorts) -> list[str]:
+    """Return a warning for the default cluster if its RPC or its other servers are not on the documented ports."""
+    if options.name != ClusterOptions().name:
+        return []
+    lines = []
+    if ports.rpc_nodes and not options.rpc_port and ports.rpc_nodes[0] != RPC_PORT:
+        wanted = cluster_ports(**options.counts).rpc_nodes
+        busy_rpc = next((port for port in wanted if not is_port_free(options.host, port)), RPC_PORT)
+        lines.append(
+            f"WARNING: port {busy_rpc} is in use, so this chain's RPC is on port {ports.rpc_nodes[0]}.\n"
+            f"Commands that name {RPC_PORT} do not reach this chain. To choose a port, use --port."
+        )
+    if ports.offset:
+        standard = cluster_ports(**options.counts, rpc_port=ports.rpc_port)
+        busy = [
+            *standard.used_twice(),
+            *(port for port in standard.all_ports() if not is_port_free(options.host, port)),
+        ]
+        cause = f"port {busy[0]} is in use" if busy else "another cluster has a standard port"
+        lines.append(f"{cause}, so the other standard ports have moved up by {ports.offset}")
+    return lines
 
 
 def is_port_free(host: str, port: int) -> bool:

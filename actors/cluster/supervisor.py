@@ -33,7 +33,7 @@ from flashblocks.actors.cluster.host_requests import HostPaths
 from flashblocks.actors.cluster.local_rollout import LocalRollout
 from flashblocks.actors.cluster.local_scaling import resized_spec, store_spec
 from flashblocks.actors.cluster.operator_config import OPERATOR_CONFIG_FILE, operator_config
-from flashblocks.actors.cluster.plan import ComponentPlan, count_needed_for_first_block
+from flashblocks.actors.cluster.plan import ClusterOptions, ComponentPlan, count_needed_for_first_block
 from flashblocks.actors.cluster.preparation import watching_preparations
 from flashblocks.actors.cluster.progress import ProgressWriter
 from flashblocks.actors.cluster.ray_actor import create_wake_pipe, read_pid_file, start_error_path
@@ -41,6 +41,7 @@ from flashblocks.actors.cluster.ray_environment import GCS, RAY_PROCESSES
 from flashblocks.actors.cluster.reaper import descendants, find_descendants_by_name
 from flashblocks.actors.cluster.request_server import RequestServer
 from flashblocks.actors.cluster.requests import Handler
+from flashblocks.actors.cluster.restarts import OUT_OF_MEMORY, MemoryKills, RestartCounter
 from flashblocks.actors.cluster.run_directory import ENDPOINTS_FILE, RunDirectory, clean_after_crash
 from flashblocks.actors.cluster.size import ClusterSize, describe_resize, instances_of, not_in, remove_instances
 from flashblocks.actors.cluster.start import DETACH_MESSAGE, LaunchSpec
@@ -53,6 +54,7 @@ START_S_MAX = 180.0
 PID_FILE_POLL_S = 0.05
 EXIT_POLL_S = 0.1
 WRITE_RETRY_S = 1.0
+MEMORY_KILLS_POLL_S = 1.0
 FIRST_BATCH_S_MAX = 2.0
 """How long the remaining components wait for those that the first block needs.
 
@@ -84,7 +86,8 @@ class Supervisor:
         self._forked: ForkedWorkers | None = None
         self._chain: dict[str, Any] = {}
         self._pids: dict[str, int] = {}
-        self._restarts: dict[str, int] = {}
+        self._restarts = RestartCounter()
+        self._memory_kills = MemoryKills()
         self._serving: set[str] = set()
         self._is_ray_up = False
         self._is_gcs_lost = False
@@ -169,6 +172,7 @@ class Supervisor:
                 if _is_alive(pid):  # skip zombies of an earlier attempt
                     self._start_watcher(self._watch_ray(process, pid))
             self._start_watcher(self._recreate_killed_actors())
+            self._start_watcher(self._poll_memory_kills())
             first = count_needed_for_first_block(plan)
             first_batch = await self._create_actors(plan[:first])
             self._progress.emit("actors-created", actors=len(plan))
@@ -176,7 +180,7 @@ class Supervisor:
             await asyncio.gather(first_batch, await self._create_actors(plan[first:]))
         if self._forked is not None:
             self._forked.mark_started()
-        self._rollout = LocalRollout(self._directory, self._cluster, self._forked, self._in_ray_thread)
+        self._rollout = LocalRollout(self._directory, self._cluster, self._forked, self._in_ray_thread, self._restarts)
         await self._request_server.start()
         self._progress.emit("ready")
 
@@ -223,7 +227,7 @@ class Supervisor:
         for name in names:
             self._actor_watchers.pop(name).cancel()
             self._without_process.discard(name)
-            self._restarts.pop(name, None)
+            self._restarts.forget(name)
         self._write_endpoints()
         if names:
             await self._cluster.stop_components(STOP_COMPONENTS_S_MAX, names)
@@ -274,7 +278,8 @@ class Supervisor:
         self._cluster = LocalRayCluster(self._directory.ray, self._directory.pid_dir, self._data_dir, options.log_level)
         workers = count_needed_for_first_block(self._spec.plan)
         if self._forked is None:
-            self._cluster.start(workers, dashboard=options.dashboard)
+            is_default = options.name == ClusterOptions().name
+            self._cluster.start(workers, dashboard=options.dashboard, standard_port=is_default)
             return
         with self._forked.as_interpreter():
             self._cluster.start_fast(workers)
@@ -312,11 +317,18 @@ class Supervisor:
                 up.cancel()
             self._without_process.add(name)
             self._actor_exited.set()
-            self._restarts[name] = tries = self._restarts.get(name, 0) + 1
+            out_of_memory = self._memory_kills.explains_exit()
+            tries = self._restarts.record(name, out_of_memory=out_of_memory).restarts
             reason = "" if serving.is_set() else _read_or_empty(start_error_path(pid_file))
+            reason = OUT_OF_MEMORY if out_of_memory else reason
             self._progress.emit("component-ended", component=name, pid=pid, restarts=tries, why=reason)
-            if reason and tries >= START_TRIES_MAX:
+            if reason and not serving.is_set() and tries >= START_TRIES_MAX:
                 raise RuntimeError(f"{name} cannot start: {reason}")
+
+    async def _poll_memory_kills(self) -> None:
+        while True:
+            await asyncio.sleep(MEMORY_KILLS_POLL_S)
+            self._memory_kills.poll()
 
     async def _recreate_killed_actors(self) -> None:
         """Recreate the actors that Ray does not restart, which are those that `ray.kill` removed.
@@ -360,7 +372,8 @@ class Supervisor:
         """
         await wait_for_exit(pid)
         if process != GCS or self._cluster is None:
-            raise RuntimeError(f"Ray's {process} (pid {pid}) exited")
+            reason = f": {OUT_OF_MEMORY}" if self._memory_kills.explains_exit() else ""
+            raise RuntimeError(f"Ray's {process} (pid {pid}) exited{reason}")
         self._is_gcs_lost = True
         self._cluster.stop_polling_gcs()
         self._progress.emit(
@@ -392,7 +405,7 @@ class Supervisor:
             self._spec.options,
             self._spec.plan,
             pids=self._pids,
-            restarts=self._restarts,
+            restarts=self._restarts.counts,
             data_dir=self._data_dir,
             chain=self._chain,
         )

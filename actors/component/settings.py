@@ -22,6 +22,7 @@ T = TypeVar("T", bound=msgspec.Struct)
 
 ENVIRONMENT_PREFIX = "FLASHBLOCKS_"
 _SECRET = re.compile("key|secret|password|token")
+_TYPE_NAMES = {"int": "a whole number", "float": "a number", "bool": "true or false", "str": "text"}
 
 
 class SettingsError(ValueError):
@@ -52,7 +53,8 @@ def load(settings_type: type[T], values: Mapping[str, Any]) -> T:
     try:
         return msgspec.convert(converted, settings_type, strict=False)
     except msgspec.ValidationError as error:
-        raise SettingsError(str(error)) from error
+        field = re.search(r"at `\$\.(\w+)", str(error))
+        raise SettingsError(f"{flag_name(field[1])}: {_describe_invalid(error)}" if field else str(error)) from error
 
 
 def field_types(settings_type: type[msgspec.Struct]) -> dict[str, Any]:
@@ -84,9 +86,14 @@ def parse_text(key: str, text: str, wanted: Any) -> Any:
     try:
         return msgspec.convert(text, wanted, strict=False)
     except msgspec.ValidationError as error:
-        raise SettingsError(
-            f"{flag_name(key)}: {str(error)[0].lower()}{str(error)[1:]}{_describe_value(key, text)}"
-        ) from error
+        raise SettingsError(f"{flag_name(key)}: {_describe_invalid(error)}{_describe_value(key, text)}") from error
+
+
+def _describe_invalid(error: msgspec.ValidationError) -> str:
+    """Return msgspec's message without the Python names of types, and without the path of the field."""
+    text = re.sub(r", got `\w+`| - at `.*`", "", str(error)).replace("Invalid enum value", "invalid choice")
+    text = re.sub(r"`(\w+)[^`]*`", lambda found: _TYPE_NAMES.get(found[1], found[1]), text)
+    return text[0].lower() + text[1:]
 
 
 def _describe_value(key: str, text: str) -> str:

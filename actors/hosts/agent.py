@@ -16,6 +16,7 @@ import stat
 import threading
 import time
 import traceback
+from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -30,6 +31,7 @@ from flashblocks.actors.cluster.preparation import read_preparations
 from flashblocks.actors.cluster.ray_actor import read_pid_file
 from flashblocks.actors.cluster.reaper import remove_path
 from flashblocks.actors.cluster.requests import respond
+from flashblocks.actors.cluster.restarts import KILLS_MAX, MemoryKills
 from flashblocks.actors.cluster.run_directory import ENDPOINTS_FILE, PID_FILES_DIRECTORY, STATE_FILE, RunState
 from flashblocks.actors.cluster.size import SIZE_FILE, encode_settings, encode_size
 from flashblocks.actors.cluster.stored_secrets import SECRET_NAMES, read_secrets, without_secrets, write_secrets
@@ -55,6 +57,9 @@ class HostAgent:
         self._data_dir = Path(data_dir)
         self._marker = marker
         self._spec: ClusterSpec | None = self._read_spec()
+        self._memory_kills = MemoryKills()
+        self._live_pids: set[int] = set()
+        self._killed_for_memory: deque[int] = deque(maxlen=KILLS_MAX)
         self._restore()
         self._polled_at = time.monotonic()
         self._stopping = threading.Event()
@@ -208,12 +213,17 @@ class HostAgent:
                 pid, serving = entry
                 alive = is_alive(pid)
                 actors[path.name] = (pid if alive else 0, serving and alive)
+        self._memory_kills.poll()
+        live = {pid for pid, _ in actors.values() if pid}
+        self._killed_for_memory.extend(pid for pid in self._live_pids - live if self._memory_kills.explains_exit())
+        self._live_pids = live
         return HostReport(
             agent_pid=os.getpid(),
             delivered=self._delivered_path.exists(),
             order_version=self._spec.version if self._spec is not None else 0,
             actors=actors,
             preparing=read_preparations(self._data_dir),
+            killed_for_memory=list(self._killed_for_memory),
         )
 
     def _chain_conflict(self, files: Mapping[str, bytes]) -> str:

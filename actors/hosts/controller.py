@@ -223,6 +223,7 @@ class Controller:
         async with self._recreating:
             if python:
                 await self._store_installations(self._spec.installations.with_moved(names, python))
+            self._registry.restarts.expect(names)
             handles = {name: self._handles[name] for name in names}
             await asyncio.to_thread(self._ray.call_all, handles, "stop", timeout_s=STOP_S_MAX)
             plan = [each for each in self._plan if each.actor_name in names]
@@ -492,7 +493,7 @@ class Controller:
                 self._spec,
                 self._plan,
                 pids=self._registry.pids,
-                restarts=self._registry.restarts,
+                restarts=self._registry.restarts.counts,
                 chain=self._chain,
                 alive=self._registry.reachable,
             )

@@ -12,6 +12,7 @@ from flashblocks.actors.cluster.endpoints import describe_endpoints
 from flashblocks.actors.cluster.placement import EDGE, LOOPBACK, SEQUENCER
 from flashblocks.actors.cluster.plan import ComponentPlan
 from flashblocks.actors.cluster.ports import CONTROLLER_PORT
+from flashblocks.actors.cluster.restarts import Restarts
 from flashblocks.actors.hosts.spec import CONTROLLER_NAME, ClusterSpec
 
 # The clients of each (component, server). A firewall must allow these servers unless they are on loopback.
@@ -75,7 +76,7 @@ def describe_hosts(
     plan: Sequence[ComponentPlan],
     *,
     pids: Mapping[str, int],
-    restarts: Mapping[str, int],
+    restarts: Mapping[str, Restarts],
     chain: Mapping[str, Any],
     alive: Collection[str],
 ) -> dict[str, Any]:

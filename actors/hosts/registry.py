@@ -12,6 +12,7 @@ import msgspec
 
 from flashblocks.actors.cluster.plan import ComponentPlan
 from flashblocks.actors.cluster.preparation import PREPARING_EVENT, event_details
+from flashblocks.actors.cluster.restarts import RestartCounter
 from flashblocks.actors.component.startup_progress import StartupProgress
 
 
@@ -24,6 +25,7 @@ class HostReport(msgspec.Struct, frozen=True, kw_only=True):
     actors: dict[str, tuple[int, bool]]
     """(pid, serving) by pid file name. The pid is 0 if the process has exited."""
     preparing: dict[str, StartupProgress] = {}  # by actor name
+    killed_for_memory: list[int] = []  # the pids of recent processes
 
 
 class ProgressEvent(msgspec.Struct, frozen=True):
@@ -38,7 +40,7 @@ class ProcessRegistry:
 
     def __init__(self, plan: Sequence[ComponentPlan]) -> None:
         self.pids: dict[str, int] = {}  # by actor name; 0 if not running or its host is unreachable
-        self.restarts: dict[str, int] = {}
+        self.restarts = RestartCounter()
         self.serving: set[str] = set()
         self.reachable: set[str] = set()  # host addresses
         self._plan = plan
@@ -60,7 +62,8 @@ class ProcessRegistry:
         self._plan = plan
         for name in self.pids.keys() - {each.actor_name for each in plan}:
             self.serving.discard(name)
-            for by_name in (self.pids, self.restarts, self._last_pids):
+            self.restarts.forget(name)
+            for by_name in (self.pids, self._last_pids):
                 by_name.pop(name, None)
 
     def on_report(self, address: str, report: HostReport) -> list[ProgressEvent]:
@@ -71,22 +74,24 @@ class ProcessRegistry:
         self.reachable.add(address)
         for each in self._plan:
             if each.host == address:
-                events += self._update_component(each, *report.actors.get(each.pid_file_name, (0, False)))
+                events += self._update_component(each, report)
         for name, progress in report.preparing.items():
             if self.preparing.get(name) != progress:
                 self.preparing[name] = progress
                 events.append(ProgressEvent(PREPARING_EVENT, event_details(name, progress)))
         return events
 
-    def _update_component(self, each: ComponentPlan, pid: int, serving: bool) -> list[ProgressEvent]:
+    def _update_component(self, each: ComponentPlan, report: HostReport) -> list[ProgressEvent]:
         events = []
+        pid, serving = report.actors.get(each.pid_file_name, (0, False))
         name = each.actor_name
         before = self.pids.get(each.actor_name, 0)
         if pid != before and name in self.serving:
             self.serving.discard(name)
             events.append(ProgressEvent("component-ended", {"component": name, "pid": before, "host": each.host}))
-        if pid and pid != self._last_pids.get(name, 0):
-            self.restarts[name] = self.restarts.get(name, -1) + 1
+        if pid:
+            if (last := self._last_pids.get(name, pid)) != pid:
+                self.restarts.record(name, out_of_memory=last in report.killed_for_memory)
             self._last_pids[name] = pid
         self.pids[name] = pid
         if serving and name not in self.serving:

@@ -90,7 +90,7 @@ class ClusterSpec(msgspec.Struct, frozen=True, kw_only=True):
 
     def ports(self) -> ClusterPorts:
         """Return the ports of every component."""
-        return placed_ports(self.placement, self.port_offset)
+        return placed_ports(self.placement, self.port_offset, self.options.rpc_port)
 
     def plan(self) -> list[ComponentPlan]:
         """Return every component with its settings and host."""

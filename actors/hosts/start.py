@@ -15,7 +15,8 @@ from pathlib import Path
 import msgspec
 import orjson
 
-from flashblocks.actors.cluster.plan import ClusterOptions
+from flashblocks.actors.cluster.plan import ClusterOptions, OptionsError
+from flashblocks.actors.cluster.ports import largest_cluster_ports
 from flashblocks.actors.cluster.progress import ProgressReader
 from flashblocks.actors.cluster.ray_environment import TOKEN_PATH_DEFAULT, driver_environment
 from flashblocks.actors.cluster.run_directory import RunDirectory, RunState, claim_name
@@ -82,6 +83,8 @@ def start(
         OptionsError, AlreadyRunning, PermissionError, MissingRayToken: If the cluster cannot start.
     """
     options.check()
+    if shared := largest_cluster_ports(port_offset, options.rpc_port).used_twice():
+        raise OptionsError(f"--port {options.rpc_port}: another component may need port {shared[0]}; choose another")
     environment = checked_driver_environment()
     claim = claim_name(options.name)
     try:

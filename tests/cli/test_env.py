@@ -55,6 +55,13 @@ def test_output_sets_up_a_shell_and_wakes_the_actors(cluster: RunDirectory, caps
     assert not (cluster.pid_dir / WAKE_PIPE).exists()
 
 
+@pytest.mark.parametrize("dashboard", [None, "http://127.0.0.1:8265"])
+def test_says_when_ray_list_needs_the_dashboard(cluster, capsys, dashboard) -> None:
+    cluster.endpoints.write_text(json.dumps({"ray": {"address": "127.0.0.1:40001", "dashboard": dashboard}}))
+    assert main(["env"]) == 0
+    assert ("flashblocks up --dashboard" in capsys.readouterr().err) == (dashboard is None)
+
+
 def test_later_commands_do_not_use_the_private_clusters_token(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:

@@ -83,9 +83,9 @@ def test_formats_progress_events() -> None:
         "   1.0 s  Ray is up",
         "   2.0 s  chain 901, genesis 0xab",
         "   3.0 s  waiting for external b/op-node; start it with:\nop-node --l2=a",
-        "   4.0 s  [ 1/2] a/op-node",
+        "   4.0 s  1 of 2 components are serving",
         "   5.0 s  b/builder exited (see its log); Ray is restarting it",
-        "   6.0 s  [ 1/2] a/op-node",
+        "   6.0 s  1 of 2 components are serving",
         "   7.0 s  Ray's gcs_server exited: nothing is started again",
     ]
     assert progress.summary() == "1 of 2 components are serving"

@@ -6,9 +6,10 @@ from typing import Any
 import pytest
 from rich.console import Console
 
+from flashblocks.cli.component_states import describe_problems
 from flashblocks.cli.snapshot import leader_of
 from flashblocks.cli.stream import SeenFlashblock, SeenGap
-from flashblocks.cli.view import StreamView, groups_table, live_panel, others_table, status_line
+from flashblocks.cli.view import StreamView, addresses_table, groups_table, live_view, status_line
 from flashblocks.cli.watch import format_event
 
 
@@ -27,8 +28,8 @@ def seen_flashblock(number: int, index: int, *, at: float, transactions: int = 0
     )
 
 
-def entry(status: dict[str, Any] | None, restarts: int = 0) -> dict[str, Any]:
-    return {"status": status, "restarts": restarts, "pid": 1, "http": "http://h:1", "name": "n"}
+def entry(status: dict[str, Any] | None, restarts: int = 0, **counts: int) -> dict[str, Any]:
+    return {"status": status, "restarts": restarts, **counts, **dict.fromkeys(("http", "rpc", "debug"), "http://h:1")}
 
 
 def snapshot() -> dict[str, Any]:
@@ -43,13 +44,13 @@ def snapshot() -> dict[str, Any]:
         "groups": groups,
         "leader": leader_of(groups),
         "proxies": [{**entry({"ready": True}), "name": "proxy-0", "ws": "ws://h:1/ws"}],
-        "rpc_nodes": [],
+        "rpc_nodes": [{**entry({"health": "ready", "number": 9}), "name": "rpc-0", "ws": "ws://h:1"}],
         "ingress": [],
     }
 
 
 def rendered(*renderables: Any) -> str:
-    console = Console(width=160, record=True, file=io.StringIO())
+    console = Console(width=80, record=True, file=io.StringIO())
     for each in renderables:
         console.print(each)
     return console.export_text()
@@ -70,16 +71,33 @@ def test_leader_is_the_one_with_highest_epoch() -> None:
     assert leader_of(groups[2:]) is None
 
 
-def test_tables_show_leader_health_height_restarts_and_silence() -> None:
-    shown = rendered(groups_table(snapshot()), others_table(snapshot()))
-    rows = {row.split()[0]: row for row in shown.splitlines() if "sequencer" in row or "▶" in row}
-    assert "no response ↻2" in rows["sequencer-0"]
-    assert "follower chain_stalled #9" in rows["sequencer-0"]
-    assert "▶ sequencer-1" in shown
-    assert "leader healthy #9" in rows["▶"]
-    assert "#9.4" in rows["▶"]
-    assert "proxy-0 (websocket-proxy)" in shown
-    assert "ws://h:1/ws" in shown
+def test_tables_show_roles_states_and_urls_in_plain_words() -> None:
+    cluster = snapshot()
+    cluster["groups"][1]["head"] = 9
+    rows = [row.plain.split() for row in (*groups_table(cluster), *addresses_table(cluster))]
+    assert ["sequencer-0", "follower", "down", "none", "none", "none"] in rows
+    assert ["sequencer-1", "9", "leader", "ok", "none", "none", "none"] in rows
+    assert ["rpc-0", "9", "ok", "http://h:1"] in rows
+    assert ["proxy-0", "ok", "ws://h:1/ws"] in rows
+    assert describe_problems(cluster) == [
+        "sequencer-0/conductor: the chain stands still",
+        "sequencer-0/op-node: no response",
+        "sequencer-0/op-node: restarted 2 times after a crash or kill",
+    ]
+
+
+def test_only_unplanned_restarts_are_reported() -> None:
+    cluster = snapshot()
+    cluster["groups"][0]["actors"] = {name: entry({}, 2, planned_restarts=1) for name in ("conductor", "op-node")}
+    cluster["groups"][1]["actors"] = {
+        "conductor": entry({}, 1, planned_restarts=1),
+        "builder": entry({}, 1, out_of_memory_kills=1),
+    }
+    assert describe_problems(cluster) == [
+        "sequencer-0: restarted once after a crash or kill",
+        "sequencer-1/builder: restarted once after the kernel killed it for lack of memory",
+    ]
+    assert status_line(cluster, StreamView(), 0).endswith("restarts 3")
 
 
 def test_the_live_view_counts_user_transactions_and_gaps() -> None:
@@ -89,8 +107,8 @@ def test_the_live_view_counts_user_transactions_and_gaps() -> None:
     stream.add(SeenGap(at=100.3, number=9, index_from=2, index_to=3))
     assert stream.rate_tps(100.3) == 2.0
     assert stream.rate_tps(200.0) == 0.0
-    shown = rendered(live_panel(snapshot(), stream, started_at=0.0, now=100.3))
-    for text in ("sequencer-1", "20 (2/s)", "100 ms ago", "up 0:01:40", "karst began 100 s ago, lagoon begins in 42 s"):
+    shown = rendered(live_view(snapshot(), stream, started_at=0.0, now=100.3, rows_max=24))
+    for text in ("sequencer-1", "20 transactions (2/s)", "100 ms ago", "up 0:01:40", "lagoon begins in 42 s"):
         assert text in shown
     assert status_line(snapshot(), stream, 100.3) == (
         "leader sequencer-1  block 9 index 1 epoch 3  flashblocks 2  transactions 20 (2/s)  gaps 1  "
@@ -99,15 +117,15 @@ def test_the_live_view_counts_user_transactions_and_gaps() -> None:
 
 
 def test_view_shows_placeholders_before_first_flashblock() -> None:
-    shown = rendered(live_panel(None, StreamView(), started_at=0.0, now=1.0))
-    assert "none yet" in shown
+    shown = rendered(live_view(None, StreamView(), started_at=0.0, now=1.0, rows_max=24))
+    assert "no leader, no flashblock yet" in shown
     assert "no flashblock yet" in status_line(None, StreamView(), 1.0)
 
 
 def test_view_shows_stalled_stream() -> None:
     stream = StreamView()
     stream.add(seen_flashblock(9, 1, at=100.0))
-    assert "silent for 30 s" in rendered(live_panel(None, stream, started_at=0.0, now=130.0))
+    assert "silent for 30 s" in rendered(live_view(None, stream, started_at=0.0, now=130.0, rows_max=24))
 
 
 @pytest.mark.parametrize(
@@ -122,37 +140,36 @@ def test_formats_one_line_per_event(event: SeenFlashblock | SeenGap, last_at: fl
     assert text in format_event(event, last_at)
 
 
-def test_small_terminal_shows_leader_page_url_and_exit_hint() -> None:
+def test_widest_states_fit_80_columns_and_the_view_keeps_to_its_rows() -> None:
     stream = StreamView()
     cluster = snapshot()
-    stream.add(seen_flashblock(1_234_567, 9, at=99.9, transactions=5))
-    healthy = {"number": 1_234_567, "index": 9, "health": "ok"}
-    components = ("conductor", "op-node", "rollup-boost", "builder", "fallback-el")
-    cluster["groups"] = [
-        {"name": f"sequencer-{place}", "actors": {name: entry(healthy, restarts=2) for name in components}}
-        for place in range(5)
-    ]
-    cluster |= {"leader": {"group": "sequencer-4", "epoch": 12, "active": True}, "page": "http://127.0.0.1:8090"}
-    cluster["proxies"] = [
-        {**entry(healthy), "name": f"proxy-{place}", "ws": "ws://127.0.0.1:8550/ws"} for place in range(2)
-    ]
-    console = Console(width=80, record=True, file=io.StringIO())
-    console.print(live_panel(cluster, stream, 0, 100, width=80))
-    lines = console.export_text().splitlines()
-    assert len(lines) <= 24
-    assert "http://127.0.0.1:8090 · Ctrl-C stops the cluster" in lines[0]
-    assert "sequencer-4" in lines[2] and "1,234,567" in lines[2]
-    assert sum("#1234567.9" in line for line in lines) == 7
+    stream.add(seen_flashblock(123_456_789, 9, at=99.9, transactions=5))
+    syncing = entry({"health": "ok", "syncing": True, "number": 1, "highest_block": 2})
+    actors = {
+        "conductor": entry({"role": "follower", "raft": {"voter": False}}),
+        "op-node": entry({"healthy": False}),
+        "rollup-boost": entry({"health": 206, "health_detail": "the builder is down"}),
+        "builder": syncing,
+        "fallback-el": syncing,
+    }
+    cluster["groups"] = [{"name": f"sequencer-{place}", "actors": actors, "head": 123_456_789} for place in range(9)]
+    assert max(len(row) for row in groups_table(cluster)) <= 80
+    lines = rendered(live_view(cluster, stream, 0, 100, rows_max=8)).splitlines()
+    assert len(lines) == 8
+    assert lines[0] == "sequencer-1 leads (epoch 3), block 123,456,789, last flashblock 100 ms ago"
+    assert lines[1].endswith("Ctrl-C stops the cluster")
+    assert lines[3].split() == ["sequencer-0", "123456789", "non-voter", "failing", "degraded", "syncing", "syncing"]
 
 
 @pytest.mark.parametrize(
     ("fields", "text"),
     [
-        ({"highest_block": 900, "syncing": True, "state_sync_percent": 42}, "syncing state 42 %"),
-        ({"state_sync_percent": None, "missing_history_blocks": 5}, "#7 (5 old blocks to fetch)"),
+        ({"highest_block": 900, "syncing": True, "state_sync_percent": 42}, "downloading the state, at 42 %"),
+        ({"highest_block": 900, "syncing": True}, "syncing, at block 7 of 900"),
+        ({"state_sync_percent": None, "missing_history_blocks": 5}, "fetching 5 old blocks"),
     ],
 )
-def test_status_shows_the_progress_of_a_state_sync(fields: dict[str, Any], text: str) -> None:
+def test_status_shows_the_progress_of_a_sync(fields: dict[str, Any], text: str) -> None:
     cluster = snapshot()
     cluster["groups"][0]["actors"]["builder"] = entry({"health": "ok", "number": 7, **fields})
-    assert any(text in str(cell) for column in groups_table(cluster).columns for cell in column.cells)
+    assert f"sequencer-0/builder: {text}" in describe_problems(cluster)

@@ -5,7 +5,6 @@ Needs Node.js and the npm registry, which provides forge, Hardhat, viem and the 
 
 import json
 import os
-import re
 import shutil
 import subprocess
 import sys
@@ -14,8 +13,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-
-from flashblocks.cli.snippets import tools_section
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
 INSTALL_S_MAX = 240
@@ -95,10 +92,9 @@ def wait_for_output(running: subprocess.Popen[str], chain: Any = None) -> str:
 
 def test_foundry(tmp_path: Path, flashblocks: Any) -> None:
     project = ExampleProject("foundry", tmp_path, "@foundry-rs/forge", "@foundry-rs/cast", f"solc@{SOLC[0]}")
-    printed_commands = re.search(r"Foundry +(.*)\n +(.*)", tools_section(flashblocks.endpoints))
-    assert printed_commands is not None
-    assert "1 (success)" in wait_for_output(project.start("bash", "-c", "\n".join(printed_commands.groups())))
     rpc = ("--rpc-url", flashblocks.url, "--private-key", flashblocks.accounts[0].private_key)
+    transfer = ("cast", "send", flashblocks.accounts[1].address, "--value", "1ether")
+    assert "1 (success)" in wait_for_output(project.start(*transfer, *rpc, FOUNDRY_NETWORK="optimism"))
     wait_for_output(project.start("forge", "build"))
     output = wait_for_output(project.start("forge", "script", "script/Deploy.s.sol", *rpc, "--broadcast"), flashblocks)
     assert "ONCHAIN EXECUTION COMPLETE & SUCCESSFUL" in output

@@ -6,6 +6,7 @@ from typing import Any
 from flashblocks.actors.cluster.endpoints import checksum_address, describe_endpoints
 from flashblocks.actors.cluster.plan import ClusterOptions, build_plan
 from flashblocks.actors.cluster.ports import cluster_ports
+from flashblocks.actors.cluster.restarts import Restarts
 
 
 def default_endpoints() -> dict[str, Any]:
@@ -16,7 +17,7 @@ def default_endpoints() -> dict[str, Any]:
         options,
         plan,
         pids=pids,
-        restarts={"sequencer-1/builder": 2},
+        restarts={"sequencer-1/builder": Restarts(2)},
         data_dir=Path("/data"),
         chain={"genesis_hash": "0xaa"},
     )
@@ -29,7 +30,7 @@ def test_default_endpoints_have_documented_keys() -> None:
     assert found["stream"] == ["ws://127.0.0.1:8550/ws", "ws://127.0.0.1:8560/ws"]
     assert [group["name"] for group in found["groups"]] == [f"sequencer-{index}" for index in range(5)]
     first = found["groups"][0]["actors"]
-    assert {name: set(entry) - {"restarts"} for name, entry in first.items()} == {
+    assert {name: set(entry) - set(Restarts.__struct_fields__) for name, entry in first.items()} == {
         "op-node": {"pid", "rpc"},
         "conductor": {"pid", "rpc", "ws", "raft"},
         "rollup-boost": {"pid", "engine", "debug", "health", "ws"},

@@ -13,6 +13,7 @@ from flashblocks.actors.cluster.ports import (
     NoFreePorts,
     choose_ports,
     cluster_ports,
+    largest_cluster_ports,
 )
 
 
@@ -44,17 +45,16 @@ def test_largest_cluster_has_unique_ports_in_range(offset: int) -> None:
     assert max(every) < 32768, "in the ephemeral range an outgoing connection may already hold the port"
 
 
-def choose(
-    *, standard_first: bool = True, reserved: frozenset[int] = frozenset(), busy: frozenset[int] = frozenset()
-) -> ClusterPorts:
+def choose(*, standard_first=True, reserved=frozenset(), busy=frozenset(), rpc_port=0, rpc_nodes=1) -> ClusterPorts:
     return choose_ports(
         groups=5,
         proxies=2,
-        rpc_nodes=1,
+        rpc_nodes=rpc_nodes,
         ingresses=1,
         standard_first=standard_first,
         reserved=reserved,
         is_free=lambda port: port not in busy,
+        rpc_port=rpc_port,
     )
 
 
@@ -62,12 +62,35 @@ def test_chooses_standard_ports_when_free() -> None:
     assert choose().offset == 0
 
 
-def test_named_cluster_skips_standard_ports() -> None:
-    assert choose(standard_first=False).offset == OFFSET_STEP
+def test_named_clusters_leave_every_standard_port_free_at_any_size() -> None:
+    reserved = set()
+    for _ in range(8):
+        offset = choose(standard_first=False, reserved=reserved).offset
+        reserved |= set(largest_cluster_ports(offset).all_ports())
+    assert reserved.isdisjoint(largest_cluster_ports().all_ports())
+    assert choose(reserved=reserved).offset == 0
 
 
-def test_one_busy_port_moves_the_whole_block() -> None:
-    assert choose(busy=frozenset({8545})).offset == OFFSET_STEP
+def test_busy_rpc_port_moves_the_whole_block() -> None:
+    ports = choose(busy={8545})
+    assert (ports.offset, ports.rpc_nodes) == (OFFSET_STEP, (9545,))
+
+
+def test_rpc_keeps_its_port_when_another_standard_port_is_busy() -> None:
+    ports = choose(busy={8080})
+    assert (ports.offset, ports.rpc_nodes) == (OFFSET_STEP, (8545,))
+
+
+@pytest.mark.parametrize("standard_first", [True, False])
+def test_chosen_rpc_port_is_used_or_refused(standard_first) -> None:
+    assert choose(standard_first=standard_first, rpc_port=9000, rpc_nodes=2, busy={8545}).rpc_nodes == (9000, 9010)
+    with pytest.raises(NoFreePorts, match="--port 9000: port 9010 is in use"):
+        choose(standard_first=standard_first, rpc_port=9000, rpc_nodes=2, busy={9010})
+
+
+def test_other_servers_make_way_for_a_chosen_rpc_port() -> None:
+    ports = choose(rpc_port=8080)
+    assert (ports.rpc_nodes, ports.ingresses) == ((8080,), (9080,))
 
 
 def test_skips_ports_reserved_by_another_cluster() -> None:

@@ -60,7 +60,7 @@ def test_non_string_values_are_not_converted() -> None:
         ({"port": "many", "upstream_ws": "x"}, r"--port: .*got 'many'"),
         ({"port": 1, "upstream_ws": ["x"], "mode": "off"}, r"--mode"),
         ({"port": 1, "upstream_ws": ["x"], "peers": "a"}, r"--peers: expected key=value"),
-        ({"port": 1, "upstream_ws": [2]}, r"upstream_ws"),
+        ({"port": 1, "upstream_ws": [2]}, r"--upstream-ws: expected text"),
     ],
 )
 def test_invalid_settings_error_names_the_option(values: dict[str, Any], text: str) -> None:
