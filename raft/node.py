@@ -49,6 +49,7 @@ from flashblocks.replicated_state.commands import (
 )
 from flashblocks.replicated_state.state import ReplicatedState
 from flashblocks.replicated_state.state_machine import StateMachine
+from flashblocks.wire.protocol import PROTOCOL
 
 TRANSFER_RETRY_S: Final = 0.002
 """Interval at which a transfer checks whether its target has caught up and whether leadership has moved."""
@@ -414,6 +415,10 @@ class RaftNode:
                 return await committed
         except TimeoutError:
             return UnknownOutcome("timeout")
+
+    def protocol_version(self) -> int:
+        """Return the highest protocol version that every member is known to speak."""
+        return PROTOCOL.lowest if self._consensus is None else self._consensus.transport.protocol_version()
 
     def status(self) -> dict[str, Any]:
         """Return a JSON-serializable status: role, leader, term, log positions and size, connected peers and fault."""

@@ -1,26 +1,48 @@
-"""Creates a second installation of this release, as the next release would be installed next to a running one."""
+"""Creates installations of the last release or of a made-up next one, next to the running one."""
 
+import io
 import shutil
+import subprocess
 import sysconfig
+import tarfile
 import venv
 from pathlib import Path
+
+import pytest
 
 import flashblocks
 from flashblocks.tracing.upstream_metrics import DISTRIBUTION
 from flashblocks.wire.protocol import PROTOCOL, VersionRange
 
+RELEASED_COMMIT = "77b6e22d"
 
-def create_installation(directory: Path, release: str, protocol: VersionRange) -> Path:
-    """Create a virtual environment with its own copy of the code, and return its interpreter.
 
-    The dependencies are those of the running environment, so nothing is downloaded.
-    """
+def _create_environment(directory: Path, package: Path, release: str) -> Path:
+    """Create a virtual environment with a copy of *package*. It uses the running environment's dependencies."""
     venv.create(directory, symlinks=True)
     python = directory / "bin" / "python"
     packages = site_packages(python)
     (packages / "dependencies.pth").write_text(sysconfig.get_path("purelib"))
-    shutil.copytree(Path(flashblocks.__file__).parent, packages / "flashblocks")
+    shutil.copytree(package, packages / "flashblocks")
     add_distribution(python, DISTRIBUTION, release)
+    return python
+
+
+def create_released_installation(directory: Path) -> Path:
+    """Install the last release from the repository's history, and return its interpreter. Skip the test without one."""
+    archive = subprocess.run(
+        ["git", "archive", RELEASED_COMMIT], cwd=Path(__file__).parents[1], capture_output=True, check=False
+    )
+    if archive.returncode:
+        pytest.skip(f"needs a clone that has commit {RELEASED_COMMIT}")
+    with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
+        files.extractall(directory / "source", filter="data")
+    return _create_environment(directory, directory / "source" / "flashblocks", "0.2.0")
+
+
+def create_installation(directory: Path, release: str, protocol: VersionRange) -> Path:
+    """Install a copy of this code as another release, and return its interpreter."""
+    python = _create_environment(directory, Path(flashblocks.__file__).parent, release)
     line = "PROTOCOL = VersionRange({0.lowest}, {0.highest})"
     edit_source(python, "wire/protocol.py", line.format(PROTOCOL), line.format(protocol))
     return python

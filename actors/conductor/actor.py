@@ -92,7 +92,9 @@ class Conductor:
             traceparent_in_metadata=settings.traceparent_in_metadata,
             own_secret=derive_stream_secret(secret),
         )
-        self.stream = StreamOutput(self.stream_server, self.rollup_boost, platform.fault_point, self.trace, log)
+        self.stream = StreamOutput(
+            self.stream_server, self.rollup_boost, platform.fault_point, self.raft.protocol_version, self.trace, log
+        )
         self.metrics = ConductorMetrics(
             registry,
             self.rollup_boost,

@@ -60,6 +60,7 @@ from flashblocks.rollup_boost.events import (
     TickEvent,
 )
 from flashblocks.rollup_boost.health import HEALTHY, STATUS_TEXTS, Health, compute_health
+from flashblocks.rollup_boost.older_members import event_for_protocol
 from flashblocks.rollup_boost.selection import ExecutionMode
 from flashblocks.tracing.logs import Logger, last_warning
 from flashblocks.tracing.upstream_metrics import version_info
@@ -74,6 +75,7 @@ from flashblocks.wire.frames import (
     SealedFrame,
 )
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, RpcError
+from flashblocks.wire.protocol import PROTOCOL
 
 HEARTBEAT_INTERVAL_S = {True: 0.15, False: 0.35}
 """Heartbeat interval, keyed by whether this group leads: every 200 ms flashblock, or every second one on a follower."""
@@ -116,6 +118,7 @@ class RollupBoost:
             EngineTarget.FALLBACK_EL: UpstreamClient(EngineTarget.FALLBACK_EL, l2),
             EngineTarget.BUILDER: UpstreamClient(EngineTarget.BUILDER, builder),
         }
+        self._cluster_protocol = PROTOCOL.highest  # until a conductor reports that of the Raft members
         self._miner = MinerSettings(self.switches, self.clients, log)
         registry = CollectorRegistry()
         registry.register(self.metrics)
@@ -263,7 +266,7 @@ class RollupBoost:
     def dispatch(self, event: Event) -> None:
         """Pass an event to the core and execute the resulting actions."""
         try:
-            for action in self.core.step(event, self._beat_time()):
+            for action in self.core.step(event_for_protocol(event, self._cluster_protocol), self._beat_time()):
                 self._execute_action(action)
             if isinstance(event, ApplyResultEvent):
                 self.engine.notify_applied()
@@ -351,6 +354,7 @@ class RollupBoost:
             case RewindFrame():
                 self.dispatch(RewindEvent(frame.epoch, frame.number, frame.era, frame.block_hash))
             case LeadershipFrame():
+                self._cluster_protocol = frame.protocol
                 self.dispatch(LeadershipEvent(frame.epoch, frame.leading))
             case _:
                 self._log.warning("unexpected frame", peer=peer.remote, kind=type(frame).__name__)

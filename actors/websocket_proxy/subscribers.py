@@ -35,6 +35,7 @@ from flashblocks.tracing.context import frame_traceparent
 from flashblocks.websocket_proxy.events import FlashblockEvent
 from flashblocks.websocket_proxy.filters import FlashblockIndex
 from flashblocks.websocket_proxy.handshake import (
+    FRAME_FORMATS,
     Format,
     StreamRequest,
     parse_stream_request,
@@ -47,7 +48,7 @@ from flashblocks.wire.external_stream import ExternalFlashblock
 from flashblocks.wire.flashblock import decode_body
 from flashblocks.wire.flashblock_json import encode_json
 from flashblocks.wire.forwarded_for import client_address, join_forwarded_for
-from flashblocks.wire.frames import AnnounceGapFrame, FlashblockFrame, RewindFrame, encode_frame
+from flashblocks.wire.frames import AnnounceGapFrame, FlashblockFrame, RewindFrame, encode_frame, frame_for_protocol
 from flashblocks.wire.hexadecimal import WireError, data
 from flashblocks.wire.jwt import authenticate
 from flashblocks.wire.keys import Secret
@@ -126,9 +127,12 @@ class OutgoingFlashblock:
         return encoded
 
     def _encode(self, message_format: Format) -> bytes:
-        if message_format == "frame":
-            return binary_message(encode_frame(self.frame()))
-        return _json_message(self.text, message_format)
+        if message_format not in FRAME_FORMATS:
+            return _json_message(self.text, message_format)
+        frame = self.frame()
+        if isinstance(frame, FlashblockFrame):
+            frame = frame_for_protocol(frame, FRAME_FORMATS[message_format])
+        return binary_message(encode_frame(frame))
 
 
 def _json_message(text: bytes, message_format: Format) -> bytes:
@@ -142,7 +146,7 @@ AnnouncementFrame = AnnounceGapFrame | RewindFrame
 
 def _announcement_message(frame: AnnouncementFrame, message_format: Format) -> bytes:
     """Encode a gap or rewind announcement: a frame for native subscribers, JSON for those that opted in."""
-    if message_format == "frame":
+    if message_format in FRAME_FORMATS:
         return binary_message(encode_frame(frame))
     return _json_message(orjson.dumps(_announcement_json(frame)), message_format)
 
@@ -380,7 +384,7 @@ class SubscriberServer:
             for each in flashblocks
             if stream_filter is None or stream_filter.matches(each.filter_index)
         ]
-        if connection.message_format == "frame" or connection.stream_request.announcements:
+        if connection.message_format in FRAME_FORMATS or connection.stream_request.announcements:
             self._announcement_subscribers[connection] = None
             messages = [*(_announcement_message(each, connection.message_format) for each in announcements), *messages]
         connection.send_backlog(messages)

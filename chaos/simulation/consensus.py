@@ -36,6 +36,7 @@ from flashblocks.replicated_state.commands import (
 )
 from flashblocks.replicated_state.state import ReplicatedState
 from flashblocks.replicated_state.state_machine import StateMachine
+from flashblocks.wire.protocol import PROTOCOL
 
 APPEND_PERIOD_S: Final[float] = SETTINGS["append_entries_period_s"]
 FALLBACK_S: Final[float] = SETTINGS["leader_fallback_timeout_s"]
@@ -186,6 +187,10 @@ class SimulatedRaftNode(ElectionsMixin):
         """Whether this member knows the leader and has applied what that leader has committed."""
         committed = self.commit if self.role_leader else self._leader_committed
         return self.leader() is not None and committed is not None and self.applied >= committed
+
+    def protocol_version(self) -> int:
+        """Return the protocol version of all members, which run the same code."""
+        return PROTOCOL.highest
 
     def status(self) -> dict[str, Any]:
         """Return the current leader and term."""

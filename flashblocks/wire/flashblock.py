@@ -3,6 +3,9 @@
 The builder encodes the body once. It is forwarded unchanged and identified by its digest. `flashblock_json` derives the
 public JSON from it. Transactions and receipts belong to one flashblock; all other fields are cumulative for the block
 so far.
+
+Decoding ignores fields that a later release has appended to any of the body's arrays. Receivers of protocol version 1
+reject them, so they get the result of `without_additions`.
 """
 
 from __future__ import annotations
@@ -33,7 +36,7 @@ class FlashblockBase(msgspec.Struct, frozen=True):
     base_fee_per_gas: int
 
 
-class FlashblockDiff(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class FlashblockDiff(msgspec.Struct, frozen=True, array_like=True):
     """Roots, bloom, gas used and hash of the block so far, plus the transactions that this flashblock adds.
 
     `blob_gas_used` is None if the sender omitted it; since Jovian it is the DA footprint so far. `post_exec_tx` is the
@@ -51,7 +54,7 @@ class FlashblockDiff(msgspec.Struct, frozen=True, array_like=True, forbid_unknow
     post_exec_tx: bytes | None = None
 
 
-class FlashblockLog(msgspec.Struct, frozen=True, gc=False, array_like=True, forbid_unknown_fields=True):
+class FlashblockLog(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """One log entry of a receipt."""
 
     address: bytes
@@ -59,7 +62,7 @@ class FlashblockLog(msgspec.Struct, frozen=True, gc=False, array_like=True, forb
     data: bytes
 
 
-class FlashblockReceipt(msgspec.Struct, frozen=True, gc=False, array_like=True, forbid_unknown_fields=True):
+class FlashblockReceipt(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """A receipt as streamed: it has the block's cumulative gas, but no bloom and no per-transaction gas."""
 
     type: int
@@ -106,9 +109,34 @@ class Flashblock(msgspec.Struct, frozen=True):
         return self.is_on_demand or (self.index == 0 and read_millis_part(self.diff.transactions) is not None)
 
 
-_PackedBase = tuple[bytes, bytes, bytes, bytes, int, int, int, bytes, bytes]
-_PackedMetadata = tuple[int, tuple[tuple[bytes, bytes], ...], tuple[tuple[bytes, FlashblockReceipt], ...]]
-_BODY_DECODER = msgspec.msgpack.Decoder(tuple[int, bytes, int, _PackedBase | None, FlashblockDiff, _PackedMetadata])
+class _PackedBase(msgspec.Struct, array_like=True):
+    parent_beacon_block_root: bytes
+    parent_hash: bytes
+    fee_recipient: bytes
+    prev_randao: bytes
+    block_number: int
+    gas_limit: int
+    timestamp: int
+    extra_data: bytes
+    base_fee_per_gas: bytes
+
+
+class _PackedMetadata(msgspec.Struct, array_like=True):
+    block_number: int
+    balances: tuple[tuple[bytes, bytes], ...]
+    receipts: tuple[tuple[bytes, FlashblockReceipt], ...]
+
+
+class _PackedBody(msgspec.Struct, array_like=True):
+    version: int
+    payload_id: bytes
+    index: int
+    base: _PackedBase | None
+    diff: FlashblockDiff
+    metadata: _PackedMetadata
+
+
+_BODY_DECODER = msgspec.msgpack.Decoder(_PackedBody)
 
 
 def body_digest(body: bytes) -> bytes:
@@ -145,22 +173,34 @@ def decode_body(body: bytes) -> Flashblock:
     if len(body) > BODY_SIZE_BYTES_MAX:
         raise WireError(f"flashblock body: {len(body)} bytes, at most {BODY_SIZE_BYTES_MAX}")
     try:
-        version, payload_id, index, base, diff, (number, balances, receipts) = _BODY_DECODER.decode(body)
-    except msgspec.MsgspecError as error:
+        packed = _BODY_DECODER.decode(body)
+    except (msgspec.MsgspecError, RecursionError) as error:
         raise WireError(f"flashblock body: {error}") from error
-    if version != BODY_VERSION:
-        raise WireError(f"flashblock body: unknown version {version!r}")
-    flashblock = Flashblock(
-        payload_id,
-        index,
-        None if base is None else FlashblockBase(*base[:-1], int.from_bytes(base[-1], "big")),
-        diff,
-        FlashblockMetadata(
-            number, {address: int.from_bytes(balance, "big") for address, balance in balances}, dict(receipts)
-        ),
-    )
+    if packed.version != BODY_VERSION:
+        raise WireError(f"flashblock body: unknown version {packed.version!r}")
+    base = None
+    if packed.base is not None:
+        base_fee = int.from_bytes(packed.base.base_fee_per_gas, "big")
+        base = FlashblockBase(**{**msgspec.structs.asdict(packed.base), "base_fee_per_gas": base_fee})
+    balances = {address: int.from_bytes(balance, "big") for address, balance in packed.metadata.balances}
+    metadata = FlashblockMetadata(packed.metadata.block_number, balances, dict(packed.metadata.receipts))
+    flashblock = Flashblock(packed.payload_id, packed.index, base, packed.diff, metadata)
     validate_shape(flashblock)
     return flashblock
+
+
+def without_additions(body: bytes) -> bytes:
+    """Return *body* with only the fields of protocol version 1. A malformed body is left to its receiver to reject."""
+    try:
+        version, payload_id, index, base, diff, (number, balances, receipts, *_), *_ = msgspec.msgpack.decode(body)
+        receipts = [
+            (transaction_hash, [*receipt[:3], *([log[:3] for log in logs] for logs in receipt[3:4]), *receipt[4:6]])
+            for transaction_hash, receipt in receipts
+        ]
+        fields = (version, payload_id, index, base and base[:9], diff[:9], (number, balances, receipts))
+    except (msgspec.MsgspecError, RecursionError, LookupError, TypeError, ValueError):
+        return body
+    return msgspec.msgpack.encode(fields)
 
 
 def is_single_flashblock_body(body: bytes) -> bool:

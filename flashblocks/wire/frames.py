@@ -11,9 +11,9 @@ from collections.abc import Sequence
 import msgpack
 import msgspec
 
-from flashblocks.wire.flashblock import Flashblock, body_digest
+from flashblocks.wire.flashblock import Flashblock, body_digest, without_additions
 from flashblocks.wire.hexadecimal import WireError
-from flashblocks.wire.protocol import Subprotocols
+from flashblocks.wire.protocol import EXTENSIBLE_BODIES, Subprotocols
 
 FRAME_SUBPROTOCOLS = Subprotocols("flashblocks.frame")
 SUBPROTOCOL = FRAME_SUBPROTOCOLS.names[0]  # the newest
@@ -85,10 +85,14 @@ class SealedFrame(msgspec.Struct, frozen=True, array_like=True):
 
 
 class LeadershipFrame(msgspec.Struct, frozen=True, array_like=True):
-    """Conductor to rollup-boost: whether this group is the leader, and the leader epoch."""
+    """Conductor to rollup-boost: whether this group is the leader, and the leader epoch.
+
+    `protocol` is the highest protocol version that every Raft member speaks. The frame is sent again when that changes.
+    """
 
     epoch: int
     leading: bool
+    protocol: int = 1
 
 
 class RewindFrame(msgspec.Struct, frozen=True, array_like=True):
@@ -179,6 +183,13 @@ def build_frame(
         body,
         single_flashblock=flashblock.whole,
     )
+
+
+def frame_for_protocol(frame: FlashblockFrame, protocol: int) -> FlashblockFrame:
+    """Return *frame* with a body that a receiver of this protocol version can decode."""
+    if protocol >= EXTENSIBLE_BODIES or (body := without_additions(frame.body)) == frame.body:
+        return frame
+    return msgspec.structs.replace(frame, body=body, digest=body_digest(body))
 
 
 def encode_frame(frame: Frame) -> bytes:

@@ -24,8 +24,10 @@ class VersionRange(msgspec.Struct, frozen=True, array_like=True):
         return str(self.lowest) if self.lowest == self.highest else f"{self.lowest} to {self.highest}"
 
 
-PROTOCOL = VersionRange(1, 1)
+PROTOCOL = VersionRange(1, 2)
 """The versions that this release speaks."""
+EXTENSIBLE_BODIES = 2
+"""The first version whose receivers ignore fields that were appended to a flashblock's body."""
 
 
 class IncompatibleProtocol(WireError):

@@ -29,10 +29,13 @@ from flashblocks.wire.frames import (
     LeadershipFrame,
     RejectedFrame,
     SealedFrame,
+    build_frame,
     decode_frame,
     encode_frame,
+    frame_for_protocol,
 )
 from flashblocks.wire.hexadecimal import WireError
+from tests.wire.additions import with_additions
 
 hashes = st.binary(min_size=32, max_size=32)
 addresses = st.binary(min_size=20, max_size=20)
@@ -163,6 +166,20 @@ def test_frames_tolerate_fields_that_a_later_release_appends():
     fields = msgspec.structs.astuple(FRAME)
     assert decode_frame(msgpack.packb(["committed", [*fields, "new"], b"", "new"])) == CommittedFrame(FRAME)
     assert decode_frame(msgpack.packb(["sealed", 100, b"\3" * 32, {"new": 1}])) == SealedFrame(100, b"\3" * 32)
+
+
+@given(flashblocks)
+def test_bodies_tolerate_appended_fields_and_lose_them_for_version_1(flashblock):
+    body = encode_body(flashblock)
+    extended = with_additions(body)
+    assert decode_body(extended) == flashblock
+    frame = build_frame(flashblock, extended, bytes(32))
+    assert frame_for_protocol(frame, 2) is frame
+    old = decode_frame(encode_frame(frame_for_protocol(frame, 1)))
+    assert decode_body(old.body) == flashblock
+    assert b"added" not in old.body
+    plain = build_frame(flashblock, body, bytes(32))
+    assert frame_for_protocol(plain, 1) is plain
 
 
 def test_unset_optional_fields_are_not_encoded():

@@ -7,6 +7,7 @@ receives only the public JSON of each flashblock, so third-party tools can liste
 
 import time
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 
 import msgspec
 from websockets.asyncio.server import ServerConnection
@@ -45,6 +46,7 @@ from flashblocks.wire.frames import (
     RewindFrame,
     decode_frame,
     encode_frame,
+    frame_for_protocol,
 )
 from flashblocks.wire.hexadecimal import WireError
 from flashblocks.wire.jwt import TokenError, authenticate, check_token, has_valid_token
@@ -73,13 +75,15 @@ class LinkCounters(msgspec.Struct):
 class Peer:
     """One connected subscriber of a `FrameServer`."""
 
-    __slots__ = ("_connection", "frames", "is_internal", "query", "remote")
+    __slots__ = ("_connection", "frames", "is_internal", "protocol", "query", "remote")
 
     def __init__(self, connection: SubscriberConnection, query: Query, is_internal: bool = False) -> None:
         self._connection = connection
         self.query = query
         self.frames: bool = connection.subprotocol in FRAME_SUBPROTOCOLS.names
         """True if the peer exchanges binary frames, False if it only receives public JSON."""
+        versions = FRAME_SUBPROTOCOLS.versions_in(connection.subprotocol)
+        self.protocol = 0 if versions is None else versions.highest
         address = connection.remote_address
         self.remote: str = f"{address[0]}:{address[1]}" if address else "?"
         self.is_internal = is_internal
@@ -197,7 +201,7 @@ class FrameServer:
         return _EncodedFrame(frame, self._traced, self._predecessors.predecessor(frame.number, frame.index))
 
     def _send_or_shed(self, peer: Peer, connection: SubscriberConnection, messages: "_EncodedFrame") -> None:
-        message = messages.binary() if peer.frames else messages.text()
+        message = messages.binary(peer.protocol) if peer.frames else messages.text()
         if message is None:
             return
         if connection.try_send(message):
@@ -277,7 +281,9 @@ class FrameServer:
         # No await between sending the backlog and registering the peer, so no published frame can be missed.
         self.counters.connects += 1
         messages = [self._messages(frame) for frame in backlog]
-        connection.send_backlog([each.binary if peer.frames else each.text for each in messages])
+        connection.send_backlog(
+            [partial(each.binary, peer.protocol) if peer.frames else each.text for each in messages]
+        )
         self._peers[peer] = connection
         if self._on_peer is not None:
             self._on_peer(peer, True)
@@ -311,13 +317,16 @@ class _EncodedFrame:
         self._frame = frame
         self._traced = traced
         self._previous = previous
-        self._binary: bytes | None = None
+        self._binary: dict[int, bytes] = {}  # by protocol version
         self._text: bytes | None = None
 
-    def binary(self) -> bytes:
-        if self._binary is None:
-            self._binary = binary_message(encode_frame(self._frame))
-        return self._binary
+    def binary(self, protocol: int) -> bytes:
+        if protocol not in self._binary:
+            frame = self._frame
+            if isinstance(frame, FlashblockFrame):
+                frame = frame_for_protocol(frame, protocol)
+            self._binary[protocol] = binary_message(encode_frame(frame))
+        return self._binary[protocol]
 
     def text(self) -> bytes | None:
         """Return the public JSON message, or None if the frame is not a flashblock."""

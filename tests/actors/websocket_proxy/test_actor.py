@@ -22,7 +22,7 @@ from flashblocks.wire.flashblock import (
     decode_body,
 )
 from flashblocks.wire.flashblock_json import encode_json
-from flashblocks.wire.frames import AnnounceGapFrame, decode_frame
+from flashblocks.wire.frames import AnnounceGapFrame, decode_frame, frame_for_protocol
 from flashblocks.wire.jwt import bearer_header, derive_stream_secret
 from tests.actors.websocket_proxy.upstreams import (
     ZERO,
@@ -37,6 +37,7 @@ from tests.actors.websocket_proxy.upstreams import (
     token,
     topic,
 )
+from tests.wire.additions import frame_with_additions
 
 pytestmark = pytest.mark.usefixtures("idle_clock")
 
@@ -78,6 +79,15 @@ async def test_subblocks_dialect_applies_to_json_but_not_frames(upstream):
     assert ids == [None, "7-0", "7-1", "7-2", "8-0", "8-1"]
     for text, frame in zip(texts, frames, strict=True):
         assert ExternalStreamDecoder().read(text).flashblock.metadata == decode_body(frame.body).metadata
+
+
+async def test_appended_fields_reach_only_the_subscribers_that_tolerate_them():
+    frame = frame_with_additions(flashblock_frame(7, 0))
+    async with ProxyHarness() as cluster:
+        cluster.conductors[0].publish(frame)
+        for version, expected in ((2, frame), (1, frame_for_protocol(frame, 1))):
+            async with connect(cluster.url + "?from=7.0", subprotocols=[f"flashblocks.frame.v{version}"]) as client:
+                assert decode_frame(await client.recv()) == expected
 
 
 async def test_every_format_by_subprotocol_and_by_query():

@@ -33,6 +33,7 @@ from flashblocks.wire.frames import (
 from flashblocks.wire.jwt import bearer_header
 from tests.actors.links.websocket.helpers import Inbox, flashblock_frame, start_server
 from tests.waiting import until
+from tests.wire.additions import frame_with_additions
 
 
 async def get(server, path):
@@ -68,6 +69,18 @@ async def test_frames_travel_both_ways_unchanged():
     assert await peer_changes.wait_for(2) == [True, False]
     assert not client.send(frame)
     await server.close()
+
+
+@pytest.mark.parametrize("version", [1, 2])
+async def test_appended_fields_reach_only_the_subscribers_that_tolerate_them(version):
+    frame = frame_with_additions(flashblock_frame())
+    server = FrameServer("127.0.0.1", 0, greet=lambda _: [frame])
+    async with connect(await start_server(server), subprotocols=[f"flashblocks.frame.v{version}"]) as client:
+        received = [await client.recv()]
+        server.publish(frame)
+        received.append(await client.recv())
+    await server.close()
+    assert [b"added" in message for message in received] == [version == 2] * 2
 
 
 async def test_subscriber_without_subprotocol_gets_only_flashblock_json():
