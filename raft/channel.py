@@ -10,7 +10,10 @@ import ssl
 from collections.abc import Iterator
 from typing import Final, cast
 
+from cryptography.exceptions import UnsupportedAlgorithm
+
 from flashblocks.raft.certificates import Credentials, Identity, read_identity
+from flashblocks.wire.keys import keys_of
 
 LENGTH_BYTES: Final = 4
 MESSAGE_BYTES_MAX: Final = 96 * 1024 * 1024
@@ -137,3 +140,19 @@ class Channel:
         if isinstance(error, ssl.SSLCertVerificationError) or error.reason == "TLSV1_ALERT_UNKNOWN_CA":
             return ChannelError("certificate not trusted: the two members have different Raft passwords or genesis")
         return ChannelError(f"TLS failed: {error.reason}")
+
+
+def check_tls_policy() -> None:
+    """Raise ChannelError if this machine's OpenSSL would refuse every Raft link, by connecting a member to itself."""
+    try:
+        credentials = Credentials("self-test", keys_of(b"self-test"), b"")
+        sender = Channel(credentials, initiator=True)
+        receiver = Channel(credentials, initiator=False)
+        while output := sender.take_output():
+            receiver.feed(output)
+            sender, receiver = receiver, sender
+    except (ChannelError, ssl.SSLError, UnsupportedAlgorithm) as error:
+        raise ChannelError(
+            f"Raft links need TLS 1.3 with Ed25519 certificates, which this machine's OpenSSL refuses ({error}); "
+            "allow both in its configuration, or set OPENSSL_CONF to a file that does"
+        ) from error

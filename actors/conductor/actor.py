@@ -45,6 +45,7 @@ from flashblocks.conductor.events import (
     PeersChangedEvent,
     RunningChangedEvent,
 )
+from flashblocks.raft.channel import check_tls_policy
 from flashblocks.raft.node import RaftNode
 from flashblocks.raft.settings import RaftSettings, read_password, scale_for_round_trip
 from flashblocks.tracing.logs import Logger, last_warning
@@ -350,5 +351,7 @@ def create_raft_supervisor(settings: Settings, log: Logger) -> RaftSupervisor:
         restored_head=read_restored_head(settings.genesis_path),
         listen=f"{settings.raft_host or settings.host}:{settings.raft_port}",
     )
+    if base_settings.peers.keys() - {base_settings.node_id}:  # a single member needs no link
+        check_tls_policy()
     raft_settings = scale_for_round_trip(base_settings, settings.round_trip_ms)
     return RaftSupervisor(RaftNode(raft_settings), raft_settings.data_dir, raft_settings.required_free_bytes, log)
