@@ -11,6 +11,7 @@ from flashblocks.actors.cluster.plan import ClusterOptions, OptionsError
 from flashblocks.actors.cluster.ports import can_listen
 from flashblocks.actors.cluster.run_directory import running_clusters
 from flashblocks.actors.external.programs import executable_in_spec
+from flashblocks.wire.mappings import NO_SHARED_MAPPINGS, lacks_shared_mappings
 
 FREE_BYTES_MIN = 500 * 1000 * 1000
 """Minimum free disk space. Five groups use half of it in their first minutes."""
@@ -30,7 +31,7 @@ def lock_data_directory(data_dir: Path) -> int | None:
 
     Raises:
         DirectoryInUse: If another cluster holds the lock.
-        OptionsError: If the path is not a writable directory.
+        OptionsError: If the path is not a writable directory, or its file system cannot hold a database.
     """
     try:
         descriptor = os.open(data_dir, os.O_RDONLY | os.O_DIRECTORY)
@@ -48,6 +49,9 @@ def lock_data_directory(data_dir: Path) -> int | None:
     if not os.access(data_dir, os.W_OK | os.X_OK):
         os.close(descriptor)
         raise OptionsError(f"--data-dir {data_dir}: the directory is not writable")
+    if lacks_shared_mappings(data_dir):
+        os.close(descriptor)
+        raise OptionsError(f"--data-dir {data_dir}: {NO_SHARED_MAPPINGS}")
     return descriptor
 
 

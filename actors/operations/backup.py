@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import shutil
+import tempfile
 import threading
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -39,10 +41,12 @@ from flashblocks.actors.operations.backup_source import IDLE_S_MAX, Chunk
 from flashblocks.actors.operations.cluster import ManagedCluster
 from flashblocks.actors.operations.health import group_problem
 from flashblocks.conductor.lag import BlockStatus
+from flashblocks.execution.chain.database import DATABASE_FILE
 from flashblocks.execution.chain.store import Progress, StoreError
-from flashblocks.execution.chain.verification import verify_store
+from flashblocks.execution.chain.verification import VerifiedStore, verify_store
 from flashblocks.wire.files import FileError, read_json
 from flashblocks.wire.hexadecimal import data
+from flashblocks.wire.mappings import lacks_shared_mappings
 
 CHAIN_FILES = (GENESIS_FILE, CHAIN_FILE, ROLLUP_FILE, L1_CHAIN_FILE)
 FORK_SECRETS = (FORK_FILE, ACCOUNTS_FILE)  # endpoint URLs and the keys of funded accounts, which a fork needs
@@ -195,7 +199,8 @@ async def _copy(
 
 
 def _verify(files: Path, source: str, progress: Progress) -> BackupManifest:
-    store = verify_store(files / STORE_DIRECTORY, progress)
+    verify = _verify_on_local_disk if lacks_shared_mappings(files) else verify_store
+    store = verify(files / STORE_DIRECTORY, progress)
     for path in (files / STORE_DIRECTORY).glob("*[lL][oO][cC][kK]"):
         path.unlink()
     if missing := [name for name in (GENESIS_FILE, CHAIN_FILE) if not (files / name).exists()]:
@@ -217,6 +222,23 @@ def _verify(files: Path, source: str, progress: Progress) -> BackupManifest:
     paths = sorted(path for path in files.rglob("*") if path.is_file())
     digests = {str(path.relative_to(files)): _digest(path, progress) for path in paths}
     return BackupManifest(summary=summary, files=digests).with_checksum()
+
+
+def _verify_on_local_disk(store: Path, progress: Progress) -> VerifiedStore:
+    """Verify a store whose database cannot be opened where it is, through a copy in the temporary directory."""
+    with tempfile.TemporaryDirectory() as temporary:
+        database = Path(temporary, DATABASE_FILE)
+        try:
+            shutil.copyfile(store / DATABASE_FILE, database)
+        except OSError as error:
+            raise OSError(
+                error.errno,
+                "its file system does not support shared memory mappings, and the database cannot be verified in "
+                f"{database.parents[1]} instead ({error.strerror}); set TMPDIR to a local directory with enough space",
+            ) from error
+        verified = verify_store(store, progress, database)
+        shutil.copyfile(database, store / DATABASE_FILE)  # the verification may have written to it
+    return verified
 
 
 def _digest(path: Path, progress: Progress) -> FileDigest:

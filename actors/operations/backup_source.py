@@ -1,18 +1,23 @@
 """The host's side of a backup: read a running client's store and other files as they were at one moment.
 
-A child process reads them, because a damaged database can crash its reader. It exits if the command stops reading, as
-the client cannot reuse the pages of its database while they are being copied.
+A child process reads them, because a damaged database can crash its reader. The client cannot reuse the pages of its
+database while they are being copied, so its file grows and never shrinks again. The child therefore exits if the
+command stops reading, and reads ahead into a temporary file if the command is slow.
 """
 
 from __future__ import annotations
 
 import os
+import shutil
 import signal
 import subprocess
 import sys
-from collections.abc import Iterator
+import tempfile
+import time
+from collections.abc import Generator, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
+from itertools import islice
 from multiprocessing.connection import Connection
 from pathlib import Path
 from typing import BinaryIO
@@ -28,6 +33,9 @@ from flashblocks.execution.chain.store import FORMAT_FILE, SEGMENT_PATTERN, Stor
 
 IDLE_S_MAX = 120
 NICENESS = 10
+READ_AHEAD_AFTER_S = 30.0
+READ_AHEAD_CHUNKS = 32  # for each chunk that is sent
+READ_AHEAD_FREE_BYTES_MIN = 2 << 30  # left to the client
 
 
 class Chunk(msgspec.Struct, frozen=True, array_like=True):
@@ -96,14 +104,38 @@ def read_chunks(data_dir: Path, store: str, names: list[str]) -> Iterator[Chunk]
         sizes = {name: os.fstat(file.fileno()).st_size for name, file in files.items()}
         total = sum(sizes.values()) + (snapshot.size_bytes if snapshot else 0)
         if snapshot is not None:
-            yield from (Chunk(f"{store}/{DATABASE_FILE}", content, total) for content in _read_snapshot(snapshot))
-            snapshot.close()
+            contents = stack.enter_context(closing(_read_snapshot(snapshot)))
+            for content in _read_ahead(contents, data_dir / store):
+                yield Chunk(f"{store}/{DATABASE_FILE}", content, total)
         for name, size in sizes.items():
             for at in range(0, size, CHUNK_BYTES):
                 yield Chunk(name, files[name].read(min(CHUNK_BYTES, size - at)), total)
 
 
-def _read_snapshot(snapshot: DatabaseSnapshot) -> Iterator[bytes]:
+def _read_ahead(contents: Iterator[bytes], directory: Path) -> Iterator[bytes]:
+    """Yield the same bytes. Once that has taken long, consume them faster, as far as `directory` has space."""
+    slow_from_s = time.monotonic() + READ_AHEAD_AFTER_S
+    for content in contents:
+        yield content
+        if time.monotonic() >= slow_from_s and _has_space(directory):
+            with tempfile.TemporaryFile(dir=directory) as spool:
+                sent_bytes = 0
+                while True:
+                    if _has_space(directory):
+                        spool.writelines(islice(contents, READ_AHEAD_CHUNKS))
+                        spool.flush()
+                    if not (spooled := os.pread(spool.fileno(), CHUNK_BYTES, sent_bytes)):
+                        break
+                    sent_bytes += len(spooled)
+                    yield spooled
+
+
+def _has_space(directory: Path) -> bool:
+    return shutil.disk_usage(directory).free > READ_AHEAD_FREE_BYTES_MIN
+
+
+def _read_snapshot(snapshot: DatabaseSnapshot) -> Generator[bytes, None, None]:
+    """Yield the snapshot's content, then close it."""
     reading, writing = os.pipe()
 
     def write() -> None:
@@ -115,6 +147,7 @@ def _read_snapshot(snapshot: DatabaseSnapshot) -> Iterator[bytes]:
         while content := pipe.read(CHUNK_BYTES):
             yield content
         written.result()
+    snapshot.close()
 
 
 def main(arguments: list[str]) -> str | None:

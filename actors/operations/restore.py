@@ -30,6 +30,7 @@ from flashblocks.actors.operations.backup_files import (
     read_manifest,
     read_verified,
 )
+from flashblocks.wire.mappings import NO_SHARED_MAPPINGS, lacks_shared_mappings
 
 HOST_CALL_S_MAX = 300.0  # long enough to flush a large chain to disk
 
@@ -67,6 +68,7 @@ def restore(backup: Path, data_dir: Path, ray_address: str | None, progress: Cal
             try:
                 for host in turns:
                     hosts.call(host, directory.begin)
+                hosts.call(hosts.addresses, _check_file_system, directory.path)
                 _copy_files(backup, manifest, replaced, directory, hosts, progress)
                 hosts.call(hosts.addresses, directory.flush)
                 for host in turns:
@@ -80,6 +82,11 @@ def restore(backup: Path, data_dir: Path, ray_address: str | None, progress: Cal
         raise ClusterError(f"{error.filename or data_dir}: {error.strerror}") from None
     summary = msgspec.to_builtins(manifest.summary)
     return {"data_dir": str(directory.path), "hosts": hosts.addresses, **summary, "block_time_s": chain["block_time_s"]}
+
+
+def _check_file_system(data_dir: Path) -> None:
+    if lacks_shared_mappings(data_dir):
+        raise ClusterError(f"--data-dir {data_dir}: {NO_SHARED_MAPPINGS}")
 
 
 def _copy_files(

@@ -36,7 +36,8 @@ def read_outline(path: Path | str) -> GenesisOutline | None:
     if not is_large_file(path):
         return None
     with open(path, "rb") as file:
-        content = mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ)  # unmapped with the last view of it
+        # Private, because some file systems refuse shared mappings. It is unmapped with the last view of it.
+        content = mmap.mmap(file.fileno(), 0, mmap.MAP_PRIVATE, mmap.PROT_READ)
     try:
         fields = msgspec.json.decode(content, type=dict[str, msgspec.Raw])
     except (ValueError, msgspec.DecodeError, RecursionError):

@@ -19,6 +19,7 @@ from zlib import crc32
 import lmdb
 
 from flashblocks.execution.chain.store import StoreCorrupt, StoreError, store_error
+from flashblocks.wire.mappings import NO_SHARED_MAPPINGS, lacks_shared_mappings
 
 DATABASE_FILE = "state.mdb"
 MAP_GROWTH_BYTES_MIN = 8 << 20  # the map stays close to the file's size, because address space may be limited
@@ -245,6 +246,8 @@ class Database:
         # LMDB reports a short write as an I/O error.
         if isinstance(error, lmdb.DiskError) or shutil.disk_usage(self.path.parent).free < LOW_DISK_BYTES:
             return store_error(self.path, OSError(errno.ENOSPC, ""))
+        if lacks_shared_mappings(self.path.parent):
+            return StoreError(f"{self.path}: {NO_SHARED_MAPPINGS}")
         return StoreError(f"{self.path}: {error}; check the disk")
 
 

@@ -27,15 +27,21 @@ class VerifiedStore(NamedTuple):
     is_archive: bool
 
 
-def verify_store(directory: Path, progress: Progress) -> VerifiedStore:
+def verify_store(directory: Path, progress: Progress, database_path: Path | None = None) -> VerifiedStore:
     """Read a whole store that no client uses, after truncating a torn record at the end of its log.
 
     The blocks that a state sync skipped are not damage: the store begins at `earliest`, like a pruned one.
 
+    Args:
+        database_path: The store's database, if it is not in `directory`.
+
     Raises:
         StoreError: If anything is damaged or missing.
     """
-    with closing(ChainStore(directory)) as log, closing(Database(directory / DATABASE_FILE)) as database:
+    with (
+        closing(ChainStore(directory)) as log,
+        closing(Database(database_path or directory / DATABASE_FILE)) as database,
+    ):
         manifest = read_manifest(database)
         if manifest is None:
             raise StoreError("the client is still migrating its chain")

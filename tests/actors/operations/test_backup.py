@@ -21,10 +21,11 @@ from flashblocks.actors.operations.backup_files import NewDirectory
 from flashblocks.actors.operations.restore import Hosts, restore
 from flashblocks.cli.main import main
 from flashblocks.conductor.lag import BlockStatus
-from flashblocks.execution.chain.database import ACCOUNT_NODES, BLOCKS, DATABASE_FILE
-from flashblocks.execution.chain.store import StoreCorrupt
+from flashblocks.execution.chain.database import ACCOUNT_NODES, BLOCKS, DATABASE_FILE, Database
+from flashblocks.execution.chain.store import StoreCorrupt, StoreError
 from flashblocks.execution.chain.verification import verify_store
 from tests.execution.chain.test_state_store import Model, small_limits  # noqa: F401
+from tests.file_systems import without_shared_mappings
 
 
 class Stores:
@@ -259,3 +260,38 @@ def test_verification_finds_missing_rows(stores, tmp_path: Path, table):
     shutil.copytree(model.directory, tmp_path / "copy", ignore=shutil.ignore_patterns(f"{DATABASE_FILE}-lock"))
     with pytest.raises(StoreCorrupt, match=r"is missing|does not descend"):
         verify_store(tmp_path / "copy", lambda *_: None)
+
+
+async def test_backup_to_a_share_works_but_it_cannot_hold_a_data_directory(stores, tmp_path: Path):
+    with without_shared_mappings(tmp_path / "share") as share:
+        assert (await back_up(stores(), share / "backup"))["number"] == 8
+        with pytest.raises(ClusterError, match="does not support shared memory mappings"):
+            restore(share / "backup", share / "data", None, print)
+        assert [path.name for path in share.iterdir()] == ["backup"]
+        restore(share / "backup", tmp_path / "restored", None, print)
+        with pytest.raises(StoreError, match="does not support shared memory mappings"):
+            Database(share / DATABASE_FILE)
+    assert verify_store(tmp_path / "restored" / STORE_DIRECTORY, lambda *_: None).head.number == 8
+
+
+@pytest.mark.parametrize("has_space", [True, False])
+def test_slow_copy_releases_the_database_early_if_the_disk_has_space(tmp_path: Path, monkeypatch, has_space):
+    def copy(read_ahead_after_s):
+        monkeypatch.setattr(backup_source, "READ_AHEAD_AFTER_S", read_ahead_after_s)
+        contents = backup_source._read_ahead(source(), tmp_path)
+        return [(content, len(consumed)) for content in contents]
+
+    def source():
+        consumed.clear()
+        for chunk in chunks:
+            consumed.append(chunk)
+            yield chunk
+
+    monkeypatch.setattr(backup_source, "CHUNK_BYTES", 4)
+    monkeypatch.setattr(backup_source, "READ_AHEAD_FREE_BYTES_MIN", 0 if has_space else 1 << 60)
+    chunks = [number.to_bytes(4) for number in range(100)]
+    consumed = []
+    in_step = list(zip(chunks, range(1, 101), strict=True))
+    ahead = list(zip(chunks, [1, 33, 65, 97, *[100] * 96], strict=True))
+    assert copy(3600) == in_step
+    assert copy(0) == (ahead if has_space else in_step)
