@@ -39,6 +39,8 @@ class ForkedWorkers:
             f'exec {shlex.join([python, "-I", "-S", fork_client.__file__, python])} "$@"\n'
         )
         self.launcher.chmod(0o700)
+        if not os.access(self.launcher, os.X_OK):  # on a file system mounted noexec, workers start without forking
+            self.launcher = Path(python)
         modules = sorted(
             {
                 locate_component(EXTERNAL_COMPONENT if PROGRAM_KEY in each.settings else each.component)[0]

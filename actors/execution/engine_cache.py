@@ -15,41 +15,51 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from hashlib import sha256
 from pathlib import Path
-from typing import BinaryIO
+from typing import TYPE_CHECKING, BinaryIO
 
 from flashblocks.execution.evm import backend
+
+if TYPE_CHECKING:
+    from flashblocks.execution.evm.wasm import Module
 
 WRITABLE_BY_OTHERS = stat.S_IWGRP | stat.S_IWOTH
 CHECKSUM_BYTES = sha256().digest_size
 
 
 def load_engine(directory: Path | None = None) -> None:
-    """Select the compiled wasm engine as the EVM, or py-evm's interpreter if `wasmtime` is not installed.
+    """Select the compiled wasm engine as the EVM, or py-evm's interpreter if `wasmtime` is missing or cannot run.
 
     If the cache is unusable, the engine is compiled for this process only, which takes a third of a second.
     """
-    if backend.is_selected():
-        return
     try:
-        from flashblocks.execution.evm.wasm import VERSION, Module, WasmtimeError
-    except ImportError:
-        backend.select_module(None)
+        from flashblocks.execution.evm.wasm import WasmtimeError, restore_trap_handlers
+    except (ImportError, OSError) as error:
+        backend.select_interpreter(f"wasmtime cannot be loaded: {error}")
         return
+    if not backend.is_selected():
+        try:
+            backend.select_module(_load_module(directory))
+        except WasmtimeError as error:  # for example, the process may not make memory executable
+            backend.select_interpreter(f"wasmtime cannot run: {' '.join(str(error).split())}")
+    restore_trap_handlers()
+
+
+def _load_module(directory: Path | None) -> Module:
+    from flashblocks.execution.evm.wasm import VERSION, Module, WasmtimeError
+
     raw = backend.engine_code()
     name = sha256(f"{VERSION} {platform.machine()} ".encode() + raw).hexdigest()[:16]
     try:
         path = (directory or cache_directory()) / f"engine-{name}.bin"
     except RuntimeError:
-        backend.select_module(Module.compile(raw))
-        return
+        return Module.compile(raw)
     with suppress(OSError, WasmtimeError), _open_if_private(path) as file:
         if _has_valid_checksum(file.read()):
-            backend.select_module(Module.load(f"/dev/fd/{file.fileno()}"))
-            return
+            return Module.load(f"/dev/fd/{file.fileno()}")
     module = Module.compile(raw)
     with suppress(OSError):
         _write_atomically(path, module.machine_code())
-    backend.select_module(module)
+    return module
 
 
 def cache_directory() -> Path:

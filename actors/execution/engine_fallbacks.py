@@ -1,9 +1,10 @@
-"""Log and count the calls that the slow interpreter runs because the wasm EVM cannot."""
+"""Report where slow Python code replaces the wasm EVM or the native library of a precompile."""
 
 from __future__ import annotations
 
 from prometheus_client import CollectorRegistry, Counter
 
+from flashblocks.actors.execution.native_libraries import load_native_libraries
 from flashblocks.execution.evm import backend
 from flashblocks.execution.evm.backend import Fallback
 from flashblocks.tracing.logs import Logger
@@ -11,6 +12,8 @@ from flashblocks.tracing.logs import Logger
 
 def report_engine_fallbacks(registry: CollectorRegistry, log: Logger) -> None:
     """Count this process's fallbacks from now on. Log every fault, and the first fallback for each other reason."""
+    for library, error in load_native_libraries().items():
+        log.warning("native library unavailable; its precompiles are much slower", library=library, error=error)
     fallbacks = Counter(
         "execution_interpreter_fallbacks",
         "Times that Python code ran because the wasm EVM was unavailable or failed, by reason",

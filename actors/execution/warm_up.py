@@ -9,6 +9,7 @@ import asyncio
 import time
 
 from flashblocks.actors.execution.engine_cache import load_engine
+from flashblocks.actors.execution.native_libraries import load_native_libraries
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
@@ -63,6 +64,7 @@ def warm_up(chain: Chain, platform: Platform = REAL_PLATFORM) -> None:
 
 def warm_up_process() -> None:
     """Warm up this process on a throwaway chain, so that processes forked from it are warm too."""
+    load_native_libraries()
     spec, block, state = load_genesis(default_genesis())
     warm_up(Chain(spec, ChainBlock(block.header, (), (), state)))
 

@@ -46,6 +46,7 @@ revm_faults: "deque[str]" = deque(maxlen=16)
 
 _idle_instances: "list[RevmInstance]" = []
 _selected_module: "list[Module | None]" = []
+_interpreter_reason = ["the wasmtime package is not installed"]
 
 
 def engine_code() -> bytes:
@@ -58,6 +59,12 @@ def select_module(module: "Module | None") -> None:
     _selected_module[:] = [module]
     _close_idle_instances()
     fastlz.native_fastlz_size = None if module is None else _fastlz_size
+
+
+def select_interpreter(reason: str) -> None:
+    """Run code only on the interpreter from now on, and report `reason` with each fallback."""
+    _interpreter_reason[:] = [reason]
+    select_module(None)
 
 
 def is_selected() -> bool:
@@ -155,7 +162,7 @@ def _acquire_instance() -> "RevmInstance | None":
     except IndexError:
         wasm_module = selected_module()
     if wasm_module is None:
-        _report_fallback(Fallback.NOT_INSTALLED, "the wasmtime package is not installed")
+        _report_fallback(Fallback.NOT_INSTALLED, _interpreter_reason[0])
         return None
     from flashblocks.execution.evm.revm_host import RevmInstance
 

@@ -1,7 +1,7 @@
 """alt_bn128 operations for precompiles 0x06 to 0x08 (EIP-196, EIP-197), using libmcl from the mclbn256 wheel.
 
-Importing this module loads the library (0.1 s, 20 MB), or raises ImportError if the wheel is not installed. Points use
-the precompiles' big-endian encoding, and an invalid point or coordinate raises ValueError.
+Importing this module loads the library (0.1 s), or raises ImportError or OSError. Points use the precompiles'
+big-endian encoding, and an invalid point or coordinate raises ValueError.
 """
 
 import ctypes

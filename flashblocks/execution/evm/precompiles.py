@@ -257,10 +257,10 @@ def _point_evaluation(curve: Any) -> Precompile:
 
 @cache
 def bn254_library() -> Any:
-    """Load the native bn254 module on first use (0.1 s, 20 MB, rarely needed). Return None without the wheel."""
+    """Return the native bn254 module, which takes 0.1 s to load, or None if its wheel is missing or cannot load."""
     try:
         from flashblocks.execution.evm import bn254
-    except ImportError:
+    except (ImportError, OSError):
         return None
     return bn254
 

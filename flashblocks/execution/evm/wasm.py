@@ -3,10 +3,15 @@
 wasmtime's public calls validate and convert every value, which takes 65 µs per call. Its ctypes layer (`wasmtime._ffi`)
 takes 4 µs, and only this module uses it. The GIL is held throughout, because a thread that released it on every call
 would wait to reacquire it in every callback. Other threads run during the callbacks.
+
+A trap is a signal, because explicit checks would make revm two to four times slower. wasmtime installs its handlers
+once, with the first engine, and passes any other signal on to the handlers that it replaced.
 """
 
 import ctypes
 import errno
+import faulthandler
+import signal
 from collections.abc import Callable, Mapping
 from importlib.metadata import version
 from typing import Any
@@ -17,11 +22,14 @@ from wasmtime import _ffi as ffi
 
 from flashblocks.execution.errors import WasmTrap
 
-__all__ = ["VERSION", "Instance", "Module", "WasmTrap", "WasmtimeError"]
+__all__ = ["VERSION", "Instance", "Module", "WasmTrap", "WasmtimeError", "restore_trap_handlers"]
 
 VERSION = version("wasmtime")
 MEMORY_END_BYTES = 1 << 32
 ARGUMENTS_MAX = 2
+TRAP_SIGNALS = (signal.SIGILL, signal.SIGSEGV, signal.SIGFPE)
+SIGACTION_BYTES = 256  # more than the C structure has on any platform
+STDERR = 2
 
 _library: Any = ctypes.PyDLL(ffi.dll._name, handle=ffi.dll._handle)  # the same library, called with the GIL held
 _call = _library.wasmtime_func_call_unchecked
@@ -30,6 +38,8 @@ _new_function = _library.wasmtime_func_new_unchecked
 _new_function.argtypes = [ctypes.c_void_p] * 6
 _new_function.restype = None
 _Import = ctypes.PYFUNCTYPE(ctypes.c_size_t)  # wasmtime passes four arguments, omitted here to avoid converting them
+_sigaction = ctypes.CDLL(None).sigaction
+_trap_handlers: dict[int, Any] = {}
 
 
 class Module:
@@ -67,7 +77,20 @@ def _engine() -> wasmtime.Engine:
     config.wasm_wide_arithmetic = True
     config.parallel_compilation = False
     config.memory_may_move = False
-    return wasmtime.Engine(config)
+    if not faulthandler.is_enabled():  # enabled later, it would take a trap for a crash
+        faulthandler.enable(STDERR, all_threads=False)
+    engine = wasmtime.Engine(config)
+    if not _trap_handlers:
+        for number in TRAP_SIGNALS:
+            _trap_handlers[number] = ctypes.create_string_buffer(SIGACTION_BYTES)
+            _sigaction(number, None, _trap_handlers[number])
+    return engine
+
+
+def restore_trap_handlers() -> None:
+    """Reinstall wasmtime's signal handlers, which Ray replaces in a worker that was forked after the engine loaded."""
+    for number, handler in _trap_handlers.items():
+        _sigaction(number, handler, None)
 
 
 class Instance:
