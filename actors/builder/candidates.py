@@ -149,6 +149,7 @@ class FlashblockFactory:
             clock=live.platform.schedule_time,
             prefetcher=live.prefetcher,
             forced=forced,
+            guard=live.crash_guard,
         )
 
     def _limits(self, block: OpenBlock) -> BlockLimits:
@@ -295,7 +296,7 @@ class CandidateBuilder:
         began_s = now()
         built = builder.seal()
         observe_with_gauge(self._metrics, "state_root_calculation_duration", now() - began_s)
-        body = encode_body(built.flashblock)
+        body = builder.run_marked(lambda: encode_body(built.flashblock))
         ended_s = now()
         pacer.record_seal(began_s, ended_s)
         took_s = pacer.executed_s + pacer.sealing_s

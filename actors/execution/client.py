@@ -18,6 +18,7 @@ from prometheus_client import CollectorRegistry
 from flashblocks.actors.component.chain_files import read_jwt_secret
 from flashblocks.actors.component.settings import SettingsError
 from flashblocks.actors.component.switches import SwitchStore
+from flashblocks.actors.component.transaction_crashes import open_crash_guard
 from flashblocks.actors.execution.backfill import ChainBackfill
 from flashblocks.actors.execution.call_executor import CallExecutor
 from flashblocks.actors.execution.chain_loader import open_chain
@@ -29,6 +30,7 @@ from flashblocks.actors.execution.garbage_collection import collect_between_bloc
 from flashblocks.actors.execution.genesis_import import load_genesis_file
 from flashblocks.actors.execution.live_chain import ChainCallbacks, LiveChain
 from flashblocks.actors.execution.miner import MinerSwitches
+from flashblocks.actors.execution.native_libraries import load_native_libraries
 from flashblocks.actors.execution.payload_source import PayloadSource
 from flashblocks.actors.execution.pool_admin import PoolAdmin
 from flashblocks.actors.execution.pool_intake import PoolIntake
@@ -156,6 +158,7 @@ class ExecutionClient:
         genesis = load_genesis_file(options.genesis_path, data_dir, log)
         switches = SwitchStore(MinerSwitches, options.data_dir, options.component, log)
         load_engine()  # first, because opening the chain may execute blocks
+        load_native_libraries()
         persistence, chain = open_chain(
             genesis,
             data_dir,
@@ -181,6 +184,7 @@ class ExecutionClient:
             cross_check=options.cross_check,
             group=options.group,
             reader=open_reader(options.genesis_path),
+            crash_guard=None if data_dir is None or self._platform.simulated else open_crash_guard(data_dir),
             platform=self._platform,
         )
 

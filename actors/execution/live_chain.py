@@ -24,6 +24,7 @@ from flashblocks.actors.fork.reader import ForkReader
 from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.builder.bundles import BundlePool
+from flashblocks.builder.crash_guard import CrashGuard
 from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.execution.chain.chain import Chain, HeadChange, ImportResult
 from flashblocks.execution.chain.execution_result import EMPTY_RESULT, ExecutionResult
@@ -87,6 +88,7 @@ class LiveChain:
         cross_check: bool = False,
         group: int = 0,
         reader: ForkReader | None = None,
+        crash_guard: CrashGuard | None = None,
         platform: Platform = REAL_PLATFORM,
     ) -> None:
         self.platform = platform
@@ -101,6 +103,11 @@ class LiveChain:
         self.follower.on_bad_shared_result = self._on_bad_shared_result
         self.pool = TransactionPool(self.spec, self._pool_head(), pool)
         self.pool.pending_state = self._pending_state
+        self.crash_guard = crash_guard or CrashGuard()
+        for tx_hash, record in self.crash_guard.records.items():
+            if reason := record.drop_reason:  # the ingress learns of it when it connects
+                log.error("dropped a transaction that crashes this client", tx="0x" + tx_hash.hex(), reason=reason)
+                self.pool.reject_permanently(tx_hash, reason)
         self._callbacks = callbacks
         self._request_block = request_block
         self.bundles = BundlePool()  # stays empty on a fallback EL

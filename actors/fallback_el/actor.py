@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Annotated, Any
 
 import msgspec
@@ -10,6 +11,7 @@ from msgspec import Meta
 from flashblocks.actors.component.options import GenesisPath, Group, Host, KeepBlocks, LogLevel, Name
 from flashblocks.actors.execution.client import ClientOptions, ExecutionClient
 from flashblocks.actors.execution.warm_up import warm_up
+from flashblocks.actors.fallback_el.builder_crashes import BuilderCrashes
 from flashblocks.actors.fallback_el.payloads import FallbackPayloadSource
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.tracing.logs import Logger
@@ -98,6 +100,8 @@ class FallbackEl:
             cross_check=settings.second_opinions,
         )
         self.client = ExecutionClient(options, log, FallbackPayloadSource, platform=platform)
+        if settings.data_dir and not platform.simulated:
+            self.client.live.crash_guard.postponed = BuilderCrashes(Path(settings.data_dir), platform.monotonic)
 
     async def start(self) -> None:
         """Bind the Engine API and the RPC port."""

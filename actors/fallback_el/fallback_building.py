@@ -59,7 +59,7 @@ def create_flashblock_builder(
     full_budget = flashblock_budget(limits, 1, 1)
     clock = live.platform.monotonic
     return FlashblockBuilder(
-        payload_id, index, block, live.pool, live.bundles, full_budget, clock, live.prefetcher, forced
+        payload_id, index, block, live.pool, live.bundles, full_budget, clock, live.prefetcher, forced, live.crash_guard
     )
 
 

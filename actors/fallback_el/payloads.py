@@ -108,6 +108,7 @@ class BlockBuild:
 
     def sealed(self) -> SealedBlock:
         """Return the block so far, sealed."""
+        self.flashblocks()  # seals the latest transactions in a way that attributes a crash to them
         return self.block.seal()
 
     def flashblocks(self) -> list[Flashblock]:

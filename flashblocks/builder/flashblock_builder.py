@@ -8,12 +8,14 @@ from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from functools import partial
+from typing import TypeVar
 
 import msgspec
 
 from flashblocks.builder.best_transactions import CandidateQueue, CandidateTransaction, MergedBestTransactions
 from flashblocks.builder.budget import BlockUsage, FlashblockBudget
 from flashblocks.builder.bundles import BundlePool
+from flashblocks.builder.crash_guard import CrashGuard
 from flashblocks.builder.packing import Executed, TransactionPacker, Unexecutable
 from flashblocks.builder.prefetch import NullPrefetcher, Prefetcher
 from flashblocks.execution.block.claimed_results import build_flashblock
@@ -22,12 +24,15 @@ from flashblocks.execution.errors import InvalidAttributes, InvalidTransaction, 
 from flashblocks.execution.pool.pool import TransactionPool
 from flashblocks.execution.primitives.receipt import Receipt
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction
-from flashblocks.wire.flashblock import Flashblock
+from flashblocks.wire.flashblock import Flashblock, encode_body
+
+T = TypeVar("T")
 
 # Upper bounds on encoded sizes in a flashblock: a receipt without logs, a log without topics and data, a topic.
 RECEIPT_BYTES = 64
 LOG_BYTES = 32
 TOPIC_BYTES = 34
+TRIAL_PAYLOAD_ID = bytes(8)
 REIMPORT_BYTES_MAX = 32 * 1024
 """A flashblock that has imported this much fork state leaves further imports to the next one."""
 
@@ -58,8 +63,9 @@ class ExecutionStats(msgspec.Struct, frozen=True):
 class OpenBlockExecutor:
     """The packer's `TransactionExecutor` on an open block. Aborts a transaction still running at ``deadline_s``."""
 
-    def __init__(self, block: OpenBlock, clock: Callable[[], float], prefetcher: Prefetcher) -> None:
+    def __init__(self, block: OpenBlock, clock: Callable[[], float], prefetcher: Prefetcher, guard: CrashGuard) -> None:
         self.block = block
+        self._guard = guard
         self._prefetcher = prefetcher
         self.deadline_s: float | None = None
         self.timed_out: list[Transaction] = []  # aborted at the deadline
@@ -73,7 +79,33 @@ class OpenBlockExecutor:
         transaction = candidate.transaction
         if self._prefetcher.is_prefetching(transaction.hash):
             return Unexecutable("the transaction's fork state is still being fetched")
+        record = self._guard.records.get(transaction.hash)
+        if record is not None and record.drop_reason:
+            return Unexecutable(record.drop_reason, permanent=True)
+        if transaction.hash in self._guard.postponed:
+            return Unexecutable("the transaction crashed another client, which tries it again")
         mark = self.block.checkpoint()
+        append = self._append if record is None else self._append_suspect
+        try:
+            outcome = self._guard.run_marked((transaction,), partial(append, candidate))
+        except BaseException:
+            self.block.rollback(mark)  # a fallback EL survives the exception, and continues with this block
+            raise
+        if isinstance(outcome, Executed):
+            self._marks.append(mark)
+        if record is not None and transaction not in self.timed_out:
+            self._guard.on_completed(record)
+        return outcome
+
+    def _append_suspect(self, candidate: CandidateTransaction) -> Executed | Unexecutable:
+        """Append the transaction, then seal and encode it on trial, so that a crash in those steps is its own."""
+        outcome = self._append(candidate)
+        if isinstance(outcome, Executed):
+            encode_body(_seal(self.block, TRIAL_PAYLOAD_ID, 1, self.block.transaction_count - 1, ()).flashblock)
+        return outcome
+
+    def _append(self, candidate: CandidateTransaction) -> Executed | Unexecutable:
+        transaction = candidate.transaction
         began_s = self._clock()
         try:
             receipt = self.block.append(transaction, deadline=self.deadline_s, clock=self._clock)
@@ -85,7 +117,6 @@ class OpenBlockExecutor:
             return Unexecutable(str(error))
         except InvalidTransaction as error:
             return Unexecutable(str(error), stale=transaction.nonce < self.block.state.get_nonce(transaction.sender))
-        self._marks.append(mark)
         self._prefetcher.on_executed(transaction)
         reverted = receipt.status == 0
         self.stats.append(ExecutionStats(receipt.gas_used, reverted, self._clock() - began_s, candidate.size_bytes))
@@ -142,6 +173,7 @@ class FlashblockBuilder:
         clock: Callable[[], float],
         prefetcher: Prefetcher | None = None,
         forced: tuple[Transaction, ...] = (),
+        guard: CrashGuard | None = None,
     ) -> None:
         prefetcher = prefetcher or NullPrefetcher()
         self.payload_id = payload_id
@@ -152,7 +184,8 @@ class FlashblockBuilder:
         self._first_transaction = block.transaction_count - len(forced)
         self._clock = clock
         self._prefetcher = prefetcher
-        self.executor = OpenBlockExecutor(block, clock, prefetcher)
+        self._guard = guard or CrashGuard()
+        self.executor = OpenBlockExecutor(block, clock, prefetcher, self._guard)
         self._leading_transactions = forced  # followed by the fork state deposits
         self._imported_bytes = 0
         self.packer = TransactionPacker(
@@ -260,16 +293,20 @@ class FlashblockBuilder:
         """Seal the current transactions, even if there are none, as the new candidate."""
         packer = self.packer
         transactions = (*self._leading_transactions, *(candidate.transaction for candidate in packer.included))
-        self.candidate = _seal(
-            self._block,
-            self.payload_id,
-            self.index,
-            self._first_transaction,
-            transactions,
-            Counter(packer.counts),
-        )
+        counts = Counter(packer.counts)
+        try:
+            self.candidate = self.run_marked(
+                partial(_seal, self._block, self.payload_id, self.index, self._first_transaction, transactions, counts)
+            )
+        except BaseException:
+            packer.rollback_to(0)  # a fallback EL survives the exception, and continues with this block
+            raise
         self._sealed_count, self._sealed_mark = len(packer.included), self._block.checkpoint()
         return self.candidate
+
+    def run_marked(self, work: Callable[[], T]) -> T:
+        """Return ``work()``, and attribute a crash meanwhile to the transactions from the pools included so far."""
+        return self._guard.run_marked([candidate.transaction for candidate in self.packer.included], work)
 
     def freeze(self) -> BuiltFlashblock | None:
         """Roll the block back to the candidate and return the candidate, or None before the first ``seal``."""

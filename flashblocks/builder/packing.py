@@ -24,10 +24,14 @@ class Executed(msgspec.Struct, frozen=True):
 
 
 class Unexecutable(msgspec.Struct, frozen=True):
-    """A transaction cannot run on this state and had no effect. ``stale`` means that its nonce is already used."""
+    """A transaction cannot run on this state and had no effect.
+
+    ``stale`` means that its nonce is already used, and ``permanent`` that it must be dropped.
+    """
 
     reason: str
     stale: bool = False
+    permanent: bool = False
 
 
 class TransactionExecutor(Protocol):
@@ -125,6 +129,8 @@ class TransactionPacker:
         outcome = self.executor.execute(candidate)
         if isinstance(outcome, Unexecutable):
             self.counts["payload_num_tx_simulated_fail"] += 1
+            if outcome.permanent:
+                self.dropped.append((candidate, outcome.reason))
             if not outcome.stale:
                 self.best.skip_sender(candidate.sender)
             return

@@ -217,10 +217,14 @@ class TransactionPool:
     def drop_permanently(self, tx_hash: bytes, reason: str) -> None:
         """Drop a transaction that can never be included. A resend is rejected with `reason`, without execution."""
         if self.remove(tx_hash) is not None:
-            self._drop_reasons[tx_hash] = DROPPED_PREFIX + reason
-            if len(self._drop_reasons) > DROP_REASONS_MAX:
-                del self._drop_reasons[next(iter(self._drop_reasons))]
-            self.on_dropped(tx_hash, DROPPED_PREFIX + reason)
+            self.reject_permanently(tx_hash, reason)
+
+    def reject_permanently(self, tx_hash: bytes, reason: str) -> None:
+        """Report a transaction that is not in the pool as dropped, and reject it with `reason` from now on."""
+        self._drop_reasons[tx_hash] = DROPPED_PREFIX + reason
+        if len(self._drop_reasons) > DROP_REASONS_MAX:
+            del self._drop_reasons[next(iter(self._drop_reasons))]
+        self.on_dropped(tx_hash, DROPPED_PREFIX + reason)
 
     @property
     def drop_reasons(self) -> Mapping[bytes, str]:

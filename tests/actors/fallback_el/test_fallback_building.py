@@ -1,5 +1,6 @@
 """Fallback building: the fallback EL builds single flashblocks on top of those it has followed."""
 
+from contextlib import suppress
 from pathlib import Path
 
 import msgpack
@@ -19,6 +20,7 @@ from flashblocks.wire.frames import FALLBACK_BUILD_PATH, PAYLOAD_PATH, Flashbloc
 from flashblocks.wire.hexadecimal import to_bytes
 from flashblocks.wire.payload_id import payload_id
 from tests.actors.execution.execution_driver import Driver, running_fallback_el, with_slow_processor
+from tests.builder.test_crash_guard import fail_after
 from tests.execution.block_factory import BlockFactory
 from tests.virtual_clock import World, on_virtual_clock
 from tests.waiting import until
@@ -190,3 +192,21 @@ def create(account: int, initcode: str, *, gas_limit: int = 20_000_000, max_prio
         max_priority_fee_per_gas=max_priority_fee_per_gas,
         data=bytes.fromhex(initcode),
     )
+
+
+@pytest.mark.parametrize("method", ["append", "seal"])
+async def test_blocks_are_built_although_one_transaction_triggers_a_bug(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, method: str
+) -> None:
+    crashing = FORGE.transfer(0, 0)
+    other = FORGE.transfer(1, 0)
+    fail_after(monkeypatch, method, decode_transaction(crashing), ZeroDivisionError("a bug"))
+    async with running_fallback_el(tmp_path, FORGE) as (_, driver):
+        await driver.send(crashing, other)
+        included: list[bytes] = []
+        for _ in range(4):  # at most two requests fail; op-node repeats them
+            with suppress(RpcRejected):
+                included += (await driver.build_block()).payload.transactions
+        assert other in included
+        with pytest.raises(RpcRejected, match="it crashed an execution client 2 times"):
+            await driver.send(crashing)
