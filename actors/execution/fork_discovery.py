@@ -6,11 +6,13 @@ import asyncio
 import time
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
+from functools import partial
 from secrets import token_bytes
 from typing import Any, Final
 
 from flashblocks.actors.fork.endpoints import ForkFetchError
 from flashblocks.actors.fork.reader import ForkReader
+from flashblocks.builder.crash_guard import CrashGuard
 from flashblocks.execution.errors import StateNotFetched
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.execution.state.fork_import import encode_import_deposit
@@ -80,8 +82,9 @@ def next_recorder(reader: ForkReader, round_number: int, previous: AccessRecorde
 class StateDiscovery:
     """Runs dry runs in threads, and fetches the keys that they miss."""
 
-    def __init__(self, reader: ForkReader) -> None:
+    def __init__(self, reader: ForkReader, guard: CrashGuard | None = None) -> None:
         self._reader = reader
+        self._guard = guard or CrashGuard()
         self._threads = asyncio.Semaphore(CONCURRENT_DRY_RUNS_MAX)
 
     async def fetch_in_blocks(
@@ -94,9 +97,12 @@ class StateDiscovery:
             MissingState: If the state of `block` was pruned in the meantime. The fetched keys stay cached.
         """
 
-        def run(source: ForkStateSource) -> None:
+        def dry_run(source: ForkStateSource) -> None:
             for ahead in blocks_ahead:
                 block.run(transactions, source, ahead, time.thread_time() + DRY_RUN_CPU_S_MAX, time.thread_time)
+
+        def run(source: ForkStateSource) -> None:
+            self._guard.run_marked(transactions, partial(dry_run, source), may_wait=True)
 
         # The endpoint's hint is the same for every block, so it is requested only for a single one.
         message = _as_call_object(transactions[-1]) if len(blocks_ahead) == 1 and transactions else None

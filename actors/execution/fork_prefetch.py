@@ -16,6 +16,7 @@ from typing import Final
 from flashblocks.actors.execution.fork_discovery import UNPREDICTABLE_STATE, StateDiscovery
 from flashblocks.actors.fork.endpoints import ForkFetchError
 from flashblocks.actors.fork.reader import ForkReader
+from flashblocks.builder.crash_guard import CrashGuard
 from flashblocks.execution.block.open_block import OpenBlock
 from flashblocks.execution.errors import InvalidTransaction, MissingState
 from flashblocks.execution.pool.pool import authorities_of
@@ -54,7 +55,9 @@ class _WaitingTransaction:
 class ForkStatePrefetcher:
     """One execution client's implementation of `flashblocks.builder.prefetch.Prefetcher`."""
 
-    def __init__(self, reader: ForkReader, on_done: Callable[[bytes, str], None], log: Logger) -> None:
+    def __init__(
+        self, reader: ForkReader, on_done: Callable[[bytes, str], None], log: Logger, guard: CrashGuard
+    ) -> None:
         self._reader = reader
         self._on_done = on_done
         self._log = log
@@ -63,7 +66,7 @@ class ForkStatePrefetcher:
         self._awaiting_import: set[bytes] = set()  # transactions whose state is imported by the next flashblock
         self._waiting: dict[bytes, _WaitingTransaction] = {}
         self._has_fetched_state = False
-        self._discovery = StateDiscovery(reader)
+        self._discovery = StateDiscovery(reader, guard)
 
     @property
     def cache(self) -> ForkStateCache:

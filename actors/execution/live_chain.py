@@ -93,7 +93,10 @@ class LiveChain:
     ) -> None:
         self.platform = platform
         self.reader = reader
-        self.prefetcher = None if reader is None else ForkStatePrefetcher(reader, self.on_prefetch_done, log)
+        self.crash_guard = crash_guard or CrashGuard()
+        self.prefetcher = (
+            None if reader is None else ForkStatePrefetcher(reader, self.on_prefetch_done, log, self.crash_guard)
+        )
         self.chain = chain
         self.spec = chain.spec
         self.stages = stages
@@ -103,7 +106,6 @@ class LiveChain:
         self.follower.on_bad_shared_result = self._on_bad_shared_result
         self.pool = TransactionPool(self.spec, self._pool_head(), pool)
         self.pool.pending_state = self._pending_state
-        self.crash_guard = crash_guard or CrashGuard()
         for tx_hash, record in self.crash_guard.records.items():
             if reason := record.drop_reason:  # the ingress learns of it when it connects
                 log.error("dropped a transaction that crashes this client", tx="0x" + tx_hash.hex(), reason=reason)

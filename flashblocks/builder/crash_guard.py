@@ -14,6 +14,7 @@ from typing import TypeVar
 import msgspec
 
 from flashblocks.execution.chain.store import StoreError
+from flashblocks.execution.errors import MissingState
 from flashblocks.execution.primitives.transaction import Transaction
 
 T = TypeVar("T")
@@ -27,9 +28,8 @@ KILL_CAUSE = "the process was killed or exited"
 
 MARKED_TRANSACTIONS_MAX = 8_192
 _MARKER_HEADER = Struct("<H")  # the number of entries
-_MARKER_ENTRY = Struct("<32s?")  # the hash, and whether the gas limit is at most BRIEF_GAS_MAX
+_MARKER_ENTRY = Struct("<32s?")  # the hash, and whether the work is brief
 MARKER_BYTES = _MARKER_HEADER.size + MARKED_TRANSACTIONS_MAX * _MARKER_ENTRY.size
-EMPTY_MARKER = _MARKER_HEADER.pack(0)
 
 
 class CrashRecord(msgspec.Struct):
@@ -64,6 +64,7 @@ def record_failure(records: CrashRecords, marker: bytes, crash: str | None) -> N
     for tx_hash, is_brief in _MARKER_ENTRY.iter_unpack(entries):
         is_new = tx_hash not in records
         record = records.setdefault(tx_hash, CrashRecord(is_brief))
+        record.is_brief &= is_brief
         if crash is not None and (count == 1 or is_new):
             record.crashes += 1
             record.cause = crash[:CAUSE_CHARACTERS_MAX]
@@ -91,30 +92,41 @@ class CrashGuard:
         """The hashes of transactions that this client leaves to another one for now."""
         self._marker = bytearray() if marker is None else marker
         self._on_change = on_change
-        self._running = [EMPTY_MARKER]  # a long-running transaction of a cancelled build overlaps the next build
+        self._running: list[bytes] = []  # the entries of each call of `run_marked`; threads may overlap
 
-    def run_marked(self, transactions: Sequence[Transaction], work: Callable[[], T]) -> T:
-        """Return `work()`, and attribute a crash meanwhile to `transactions`. Exceptions propagate."""
-        marked = transactions[:MARKED_TRANSACTIONS_MAX]
-        entries = [_MARKER_ENTRY.pack(tx.hash, tx.gas_limit <= BRIEF_GAS_MAX) for tx in marked]
-        marker = _MARKER_HEADER.pack(len(entries)) + b"".join(entries)
-        self._running.append(marker)
-        self._marker[: len(marker)] = marker
+    def run_marked(self, transactions: Sequence[Transaction], work: Callable[[], T], *, may_wait: bool = False) -> T:
+        """Return `work()`, and attribute a crash meanwhile to `transactions`. Exceptions propagate.
+
+        Args:
+            may_wait: Whether the work can take long even for a transaction with little gas.
+        """
+        gas_max = 0 if may_wait else BRIEF_GAS_MAX
+        entries = b"".join([_MARKER_ENTRY.pack(tx.hash, tx.gas_limit <= gas_max) for tx in transactions])
+        self._running.append(entries)
+        self._write_marker()
         try:
             return work()
-        except StoreError:
-            raise  # the disk's fault
+        except (StoreError, MissingState):
+            raise  # not the transaction's fault
         except BaseException as error:  # a panic in a Rust extension is not an Exception
-            record_failure(self.records, marker, f"{type(error).__name__}: {error}")
+            record_failure(self.records, _encode_marker(entries), f"{type(error).__name__}: {error}")
             self._on_change()
             raise
         finally:
-            self._running.remove(marker)
-            previous = self._running[-1]
-            self._marker[: len(previous)] = previous
+            self._running.remove(entries)
+            self._write_marker()
 
     def on_completed(self, record: CrashRecord) -> None:
         """Forget the kills of a suspect that has run to its end, because it did not cause them."""
         if record.kills:
             record.kills = 0
             self._on_change()
+
+    def _write_marker(self) -> None:
+        marker = _encode_marker(b"".join(self._running))
+        self._marker[: len(marker)] = marker
+
+
+def _encode_marker(entries: bytes) -> bytes:
+    entries = entries[: MARKER_BYTES - _MARKER_HEADER.size]
+    return _MARKER_HEADER.pack(len(entries) // _MARKER_ENTRY.size) + entries

@@ -104,6 +104,20 @@ def test_crash_of_another_thread_is_not_a_long_transactions(tmp_path):
     assert drop_reasons(tmp_path) == {}
 
 
+def test_crash_during_overlapping_work_drops_neither_transaction(tmp_path):
+    def process():
+        resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+        record_crashes({"data_dir": str(tmp_path)}, structlog.get_logger())
+        guard = open_crash_guard(tmp_path)
+        guard.run_marked([LONG], lambda: guard.run_marked([BRIEF], segfault))
+
+    for _ in range(2):
+        assert in_child(process) == -signal.SIGSEGV
+    assert drop_reasons(tmp_path) == {}
+    run_process(tmp_path, LONG, segfault)
+    assert list(drop_reasons(tmp_path)) == [LONG.hash]
+
+
 def test_crash_in_the_database_is_not_the_transactions(tmp_path):
     def read_lost_page():
         database = Database(tmp_path / f"{os.getpid()}.mdb")
