@@ -5,6 +5,7 @@ import os
 import re
 import resource
 import signal
+import tempfile
 import time
 from pathlib import Path
 
@@ -82,7 +83,6 @@ def test_transaction_that_crashes_a_builder_twice_is_dropped(tmp_path, monkeypat
         reason = f"it crashed an execution client 2 times ({cause})"
         eventually(lambda: reason in " ".join(run("trace", crashing, check=False).stdout.split()))
         assert status_of(endpoints, send(endpoints, 0, CONTRACT)) == "0x1", "the nonce is free again"
-        print("restarts:", restarts(tmp_path / "data", "builder"), restarts(tmp_path / "data", "fallback-el"))
         assert max(restarts(tmp_path / "data", "builder")) == 2
 
 
@@ -108,8 +108,9 @@ def test_trap_in_revm_falls_back_and_a_crash_is_still_reported(tmp_path):
         assert "Segmentation fault" in crash["report"]
 
 
-def test_cluster_runs_with_noexec_temporary_and_run_directories(tmp_path_factory, monkeypatch):
-    with tmpfs(tmp_path_factory.getbasetemp() / "n", "noexec,mode=700") as directory:
+def test_cluster_runs_with_noexec_temporary_and_run_directories(monkeypatch):
+    # pytest's directory is too long for Ray's sockets.
+    with tempfile.TemporaryDirectory(dir="/tmp") as parent, tmpfs(Path(parent, "n"), "noexec,mode=700") as directory:
         monkeypatch.setenv("TMPDIR", str(directory))
         monkeypatch.setenv(ROOT_VARIABLE, str(directory))
         with cluster(directory / "data", "--groups", 1, "--proxies", 1) as (endpoints, _):
