@@ -58,12 +58,12 @@ pythons: tools  ## the core tests on every other installed Python from 3.11 to 3
 	done
 
 web3-7: OTHER := $(CURDIR)/.venvs/web3-7/bin
-web3-7: tools  ## the WebSocket tests and the pytest example with web3.py 7 and the lowest websockets; .venv has the newest
+web3-7: tools  ## the WebSocket tests and the pytest examples with web3.py 7 and the lowest websockets; .venv has the newest
 	@$(BIN)/uv venv --quiet --allow-existing --python $(BIN)/python $(dir $(OTHER))
 	@$(BIN)/uv pip install --quiet --system-certs --python $(OTHER)/python --require-hashes -r requirements-test.lock
 	@$(BIN)/uv pip install --quiet --system-certs --python $(OTHER)/python --no-build-isolation -e . 'web3<8' websockets==15.0
 	$(OTHER)/pytest -q $(PARALLEL) -m "not cluster and not slow" $(WEBSOCKET_TESTS)
-	$(OTHER)/pytest -q tests/cli/test_pytest_plugin.py
+	$(OTHER)/pytest -q -m cluster tests/cli/test_pytest_plugin.py
 
 setup: $(STAMP)  ## install the runtime dependencies into .venv
 

@@ -7,6 +7,7 @@ a full queue is disconnected with close code 1013 (try again later).
 """
 
 import asyncio
+import re
 import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -43,6 +44,9 @@ ACCEPT_LOOP_ITERATIONS = 3
 """Event loop iterations between accepting a socket and its `connection_made`, plus one as a margin."""
 REVOCATION_CHECK_S = 1.0
 """Interval at which a connection that was opened with a JWT checks that the token's key is still accepted."""
+
+_HTTP_1_0 = re.compile(rb"\A(GET \S+) HTTP/1\.0(?=\r\n|\Z)")
+_EMPTY_BODY_HEADER = re.compile(rb"\r\ncontent-length: *0(?=\r\n|\Z)", re.IGNORECASE)
 
 
 class HttpReply(NamedTuple):
@@ -137,6 +141,12 @@ def get_header(request: Request, name: str) -> str | None:
 def _without_surrogates(text: str) -> str:
     """Escape the surrogates that `websockets` uses for non-text bytes; JSON and UTF-8 cannot encode them."""
     return text.encode(errors="backslashreplace").decode()
+
+
+def _normalize_request(data: bytes) -> bytes:
+    """Rewrite HTTP/1.0 and `Content-Length: 0`, which health checks send and `websockets` before 17 rejects."""
+    head, end, rest = data.partition(b"\r\n\r\n")
+    return _EMPTY_BODY_HEADER.sub(b"", _HTTP_1_0.sub(rb"\1 HTTP/1.1", head)) + end + rest if end else data
 
 
 def call_route(route: Route, request: Request) -> Response:
@@ -433,6 +443,10 @@ class SubscriberConnection(IdlePingConnection, ServerConnection):
         # Without the closing handshake, during which the peer could go on sending.
         self._fail(CloseCode.POLICY_VIOLATION, REVOKED_MESSAGE)
         self.transport.abort()
+
+    def data_received(self, data: bytes) -> None:
+        """Process incoming data, normalizing a request that arrives in one piece."""
+        super().data_received(_normalize_request(data) if self.request is None and data[:4] == b"GET " else data)
 
     def process_event(self, event: Event) -> None:
         """Handle an event, and take a renewed token from a pong (`LinkClientConnection.renewal`)."""

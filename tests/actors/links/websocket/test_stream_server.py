@@ -1,5 +1,7 @@
 """The GET-only server, address parsing, and the proxy's separate metrics port."""
 
+import asyncio
+
 import aiohttp
 import pytest
 import structlog
@@ -42,6 +44,20 @@ async def test_routes_server_serves_gets_and_rejects_upgrades() -> None:
         with pytest.raises(aiohttp.WSServerHandshakeError):
             await session.ws_connect(f"http://127.0.0.1:{port.port}/ws")
     await port.close()
+
+
+@pytest.mark.parametrize(
+    "rest", [b"HTTP/1.0", b"HTTP/1.1\r\nContent-Length: 0", b"HTTP/1.0\r\ncontent-length: 0\r\nHost: localhost"]
+)
+async def test_routes_server_answers_health_checks_and_our_own_client(rest: bytes) -> None:
+    server = HttpRoutesServer("127.0.0.1", 0, {"/readyz": lambda: HttpReply(200, b"ready")})
+    await server.start()
+    reader, writer = await asyncio.open_connection("127.0.0.1", server.port)
+    writer.write(b"GET /readyz %b\r\n\r\n" % rest)
+    answer = await reader.read()
+    writer.close()
+    await server.close()
+    assert answer.startswith(b"HTTP/1.1 200") and answer.endswith(b"ready")
 
 
 def test_labels_are_added_to_every_sample() -> None:
