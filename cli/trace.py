@@ -370,7 +370,7 @@ def render_trace(spans: Sequence[Any], link: str | None, width: int) -> list[Any
     from flashblocks.tracing import reader
 
     parts: list[Any] = [_title(spans), waterfall(spans, width)]
-    if any(stage.count > 1 for stage in reader.summarize_stages(spans)):  # otherwise it would repeat the waterfall
+    if len(spans) > 2 * len(reader.summarize_stages(spans)):  # otherwise the totals would repeat the waterfall
         parts.append(stage_table(spans))
     phases = reader.phase_durations(spans)
     if phases:
@@ -392,11 +392,13 @@ def _title(spans: Sequence[Any]) -> str:
 
     root = spans[0]
     about = (names.TX_HASH, names.BLOCK_NUMBER, names.FLASHBLOCK_INDEX, names.EPOCH)
-    failed_over = (names.CAUSE, names.PREVIOUS_LEADER, names.NEW_LEADER)
-    attributes = [
-        f"{key} {root.attributes[key]}" for key in (*about, *failed_over, names.OUTCOME) if key in root.attributes
-    ]
-    lines = [f"[bold]{root.name}[/]  {_ms(root.seconds):.1f} ms  {'  '.join(attributes)}"]
+
+    def describe(*keys: str) -> str:
+        return "  ".join(f"{key} {root.attributes[key]}" for key in keys if key in root.attributes)
+
+    lines = [f"[bold]{root.name}[/]  {_ms(root.seconds):.1f} ms  {describe(*about, names.OUTCOME)}"]
+    if names.CAUSE in root.attributes:
+        lines.append(describe(names.CAUSE, names.PREVIOUS_LEADER, names.NEW_LEADER))
     reason = escape(root.attributes.get(names.REASON, ""))
     if names.FAILED_COMPONENT in root.attributes:
         failed = f"{root.attributes.get(names.PREVIOUS_LEADER)}/{root.attributes[names.FAILED_COMPONENT]}"

@@ -23,7 +23,7 @@ PORT_STEP = 1000  # no component's port ends in the same three digits
 PORT_TRIES_MAX = 16  # further ports would be in Linux's ephemeral range
 # Jaeger's process stays under 500 MB: its code takes about 80 MB, and the rest is Go's heap.
 STORE_BYTES = 250 * 2**20
-SPAN_BYTES = 1500  # estimated from the Go types of a span with nine attributes and a link
+SPAN_BYTES = 1500  # estimated from the Go types of a span with seven attributes and a link
 HEAP_TARGET_MIB = 330  # Go would otherwise let the heap grow to twice the stored traces
 HEAP_MIB_MAX = 380
 HEAP_SPIKE_MIB = 30  # Jaeger refuses spans once its heap is this close to the maximum
@@ -85,7 +85,7 @@ def choose_jaeger_ports(reserved: Collection[int], is_free: Callable[[int], bool
 
 
 def spans_per_block(flashblocks: int = 10, groups: int = 5, edge_components: int = 3) -> int:
-    """Return an upper estimate of the spans in a block's trace. *edge_components* counts proxies and rpc-nodes.
+    """Estimate the spans in a block's trace. *edge_components* counts proxies and rpc-nodes.
 
     Load does not change it, because each transaction has a small trace of its own.
     """

@@ -98,10 +98,12 @@ def test_waterfall_shows_stages_in_order(data_dir, capsys):
     assert "leader lost" in shown
 
 
-def test_stage_totals_are_shown_only_if_a_stage_repeats(data_dir):
+def test_stage_totals_are_shown_only_if_stages_repeat(data_dir):
     spans = select_trace(read_files(data_dir), f"{failover_root(901, 4).trace_id:032x}")
     assert "where the time went" not in rendered(spans, 80)
-    assert "where the time went" in rendered([*spans, msgspec.structs.replace(spans[-1], span_id="1")], 80)
+    repeated = [msgspec.structs.replace(span, span_id=f"{span.span_id}0") for span in spans[1:]]
+    assert "where the time went" not in rendered([*spans, repeated[0]], 80)
+    assert "where the time went" in rendered([*spans, *repeated], 80)
 
 
 def test_failover_is_readable_at_80_columns(data_dir):
