@@ -136,7 +136,7 @@ def parser() -> argparse.ArgumentParser:
                 help="actor of the leader group to signal; `group` signals all five at once",
             )
         _add_run_options(drill, count=DrillOptions().count)
-        _add_block_time(drill, _parse_block_time, ClusterOptions().block_time_s)
+        _add_block_time(drill, parse_block_time, ClusterOptions().block_time_s)
         drill.add_argument(
             "--history",
             type=Path,
@@ -181,15 +181,8 @@ def _add_block_time(parser: argparse.ArgumentParser, read: Callable[[str], Any],
     parser.add_argument("--block-time", type=read, default=default, metavar="S", help=text)
 
 
-def _parse_block_time(text: str) -> int | float:
-    try:
-        return parse_block_time(text)
-    except ValueError:
-        raise argparse.ArgumentTypeError(f"{text!r} is not a number of seconds, such as 2 or 0.2") from None
-
-
 def _parse_block_times(text: str) -> tuple[int | float, ...]:
-    return tuple(map(_parse_block_time, text.split(",")))
+    return tuple(map(parse_block_time, text.split(",")))
 
 
 def _list_command(options: argparse.Namespace, print_progress: ProgressPrinter) -> int:

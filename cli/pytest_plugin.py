@@ -6,7 +6,6 @@ after each test. The ini option `flashblocks_up` holds options for ``flashblocks
 
 from __future__ import annotations
 
-import argparse
 import contextlib
 import os
 import shlex
@@ -96,11 +95,12 @@ def up_arguments(configured: str) -> list[str]:
 
 def _chooses_kind_of_chain(words: list[str]) -> bool:
     """Return whether the options name `--dev`, exclude it, or describe a chain that the defaults must not change."""
+    from flashblocks.actors.component.command_line import ArgumentParser
     from flashblocks.cli import up
     from flashblocks.cli.main import _expand_option_files
     from flashblocks.cli.output import CommandError
 
-    parser = argparse.ArgumentParser(prog="flashblocks up")
+    parser = ArgumentParser(prog="flashblocks up")
     up.configure(parser, words)
     try:
         options, _ = parser.parse_known_args(_expand_option_files(words))

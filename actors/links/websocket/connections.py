@@ -144,7 +144,7 @@ def _without_surrogates(text: str) -> str:
 
 
 def _normalize_request(data: bytes) -> bytes:
-    """Rewrite HTTP/1.0 and `Content-Length: 0`, which health checks send and `websockets` before 17 rejects."""
+    """Rewrite HTTP/1.0 and `Content-Length: 0`, which health checks send and older `websockets` rejects."""
     head, end, rest = data.partition(b"\r\n\r\n")
     return _EMPTY_BODY_HEADER.sub(b"", _HTTP_1_0.sub(rb"\1 HTTP/1.1", head)) + end + rest if end else data
 
