@@ -26,7 +26,7 @@ class DrillTarget(ClusterClient):
     """Client of the cluster that a drill injects faults into."""
 
     def pids(self) -> dict[str, int]:
-        """Return the pid of every component that has one, by actor name."""
+        """Return the pid of every component that has one, by a name such as `proxy-0` or `sequencer-0/builder`."""
         endpoints = self.endpoints()
         entries = {entry["name"]: entry for key in (*EDGE_COMPONENTS, "others") for entry in endpoints.get(key, ())}
         for group in endpoints["groups"]:
