@@ -10,8 +10,16 @@ import time
 from collections.abc import Coroutine, Mapping, Sequence
 from typing import Any
 
-from flashblocks.chaos.evaluation import check_load_observed
-from flashblocks.chaos.history import DrillStarted, FlashblockSeen, HistoryEvent, ProcessReplaced, RewindAnnounced
+from flashblocks.chaos.evaluation import INCLUSION_DEADLINE_S, check_load_observed
+from flashblocks.chaos.history import (
+    DrillStarted,
+    FlashblockSeen,
+    HistoryEvent,
+    ProcessReplaced,
+    RewindAnnounced,
+    TransactionAcknowledged,
+    TransactionIncluded,
+)
 from flashblocks.chaos.load import LoadError, drill_load
 from flashblocks.chaos.rpc_observer import RpcObserver
 from flashblocks.chaos.subscribers import Subscriber
@@ -29,6 +37,7 @@ sealed.
 LOAD_S_MAX = 60.0
 SETTLE_S_MAX = 60.0
 POLL_S = 0.01
+BACKLOG_POLL_S = 0.5
 
 
 class StreamProgress:
@@ -61,6 +70,26 @@ class StreamProgress:
                 self.epoch_at = event.at
 
 
+async def wait_for_backlog(history: Sequence[HistoryEvent], stall_s: float = INCLUSION_DEADLINE_S) -> None:
+    """Wait while the transactions that an outage has delayed are being streamed. A slow machine needs longer for them.
+
+    The wait ends when none is late, or when none of the late ones has been streamed for `stall_s`.
+    """
+    late: set[str] = set()
+    deadline = time.monotonic() + SETTLE_S_MAX
+    progressed_at = time.monotonic()
+    while time.monotonic() < min(deadline, progressed_at + stall_s):
+        streamed = {each for event in history if isinstance(event, FlashblockSeen) for each in event.transactions}
+        if late & streamed:
+            progressed_at = time.monotonic()
+        since = time.time() - INCLUSION_DEADLINE_S / 2
+        late = {each.transaction for each in history if isinstance(each, TransactionAcknowledged) and each.at < since}
+        late -= streamed | {each.transaction for each in history if isinstance(each, TransactionIncluded)}
+        if not late:
+            return
+        await asyncio.sleep(BACKLOG_POLL_S)
+
+
 class Recording:
     """Sends load to a cluster and records in `history` what independent observers see."""
 
@@ -90,6 +119,7 @@ class Recording:
 
     async def finish(self) -> None:
         """Wait until everything streamed is sealed, stop, and record every node's chain."""
+        await wait_for_backlog(self.history)
         first, last = await self._wait_until_sealed()
         await self.stop()
         for source, url in self._nodes():
