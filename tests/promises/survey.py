@@ -12,6 +12,7 @@ import aiohttp
 
 from flashblocks import client
 from flashblocks.actors.component.registry import COMPONENTS
+from flashblocks.chaos import api
 from flashblocks.cli import pytest_plugin
 from flashblocks.cli.main import COMMANDS, main
 from flashblocks.wire import flashblock
@@ -115,8 +116,13 @@ def python_names() -> dict[str, list[str]]:
         "Preconfirmation.receipt": flashblock.FlashblockReceipt,
         "Account": pytest_plugin.Account,
         "Chain": pytest_plugin.Chain("", endpoints),
+        **{f"api.{each.__name__}": each for each in (api.Group, api.ActiveFault, api.Report)},
     }
+    methods = {name: each for name, each in vars(api.Chain).items() if inspect.isfunction(each) and name[0] != "_"}
+    functions = {"api.connect": api.connect, "api.drill": api.drill} | {f"Chain.{k}": v for k, v in methods.items()}
     return {
+        "api": api.__all__,
+        **{name: list(inspect.signature(each).parameters) for name, each in functions.items()},
         "client": client.__all__,
         "pytest_plugin": [name for name in ("flashblocks", "flashblocks_clean") if hasattr(pytest_plugin, name)],
         **{each.__name__: list(inspect.signature(each).parameters) for each in (client.stream, client.preconfirmed)},

@@ -1,4 +1,4 @@
-"""Data directories of earlier releases open intact, and a running cluster offers the released interface."""
+"""Data directories and backups of earlier releases open intact, and a cluster offers the released interface."""
 
 import asyncio
 import json
@@ -68,6 +68,9 @@ def cluster(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
     with tarfile.open(STORED / f"{request.param}.tar.xz") as archive:
         archive.extractall(data_dir, filter="data")
     root = run_root()
+    if request.param.startswith("backup"):
+        backup, data_dir = data_dir, tmp_path_factory.mktemp("restored")
+        flashblocks("restore", str(backup), "--data-dir", str(data_dir), root=root)
     try:
         words = (
             "--groups",
@@ -135,6 +138,21 @@ def test_released_json_keys_are_printed(cluster: StoredCluster, command: str) ->
         found.setdefault(f"{command} {kind}".strip(), set()).update(keys(value))
     gone = {name: words for name, words in missing("json", found).items() if name.startswith(command)}
     assert gone == {}
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("cluster", ["data-77b6e22"], indirect=True)
+def test_released_json_keys_of_operations_are_printed(cluster: StoredCluster, tmp_path: Path) -> None:
+    operations = {
+        "env": (),
+        "backup": (str(tmp_path / "backup"),),
+        "scale": ("--proxies", "2"),
+        "rotate-secrets": (),
+    }
+    found = {command: keys(cluster.printed(command, *words)[0]) for command, words in operations.items()}
+    words = ("restore", str(tmp_path / "backup"), "--data-dir", str(tmp_path / "restored"), "--json")
+    found["restore"] = keys(json.loads(flashblocks(*words, root=cluster.root).stdout))
+    assert {name: gone for name, gone in missing("json", found).items() if name in found} == {}
 
 
 @on_one_release
