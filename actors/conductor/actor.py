@@ -26,6 +26,7 @@ from flashblocks.actors.conductor.op_node_repair import OpNodeRepair
 from flashblocks.actors.conductor.override import LeaderOverride
 from flashblocks.actors.conductor.peers import QUERY_S_MAX as PEER_S_MAX
 from flashblocks.actors.conductor.peers import PeerPoller
+from flashblocks.actors.conductor.protocol_limit import ProtocolLimit
 from flashblocks.actors.conductor.raft_supervisor import RaftSupervisor
 from flashblocks.actors.conductor.rewinds import RewindRpc
 from flashblocks.actors.conductor.rpc import ConductorRpc
@@ -93,8 +94,9 @@ class Conductor:
             traceparent_in_metadata=settings.traceparent_in_metadata,
             own_secret=derive_stream_secret(secret),
         )
+        self.protocol = ProtocolLimit(self.raft)
         self.stream = StreamOutput(
-            self.stream_server, self.rollup_boost, platform.fault_point, self.raft.protocol_version, self.trace, log
+            self.stream_server, self.rollup_boost, platform.fault_point, self.protocol.version, self.trace, log
         )
         self.metrics = ConductorMetrics(
             registry,
@@ -180,7 +182,9 @@ class Conductor:
             settings.host,
             settings.rpc_port,
             {
-                **guard_operator_methods(self.rpc.methods(), secret, settings.operator_addresses),
+                **guard_operator_methods(
+                    self.rpc.methods() | self.protocol.methods(), secret, settings.operator_addresses
+                ),
                 **self.rewinds.methods(secret),
                 "flashblocks_status": self._status_method,
             },

@@ -29,7 +29,7 @@ from flashblocks.actors.operations.health import (
     wait_until,
 )
 from flashblocks.actors.operations.installation import INSPECT_S_MAX, NEEDS_STOP
-from flashblocks.wire.protocol import IncompatibleProtocol, negotiate
+from flashblocks.wire.protocol import LIMIT_PROTOCOL_METHOD, IncompatibleProtocol, negotiate
 
 STEADY_S = 1.0  # also lets proxies and ingresses reconnect to a restarted group
 LEADER_S_MAX = 30.0
@@ -146,6 +146,8 @@ class Rollout:
             self._cluster.progress(f"checking {python}")
             await self._inspect(python, sorted(host for host, each in wanted if each == python))
         await self._check_protocols()
+        if self._python and groups:
+            await self._limit_protocol(self._versions[self._python].protocol.highest)
         for key, kind in EDGE_COMPONENTS.items():
             if len(entries := self._cluster.endpoints()[key]) == 1 and entries[0]["name"] in edge:
                 self._cluster.progress(f"there is only one {kind}: its clients will reconnect when it restarts")
@@ -180,6 +182,23 @@ class Rollout:
                         f"{python} has version {version}, which is incompatible with {running} of {name}; "
                         f"upgrade one release at a time, or {NEEDS_STOP}"
                     ) from None
+
+    async def _limit_protocol(self, version: int) -> None:
+        """Before a rollback, wait until the recent blocks have nothing that conductors of *version* cannot decode."""
+        statuses = await self._statuses()
+        urls = [
+            group["actors"]["conductor"]["rpc"]
+            for group in self._cluster.groups()
+            if (running := version_of(statuses.get(f"{group['name']}/conductor")))
+            and running.protocol.highest > version
+        ]
+
+        async def problem() -> str:
+            calls = (self._cluster.client(url).call(LIMIT_PROTOCOL_METHOD, hex(version)) for url in urls)
+            is_readable = False not in await asyncio.gather(*calls, return_exceptions=True)
+            return "" if is_readable else f"its recent flashblocks have fields that protocol {version} lacks"
+
+        await wait_until(self._cluster, "the chain", problem, self._timeout_s)
 
     # Order
 
