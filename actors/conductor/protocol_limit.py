@@ -37,5 +37,6 @@ class ProtocolLimit:
         if self._limit >= EXTENSIBLE_BODIES:
             return True
         state = self._raft.replicated_state
-        blocks = (*state.sealed_blocks[-REPLAYED_BLOCKS_MAX:], *([state.open_block] if state.open_block else []))
-        return all(without_additions(entry.body) == entry.body for block in reversed(blocks) for entry in block.entries)
+        entries = [entry for block in state.sealed_blocks[-REPLAYED_BLOCKS_MAX:] for entry in block.entries]
+        entries += state.open_block.entries if state.open_block else ()
+        return all(without_additions(entry.body) == entry.body for entry in reversed(entries))
