@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from contextlib import suppress
 
 from flashblocks.actors.execution.engine_cache import load_engine
 from flashblocks.actors.execution.native_libraries import load_native_libraries
@@ -78,4 +79,5 @@ async def load_interpreter_when_idle(platform: Platform = REAL_PLATFORM) -> None
     while time.process_time() - used_s > IDLE_CPU_SHARE_MAX:
         used_s = time.process_time()
         await asyncio.sleep(1.0)
-    await asyncio.to_thread(backend.load_interpreter)
+    with suppress(MemoryError):  # its first use tries again
+        await asyncio.to_thread(backend.load_interpreter)

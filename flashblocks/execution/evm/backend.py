@@ -6,7 +6,9 @@ one transaction at a time. An instance that is not kept is closed at once.
 
 import atexit
 import gzip
+import mmap
 import struct
+import sys
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
@@ -28,6 +30,7 @@ if TYPE_CHECKING:
 ENGINE_FILE = "engine.wasm.gz"
 IDLE_PAGES_MAX = 640
 """Limit on the total memory of the idle instances, in 64 KiB pages: 40 MiB."""
+INTERPRETER_IMPORT_BYTES = 32 << 20  # importing py-evm takes up to half of this
 
 
 class Fallback(StrEnum):
@@ -83,8 +86,17 @@ def warm_up() -> None:
         _release_instance(instance)
 
 
+@cache
 def load_interpreter() -> None:
-    """Import py-evm ahead of its first use, because the import takes more than a second."""
+    """Import py-evm, which takes more than a second.
+
+    Raises MemoryError if it may not fit, because a partial import would keep the last memory of the process.
+    """
+    try:
+        mmap.mmap(-1, INTERPRETER_IMPORT_BYTES, flags=mmap.MAP_PRIVATE).close()
+    except OSError:
+        if "flashblocks.execution.evm.frame" not in sys.modules:
+            raise MemoryError("not enough memory to load the interpreter") from None
     import flashblocks.execution.evm.frame  # noqa: F401
 
 
@@ -151,7 +163,8 @@ def _fits_revm_integers(state: BlockState, call: EvmCall) -> bool:
 
 
 def _interpret(state: BlockState, call: EvmCall) -> EvmResult:
-    from flashblocks.execution.evm.frame import interpret  # imports py-evm
+    load_interpreter()
+    from flashblocks.execution.evm.frame import interpret
 
     return interpret(state, call)
 

@@ -47,3 +47,30 @@ def test_warm_up_loads_the_interpreter_without_wasmtime() -> None:
     )
     found = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     assert found.stdout == "True\n"
+
+
+def test_trap_without_memory_for_the_interpreter_fails_only_that_call() -> None:
+    pytest.importorskip("wasmtime")
+    code = """
+import re, resource, sys
+from flashblocks.actors.execution.warm_up import warm_up_process
+from flashblocks.execution.block.genesis import default_genesis, load_genesis
+from flashblocks.execution.evm.assembler import assemble
+from flashblocks.execution.rpc.calls import AccountOverride, call
+
+def run(source):
+    overrides = {bytes(20): AccountOverride(code=assemble(source))}
+    return call(spec, block.header, state, to=bytes(20), gas=50_000_000, overrides=overrides).output
+
+warm_up_process()
+spec, block, state = load_genesis(default_genesis())
+used = int(re.search(r"VmData:\\s*(\\d+)", open("/proc/self/status").read())[1]) << 10
+resource.setrlimit(resource.RLIMIT_DATA, (used + (12 << 20), resource.RLIM_INFINITY))
+try:
+    run("1 1000000 mstore push0 push0 push0 push0 push0 address gas call")
+except MemoryError as error:
+    print(error)
+print(run("1 push0 return"), "eth" in sys.modules)
+"""
+    found = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
+    assert found.stdout == "not enough memory to load the interpreter\nb'\\x00' False\n"
