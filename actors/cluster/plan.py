@@ -181,6 +181,11 @@ class ClusterOptions(msgspec.Struct, frozen=True, kw_only=True):
             raise OptionsError(f"--{component} {choice}: {has} (--groups {self.groups})")
 
     @property
+    def is_default(self) -> bool:
+        """Whether this is the cluster without a name of its own, to which the standard ports belong."""
+        return self.name == ClusterOptions().name
+
+    @property
     def counts(self) -> dict[str, int]:
         """The numbers of groups and instances, as the keyword arguments of the port and placement functions."""
         return {

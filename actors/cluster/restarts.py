@@ -5,11 +5,11 @@ from __future__ import annotations
 import time
 from collections import deque
 from collections.abc import Collection
-from pathlib import Path
 
 import msgspec
 
-VM_STATISTICS = Path("/proc/vmstat")
+from flashblocks.actors.component.host_health import count_out_of_memory_kills
+
 OUT_OF_MEMORY = "the kernel killed it for lack of memory"
 EXIT_AFTER_KILL_S_MAX = 5.0
 KILLS_MAX = 100
@@ -59,12 +59,12 @@ class MemoryKills:
     """
 
     def __init__(self) -> None:
-        self._count = _read_kill_count()
+        self._count = count_out_of_memory_kills()
         self._seen_at: deque[float] = deque(maxlen=KILLS_MAX)
 
     def poll(self) -> None:
         """Note the time of new kills. Call this about once a second, so that old kills are not taken for new ones."""
-        count = _read_kill_count()
+        count = count_out_of_memory_kills()
         self._seen_at.extend([time.monotonic()] * min(count - self._count, KILLS_MAX))
         self._count = count
 
@@ -75,11 +75,3 @@ class MemoryKills:
             if time.monotonic() - self._seen_at.popleft() <= EXIT_AFTER_KILL_S_MAX:
                 return True
         return False
-
-
-def _read_kill_count() -> int:
-    """Return how many processes the kernel has killed for memory since it booted, or 0 if it does not say."""
-    try:
-        return int(VM_STATISTICS.read_text().partition("\noom_kill ")[2].split()[0])
-    except (OSError, IndexError):
-        return 0

@@ -189,18 +189,17 @@ def start(
 
 def _reserve_ports(claim: NameClaim, options: ClusterOptions, data_dir: Path, temporary: bool) -> ClusterPorts:
     """Choose free ports and record them in ``state.json`` before another starter can choose the same."""
-    is_default = options.name == ClusterOptions().name
     with ports_lock():
         reserved = ports_of_running_clusters()
         ports = choose_ports(
             **options.counts,
-            standard_first=is_default,
+            standard_first=options.is_default,
             reserved=reserved,
             is_free=partial(is_port_free, options.host),
             rpc_port=options.rpc_port,
         )
         if options.jaeger:
-            taken = {*reserved, *ports.all_ports(), *(() if is_default else standard_ports())}
+            taken = {*reserved, *ports.all_ports(), *(() if options.is_default else standard_ports())}
             jaeger = choose_jaeger_ports(taken, lambda port: can_listen(LOOPBACK, port))
             ports = msgspec.structs.replace(ports, jaeger=jaeger)
         write_state(claim, data_dir, temporary, ports.all_ports())
@@ -209,7 +208,7 @@ def _reserve_ports(claim: NameClaim, options: ClusterOptions, data_dir: Path, te
 
 def describe_moved_ports(options: ClusterOptions, ports: ClusterPorts) -> list[str]:
     """Return a warning for the default cluster if its RPC or its other servers are not on the documented ports."""
-    if options.name != ClusterOptions().name:
+    if not options.is_default:
         return []
     lines = []
     if ports.rpc_nodes and not options.rpc_port and ports.rpc_nodes[0] != RPC_PORT:

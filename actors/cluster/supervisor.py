@@ -33,7 +33,7 @@ from flashblocks.actors.cluster.host_requests import HostPaths
 from flashblocks.actors.cluster.local_rollout import LocalRollout
 from flashblocks.actors.cluster.local_scaling import resized_spec, store_spec
 from flashblocks.actors.cluster.operator_config import OPERATOR_CONFIG_FILE, operator_config
-from flashblocks.actors.cluster.plan import ClusterOptions, ComponentPlan, count_needed_for_first_block
+from flashblocks.actors.cluster.plan import ComponentPlan, count_needed_for_first_block
 from flashblocks.actors.cluster.preparation import watching_preparations
 from flashblocks.actors.cluster.progress import ProgressWriter
 from flashblocks.actors.cluster.ray_actor import create_wake_pipe, read_pid_file, start_error_path
@@ -278,8 +278,7 @@ class Supervisor:
         self._cluster = LocalRayCluster(self._directory.ray, self._directory.pid_dir, self._data_dir, options.log_level)
         workers = count_needed_for_first_block(self._spec.plan)
         if self._forked is None:
-            is_default = options.name == ClusterOptions().name
-            self._cluster.start(workers, dashboard=options.dashboard, standard_port=is_default)
+            self._cluster.start(workers, dashboard=options.dashboard, standard_port=options.is_default)
             return
         with self._forked.as_interpreter():
             self._cluster.start_fast(workers)

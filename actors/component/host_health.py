@@ -13,6 +13,7 @@ IDLE_FRACTION_MIN = 0.1
 """With this much idle time a host is not overloaded: the load average also counts disk waits and past bursts."""
 IDLE_SAMPLE_S = 0.5
 CPU_STATISTICS = Path("/proc/stat")
+VM_STATISTICS = Path("/proc/vmstat")
 
 
 def describe_host_problems(*directories: Path | str) -> str:
@@ -55,6 +56,15 @@ def _idle_fraction(cores: set[int]) -> float:
     except OSError:
         return 0.0
     return (idle - idle_before) / max(1, total - total_before)
+
+
+def count_out_of_memory_kills() -> int:
+    """Return how many processes the kernel has killed for memory since it booted, or 0 if it does not say."""
+    try:
+        lines = VM_STATISTICS.read_text().splitlines()
+    except OSError:
+        return 0
+    return next((int(line.split()[1]) for line in lines if line.startswith("oom_kill ")), 0)
 
 
 def _cpu_ticks(cores: set[int]) -> tuple[int, int]:

@@ -6,13 +6,13 @@ A failing disk costs only the memory of earlier processes, so these functions ig
 from __future__ import annotations
 
 import mmap
-import re
 import time
 from contextlib import suppress
 from pathlib import Path
 
 import msgspec
 
+from flashblocks.actors.component.host_health import count_out_of_memory_kills
 from flashblocks.builder.crash_guard import MARKER_BYTES, CrashGuard, CrashRecords, record_failure
 from flashblocks.wire.durable import write_file
 
@@ -21,7 +21,6 @@ RECORDS_FILE = "transaction-crashes.bin"
 RECORDS_MAX = 16_384
 RECORDS_LIFETIME_S = 3600.0  # since the last change; after an upgrade, the transaction may work
 GUARD_FRAME = f" in {CrashGuard.run_marked.__name__}\n"
-VMSTAT = Path("/proc/vmstat")
 COUNTER_BYTES = 8  # the marker is followed by the machine's count of out-of-memory kills when it was created
 
 
@@ -31,7 +30,7 @@ def open_crash_guard(data_dir: Path) -> CrashGuard:
     marker = None
     with suppress(OSError):
         # A sparse file would kill the process when the disk is full.
-        content = bytes(MARKER_BYTES) + _out_of_memory_kills().to_bytes(COUNTER_BYTES)
+        content = bytes(MARKER_BYTES) + count_out_of_memory_kills().to_bytes(COUNTER_BYTES)
         write_file(data_dir / MARKER_FILE, content, durable=False)
         with open(data_dir / MARKER_FILE, "r+b") as file:
             marker = mmap.mmap(file.fileno(), 0)
@@ -79,14 +78,9 @@ def _crash_cause(marker: bytes, crash_report: str) -> str | None:
     """Return why the process died, or None without evidence that the marked work was the cause."""
     if GUARD_FRAME in crash_report:  # the report has only the stack of the thread that received the signal
         return crash_report.splitlines()[0].removeprefix("Fatal Python error: ")
-    if not crash_report and _out_of_memory_kills() > int.from_bytes(marker[MARKER_BYTES:]):
+    if not crash_report and count_out_of_memory_kills() > int.from_bytes(marker[MARKER_BYTES:]):
         return "out of memory"
     return None
-
-
-def _out_of_memory_kills() -> int:
-    found = re.search(rb"^oom_kill (\d+)$", _read(VMSTAT), re.MULTILINE)
-    return int(found[1]) if found else 0
 
 
 def _read(path: Path) -> bytes:

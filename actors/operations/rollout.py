@@ -145,9 +145,10 @@ class Rollout:
         for python in sorted({python for _, python in wanted}):
             self._cluster.progress(f"checking {python}")
             await self._inspect(python, sorted(host for host, each in wanted if each == python))
-        await self._check_protocols()
+        statuses = await self._statuses()
+        self._check_protocols(statuses)
         if self._python and groups:
-            await self._limit_protocol(self._versions[self._python].protocol.highest)
+            await self._limit_protocol(self._versions[self._python].protocol.highest, statuses)
         for key, kind in EDGE_COMPONENTS.items():
             if len(entries := self._cluster.endpoints()[key]) == 1 and entries[0]["name"] in edge:
                 self._cluster.progress(f"there is only one {kind}: its clients will reconnect when it restarts")
@@ -171,8 +172,8 @@ class Rollout:
             raise ClusterError(f"{python} differs between the hosts: {found}; install the same release on all")
         self._versions[python] = versions[0]
 
-    async def _check_protocols(self) -> None:
-        for name, status in (await self._statuses()).items():
+    def _check_protocols(self, statuses: dict[str, dict[str, Any] | None]) -> None:
+        for name, status in statuses.items():
             running = version_of(status)
             for python, version in self._versions.items():
                 try:
@@ -183,9 +184,8 @@ class Rollout:
                         f"upgrade one release at a time, or {NEEDS_STOP}"
                     ) from None
 
-    async def _limit_protocol(self, version: int) -> None:
+    async def _limit_protocol(self, version: int, statuses: dict[str, dict[str, Any] | None]) -> None:
         """Before a rollback, wait until the recent blocks have nothing that conductors of *version* cannot decode."""
-        statuses = await self._statuses()
         urls = [
             group["actors"]["conductor"]["rpc"]
             for group in self._cluster.groups()

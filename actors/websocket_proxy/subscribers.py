@@ -48,7 +48,7 @@ from flashblocks.wire.external_stream import ExternalFlashblock
 from flashblocks.wire.flashblock import decode_body
 from flashblocks.wire.flashblock_json import encode_json
 from flashblocks.wire.forwarded_for import client_address, join_forwarded_for
-from flashblocks.wire.frames import AnnounceGapFrame, FlashblockFrame, RewindFrame, encode_frame, frame_for_protocol
+from flashblocks.wire.frames import AnnounceGapFrame, FlashblockFrame, RewindFrame, encode_frame
 from flashblocks.wire.hexadecimal import WireError, data
 from flashblocks.wire.jwt import authenticate
 from flashblocks.wire.keys import Secret
@@ -127,12 +127,9 @@ class OutgoingFlashblock:
         return encoded
 
     def _encode(self, message_format: Format) -> bytes:
-        if message_format not in FRAME_FORMATS:
-            return _json_message(self.text, message_format)
-        frame = self.frame()
-        if isinstance(frame, FlashblockFrame):
-            frame = frame_for_protocol(frame, FRAME_FORMATS[message_format])
-        return binary_message(encode_frame(frame))
+        if message_format in FRAME_FORMATS:
+            return binary_message(encode_frame(self.frame(), FRAME_FORMATS[message_format]))
+        return _json_message(self.text, message_format)
 
 
 def _json_message(text: bytes, message_format: Format) -> bytes:

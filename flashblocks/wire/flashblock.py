@@ -109,16 +109,8 @@ class Flashblock(msgspec.Struct, frozen=True):
         return self.is_on_demand or (self.index == 0 and read_millis_part(self.diff.transactions) is not None)
 
 
-class _PackedBase(msgspec.Struct, array_like=True):
-    parent_beacon_block_root: bytes
-    parent_hash: bytes
-    fee_recipient: bytes
-    prev_randao: bytes
-    block_number: int
-    gas_limit: int
-    timestamp: int
-    extra_data: bytes
-    base_fee_per_gas: bytes
+class _PackedBase(FlashblockBase, frozen=True, array_like=True):
+    base_fee_per_gas: bytes  # type: ignore[assignment]  # MessagePack has no 256-bit integers
 
 
 class _PackedMetadata(msgspec.Struct, array_like=True):

@@ -13,7 +13,7 @@ import msgspec
 
 from flashblocks.wire.flashblock import Flashblock, body_digest, without_additions
 from flashblocks.wire.hexadecimal import WireError
-from flashblocks.wire.protocol import EXTENSIBLE_BODIES, Subprotocols
+from flashblocks.wire.protocol import EXTENSIBLE_BODIES, PROTOCOL, Subprotocols
 
 FRAME_SUBPROTOCOLS = Subprotocols("flashblocks.frame")
 SUBPROTOCOL = FRAME_SUBPROTOCOLS.names[0]  # the newest
@@ -192,8 +192,10 @@ def frame_for_protocol(frame: FlashblockFrame, protocol: int) -> FlashblockFrame
     return msgspec.structs.replace(frame, body=body, digest=body_digest(body))
 
 
-def encode_frame(frame: Frame) -> bytes:
-    """Encode a frame as the MessagePack array (tag, field, field, …)."""
+def encode_frame(frame: Frame, protocol: int = PROTOCOL.highest) -> bytes:
+    """Encode a frame as the MessagePack array (tag, field, field, …), for a receiver of this protocol version."""
+    if isinstance(frame, FlashblockFrame):
+        frame = frame_for_protocol(frame, protocol)
     fields = _wire_fields(frame)
     if isinstance(frame, CommittedFrame):
         fields = (_wire_fields(frame.frame), *fields[1:])

@@ -46,7 +46,6 @@ from flashblocks.wire.frames import (
     RewindFrame,
     decode_frame,
     encode_frame,
-    frame_for_protocol,
 )
 from flashblocks.wire.hexadecimal import WireError
 from flashblocks.wire.jwt import TokenError, authenticate, check_token, has_valid_token
@@ -322,10 +321,7 @@ class _EncodedFrame:
 
     def binary(self, protocol: int) -> bytes:
         if protocol not in self._binary:
-            frame = self._frame
-            if isinstance(frame, FlashblockFrame):
-                frame = frame_for_protocol(frame, protocol)
-            self._binary[protocol] = binary_message(encode_frame(frame))
+            self._binary[protocol] = binary_message(encode_frame(self._frame, protocol))
         return self._binary[protocol]
 
     def text(self) -> bytes | None:

@@ -4,6 +4,7 @@ import pytest
 
 from flashblocks.actors.cluster import restarts
 from flashblocks.actors.cluster.restarts import MemoryKills, RestartCounter, Restarts
+from flashblocks.actors.component import host_health
 
 
 def test_only_the_expected_restart_is_planned():
@@ -18,7 +19,7 @@ def test_only_the_expected_restart_is_planned():
 @pytest.fixture
 def set_kills(tmp_path, monkeypatch):
     path = tmp_path / "vmstat"
-    monkeypatch.setattr(restarts, "VM_STATISTICS", path)
+    monkeypatch.setattr(host_health, "VM_STATISTICS", path)
     return lambda count: path.write_text(f"pgfault 12\noom_kill {count}\nnuma_hit 5\n")
 
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 import structlog
 
-from flashblocks.actors.component import transaction_crashes
+from flashblocks.actors.component import host_health
 from flashblocks.actors.component.crash_report import record_crashes
 from flashblocks.actors.component.transaction_crashes import RECORDS_FILE, open_crash_guard, read_records
 from flashblocks.actors.fallback_el.builder_crashes import POSTPONE_S_MAX, BuilderCrashes
@@ -78,7 +78,7 @@ def test_long_transaction_survives_several_kills_but_cannot_loop(tmp_path):
 
 def test_kill_for_lack_of_memory_is_a_crash(tmp_path, monkeypatch):
     vmstat = tmp_path / "vmstat"
-    monkeypatch.setattr(transaction_crashes, "VMSTAT", vmstat)
+    monkeypatch.setattr(host_health, "VM_STATISTICS", vmstat)
     vmstat.write_text("pgfault 9\noom_kill 4\n")
     for count in (5, 6):
         run_process(tmp_path, LONG, kill)
