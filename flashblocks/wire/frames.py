@@ -88,11 +88,12 @@ class LeadershipFrame(msgspec.Struct, frozen=True, array_like=True):
     """Conductor to rollup-boost: whether this group is the leader, and the leader epoch.
 
     `protocol` is the highest protocol version that every Raft member speaks. The frame is sent again when that changes.
+    The conductor's core and conductors of version 1 leave it at 0, which counts as the oldest version.
     """
 
     epoch: int
     leading: bool
-    protocol: int = 1
+    protocol: int = 0
 
 
 class RewindFrame(msgspec.Struct, frozen=True, array_like=True):
