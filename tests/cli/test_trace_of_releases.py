@@ -13,7 +13,7 @@ from flashblocks.tracing.context import run_name, set_run_name
 from flashblocks.tracing.reader import TRACE_FILES, read_files
 
 STORED = Path(__file__).parents[1] / "promises" / "stored"
-WITHOUT_TRACES = {"data-7b23bf9.tar.xz", "data-format4-200ms.tar.xz"}
+WITHOUT_TRACES = {"backup-77b6e22.tar.xz", "data-7b23bf9.tar.xz", "data-format4-200ms.tar.xz"}
 
 
 @pytest.mark.parametrize("archive", sorted({path.name for path in STORED.glob("*.tar.xz")} - WITHOUT_TRACES))
