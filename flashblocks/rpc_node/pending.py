@@ -52,7 +52,7 @@ INVALID = "invalid"
 AFTER_INVALID = "after_invalid"
 
 
-class PendingView(msgspec.Struct, frozen=True):
+class PendingStatus(msgspec.Struct, frozen=True):
     """The current meaning of the block tag `pending`: the open block, or `latest` with the reason."""
 
     source: Literal["flashblocks", "latest"]
@@ -382,14 +382,14 @@ class PendingStateMachine:
         """Whether a buffered flashblock waits for missing data, which is requested after a short grace period."""
         return bool(self._pacer.wanted)
 
-    def view(self, now: float) -> PendingView:
+    def view(self, now: float) -> PendingStatus:
         """Return what `pending` refers to now. Without an open block that is `latest`, with the reason."""
         if self.last_appended_at is None:
-            return PendingView("latest", "no flashblock yet")
+            return PendingStatus("latest", "no flashblock yet")
         silence = "stream is stale" if self.is_stale(now) else ""
         if self.open_block is None or self.open_block.next_index == 0:
-            return PendingView("latest", silence or "no flashblock on the newest block yet")
-        return PendingView("flashblocks", silence, self.open_block.first.payload_id, self.open_block.next_index - 1)
+            return PendingStatus("latest", silence or "no flashblock on the newest block yet")
+        return PendingStatus("flashblocks", silence, self.open_block.first.payload_id, self.open_block.next_index - 1)
 
     def is_stale(self, now: float) -> bool:
         """Return whether the stream has been silent for so long that `pending` may be out of date."""
