@@ -38,23 +38,23 @@ from flashblocks.actors.links.jsonrpc.operator_methods import Operators, exclude
 from flashblocks.actors.links.jsonrpc.server import Method, Probes
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.actors.rpc_node.admin import RpcAdmin
-from flashblocks.actors.rpc_node.cluster_queues import ClusterQueues
-from flashblocks.actors.rpc_node.deposit_injector import DepositInjector
-from flashblocks.actors.rpc_node.dev.accounts import RpcAccounts
+from flashblocks.actors.rpc_node.anvil.accounts import RpcAccounts
+from flashblocks.actors.rpc_node.anvil.block_waits import RpcBlockWaits
+from flashblocks.actors.rpc_node.anvil.deposit_injector import DepositInjector
+from flashblocks.actors.rpc_node.anvil.fork_deposits import ForkDeposits
+from flashblocks.actors.rpc_node.anvil.method_table import by_caller, rejecting_methods, with_aliases
+from flashblocks.actors.rpc_node.anvil.node_info import RpcNodeInfo
 from flashblocks.actors.rpc_node.dev.builder_streams import BuilderStreams
-from flashblocks.actors.rpc_node.dev.method_table import by_caller, rejecting_methods, with_aliases
+from flashblocks.actors.rpc_node.dev.cluster_queues import ClusterQueues
 from flashblocks.actors.rpc_node.dev.miner import RpcMiner
-from flashblocks.actors.rpc_node.dev.mining import RpcMining
-from flashblocks.actors.rpc_node.dev.node_info import RpcNodeInfo
 from flashblocks.actors.rpc_node.dev.pool import RpcPool
+from flashblocks.actors.rpc_node.dev.rewind import RpcRewind
+from flashblocks.actors.rpc_node.dev.sealer import Sealer
 from flashblocks.actors.rpc_node.dev.state import RpcState
 from flashblocks.actors.rpc_node.dev.state_dump import RpcStateDump
 from flashblocks.actors.rpc_node.follower import PreconfFollower
-from flashblocks.actors.rpc_node.fork_deposits import ForkDeposits
 from flashblocks.actors.rpc_node.keys import RpcKeys, UnlockAccounts, unlocked_accounts
 from flashblocks.actors.rpc_node.local_chain import LocalChain
-from flashblocks.actors.rpc_node.rewind import RpcRewind
-from flashblocks.actors.rpc_node.sealer import Sealer
 from flashblocks.actors.rpc_node.sender import RpcSender
 from flashblocks.actors.rpc_node.simulate import RpcSimulation
 from flashblocks.actors.rpc_node.subscriptions import RpcSubscriptions
@@ -386,7 +386,7 @@ class RpcNode:
         commands = self._rewinding.methods() if self.settings.conductor_urls else {}
         if accounts is not None:
             public |= RpcNodeInfo(self.follower, reads, self._reader.file if self._reader else None).methods()
-            public |= RpcMining(self.follower).methods()
+            public |= RpcBlockWaits(self.follower).methods()
             commands |= accounts.operator_methods()
         if accounts is not None and self._miner is not None:
             pool = RpcPool(view, reads, self._sent, self._queues, self._sealer)

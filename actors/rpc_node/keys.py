@@ -12,7 +12,7 @@ import orjson
 from flashblocks.actors.execution.time_slicing import StepRunner, as_single_step
 from flashblocks.actors.links.jsonrpc.parsing import encode_bounded
 from flashblocks.actors.links.jsonrpc.server import Method
-from flashblocks.actors.rpc_node.dev.accounts import RpcAccounts
+from flashblocks.actors.rpc_node.anvil.accounts import RpcAccounts
 from flashblocks.actors.rpc_node.dev.miner import RpcMiner
 from flashblocks.actors.rpc_node.sender import RpcSender
 from flashblocks.actors.rpc_node.transaction_filler import (

@@ -14,8 +14,8 @@ import msgspec
 from flashblocks.actors.execution.historical_states import HistoricalStateReader
 from flashblocks.actors.execution.view import ChainView
 from flashblocks.actors.links.jsonrpc.caller import CALLER
+from flashblocks.actors.rpc_node.dev.sealer import Sealer
 from flashblocks.actors.rpc_node.follower import PreconfFollower
-from flashblocks.actors.rpc_node.sealer import Sealer
 from flashblocks.execution.primitives.header import Header
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.execution.rpc.arguments import PENDING, BlockId

@@ -1,4 +1,4 @@
-"""The test methods of anvil and Hardhat. A change to the chain is a transaction, so Raft replicates it like any other.
+"""What only a development chain's rpc-node has: sealing on demand, the clock, snapshots and state edits.
 
-Each module's class has `methods()` for any client, or `operator_methods()`. `method_table` adds aliases and rejections.
+A change to the chain is a transaction, so Raft replicates it like any other.
 """

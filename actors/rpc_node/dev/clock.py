@@ -8,9 +8,9 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Any
 
 from flashblocks.actors.links.jsonrpc.server import Method
-from flashblocks.actors.rpc_node.dev.arguments import parse_quantity
+from flashblocks.actors.rpc_node.anvil.arguments import parse_quantity
+from flashblocks.actors.rpc_node.dev.sealer import Sealer
 from flashblocks.actors.rpc_node.follower import PreconfFollower
-from flashblocks.actors.rpc_node.sealer import Sealer
 from flashblocks.execution.rpc.serialization import RpcBlock
 from flashblocks.rpc_node.requested_time import RequestedTime
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, SERVER_ERROR, RpcError

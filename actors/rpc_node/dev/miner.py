@@ -8,11 +8,11 @@ from typing import Any
 
 from flashblocks.actors.execution.reads import RpcReads
 from flashblocks.actors.links.jsonrpc.server import Method
-from flashblocks.actors.rpc_node.cluster_queues import ClusterQueues
-from flashblocks.actors.rpc_node.dev.arguments import parse_quantity
+from flashblocks.actors.rpc_node.anvil.arguments import parse_quantity
 from flashblocks.actors.rpc_node.dev.clock import RpcClock, check_timestamp
+from flashblocks.actors.rpc_node.dev.cluster_queues import ClusterQueues
+from flashblocks.actors.rpc_node.dev.sealer import Sealer
 from flashblocks.actors.rpc_node.follower import PreconfFollower
-from flashblocks.actors.rpc_node.sealer import Sealer
 from flashblocks.actors.rpc_node.sender import RpcSender
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction

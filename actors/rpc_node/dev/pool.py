@@ -9,8 +9,8 @@ from typing import Any
 
 from flashblocks.actors.execution.reads import RpcReads
 from flashblocks.actors.links.jsonrpc.server import Method
-from flashblocks.actors.rpc_node.cluster_queues import ClusterQueues
-from flashblocks.actors.rpc_node.sealer import Sealer
+from flashblocks.actors.rpc_node.dev.cluster_queues import ClusterQueues
+from flashblocks.actors.rpc_node.dev.sealer import Sealer
 from flashblocks.actors.rpc_node.view import PreconfView
 from flashblocks.execution.pool.validation import decode_for_pool
 from flashblocks.execution.primitives.keccak import keccak256

@@ -8,8 +8,8 @@ from typing import Any
 from flashblocks.actors.execution.calls import RpcCalls
 from flashblocks.actors.execution.reads import RpcReads
 from flashblocks.actors.links.jsonrpc.server import Method
-from flashblocks.actors.rpc_node.deposit_injector import DepositInjector
-from flashblocks.actors.rpc_node.dev.arguments import parse_quantity
+from flashblocks.actors.rpc_node.anvil.arguments import parse_quantity
+from flashblocks.actors.rpc_node.anvil.deposit_injector import DepositInjector
 from flashblocks.actors.rpc_node.dev.miner import RpcMiner
 from flashblocks.execution.block.state_edits import NONCE_MAX, StateEdit
 from flashblocks.execution.errors import InvalidTransaction

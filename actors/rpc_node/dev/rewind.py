@@ -21,10 +21,10 @@ from flashblocks.actors.links.client_list import ClientList
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.actors.links.platform import Platform
-from flashblocks.actors.rpc_node.cluster_queues import ClusterQueues, call_all
-from flashblocks.actors.rpc_node.dev.arguments import parse_quantity
+from flashblocks.actors.rpc_node.anvil.arguments import parse_quantity
+from flashblocks.actors.rpc_node.dev.cluster_queues import ClusterQueues, call_all
+from flashblocks.actors.rpc_node.dev.sealer import DEPOSIT_BLOCKS_MAX, Sealer
 from flashblocks.actors.rpc_node.follower import PreconfFollower
-from flashblocks.actors.rpc_node.sealer import DEPOSIT_BLOCKS_MAX, Sealer
 from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.replicated_state.commands import RejectionReason
 from flashblocks.rpc_node.events import BlockRef

@@ -6,7 +6,7 @@ import asyncio
 from typing import Any
 
 from flashblocks.actors.links.jsonrpc.server import Method
-from flashblocks.actors.rpc_node.dev.arguments import parse_quantity
+from flashblocks.actors.rpc_node.anvil.arguments import parse_quantity
 from flashblocks.actors.rpc_node.follower import PreconfFollower
 from flashblocks.execution.rpc.serialization import block_time_ms
 from flashblocks.rpc_node.chain_updates import ChainUpdate, HeadChanged
@@ -19,7 +19,7 @@ MINED_BLOCKS_MAX = 30
 BLOCK_S_MAX = 30.0
 
 
-class RpcMining:
+class RpcBlockWaits:
     """The mining methods of a chain that produces blocks on a schedule: they wait for blocks."""
 
     def __init__(self, follower: PreconfFollower) -> None:

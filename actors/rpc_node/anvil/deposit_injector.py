@@ -12,8 +12,8 @@ from flashblocks.actors.execution.fork_discovery import UNPREDICTABLE_STATE
 from flashblocks.actors.links.client_list import ClientList
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.actors.links.platform import Platform
-from flashblocks.actors.rpc_node.fork_deposits import ForkDeposits
-from flashblocks.actors.rpc_node.sealer import Sealer
+from flashblocks.actors.rpc_node.anvil.fork_deposits import ForkDeposits
+from flashblocks.actors.rpc_node.dev.sealer import Sealer
 from flashblocks.actors.rpc_node.sender import RpcSender
 from flashblocks.execution.block.state_edits import StateEdit
 from flashblocks.execution.pool.validation import FORK_STATE_UNAVAILABLE

@@ -9,8 +9,8 @@ from flashblocks.actors.execution.reads import RpcReads
 from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.links.jsonrpc.operator_methods import Operators
 from flashblocks.actors.links.jsonrpc.server import Method
-from flashblocks.actors.rpc_node.deposit_injector import Deposit, DepositInjector
-from flashblocks.actors.rpc_node.dev.arguments import parse_quantity
+from flashblocks.actors.rpc_node.anvil.arguments import parse_quantity
+from flashblocks.actors.rpc_node.anvil.deposit_injector import Deposit, DepositInjector
 from flashblocks.actors.rpc_node.transaction_filler import FilledTransaction
 from flashblocks.execution.rpc.arguments import parse_address
 from flashblocks.rpc_node.unsupported_methods import NONCE_TOO_LOW
