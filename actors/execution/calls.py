@@ -81,14 +81,21 @@ class RpcCalls:
         """eth_estimateGas: estimate on `pending`, the state that a transaction sent now will see.
 
         `latest` is treated as `pending` too. Libraries send it by default, and an estimate that misses a contract
-        deployed 200 ms ago makes the next transaction run out of gas.
+        deployed 200 ms ago makes the next transaction run out of gas. So does one that finds a contract's work for the
+        open block done, if the transaction is in the block after it.
         """
         name = parse_block_id(block, PENDING)
         header, state = await self._view.state_of(PENDING if name == LATEST else name)
         try:
-            return quantity(await self.execute(estimate_gas, header, state, message, state_overrides, block_overrides))
+            gas = await self.execute(estimate_gas, header, state, message, state_overrides, block_overrides)
         except CallReverted as reverted:
             raise revert_error(str(reverted), reverted.revert_data) from None
+        if (later := self._view.later_header(header)) is not None:
+            with suppress(CallReverted, RpcError):
+                gas = max(
+                    gas, await self.execute(estimate_gas, later, state, message, state_overrides, block_overrides)
+                )
+        return quantity(gas)
 
     async def create_access_list(self, message: Any, block: Any = None, state_overrides: Any = None) -> dict[str, Any]:
         """eth_createAccessList: return the state that a message touches, and its gas use with that access list."""

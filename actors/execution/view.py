@@ -10,7 +10,7 @@ from flashblocks.actors.execution.historical_states import HistoricalStateReader
 from flashblocks.execution.chain.chain import STATES_IN_MEMORY_MAX, Chain
 from flashblocks.execution.primitives.header import ZERO_HASH, Header
 from flashblocks.execution.primitives.transaction import Transaction
-from flashblocks.execution.rpc.arguments import LATEST, BlockId, parse_block_id
+from flashblocks.execution.rpc.arguments import LATEST, PENDING, BlockId, parse_block_id
 from flashblocks.execution.rpc.serialization import RpcBlock
 from flashblocks.execution.state.world import WorldState
 from flashblocks.wire.jsonrpc import PRUNED_HISTORY, SERVER_ERROR, RpcError
@@ -104,10 +104,19 @@ class ChainView:
         found = await self.find_state_block(name)
         if found is None:
             raise RpcError(SERVER_ERROR, "header not found")
+        header = self._next_header(found) if name == PENDING else found.header
         state = await self.state_after(found)
         if pinned is not None:
-            pinned[name] = found.header, state
-        return found.header, state
+            pinned[name] = header, state
+        return header, state
+
+    def _next_header(self, newest: RpcBlock) -> Header:
+        """Return the header in which calls at `pending` run."""
+        return newest.header
+
+    def later_header(self, header: Header) -> Header | None:
+        """Return the header after this one if the caller's next transaction may well miss this block, else None."""
+        return None
 
     async def state_after(self, block: RpcBlock) -> WorldState:
         """Return the state after a block. Raises RpcError if it is unavailable."""
@@ -126,7 +135,8 @@ class ChainView:
         known = chain.ancestor_hashes(header.hash if header.number <= chain.earliest_number else header.parent_hash)
 
         def lookup(number: int) -> bytes | None:
-            found = header.parent_hash if number == header.number - 1 else known(number)
+            # The chain does not have the parent yet if that is the open block.
+            found = header.parent_hash if number == header.number - 1 else known(number) or chain.canonical_hash(number)
             if found is None and chain.genesis_number <= number < header.number:
                 raise self._pruned_error()
             return found

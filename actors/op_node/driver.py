@@ -153,9 +153,9 @@ class OpNodeDriver:
         self.log.warning("chain rewound", block=number, hash=block_hash, refusal=response.error or None)
         return response
 
-    async def force_deposits(self, transactions: tuple[bytes, ...]) -> RespondAction:
-        """Queue these deposits for the next block."""
-        return await self._dispatch_and_wait(DepositsForcedEvent(next(self._tokens), transactions))
+    async def force_deposits(self, transactions: tuple[bytes, ...], request: SealRequest | None) -> RespondAction:
+        """Queue these deposits for the next block, and follow the request."""
+        return await self._dispatch_and_wait(DepositsForcedEvent(next(self._tokens), transactions, request))
 
     async def request_seal(self, request: SealRequest) -> L2BlockRef | None:
         """Pass on a development chain's request. Return the head if this op-node soon seals the requested block."""

@@ -289,11 +289,12 @@ class OpNodeRpc:
         except DepositRejected as error:
             raise RpcError(SERVER_ERROR, str(error)) from None
 
-    async def force_deposits(self, transactions: Any) -> None:
-        """Queue these raw deposit transactions for the next block."""
+    async def force_deposits(self, transactions: Any, seal_request: Any = None) -> None:
+        """Queue these raw deposit transactions for the next block, which a seal request can give a timestamp."""
         if not isinstance(transactions, list):
             raise WireError("expected an array of raw transactions")
-        response = await self._driver.force_deposits(tuple(map(to_bytes, transactions)))
+        request = None if seal_request is None else self._parse_seal_request(seal_request)
+        response = await self._driver.force_deposits(tuple(map(to_bytes, transactions)), request)
         if response.error:
             raise RpcError(SERVER_ERROR, response.error)
 
@@ -303,10 +304,13 @@ class OpNodeRpc:
 
     async def request_seal(self, request: Any) -> dict[str, Any] | None:
         """Seal a development chain's blocks up to a height or a time. The leader returns its head once it is there."""
+        head = await self._driver.request_seal(self._parse_seal_request(request))
+        return None if head is None else {**head.id.to_json(), "betweenBlocks": self._core.driver.is_between_blocks}
+
+    def _parse_seal_request(self, request: Any) -> SealRequest:
         if self._core.driver.dev_clock is None:
             raise RpcError(SERVER_ERROR, "only an op-node with --rewindable seals blocks on demand")
-        head = await self._driver.request_seal(SealRequest.from_json(request))
-        return None if head is None else {**head.id.to_json(), "betweenBlocks": self._core.driver.is_between_blocks}
+        return SealRequest.from_json(request)
 
     async def deposits(self, number: Any) -> list[dict[str, Any]]:
         """Return the deposits of L1 block `number` and later."""

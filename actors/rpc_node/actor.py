@@ -52,6 +52,7 @@ from flashblocks.actors.rpc_node.dev.rewind import RpcRewind
 from flashblocks.actors.rpc_node.dev.sealer import Sealer
 from flashblocks.actors.rpc_node.dev.state import RpcState
 from flashblocks.actors.rpc_node.dev.state_dump import RpcStateDump
+from flashblocks.actors.rpc_node.dev.view import DevChainView
 from flashblocks.actors.rpc_node.follower import PreconfFollower
 from flashblocks.actors.rpc_node.keys import RpcKeys, UnlockAccounts, unlocked_accounts
 from flashblocks.actors.rpc_node.local_chain import LocalChain
@@ -264,7 +265,8 @@ class RpcNode:
             follower, op_node_urls, settings.execution_urls, secret, platform, has_own_clients=settings.state_edits
         )
         sealer = self._sealer if settings.conductor_urls else None
-        view = PreconfView(follower, past, forked.with_fork_state, self._trusted_proxies, sealer)
+        seen = follower, past, forked.with_fork_state, self._trusted_proxies, settings.block_time_s or 1
+        view = PreconfView(*seen) if sealer is None else DevChainView(sealer, *seen)
         self._sender = RpcSender(
             view,
             self.follower,
@@ -280,9 +282,14 @@ class RpcNode:
             fork_reader=self._reader,
             platform=platform,
         )
-        run = self._background.run_steps
         reads = forked.wrap_methods(
-            RpcReads(view, run, self._sender.pool_nonce, self._sender.find_queued_transaction, platform.monotonic)
+            RpcReads(
+                view,
+                self._background.run_steps,
+                self._sender.pool_nonce,
+                self._sender.find_queued_transaction,
+                platform.monotonic,
+            )
         )
         inline_clock = platform.monotonic if sealer is not None and self._reader is None else None
         calls = forked.wrap_methods(RpcCalls(view, self._background, settings, inline_clock))
@@ -348,7 +355,7 @@ class RpcNode:
                 is_forked=fork is not None,
             )
         )
-        keys = RpcKeys(accounts, filler, self._sender, run, development, self._miner)
+        keys = RpcKeys(accounts, filler, self._sender, self._background.run_steps, development, self._miner)
         test_methods, commands = self._test_methods(development, keys, view, reads, calls)
         self.server = platform.rpc_server(
             settings.host,
@@ -385,12 +392,13 @@ class RpcNode:
         public = self._rewinding.methods()
         commands = self._rewinding.methods() if self.settings.conductor_urls else {}
         if accounts is not None:
-            public |= RpcNodeInfo(self.follower, reads, self._reader.file if self._reader else None).methods()
+            fork = self._reader.file if self._reader else None
+            public |= RpcNodeInfo(view, reads, fork, self._rewinding.snapshots).methods()
             public |= RpcBlockWaits(self.follower).methods()
             commands |= accounts.operator_methods()
         if accounts is not None and self._miner is not None:
             pool = RpcPool(view, reads, self._sent, self._queues, self._sealer)
-            dump = RpcStateDump(view, self._background, self.settings.genesis_path)
+            dump = RpcStateDump(view, self._background, self._miner, self.settings.genesis_path)
             public |= by_caller(accounts.operators, self._miner.mining_methods(), dict(public))
             public |= self._miner.methods() | pool.methods()
             commands |= self._miner.clock.operator_methods() | pool.operator_methods() | dump.operator_methods()

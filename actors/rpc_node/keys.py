@@ -107,6 +107,9 @@ class RpcKeys:
         return await self._send_as_deposit(self._development, await self._filler.fill(transaction, bytes(20)))
 
     async def _send_as_deposit(self, development: RpcAccounts, filled: FilledTransaction) -> str:
+        if self._miner is not None:
+            await self._miner.preconfirm_accepted()  # they may fund the account
+        await development.check_impersonated(filled)
         timestamp = 0 if self._miner is None else await self._miner.clock.take_for_deposit()
         return await development.send_impersonated(filled, timestamp)
 

@@ -9,16 +9,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Container
 
-import msgspec
-
 from flashblocks.actors.execution.historical_states import HistoricalStateReader
 from flashblocks.actors.execution.view import ChainView
 from flashblocks.actors.links.jsonrpc.caller import CALLER
-from flashblocks.actors.rpc_node.dev.sealer import Sealer
 from flashblocks.actors.rpc_node.follower import PreconfFollower
 from flashblocks.execution.primitives.header import Header
 from flashblocks.execution.primitives.transaction import Transaction
-from flashblocks.execution.rpc.arguments import PENDING, BlockId
+from flashblocks.execution.rpc.arguments import BlockId
 from flashblocks.execution.rpc.serialization import RpcBlock
 from flashblocks.execution.state.world import WorldState
 from flashblocks.rpc_node.block_resolution import (
@@ -32,6 +29,7 @@ from flashblocks.rpc_node.block_resolution import (
     resolve_state,
 )
 from flashblocks.rpc_node.chain_updates import ChainRewound, ChainUpdate, HeadChanged
+from flashblocks.rpc_node.next_block import header_after, next_header
 from flashblocks.wire.jsonrpc import REQUEST_TIMED_OUT, RpcError
 
 SEAL_WAIT_S = 8.0
@@ -43,10 +41,7 @@ Resolver = Callable[[BlockId, int, BlockPrefix | None, BlockPrefix | None], Reso
 
 
 class PreconfView(ChainView):
-    """Read access to the rpc-node's chain, including the preconfirmed open block.
-
-    On a development chain, `sealer` seals a block that a read waits for, and has the time that calls on `pending` see.
-    """
+    """Read access to the rpc-node's chain, including the preconfirmed open block."""
 
     def __init__(
         self,
@@ -54,11 +49,11 @@ class PreconfView(ChainView):
         past: HistoricalStateReader | None,
         seen: Callable[[WorldState], WorldState],
         trusted_proxies: Container[str],
-        sealer: Sealer | None = None,
+        block_time_s: int,
     ) -> None:
         super().__init__(follower.chain, past, seen)
         self._follower = follower
-        self._sealer = sealer
+        self._block_time_s = block_time_s
         self._trusted_proxies = trusted_proxies
         self._watermarks = ReceiptWatermarks()
         self._head_changed: asyncio.Future[None] | None = None
@@ -72,12 +67,18 @@ class PreconfView(ChainView):
         """Return the block whose state a tag, number or hash refers to for this caller."""
         return await self._resolve(name, resolve_state)
 
-    async def state_of(self, name: BlockId) -> tuple[Header, WorldState]:
-        """Return the header and state to read at. On a development chain, `pending` has the next block's time."""
-        header, state = await super().state_of(name)
-        if self._sealer is not None and name == PENDING:
-            header = msgspec.structs.replace(header, timestamp=self._sealer.next_timestamp())
-        return header, state
+    def _next_header(self, newest: RpcBlock) -> Header:
+        return next_header(self.spec, newest, self._block_time_s)
+
+    def later_header(self, header: Header) -> Header | None:
+        """Return the header after the open block's if the caller has a receipt from that block.
+
+        Many libraries read the latest block between an estimate and its send, and so wait for the seal.
+        """
+        pending = self._follower.pending()
+        if pending is None or header.number != pending.number or self._watermarks.get(self._client_address()) is None:
+            return None
+        return header_after(self.spec, pending, self._block_time_s)
 
     def find_transaction(self, tx_hash: bytes) -> tuple[RpcBlock, int] | None:
         """Return the block and position of a transaction, searching sealed blocks before the open one; or None."""
@@ -125,15 +126,13 @@ class PreconfView(ChainView):
                 case UseOpenBlock():
                     return pending
                 case WaitForSeal(number):
-                    if self._sealer is not None:
-                        self._sealer.seal_for_read(number)
                     block_s = 0 if pending is None else pending.header.timestamp - head.header.timestamp
                     seconds = min(max(SEAL_WAIT_S, SEAL_WAIT_BLOCKS * block_s), SEAL_WAIT_S_MAX)
-                    await self._wait_for_head_change(started_at + seconds - loop.time(), number)
+                    await self._wait_for_seal(number, started_at + seconds - loop.time())
                 case None:
                     return None
 
-    async def _wait_for_head_change(self, seconds: float, number: int) -> None:
+    async def _wait_for_seal(self, number: int, seconds: float) -> None:
         """Wait up to `seconds` for a head change or a rewind. Raise RpcError if no time is left."""
         if self._head_changed is None:
             self._head_changed = asyncio.get_running_loop().create_future()

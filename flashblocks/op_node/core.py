@@ -135,8 +135,8 @@ class OpNodeCore:
                 self._rewinds.add(now, event)
             case DepositAddedEvent(number, deposit_id, deposit):
                 self.l1.add_deposit(number, deposit_id, deposit)
-            case DepositsForcedEvent(token, transactions):
-                self._force_deposits(token, transactions)
+            case DepositsForcedEvent():
+                self._force_deposits(event)
             case DepositsDroppedEvent(deposit_ids):
                 self.l1.remove_deposits(deposit_ids)
                 self.driver.forced.clear()
@@ -175,15 +175,17 @@ class OpNodeCore:
         if token:
             self._actions.append(RespondAction(token, error, disposition))
 
-    def _force_deposits(self, token: int, transactions: tuple[bytes, ...]) -> None:
+    def _force_deposits(self, event: DepositsForcedEvent) -> None:
         error = ""
         system = self.config.system_config if self.head is None else self.config.system_config_at(self.head.timestamp)
         try:
-            for transaction in transactions:
+            for transaction in event.transactions:
                 self.driver.forced.add(transaction, system.gas_limit)
+            if event.seal_request is not None:  # in the same step, so that no block has the one without the other
+                self.driver.on_seal_request(self._now, event.seal_request)
         except DepositRejected as rejected:
             error = str(rejected)
-        self._respond(token, error)
+        self._respond(event.token, error)
 
     # Sequencer control
 

@@ -56,10 +56,11 @@ class DepositAddedEvent(BaseEvent, frozen=True):
 
 
 class DepositsForcedEvent(BaseEvent, frozen=True):
-    """flashblocks_forceDeposits was called with these raw transactions."""
+    """flashblocks_forceDeposits was called with these raw transactions, and perhaps a request for their block."""
 
     token: int
     transactions: tuple[bytes, ...]
+    seal_request: SealRequest | None = None
 
 
 class DepositsDroppedEvent(BaseEvent, frozen=True):

@@ -35,9 +35,14 @@ class EvmSnapshot(msgspec.Struct, frozen=True):
 
 
 class EvmSnapshots:
-    """Snapshots by id. Ids count from 1 and are never reused; the oldest snapshot is evicted at the limit."""
+    """Snapshots by id. Ids count from 1 and are never reused; the oldest snapshot is evicted at the limit.
+
+    Attributes:
+        reset_count: How often the chain was reset to genesis.
+    """
 
     def __init__(self) -> None:
+        self.reset_count = 0
         self._next_id = 1
         self._by_id: dict[int, EvmSnapshot] = {}
 
@@ -54,6 +59,10 @@ class EvmSnapshots:
         """Return the snapshot with this id, or None if it was used or never existed."""
         return self._by_id.get(snapshot_id)
 
+    def blocks(self) -> dict[int, BlockRef]:
+        """Return the block of each snapshot, by id."""
+        return {snapshot_id: each.block for snapshot_id, each in self._by_id.items()}
+
     def discard_from(self, snapshot_id: int) -> None:
         """Discard this snapshot and all later ones, after the chain was reverted to it."""
         self._by_id = {other: kept for other, kept in self._by_id.items() if other < snapshot_id}
@@ -61,3 +70,4 @@ class EvmSnapshots:
     def clear(self) -> None:
         """Discard all snapshots, after the chain was reset to genesis."""
         self._by_id.clear()
+        self.reset_count += 1

@@ -12,6 +12,7 @@ from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.actors.rpc_node.anvil.arguments import parse_quantity
 from flashblocks.actors.rpc_node.anvil.deposit_injector import Deposit, DepositInjector
 from flashblocks.actors.rpc_node.transaction_filler import FilledTransaction
+from flashblocks.execution.primitives.transaction import intrinsic_and_floor_gas
 from flashblocks.execution.rpc.arguments import parse_address
 from flashblocks.rpc_node.unsupported_methods import NONCE_TOO_LOW
 from flashblocks.wire.hexadecimal import data, to_int
@@ -70,8 +71,24 @@ class RpcAccounts:
         """Return whether the caller is an operator and may send unsigned transactions from the account."""
         return (self._auto_impersonate or account in self._impersonated) and self.operators.include_caller()
 
+    async def check_impersonated(self, filled: FilledTransaction) -> None:
+        """Raise RpcError for a transaction that a pool would reject, or that a deposit cannot stand for."""
+        fields = filled.fields
+        if fields.get("authorization_list"):
+            text = "an impersonated account cannot send an authorizationList; send it from an account with a key"
+            raise RpcError(INVALID_PARAMS, text)
+        needed = max(intrinsic_and_floor_gas(fields.get("data", b""), fields.get("to") is None, (), 0))
+        if fields["gas_limit"] < needed:
+            raise RpcError(SERVER_ERROR, f"intrinsic gas too low: gas {fields['gas_limit']}, minimum needed {needed}")
+        balance = to_int(await self._reads.balance(data(filled.sender), "pending"))
+        if balance < fields.get("value", 0):
+            text = (
+                f"insufficient funds for transfer: address {data(filled.sender)} have {balance} want {fields['value']}"
+            )
+            raise RpcError(SERVER_ERROR, text)
+
     async def send_impersonated(self, filled: FilledTransaction, timestamp: int = 0) -> str:
-        """Send an impersonated account's transaction as a deposit, and return its hash once it has a receipt."""
+        """Send a checked transaction as a deposit, and return its hash once it has a receipt."""
         fields = filled.fields
         (tx_hash,) = await self._injector.inject(
             Deposit(

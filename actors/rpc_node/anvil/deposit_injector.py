@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 from secrets import token_bytes
+from typing import Any
 
 import msgspec
 
@@ -19,7 +20,7 @@ from flashblocks.execution.block.state_edits import StateEdit
 from flashblocks.execution.pool.validation import FORK_STATE_UNAVAILABLE
 from flashblocks.execution.primitives.transaction import decode_transaction, encode_deposit
 from flashblocks.wire.hexadecimal import data
-from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
+from flashblocks.wire.jsonrpc import INVALID_PARAMS, SERVER_ERROR, RpcError
 from flashblocks.wire.keccak import keccak256
 from flashblocks.wire.keys import Secret
 
@@ -98,8 +99,11 @@ class DepositInjector:
 
     async def _force(self, raws: list[bytes], timestamp: int = 0) -> None:
         """Send the deposits to every op-node, and wait for the last one's flashblock."""
+        params: list[Any] = [[data(raw) for raw in raws]]
+        if self._sealer is not None and timestamp:
+            params.append(self._sealer.request_for(timestamp).to_json())
         for _ in range(TRIES_MAX):
-            responses = await asyncio.gather(*(self._send_to_op_node(op_node, raws) for op_node in self.op_nodes))
+            responses = await asyncio.gather(*(self._send_to_op_node(op_node, params) for op_node in self.op_nodes))
             rejection = next((response for response in responses if response), None)
             if rejection is not None:
                 raise RpcError(SERVER_ERROR, rejection)
@@ -110,10 +114,12 @@ class DepositInjector:
                 return
         raise RpcError(SERVER_ERROR, "no block included the deposit; check the cluster with: flashblocks status")
 
-    async def _send_to_op_node(self, op_node: RpcClient, raws: list[bytes]) -> str:
+    async def _send_to_op_node(self, op_node: RpcClient, params: list[Any]) -> str:
         try:
-            await op_node.call("flashblocks_forceDeposits", [data(raw) for raw in raws])
+            await op_node.call("flashblocks_forceDeposits", *params)
         except RpcRejected as rejected:
+            if rejected.code == INVALID_PARAMS and len(params) > 1:  # the previous release takes no seal request
+                return await self._send_to_op_node(op_node, params[:1])
             return rejected.message
         except RpcNoResponse:
             pass  # a dead op-node is not the leader

@@ -15,6 +15,7 @@ from flashblocks.execution.errors import MissingState
 from flashblocks.execution.pool.validation import FORK_STATE_UNAVAILABLE
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.execution.rpc.arguments import PENDING
+from flashblocks.execution.rpc.serialization import RpcBlock
 from flashblocks.execution.state.world import WorldState
 from flashblocks.fork.dry_run import BLOCK_TIME_S_DEFAULT, DryRunBlock
 from flashblocks.fork.requests import StateKey
@@ -94,7 +95,7 @@ class ForkDeposits:
         """Wait until block `number` is the next to be opened. Return False if it is open already."""
         try:
             async with asyncio.timeout(2 * LEAD_S_MAX):
-                while (newest := (await self._view.state_of(PENDING))[0].number) < number - 1:  # noqa: ASYNC110
+                while (newest := (await self._pending()).number) < number - 1:  # noqa: ASYNC110
                     await asyncio.sleep(POLL_INTERVAL_S)
         except TimeoutError:
             raise RpcError(
@@ -102,9 +103,17 @@ class ForkDeposits:
             ) from None
         return newest < number
 
+    async def _pending(self) -> RpcBlock:
+        """Return the open block, or the head if none is open."""
+        found = await self._view.find_state_block(PENDING)
+        assert found is not None, "every chain has a head"
+        return found
+
     async def _newest_block(self) -> DryRunBlock:
         view = self._view
-        header, state = await view.state_of(PENDING)
+        newest = await self._pending()
+        header = newest.header
+        state = await view.state_after(newest)
         parent = view.chain.block(header.parent_hash)
         is_regular = parent is not None and parent.number > view.chain.genesis_number
         block_time_s = header.timestamp - parent.header.timestamp if parent and is_regular else BLOCK_TIME_S_DEFAULT

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from secrets import token_hex
+from secrets import randbits
 from typing import Any
 
 from flashblocks.actors.execution.reads import RpcReads
+from flashblocks.actors.execution.view import ChainView
 from flashblocks.actors.fork.endpoints import display_names
 from flashblocks.actors.fork.reader import ForkFile
 from flashblocks.actors.links.jsonrpc.server import Method
-from flashblocks.actors.rpc_node.follower import PreconfFollower
+from flashblocks.rpc_node.evm_snapshots import EvmSnapshots
 from flashblocks.tracing.upstream_metrics import package_version
 from flashblocks.wire.hexadecimal import data, quantity
 
@@ -17,11 +18,12 @@ from flashblocks.wire.hexadecimal import data, quantity
 class RpcNodeInfo:
     """The node's name and metadata, in anvil's format. `fork` is None on a chain that is not forked."""
 
-    def __init__(self, follower: PreconfFollower, reads: RpcReads, fork: ForkFile | None) -> None:
-        self._follower = follower
+    def __init__(self, view: ChainView, reads: RpcReads, fork: ForkFile | None, snapshots: EvmSnapshots) -> None:
+        self._view = view
+        self._snapshots = snapshots
         self._reads = reads
         self._fork = fork
-        self._instance_id = "0x" + token_hex(32)
+        self._instance_id = randbits(255)
 
     def methods(self) -> dict[str, Method]:
         """Return the RPC handlers by method name."""
@@ -41,14 +43,15 @@ class RpcNodeInfo:
 
     async def metadata(self) -> dict[str, Any]:
         """anvil_metadata, hardhat_metadata."""
-        head = self._follower.chain.head
+        head = await self._view.latest()
+        snapshots = self._snapshots.blocks()
         return {
             "clientVersion": await self.client_version(),
-            "chainId": self._follower.chain.spec.chain_id,
-            "instanceId": self._instance_id,
+            "chainId": self._view.spec.chain_id,
+            "instanceId": data((self._instance_id + self._snapshots.reset_count).to_bytes(32)),
             "latestBlockNumber": head.number,
             "latestBlockHash": data(head.hash),
-            "snapshots": {},
+            "snapshots": {quantity(key): [block.number, data(block.hash)] for key, block in snapshots.items()},
             **self._forked_network(),
         }
 
@@ -66,9 +69,9 @@ class RpcNodeInfo:
 
     async def node_info(self) -> dict[str, Any]:
         """anvil_nodeInfo. Foundry reads `network` to enable support for deposit transactions."""
-        chain = self._follower.chain
+        chain = self._view.chain
         fork = self._fork
-        head = chain.head
+        head = await self._view.latest()
         return {
             "currentBlockNumber": head.number,
             "currentBlockTimestamp": head.header.timestamp,

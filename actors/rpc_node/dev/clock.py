@@ -18,6 +18,7 @@ from flashblocks.wire.seal_request import TIMESTAMP_BITS
 
 TIMESTAMP_MAX = 1 << (TIMESTAMP_BITS - 1)
 """The latest time that may be requested. The other half of the range is left for the chain to run on."""
+MILLISECONDS_ABOVE = 10**12  # as in anvil's evm_setTime
 OPEN_BLOCK_LEAD_S_MAX = 600
 """A time this far after the head's is later than the open block's, which a jump therefore need not wait to see."""
 
@@ -48,7 +49,15 @@ class RpcClock:
 
     async def set_next_block_timestamp(self, timestamp: Any) -> None:
         """evm_setNextBlockTimestamp: give the block of the next transaction, or the next mined one, this time."""
+        self._set(parse_quantity(timestamp, "timestamp"), is_fixed=True)
+
+    async def set_time(self, timestamp: Any) -> int:
+        """evm_setTime: set the clock, in seconds or milliseconds, and return the seconds by which it moves."""
         wanted = parse_quantity(timestamp, "timestamp")
+        self._set(wanted // 1000 if wanted > MILLISECONDS_ABOVE else wanted, is_fixed=False)
+        return self._sealer.requested_timestamp() - self._follower.chain.head.header.timestamp
+
+    def _set(self, wanted: int, *, is_fixed: bool) -> None:
         head_time = self._follower.chain.head.header.timestamp
         if wanted < head_time:
             raise RpcError(INVALID_PARAMS, f"Timestamp error: {wanted} is lower than previous block's timestamp")
@@ -56,15 +65,10 @@ class RpcClock:
             raise RpcError(
                 INVALID_PARAMS, f"Timestamp error: {wanted} is the previous block's timestamp; use a later one"
             )
-        self._hold(self._sealer.requested_time.at(wanted))
-
-    async def set_time(self, timestamp: Any) -> int:
-        """evm_setTime: like `evm_setNextBlockTimestamp`, and return the seconds by which the clock moves."""
-        await self.set_next_block_timestamp(timestamp)
-        return self._sealer.requested_timestamp() - self._follower.chain.head.header.timestamp
+        self._hold(self._sealer.requested_time.at(wanted, is_fixed=is_fixed))
 
     def _hold(self, requested: RequestedTime) -> None:
-        check_timestamp(requested.next_timestamp(self._follower.chain.head.header.timestamp))
+        check_timestamp(requested.next_timestamp(self._follower.chain.head, self._follower.pending()))
         self._sealer.requested_time = requested
 
     async def apply(self) -> RpcBlock | None:

@@ -102,7 +102,7 @@ class RpcMiner:
 
     async def _is_executable(self, transaction: Transaction, sender: bytes) -> bool:
         nonce = to_int(await self._reads.nonce(data(sender), "latest"))
-        base_fee = self._sealer.newest_block().header.base_fee_per_gas
+        base_fee = self._sealer.next_header().base_fee_per_gas
         return transaction.nonce == nonce and transaction.max_fee_per_gas >= base_fee
 
     async def mine(self, blocks: Any = None, interval: Any = None) -> None:
@@ -113,14 +113,13 @@ class RpcMiner:
             await self._mine(count, interval_s)
 
     async def evm_mine(self, options: Any = None) -> str:
-        """evm_mine: seal one block, or `options["blocks"]` blocks, of which the last has the given timestamp."""
+        """evm_mine: seal one block, or `options["blocks"]` blocks, of which the first has the given timestamp."""
         fields = options if isinstance(options, dict) else {"timestamp": options}
         count = _parse_count(fields.get("blocks"))
         is_timed = fields.get("timestamp") is not None
         async with self._lock:
             if is_timed and count:
-                first_time = parse_quantity(fields["timestamp"], "timestamp") - (count - 1)
-                await self.clock.set_next_block_timestamp(max(0, first_time))
+                await self.clock.set_next_block_timestamp(fields["timestamp"])
             await self._mine(count, 1 if is_timed else 0)
         return "0x0"
 
@@ -153,13 +152,18 @@ class RpcMiner:
         """Have all accepted transactions published that can be, and return the number of their last block, or 0."""
         return await self._preconfirm(await self._accepted())
 
+    async def seal_accepted(self) -> None:
+        """Seal every transaction that has a receipt, or that was accepted and can be included."""
+        await self._sealer.seal_through(await self.preconfirm_accepted())
+        await self._sealer.seal_open_block()
+
     async def _accepted(self) -> list[Transaction]:
         transactions = map(decode_transaction, await self._queues.transactions())
         return [each for each in transactions if self._chain.find_transaction(each.hash) is None]
 
     async def _preconfirm(self, transactions: list[Transaction]) -> int:
         """Have those transactions published that can be, and return the number of their last block, or 0."""
-        base_fee = self._sealer.newest_block().header.base_fee_per_gas
+        base_fee = self._sealer.next_header().base_fee_per_gas
         senders = dict.fromkeys(each.sender for each in transactions)
         first_gap = {sender: to_int(await self._reads.nonce(data(sender), "pending")) for sender in senders}
         for each in transactions:

@@ -70,7 +70,7 @@ class RpcRewind:
         self.conductors = ClientList(
             conductor_urls, lambda url: platform.rpc_client(url, jwt_secret=jwt_secret, timeout_s=RESPONSE_S_MAX)
         )
-        self._snapshots = EvmSnapshots()
+        self.snapshots = EvmSnapshots()
         self._lock = asyncio.Lock()
 
     def methods(self) -> dict[str, Method]:
@@ -105,28 +105,25 @@ class RpcRewind:
             for _ in range(DEPOSIT_BLOCKS_MAX):
                 if not all(map(chain.find_transaction, forced)):
                     await self._sealer.seal_through(chain.head.number + 1)
-            pending = self._follower.pending()
-            if pending is not None and pending.transaction_count > 1:
-                await self._sealer.seal_through(pending.number)
-            await self._follower.wait_until_published()  # a block's transactions are found just before it is the head
+            await self._sealer.seal_open_block()
             head = chain.head
             snapshot = EvmSnapshot(
                 BlockRef(head.number, head.hash), self._unsealed(queued), self._sealer.requested_time
             )
-            return quantity(self._snapshots.add(snapshot))
+            return quantity(self.snapshots.add(snapshot))
 
     async def revert(self, name: Any) -> bool:
         """evm_revert: restore the chain, the queues and the clock, and return whether the snapshot existed."""
-        number = to_int(name, "snapshot id") if not isinstance(name, int) else name
+        number = parse_quantity(name, "snapshot id")
         async with self._lock:
-            snapshot = self._snapshots.get(number)
+            snapshot = self.snapshots.get(number)
             if snapshot is None:
                 return False
             if await self._is_unchanged(snapshot):
                 self._sealer.requested_time = snapshot.requested_time
             else:
                 await self._restore(snapshot, f"evm_revert to snapshot {quantity(number)}")
-            self._snapshots.discard_from(number)
+            self.snapshots.discard_from(number)
             return True
 
     async def reset(self, options: Any = None) -> None:
@@ -136,7 +133,7 @@ class RpcRewind:
             _check_same_fork(to_object(fields.get("forking") or fields, "forking"), self._fork)
         async with self._lock:
             await self._restore(EvmSnapshot(self._genesis), "anvil_reset")
-            self._snapshots.clear()
+            self.snapshots.clear()
 
     async def discard_empty_block(self) -> None:
         """Rewind to the head, so that the open block starts again, unless it has more than its L1 attributes."""

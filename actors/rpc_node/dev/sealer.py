@@ -18,6 +18,7 @@ from flashblocks.actors.links.client_list import ClientList
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.actors.links.platform import Platform
 from flashblocks.actors.rpc_node.follower import PreconfFollower
+from flashblocks.execution.primitives.header import Header
 from flashblocks.execution.rpc.serialization import RpcBlock, block_time_ms
 from flashblocks.rpc_node.chain_updates import (
     BlockInvalidated,
@@ -27,6 +28,7 @@ from flashblocks.rpc_node.chain_updates import (
     HeadChanged,
 )
 from flashblocks.rpc_node.events import BlockRef
+from flashblocks.rpc_node.next_block import next_header
 from flashblocks.rpc_node.requested_time import RequestedTime
 from flashblocks.wire.hexadecimal import data, to_bytes, to_int
 from flashblocks.wire.jsonrpc import METHOD_NOT_FOUND, SERVER_ERROR, RpcError
@@ -34,6 +36,7 @@ from flashblocks.wire.keys import Secret
 from flashblocks.wire.payload_id import era_for_rewind_count
 from flashblocks.wire.seal_request import FLUSH_METHOD, ON_DEMAND_PREFIX, REPEAT_S, SEAL_METHOD, SealRequest
 
+BLOCK_STEP_S = 1  # from a block that was sealed on demand to the next
 RESPONSE_S_MAX = 1.0
 CONFIRMATION_S_MAX = 0.1
 """How long the op-nodes have to confirm a reserved timestamp. Opening its block instead takes less."""
@@ -119,12 +122,11 @@ class Sealer:
 
     def requested_timestamp(self) -> int:
         """Return the timestamp that a client has requested for the next block, or 0."""
-        return self.requested_time.next_timestamp(self._chain.head.header.timestamp)
+        return self.requested_time.next_timestamp(self._chain.head, self._follower.pending())
 
-    def next_timestamp(self) -> int:
-        """Return the timestamp that a transaction sent now would see, also just before the next block opens."""
-        earliest = self._chain.head.header.timestamp + (0 if self.has_subsecond_blocks else 1)
-        return self.requested_timestamp() or max(earliest, self.newest_block().header.timestamp)
+    def next_header(self, newest: RpcBlock | None = None) -> Header:
+        """Return the number, time and fees of the block that a transaction sent now will be in."""
+        return next_header(self._chain.spec, newest or self.newest_block(), BLOCK_STEP_S, self.requested_timestamp())
 
     def seal_for_read(self, number: int) -> None:
         """Ask once for a block that a client's read waits for."""
@@ -142,7 +144,7 @@ class Sealer:
         """End the leader's pause after a seal on demand, so that the next block opens."""
         self._paused_after = -1
         if self._follower.pending() is None and not self.has_subsecond_blocks:
-            request = SealRequest(era=self._follower.era, timestamp=self._chain.head.header.timestamp + 1)
+            request = SealRequest(era=self._follower.era, timestamp=self._chain.head.header.timestamp + BLOCK_STEP_S)
             self._broadcast(SEAL_METHOD, request.to_json())
 
     def request_block_for(self, tx_hash: bytes) -> int:
@@ -177,6 +179,13 @@ class Sealer:
         self._paused_after = number
         with self._requesting(request):
             await self.wait_until(lambda: self._chain.head.number >= number)
+
+    async def seal_open_block(self) -> None:
+        """Seal the open block if it has more than its L1 attributes, so that the head has every receipt."""
+        pending = self._follower.pending()
+        if pending is not None and pending.transaction_count > 1:
+            await self.seal_through(pending.number)
+        await self._follower.wait_until_published()  # a block's transactions are found just before it is the head
 
     async def seal_at(self, timestamp: int) -> None:
         """Seal the blocks before this time, and one that has it."""
@@ -255,6 +264,10 @@ class Sealer:
                     await self._changed.wait()
         if self.newest_block().number == target.number:
             self._paused_after = target.number
+
+    def request_for(self, timestamp: int) -> SealRequest:
+        """Return the request that gives the next block to be opened this timestamp."""
+        return SealRequest(era=self._follower.era, timestamp=timestamp)
 
     async def seal_deposit(self, tx_hash: bytes, timestamp: int = 0) -> bool:
         """Seal the block that takes a forced deposit, at `timestamp` if given. Return False if no block takes it."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from secrets import token_bytes
+from itertools import product
 from typing import Any
 
 from flashblocks.actors.execution.calls import RpcCalls
@@ -22,6 +22,7 @@ from flashblocks.wire.jsonrpc import INVALID_PARAMS, SERVER_ERROR, RpcError
 CODE_BYTES_MAX = 250_000  # with the rest of its deposit, it fits an op-node's limit for one block
 TOKEN_SLOTS_MAX = 256
 """How many of the slots that a token's getter reads are tried."""
+PROBE_BITS = 0xA5  # one byte, which is the smallest field
 
 
 class RpcState:
@@ -84,31 +85,41 @@ class RpcState:
         await self._set_getter_result(token, "allowance(address,address)", [owner, spender], amount)
 
     async def _set_getter_result(self, token: Any, getter: str, accounts: list[Any], amount: Any) -> None:
-        """Find the slot whose value the getter returns, by overriding each slot that it reads, and set that slot."""
-        wanted = _parse_word(amount, "amount")
+        """Find the field that the getter returns, by overriding each slot that it reads, and change only that field.
+
+        Only the bits in which the amounts differ are flipped, so the field's width need not be known.
+        """
+        wanted = int.from_bytes(_parse_word(amount, "amount"))
         await self._miner.preconfirm_accepted()  # one of them may create the token
         arguments = b"".join(parse_address(each).rjust(32, b"\0") for each in accounts)
         message = {"to": data(parse_address(token)), "data": data(keccak256(getter.encode())[:4] + arguments)}
-        # The wanted amount alone proves nothing: the getter may return it already, or return 0 when it is paused.
-        probe = bytes(24) + token_bytes(8)
+        current = await self._result(message) or 0
         accessed = (await self._calls.create_access_list(message, "pending"))["accessList"]
-        slots = [(entry["address"], slot) for entry in accessed for slot in entry["storageKeys"]]
-        for address, slot in slots[:TOKEN_SLOTS_MAX]:
-            if all([await self._returns(message, address, slot, value) for value in (probe, wanted)]):
-                return await self._apply(StateEdit(to_bytes(address), slots={to_bytes(slot): wanted}))
+        slots = [(entry["address"], slot) for entry in accessed for slot in entry["storageKeys"]][:TOKEN_SLOTS_MAX]
+        words = {each: int(await self._reads.storage(*each, "pending"), 16) for each in slots}
+        for shift, ((address, slot), word) in product(range(0, 256, 8), words.items()):
+            held = current if word else 0  # for an empty slot, the getter may return a default
+            if (word >> shift) & held != held or (held ^ wanted) << shift >> 256:
+                continue
+            # The wanted amount alone proves nothing: the getter may return it already, or return 0 when it is paused.
+            for value in (held ^ PROBE_BITS, wanted):
+                changed = (word ^ (held ^ value) << shift).to_bytes(32)
+                if await self._result(message, {address: {"stateDiff": {slot: data(changed)}}}) != value:
+                    break
+            else:
+                return await self._apply(StateEdit(to_bytes(address), slots={to_bytes(slot): changed}))
         raise RpcError(
             SERVER_ERROR,
             f"no slot found that makes {getter} of {message['to']} return this amount; check the token's address, or "
             "impersonate a holder",
         )
 
-    async def _returns(self, message: dict[str, str], address: str, slot: str, value: bytes) -> bool:
-        """Return whether the call returns `value` if the slot holds it."""
+    async def _result(self, message: dict[str, str], overrides: Any = None) -> int | None:
+        """Return the word that a call returns, or None if it fails."""
         try:
-            result = await self._calls.call(message, "pending", {address: {"stateDiff": {slot: data(value)}}})
-        except RpcError:  # the slot holds something else, such as a proxy's implementation
-            return False
-        return to_bytes(result)[:32] == value
+            return int.from_bytes(to_bytes(await self._calls.call(message, "pending", overrides))[:32])
+        except RpcError:  # the overridden slot holds something else, such as a proxy's implementation
+            return None
 
     async def _apply(self, edit: StateEdit) -> None:
         try:

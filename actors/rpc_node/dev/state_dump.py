@@ -17,6 +17,7 @@ import orjson
 from flashblocks.actors.execution.call_executor import CallExecutor
 from flashblocks.actors.execution.view import ChainView
 from flashblocks.actors.links.jsonrpc.server import Method
+from flashblocks.actors.rpc_node.dev.miner import RpcMiner
 from flashblocks.execution.block.genesis_files import read_genesis
 from flashblocks.execution.block.open_block import OpenBlock
 from flashblocks.execution.block.state_edits import read_state_edit
@@ -36,7 +37,8 @@ BATCH_BLOCKS = 128
 class RpcStateDump:
     """The dump method. A call that times out on a long chain can be repeated, and continues where it stopped."""
 
-    def __init__(self, view: ChainView, executor: CallExecutor, genesis_path: str) -> None:
+    def __init__(self, view: ChainView, executor: CallExecutor, miner: RpcMiner, genesis_path: str) -> None:
+        self._miner = miner
         self._view = view
         self._executor = executor
         self._genesis_path = genesis_path
@@ -49,9 +51,10 @@ class RpcStateDump:
         return {"anvil_dumpState": self.dump}
 
     async def dump(self, with_history: object = False) -> str:
-        """Return the state of the newest block as gzip-compressed JSON. A fork has only what its blocks imported."""
+        """Seal what was sent, and return the state as gzip-compressed JSON. A fork has only what it imported."""
         if with_history:
             raise RpcError(SERVER_ERROR, "a dump has no historical states; omit the parameter")
+        await self._miner.seal_accepted()
         async with self._lock:
             block = await self._newest_read_block()
             last = self._view.chain.head.number

@@ -100,7 +100,7 @@ def test_block_on_demand_is_prewarmed_but_neither_pending_nor_latest_before_its_
         builder.publishes_wrong_roots = False
         prewarmed = chain.component("rpc-0").follower.chain.block_in_memory(built.block_hash)
         assert (prewarmed is None) == is_corrupt
-        assert (await chain.block())["hash"] == (await chain.block("pending"))["hash"] == head["hash"]
+        assert (await chain.block())["hash"] == head["hash"] and not (await chain.block("pending"))["transactions"]
         assert await chain.number("eth_getBalance", RECIPIENT, "pending") == 0
         assert not sending.done()
 
@@ -288,20 +288,20 @@ def test_mining_takes_counts_intervals_timestamps_and_what_was_accepted():
         times = [(await chain.block(head["number"] + n))["timestamp"] for n in range(4)]
         assert [later - earlier for earlier, later in pairwise(times)] == [10, 10, 10]
         assert await mined_time(chain, times[-1] + 100) == times[-1] + 100
-        assert await mined_time(chain, {"timestamp": times[-1] + 200, "blocks": 3}) == times[-1] + 200
+        assert await mined_time(chain, {"timestamp": times[-1] + 200, "blocks": 3}) == times[-1] + 202
 
         for method, *params, message in [
             ("anvil_mine", 10_001, "at most 10000 blocks"),
             ("anvil_mine", -1, "blocks"),
             ("anvil_mine", 2, 1 << 60, "the unit is seconds"),
             ("evm_mine", times[0], "lower than previous"),
-            ("evm_setNextBlockTimestamp", times[-1] + 200, "use a later one"),
+            ("evm_setNextBlockTimestamp", times[-1] + 202, "use a later one"),
             ("evm_increaseTime", hex(1 << 64), "the unit is seconds"),
             ("evm_increaseTime", True, "expected a quantity"),
         ]:
             with pytest.raises(RpcRejected, match=message):
                 await chain.call(method, *params)
-        assert await mined_time(chain) == times[-1] + 201, "a rejected call changes nothing"
+        assert await mined_time(chain) == times[-1] + 203, "a rejected call changes nothing"
 
     run_on_dev_chain(scenario)
 
