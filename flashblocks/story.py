@@ -9,6 +9,7 @@ from __future__ import annotations
 import math
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from enum import Enum
 from importlib import import_module, resources
 from typing import Any, Final, NamedTuple
@@ -294,12 +295,18 @@ class _Decoder:
 
     def _object(self, number: int, type_name: str, fields: dict[str, Any]) -> Any:
         kind = _resolve_type(type_name)
+        # A file of an earlier release may have fields that a type has lost since.
         if issubclass(kind, msgspec.Struct):
-            instance = self._known[number] = kind(**{name: self.decode(each) for name, each in fields.items()})
+            values = {name: self.decode(each) for name, each in fields.items()}
+            instance = self._known[number] = kind(
+                **{name: values[name] for name in kind.__struct_fields__ if name in values}
+            )
             return instance
         instance = self._known[number] = object.__new__(kind)
         for name, each in fields.items():
-            setattr(instance, name, self.decode(each))
+            value = self.decode(each)
+            with suppress(AttributeError):
+                setattr(instance, name, value)
         return instance
 
 

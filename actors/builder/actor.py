@@ -176,7 +176,7 @@ class Builder:
             rpc_methods={
                 "eth_sendBundle": self._send_bundle,
                 "eth_sendBackrunBundle": _reject_backrun_bundle,
-                **({FLUSH_METHOD: self._flush} if settings.rewindable else {}),
+                FLUSH_METHOD: self._flush,
             },
             status=self._status,
             platform=platform,
@@ -275,6 +275,8 @@ class Builder:
         self.source.on_submitted(tx_hash)
 
     async def _flush(self, tx_hash: Any) -> None:
+        if not self.client.live.is_dev_chain:
+            raise RpcError(METHOD_NOT_FOUND, f"the method {FLUSH_METHOD} does not exist/is not available")
         await self.source.flush(to_bytes(tx_hash, 32, "hash"))
 
     async def _send_bundle(self, obj: Any) -> dict[str, str]:

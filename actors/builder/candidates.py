@@ -136,7 +136,7 @@ class FlashblockFactory:
             assert self._block_after_forced is not None, "the forced transactions were executed before index 0 is built"
             block, forced = self._block_after_forced
             assert block.attributes is not None
-            if live.spec.is_dev_chain and not block.attributes.is_on_demand:  # a flush starts the flashblock again
+            if live.is_dev_chain and not block.attributes.is_on_demand:  # a flush starts the flashblock again
                 block = block.fork()
         fault_points.diverge_if_armed(block.state.delta_balance)
         return FlashblockBuilder(

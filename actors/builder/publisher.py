@@ -96,7 +96,9 @@ class FlashblockPublisher:
         trace = self._live.build_trace.on_built(
             flashblock.payload_id, flashblock.number, flashblock.index, began_s, ended_s, hashes, quiet=quiet
         )
-        return build_frame(flashblock, candidate.body, parent_hash, traceparent=trace)
+        return build_frame(
+            flashblock, candidate.body, parent_hash, traceparent=trace, is_dev_chain=self._live.is_dev_chain
+        )
 
     def _record(self, candidate: Candidate, action: PublishAction) -> None:
         """Record the metrics of a published flashblock, and log it and the transactions that its build dropped."""

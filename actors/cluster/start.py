@@ -56,10 +56,10 @@ from flashblocks.actors.cluster.size import SIZE_FILE, encode_size
 from flashblocks.actors.cluster.stored_cluster import (
     NOTE_EVENT,
     StoredCluster,
-    is_dev_genesis,
     read_stored_cluster,
     reconcile,
 )
+from flashblocks.actors.component.dev_chain import is_dev_genesis
 from flashblocks.tracing.cluster_variables import cluster_variables
 from flashblocks.wire.durable import make_directory, write_file
 

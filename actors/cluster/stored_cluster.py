@@ -21,6 +21,7 @@ from flashblocks.actors.cluster.plan import GENESIS_FILE, LOG_DIRECTORY, Cluster
 from flashblocks.actors.cluster.preflight import DirectoryInUse, lock_data_directory
 from flashblocks.actors.cluster.size import ClusterSize, StoredSize, read_stored_size, with_stored_size
 from flashblocks.actors.component.chain_files import read_block_time_s, read_chain_id, read_genesis_number
+from flashblocks.actors.component.dev_chain import is_dev_genesis
 from flashblocks.actors.component.restored_data import RESTORED_DIRECTORY
 from flashblocks.execution.chain.store import SEGMENT_MAGIC, SEGMENT_PATTERN, StoreError, read_frame
 from flashblocks.wire.genesis_outline import read_json_outline
@@ -53,12 +54,6 @@ class StoredCluster(msgspec.Struct, frozen=True, kw_only=True):
     """None if the release that wrote the directory did not store it."""
     is_pruned: bool = False
     """Whether the stores lack their oldest blocks. They are read only if the options depend on it."""
-
-
-def is_dev_genesis(genesis: Any) -> bool:
-    """Return whether a parsed genesis is that of a development chain."""
-    config = genesis.get("config") if isinstance(genesis, dict) else None
-    return isinstance(config, dict) and config.get("devChain") is True
 
 
 def read_stored_cluster(data_dir: Path, wants_dev_chain: bool = False) -> StoredCluster:

@@ -11,9 +11,11 @@ import os
 from pathlib import Path
 from typing import Any
 
+import msgspec
 from prometheus_client import CollectorRegistry
 
 from flashblocks.actors.component.chain_files import read_genesis_hash, read_genesis_number, read_jwt_secret
+from flashblocks.actors.component.dev_chain import is_dev_genesis_file
 from flashblocks.actors.component.restored_data import read_restore_rewind, read_restored_head
 from flashblocks.actors.component.secret_files import follow_secret
 from flashblocks.actors.component.switches import SwitchStore
@@ -64,6 +66,8 @@ class Conductor:
     def __init__(
         self, settings: Settings, log: Logger, platform: Platform = REAL_PLATFORM, journal: RaftSupervisor | None = None
     ) -> None:
+        if not settings.rewindable and is_dev_genesis_file(settings.genesis_path):
+            settings = msgspec.structs.replace(settings, rewindable=True)
         self.settings = settings
         self.log = log
         self._platform = platform

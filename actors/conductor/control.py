@@ -6,6 +6,9 @@ import asyncio
 import itertools
 from collections.abc import Awaitable, Callable
 
+import msgspec
+
+from flashblocks.actors.component.dev_chain import HeadArrival
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.conductor.adoption import BlockAdopter
 from flashblocks.actors.conductor.diagnosis import FALLBACK_EL, OP_NODE, ROLLUP_BOOST, Diagnosis
@@ -114,8 +117,8 @@ class ControlLoop:
             random,
             paused=settings.paused,
             follows_reorgs=settings.reorg_recovery_enabled,
-            rewindable=settings.rewindable,
         )
+        self._head_arrival = HeadArrival() if settings.rewindable else None
         self.tasks = Tasks()
         self.adopter = adopter
         self._state_selector = state_selector
@@ -341,7 +344,13 @@ class ControlLoop:
         self.dispatch(OpNodeConnectionEvent(up))
 
     async def _query_op_node(self, request: QueryOpNodeAction) -> None:
-        self.dispatch(OpNodeStatusEvent(request, await self._op_node.status()))
+        status = await self._op_node.status()
+        if status is not None and self._head_arrival is not None:
+            seen_at = self._head_arrival.seen_at(status.head_hash, self._now())
+            safe_at = seen_at - (status.head_timestamp - status.safe_timestamp)
+            # A development chain finalizes nothing, so that it can be rewound to any block.
+            status = msgspec.structs.replace(status, head_timestamp=seen_at, safe_timestamp=safe_at, finalized_number=0)
+        self.dispatch(OpNodeStatusEvent(request, status))
 
     async def _start_sequencer(self, request: StartSequencerAction) -> None:
         error, timed_out = await self._op_node.start(request.block_hash)

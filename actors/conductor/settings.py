@@ -127,7 +127,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     ] = False
     rewindable: Annotated[
         bool,
-        Meta(description="Never treat a block as finalized, so that a development chain can be rewound to any block"),
+        Meta(description="Run a development chain even if the genesis lacks devChain: never finalize a block"),
     ] = False
     rpc_enable_proxy: Annotated[
         bool,

@@ -69,7 +69,7 @@ class ClientOptions(msgspec.Struct, frozen=True, kw_only=True):
     sync_every_block: bool = True
     archive: bool = False
     keep_blocks: int = 0
-    rewindable: bool = False  # development chain: rewound transactions do not return to the pool
+    rewindable: bool = False  # a development chain, even if the genesis does not say so
     pool: PoolLimits = PoolLimits()
     cross_check: bool = False  # re-execute some blocks with the interpreter, which takes 15 MB
     trust_senders: bool = False  # trust the senders claimed for transactions forwarded with a valid JWT
@@ -156,6 +156,7 @@ class ExecutionClient:
             raise SettingsError("--keep-blocks cannot be used with --rewindable, which can return to any block")
         data_dir = Path(options.data_dir) if options.data_dir else None
         genesis = load_genesis_file(options.genesis_path, data_dir, log)
+        is_dev_chain = genesis[0].is_dev_chain or options.rewindable
         switches = SwitchStore(MinerSwitches, options.data_dir, options.component, log)
         load_engine()  # first, because opening the chain may execute blocks
         load_native_libraries()
@@ -163,7 +164,7 @@ class ExecutionClient:
             genesis,
             data_dir,
             log,
-            archive=options.archive or options.rewindable,
+            archive=options.archive or (is_dev_chain and not options.keep_blocks),
             keep_blocks=options.keep_blocks,
             has_peers=bool(options.peer_urls),
             use_thread=not self._platform.simulated,
@@ -180,7 +181,7 @@ class ExecutionClient:
             callbacks,
             self._request_block,
             sync_every_block=options.sync_every_block,
-            rewindable=options.rewindable,
+            is_dev_chain=is_dev_chain,
             cross_check=options.cross_check,
             group=options.group,
             reader=open_reader(options.genesis_path),
@@ -264,7 +265,7 @@ class ExecutionClient:
         oldest = chain.oldest_state_number()
         if target_number < oldest:
             return quantity(oldest)
-        if self._sync_server is not None and not self.options.rewindable:  # the state must last until the rewind
+        if self._sync_server is not None and not self.live.is_dev_chain:  # the state must last until the rewind
             self._sync_server.hold_checkpoints()
         return quantity(oldest) if chain.canonical_hash(target_number) == target_hash else None
 

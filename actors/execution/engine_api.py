@@ -158,7 +158,7 @@ class EngineApi:
         if obj is None:
             return None
         try:
-            attributes = PayloadAttributes.from_json(obj)
+            attributes = PayloadAttributes.from_json(obj, is_dev_chain=self._live.is_dev_chain)
         except WireError as error:
             raise RpcError(INVALID_PAYLOAD_ATTRIBUTES, "Invalid payload attributes", str(error)) from error
         if obj.get("withdrawals") is None:
@@ -359,7 +359,9 @@ class EngineApi:
         now = time.time()
         hashes = tuple(built.metadata.receipts)
         context = trace.on_built(built.payload_id, built.number, built.index, began, now, hashes)
-        frame = build_frame(built, encode_body(built), parent_hash, traceparent=context)
+        frame = build_frame(
+            built, encode_body(built), parent_hash, traceparent=context, is_dev_chain=self._live.is_dev_chain
+        )
         trace.on_published(built.payload_id, built.number, built.index, hashes, now)
         return frame
 

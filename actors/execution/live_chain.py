@@ -84,7 +84,7 @@ class LiveChain:
         request_block: Callable[[bytes], None],
         *,
         sync_every_block: bool,
-        rewindable: bool = False,
+        is_dev_chain: bool = False,
         cross_check: bool = False,
         group: int = 0,
         reader: ForkReader | None = None,
@@ -116,7 +116,7 @@ class LiveChain:
         self.miner = Miner(switches, self.pool)
         self.bad_blocks: deque[ChainBlock] = deque(maxlen=BAD_BLOCKS_KEPT)  # for debug_getBadBlocks
         self.store_error: str | None = None
-        self._rewindable = rewindable
+        self.is_dev_chain = is_dev_chain
         self.era = -1  # the rewind count of the newest payload, or -1 before the first
         self._rewound_tips: set[tuple[bytes, int]] = set()
         """The payload id and last index of each followed block, if the latest head change removed blocks."""
@@ -270,10 +270,10 @@ class LiveChain:
         return followed.flashblock(flashblock.index) == flashblock
 
     def enter_era(self, era: int) -> None:
-        """Record the current era (rewind count). On a rewindable chain, a new era empties the pools."""
+        """Record the current era (rewind count). On a development chain, a new era empties the pools."""
         before = self.era
         self.era = era
-        if self._rewindable and before not in (-1, era):
+        if self.is_dev_chain and before not in (-1, era):
             self.drop_by_operator([tx.hash for tx in self.pending_transactions()])
 
     async def restore_state(self, block_hash: bytes) -> None:
@@ -373,7 +373,7 @@ class LiveChain:
             signed = [tx for block in relevant_blocks for tx in block.transactions if tx.is_signed]
             senders = {tx.sender for tx in signed} | {each for tx in signed for each in authorities_of(tx)}
             self.pool.set_head(self._pool_head(), now, senders)
-            for block in () if self._rewindable else reversed(change.removed):
+            for block in () if self.is_dev_chain else reversed(change.removed):
                 self.pool.reinject([tx for tx in block.transactions if tx.hash not in joined], now)
             self.bundles.on_new_head(self.chain.head.number, joined)
             self.follower.prune_below(self.chain.head.number)

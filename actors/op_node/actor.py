@@ -13,6 +13,7 @@ from typing import Any
 from prometheus_client import CollectorRegistry
 
 from flashblocks.actors.component.chain_files import read_genesis_hash, read_jwt_secret, read_start_time
+from flashblocks.actors.component.dev_chain import is_dev_genesis_file
 from flashblocks.actors.component.switches import SwitchStore
 from flashblocks.actors.links.client_list import ClientList
 from flashblocks.actors.links.jsonrpc.engine_client import EngineClient
@@ -63,7 +64,8 @@ class OpNode:
         stopped = settings.sequencer_stopped if sequencer is None else sequencer == "stopped"
         auto_start = not stopped and not settings.conductor_enabled
         self.core = OpNodeCore(config, l1, settings.sealing_duration_ms / 1000, auto_start)
-        self.core.driver.dev_clock = DevClock(config) if settings.rewindable else None
+        if settings.rewindable or is_dev_genesis_file(settings.genesis_path):
+            self.core.driver.clock = DevClock(config)
         self.core.driver.skip_gap_before = settings.skip_gap_before
         self.core.driver.deposits_synced_number = l1.first_block.number
         self.core.engine_sync.enabled = settings.execution_layer_sync and bool(settings.peer_urls)
@@ -164,7 +166,6 @@ class OpNode:
         core = self.core
         head = self.core.head
         target = core.engine_sync.target
-        clock = core.driver.dev_clock
         return {
             "component": "op-node",
             "name": self.settings.name,
@@ -175,7 +176,7 @@ class OpNode:
             "number": None if head is None else head.number,
             "hash": None if head is None else "0x" + head.hash.hex(),
             "timestamp": None if head is None else head.timestamp,
-            "clock_offset_s": 0 if clock is None else round(clock.offset_ms / 1000),
+            "clock_offset_s": round(core.driver.clock.offset_ms / 1000),
             "phase": core.driver.phase.value if core.driver.active else None,
             "peers": sum(lifeline.up for lifeline in self._peer_lifelines),
             "known_peers": len(self._peers),

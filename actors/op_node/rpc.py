@@ -17,6 +17,7 @@ from flashblocks.actors.op_node.driver import OpNodeDriver
 from flashblocks.actors.op_node.settings import Settings
 from flashblocks.actors.op_node.switches import OpNodeSwitches
 from flashblocks.op_node.deposits import DepositRejected, UserDeposit, encode_user_deposit
+from flashblocks.op_node.dev_clock import DevClock
 from flashblocks.op_node.events import (
     HeadInvalidatedEvent,
     LeaderOverriddenEvent,
@@ -308,8 +309,8 @@ class OpNodeRpc:
         return None if head is None else {**head.id.to_json(), "betweenBlocks": self._core.driver.is_between_blocks}
 
     def _parse_seal_request(self, request: Any) -> SealRequest:
-        if self._core.driver.dev_clock is None:
-            raise RpcError(SERVER_ERROR, "only an op-node with --rewindable seals blocks on demand")
+        if not isinstance(self._core.driver.clock, DevClock):
+            raise RpcError(SERVER_ERROR, "only a development chain seals blocks on demand: flashblocks up --dev")
         return SealRequest.from_json(request)
 
     async def deposits(self, number: Any) -> list[dict[str, Any]]:

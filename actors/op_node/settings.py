@@ -69,8 +69,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     rewindable: Annotated[
         bool,
         Meta(
-            description="Development chain: seal blocks and shift the clock on demand, and skip the blocks that a "
-            "pause has missed"
+            description="Run a development chain even if the genesis lacks devChain: seal blocks and shift the clock "
+            "on demand, and skip the blocks that a pause has missed"
         ),
     ] = False
     skip_gap_before: Annotated[

@@ -14,6 +14,7 @@ from typing import Any
 import msgspec
 from prometheus_client import CollectorRegistry
 
+from flashblocks.actors.component.dev_chain import HeadArrival
 from flashblocks.actors.component.switches import SwitchStore
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.links.jsonrpc.operator_methods import guard_operator_methods
@@ -59,7 +60,7 @@ from flashblocks.rollup_boost.events import (
     RewindEvent,
     TickEvent,
 )
-from flashblocks.rollup_boost.health import HEALTHY, STATUS_TEXTS, Health, compute_health
+from flashblocks.rollup_boost.health import HEALTHY, STATUS_TEXTS
 from flashblocks.rollup_boost.older_members import event_for_protocol
 from flashblocks.rollup_boost.selection import ExecutionMode
 from flashblocks.tracing.logs import Logger, last_warning
@@ -134,6 +135,7 @@ class RollupBoost:
             log,
             self.metrics,
             self.core.has_executed,
+            is_dev_chain=settings.rewindable,
         )
         self.engine_server = platform.rpc_server(
             settings.host,
@@ -330,9 +332,18 @@ class RollupBoost:
     # The execution clients
 
     async def _poll_heads(self) -> None:
+        arrivals = {target: HeadArrival() for target in EngineTarget}
+
+        async def poll(target: EngineTarget) -> None:
+            event = await self.calls.poll_head(target)
+            if self.settings.rewindable and not event.failure:
+                seen_at = arrivals[target].seen_at(event.number, self._beat_time())
+                event = msgspec.structs.replace(event, timestamp_s=seen_at)
+            self.dispatch(event)
+
         while True:
             await asyncio.sleep(self.settings.health_check_interval_s)
-            await asyncio.gather(*(self.calls.poll_head(target) for target in EngineTarget))
+            await asyncio.gather(*map(poll, EngineTarget))
             self._builder_stream.report_malformed()
 
     def _on_client_connection(self, target: EngineTarget, up: bool) -> None:
@@ -352,7 +363,8 @@ class RollupBoost:
             case SealedFrame():
                 self.dispatch(BlockSealedEvent(frame.number))
             case RewindFrame():
-                self.dispatch(RewindEvent(frame.epoch, frame.number, frame.era, frame.block_hash))
+                target = frame.block_hash if self.settings.rewindable else b""  # whose clients then empty their pools
+                self.dispatch(RewindEvent(frame.epoch, frame.number, frame.era, target))
             case LeadershipFrame():
                 self._cluster_protocol = frame.protocol
                 self.dispatch(LeadershipEvent(frame.epoch, frame.leading))
@@ -393,22 +405,12 @@ class RollupBoost:
             if not peer.frames:
                 self.stream.send(peer, frame)
 
-    def _own_health(self) -> Health:
-        """Return the health without the effects of a stalled chain."""
-        core = self.core
-        if core.health.status == HEALTHY:
-            return core.health
-        context = core.context
-        since_s = context.now - context.config.max_unsafe_interval_s
-        fallback_el, builder = (each.without_chain_age(since_s) for each in (context.fallback_el, context.builder))
-        return compute_health(core.mode, fallback_el, builder, stream_idle=core.health.stream_idle)
-
     def _health_frame(self) -> HealthFrame:
-        health = self._own_health()
+        health = self.core.own_health
         return HealthFrame(health.status, health.detail, health.stream_idle)
 
     def _probes(self) -> Probes:
-        status, own = self.core.health.status, self._own_health().status
+        status, own = self.core.health.status, self.core.own_health.status
         return Probes(health=(status, STATUS_TEXTS[status]), own_health=(own, STATUS_TEXTS[own]))
 
     # RPC methods

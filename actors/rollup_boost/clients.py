@@ -235,15 +235,14 @@ class ClientCalls:
         except (RpcRejected, RpcNoResponse) as error:
             self._log.debug("failed to stop the builder's job", error=str(error))
 
-    async def poll_head(self, target: EngineTarget) -> None:
-        """Poll a client's latest block and dispatch the result."""
+    async def poll_head(self, target: EngineTarget) -> HeadPolledEvent:
+        """Poll a client's latest block."""
         try:
             block = await self._clients[target].rpc.call("eth_getBlockByNumber", "latest", False)
             number = to_int(block["number"], "number")
-            event = HeadPolledEvent(target, to_int(block["timestamp"], "timestamp"), number=number)
+            return HeadPolledEvent(target, to_int(block["timestamp"], "timestamp"), number=number)
         except (RpcRejected, RpcNoResponse, WireError, TypeError, KeyError) as error:
-            event = HeadPolledEvent(target, failure=f"eth_getBlockByNumber: {error}")
-        self._dispatch(event)
+            return HeadPolledEvent(target, failure=f"eth_getBlockByNumber: {error}")
 
     def _assemble_prefix(self, payload_id: bytes, frame: FlashblockFrame) -> Envelope | None:
         """Assemble the block up to this flashblock. Return None if the flashblock has been replaced."""

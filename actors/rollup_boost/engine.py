@@ -111,7 +111,10 @@ class EngineProxy:
         log: Logger,
         metrics: UpstreamMetrics,
         has_executed: Callable[[EngineTarget, bytes], bool | None] = lambda target, block_hash: None,
+        *,
+        is_dev_chain: bool = False,
     ) -> None:
+        self._read_attributes = partial(PayloadAttributes.from_json, is_dev_chain=is_dev_chain)
         self._l2 = l2
         self._builder = builder
         self._miner = miner
@@ -232,7 +235,7 @@ class EngineProxy:
 
     async def _forkchoice_updated(self, state: Any, attributes: Any = None) -> Any:
         forkchoice = ForkchoiceState.from_json(state)
-        requested = None if attributes is None else PayloadAttributes.from_json(attributes)
+        requested = None if attributes is None else self._read_attributes(attributes)
         identifier = b"" if requested is None else payload_id(forkchoice.head, requested)
         token = next(self._tokens)
         self._dispatch(ForkchoiceUpdatedEvent(token, forkchoice.head, requested, identifier))

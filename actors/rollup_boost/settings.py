@@ -122,7 +122,11 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
         int, Meta(description="Time to wait for the builder's pong before reconnecting, in milliseconds")
     ] = 3000
     rewindable: Annotated[
-        bool, Meta(description="Development chain: measure a head's age from its arrival, not from its timestamp")
+        bool,
+        Meta(
+            description="Required on a development chain: accept blocks on demand, and measure a head's age from its "
+            "arrival"
+        ),
     ] = False
 
 
@@ -135,7 +139,6 @@ def build_core_config(settings: Settings) -> CoreConfig:
         ignore_unhealthy_builders=settings.ignore_unhealthy_builders,
         max_unsafe_interval_s=settings.max_unsafe_interval_s,
         flashblock_time_s=settings.flashblock_time_ms / 1000,
-        rewindable=settings.rewindable,
     )
 
 

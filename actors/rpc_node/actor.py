@@ -11,14 +11,12 @@ import asyncio
 import os
 import sys
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Any
 
-from msgspec import Meta
 from prometheus_client import CollectorRegistry
 
 from flashblocks.actors.component.chain_files import read_jwt_secret
-from flashblocks.actors.component.options import FlashblockTimeMs, GenesisPath, Group, Host, KeepBlocks, LogLevel, Name
-from flashblocks.actors.component.trusted_proxies import LOCAL, named_proxies, trusted_proxies
+from flashblocks.actors.component.trusted_proxies import trusted_proxies
 from flashblocks.actors.execution.call_executor import CallExecutor
 from flashblocks.actors.execution.calls import RpcCalls
 from flashblocks.actors.execution.debug_raw import RpcDebugRaw
@@ -33,35 +31,23 @@ from flashblocks.actors.execution.reads import RpcReads
 from flashblocks.actors.fork.reader import open_reader
 from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
-from flashblocks.actors.links.jsonrpc.limits import CallLimits
-from flashblocks.actors.links.jsonrpc.operator_methods import Operators, excluded, restrict_to_operators
 from flashblocks.actors.links.jsonrpc.server import Method, Probes
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.actors.rpc_node.admin import RpcAdmin
-from flashblocks.actors.rpc_node.anvil.accounts import RpcAccounts
-from flashblocks.actors.rpc_node.anvil.block_waits import RpcBlockWaits
-from flashblocks.actors.rpc_node.anvil.deposit_injector import DepositInjector
-from flashblocks.actors.rpc_node.anvil.fork_deposits import ForkDeposits
-from flashblocks.actors.rpc_node.anvil.method_table import by_caller, rejecting_methods, with_aliases
-from flashblocks.actors.rpc_node.anvil.node_info import RpcNodeInfo
-from flashblocks.actors.rpc_node.dev.builder_streams import BuilderStreams
-from flashblocks.actors.rpc_node.dev.cluster_queues import ClusterQueues
-from flashblocks.actors.rpc_node.dev.miner import RpcMiner
-from flashblocks.actors.rpc_node.dev.pool import RpcPool
-from flashblocks.actors.rpc_node.dev.rewind import RpcRewind
+from flashblocks.actors.rpc_node.anvil.method_table import snapshot_rejections
+from flashblocks.actors.rpc_node.anvil.methods import AnvilMethods, NodeParts
+from flashblocks.actors.rpc_node.dev.chain import DevChain
 from flashblocks.actors.rpc_node.dev.sealer import Sealer
-from flashblocks.actors.rpc_node.dev.state import RpcState
-from flashblocks.actors.rpc_node.dev.state_dump import RpcStateDump
 from flashblocks.actors.rpc_node.dev.view import DevChainView
 from flashblocks.actors.rpc_node.follower import PreconfFollower
-from flashblocks.actors.rpc_node.keys import RpcKeys, UnlockAccounts, unlocked_accounts
+from flashblocks.actors.rpc_node.keys import RpcKeys, unlocked_accounts
 from flashblocks.actors.rpc_node.local_chain import LocalChain
 from flashblocks.actors.rpc_node.sender import RpcSender
+from flashblocks.actors.rpc_node.settings import Settings
 from flashblocks.actors.rpc_node.simulate import RpcSimulation
 from flashblocks.actors.rpc_node.subscriptions import RpcSubscriptions
 from flashblocks.actors.rpc_node.transaction_filler import TransactionFiller
 from flashblocks.actors.rpc_node.view import PreconfView
-from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.ingress.rate_limit import RateLimiter
 from flashblocks.rpc_node.chain_updates import ChainUpdate
 from flashblocks.rpc_node.sent_transactions import SentTransactions
@@ -88,131 +74,6 @@ FORWARDED_METHODS = frozenset(
 )
 
 
-class Settings(CallLimits, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Options of an rpc-node. Rates are calls per second per IP address; 0 means no limit."""
-
-    name: Name
-    group: Group = 0
-    host: Host = "127.0.0.1"
-    port: Annotated[
-        int, Meta(description="Port for JSON-RPC (HTTP and WebSocket), health checks and metrics; 0 picks a free port")
-    ] = 8545
-    data_dir: Annotated[
-        str, Meta(description="Directory for the chain and traces; if empty, the chain is kept in memory only")
-    ] = ""
-    archive: Annotated[bool, Meta(description="Serve the state of every block, not only of the last 128")] = True
-    keep_blocks: KeepBlocks = 0
-    log_level: LogLevel = "info"
-    genesis_path: GenesisPath
-    stream_urls: Annotated[
-        list[str], Meta(description="WebSocket URLs of the websocket-proxies to read flashblocks from")
-    ]
-    execution_urls: Annotated[
-        list[str], Meta(description="JSON-RPC URLs of the execution clients to fetch and confirm sealed blocks from")
-    ]
-    ingress_urls: Annotated[
-        tuple[str, ...],
-        Meta(
-            description="JSON-RPC URLs of the ingresses to forward transactions to, in order of preference; if empty, "
-            "transactions go directly to the execution clients"
-        ),
-    ] = ()
-    conductor_urls: Annotated[
-        tuple[str, ...],
-        Meta(
-            description="JSON-RPC URLs of a rewindable chain's conductors; if empty, evm_snapshot, evm_revert and "
-            "anvil_reset are disabled"
-        ),
-    ] = ()
-    op_node_urls: Annotated[
-        tuple[str, ...],
-        Meta(
-            description="JSON-RPC URLs of a development chain's op-nodes; if empty, anvil_impersonateAccount, "
-            "anvil_setBalance and similar methods are disabled"
-        ),
-    ] = ()
-    rewind_op_node_urls: Annotated[
-        tuple[str, ...],
-        Meta(
-            description="JSON-RPC URLs of a rewindable chain's op-nodes, from which evm_revert drops the deposits made "
-            "after the snapshot; if empty, --op-node-urls is used"
-        ),
-    ] = ()
-    builder_ws_urls: Annotated[
-        tuple[str, ...],
-        Meta(
-            description="WebSocket URLs of a rewindable chain's builders, whose blocks on demand are executed before "
-            "their commit, so that sends and mines return sooner"
-        ),
-    ] = ()
-    state_edits: Annotated[
-        bool,
-        Meta(
-            description="Serve anvil_setCode and similar methods if the genesis sets devChain; external execution "
-            "clients cannot execute their deposits"
-        ),
-    ] = True
-    jwt_secret_path: Annotated[
-        str,
-        Meta(
-            description="Path to the cluster's JWT secret, which grants reserved proxy connections, authorizes "
-            "rewinds at the conductors and verifies operator calls from other machines; empty means no "
-            "secret"
-        ),
-    ] = ""
-    unlock_accounts: Annotated[
-        UnlockAccounts,
-        Meta(
-            description="When to sign with the funded development accounts: always, never, or only if --host is "
-            "loopback"
-        ),
-    ] = "loopback"
-    operator_addresses: Annotated[
-        tuple[str, ...],
-        Meta(
-            description="IP addresses or networks of other machines that may call the snapshot and state-changing "
-            "development methods without a JWT"
-        ),
-    ] = ()
-    block_time_s: Annotated[
-        int,
-        Meta(
-            ge=0,
-            description="Block time that eth_simulateV1 uses before Denim, in seconds; 0 infers it from the chain",
-        ),
-    ] = 0
-    flashblock_time_ms: FlashblockTimeMs = 200
-    stale_after_ms: Annotated[
-        int,
-        Meta(
-            description="Time without a flashblock after which the stream is stale and /readyz fails, in "
-            "milliseconds; 0 means three flashblock intervals"
-        ),
-    ] = 0
-    max_unconfirmed_blocks: Annotated[
-        int,
-        Meta(
-            description="Maximum number of 2 s blocks to follow from the stream before an execution client confirms "
-            "them"
-        ),
-    ] = 8
-    cors_origins: Annotated[
-        str, Meta(description="Comma-separated origins that browsers may call from; `*` allows all, empty allows none")
-    ] = "*"
-    request_size_bytes_max: Annotated[int, Meta(description="Maximum size of one request, in bytes")] = 5 * 1024 * 1024
-    per_ip_rate: Annotated[
-        float, Meta(description="Calls per second allowed per client IP address; 0 means no limit")
-    ] = 5_000.0
-    per_ip_burst: Annotated[int, Meta(description="Calls allowed in one burst per client IP address")] = 10_000
-    trusted_proxy_addresses: Annotated[
-        tuple[str, ...],
-        Meta(
-            description="IP addresses or networks of proxies trusted to set X-Forwarded-For; their requests need a JWT "
-            "for operator methods. `*` is every peer; `local` trusts localhost's header without requiring a JWT"
-        ),
-    ] = (LOCAL,)
-
-
 class RpcNode:
     """The rpc-node component."""
 
@@ -227,6 +88,7 @@ class RpcNode:
         self._stale_after_ms = settings.stale_after_ms or 3 * settings.flashblock_time_ms
         data_dir = Path(settings.data_dir) if settings.data_dir else None
         genesis = load_genesis_file(settings.genesis_path, data_dir, log)
+        is_dev_chain = genesis[0].is_dev_chain or bool(settings.conductor_urls)
         self._sent = SentTransactions()
         secret = read_jwt_secret(settings.jwt_secret_path)
         self._local = LocalChain(
@@ -243,8 +105,8 @@ class RpcNode:
             stream_urls=settings.stream_urls,
             execution_urls=settings.execution_urls,
             stale_after_s=self._stale_after_ms / 1000,
-            max_unconfirmed_blocks=settings.max_unconfirmed_blocks
-            * (DEV_BLOCKS_FACTOR if settings.conductor_urls else 1),
+            max_unconfirmed_blocks=settings.max_unconfirmed_blocks * (DEV_BLOCKS_FACTOR if is_dev_chain else 1),
+            is_dev_chain=is_dev_chain,
             registry=self._registry,
             log=log,
             trace=PendingTrace(self._stages, sends),
@@ -252,7 +114,6 @@ class RpcNode:
             secret=secret,
             platform=platform,
         )
-        self._builder_streams = BuilderStreams(follower.prewarm, platform)
         self._trusted_proxies = trusted_proxies(settings.trusted_proxy_addresses, log)
         self._background = CallExecutor(trusted_proxies=self._trusted_proxies, platform=platform)
         self._per_ip = RateLimiter(settings.per_ip_rate, settings.per_ip_burst)
@@ -260,11 +121,7 @@ class RpcNode:
         past = None if archive is None else HistoricalStateReader(follower.chain, archive, self._background)
         self._reader = open_reader(settings.genesis_path)
         forked = ForkStateLoader(self._reader)
-        op_node_urls = settings.rewind_op_node_urls or settings.op_node_urls
-        self._sealer = Sealer(
-            follower, op_node_urls, settings.execution_urls, secret, platform, has_own_clients=settings.state_edits
-        )
-        sealer = self._sealer if settings.conductor_urls else None
+        sealer = Sealer(settings, follower, secret, platform) if settings.conductor_urls else None
         seen = follower, past, forked.with_fork_state, self._trusted_proxies, settings.block_time_s or 1
         view = PreconfView(*seen) if sealer is None else DevChainView(sealer, *seen)
         self._sender = RpcSender(
@@ -282,33 +139,17 @@ class RpcNode:
             fork_reader=self._reader,
             platform=platform,
         )
+        run = self._background.run_steps
         reads = forked.wrap_methods(
-            RpcReads(
-                view,
-                self._background.run_steps,
-                self._sender.pool_nonce,
-                self._sender.find_queued_transaction,
-                platform.monotonic,
-            )
+            RpcReads(view, run, self._sender.pool_nonce, self._sender.find_queued_transaction, platform.monotonic)
         )
-        inline_clock = platform.monotonic if sealer is not None and self._reader is None else None
+        inline_clock = platform.monotonic if is_dev_chain and self._reader is None else None
         calls = forked.wrap_methods(RpcCalls(view, self._background, settings, inline_clock))
         filler = TransactionFiller(view.spec.chain_id, reads, calls)
-        self._deposit_injector = DepositInjector(
-            op_node_urls,
-            secret,
-            self._sender,
-            platform,
-            None if self._reader is None else ForkDeposits(self._reader, view),
-            sealer,
+        keys = RpcKeys(
+            unlocked_accounts(settings.host, genesis[2], settings.unlock_accounts), filler, self._sender, run
         )
-        fork = None if self._reader is None else self._reader.file
-        operator_addresses = [*settings.operator_addresses, *excluded(named_proxies(settings.trusted_proxy_addresses))]
-        development = None
-        if op_node_urls:
-            development = RpcAccounts(reads, self._deposit_injector, Operators(secret, operator_addresses))
-        accounts = unlocked_accounts(settings.host, genesis[2], settings.unlock_accounts)
-        read_methods = self._with_pre_fork_history(
+        methods = self._with_pre_fork_history(
             {
                 **reads.methods(),
                 **calls.methods(),
@@ -320,7 +161,7 @@ class RpcNode:
         )
         self._subscriber = RpcSubscriptions(
             reads,
-            read_methods["eth_getLogs"],
+            methods["eth_getLogs"],
             self._registry,
             follower.wait_until_published,
             platform.monotonic,
@@ -328,51 +169,27 @@ class RpcNode:
         )
         self._admin = RpcAdmin(view, self._sent, settings.ingress_urls or settings.execution_urls, platform)
         self.follower.listeners.append(self._subscriber.on_update)
-        first = ChainBlock(genesis[1].header, (), (), None)
-        self._queues = ClusterQueues(
-            self._sender,
-            self._sent,
-            ingress_urls=settings.ingress_urls,
-            execution_urls=settings.execution_urls,
-            op_node_urls=op_node_urls,
-            jwt_secret=secret,
-            platform=platform,
-        )
-        self._rewinding = RpcRewind(
-            follower, self._queues, self._sealer, first, settings.conductor_urls, secret, platform, fork
-        )
-        self._miner = (
-            None
-            if sealer is None
-            else RpcMiner(
-                follower,
-                reads,
-                self._sender,
-                self._sent,
-                self._queues,
-                sealer,
-                self._rewinding.discard_empty_block,
-                is_forked=fork is not None,
-            )
-        )
-        keys = RpcKeys(accounts, filler, self._sender, self._background.run_steps, development, self._miner)
-        test_methods, commands = self._test_methods(development, keys, view, reads, calls)
+        methods |= {
+            **filler.methods(),
+            **(keys.methods() if keys.has_keys else {}),
+            **self._admin.methods(),
+            **self._subscriber.methods(),
+            "eth_syncing": follower.sync.eth_syncing,
+            "web3_clientVersion": self._client_version,
+            "op_supportedCapabilities": self._capabilities,
+            "flashblocks_status": self._status,
+            **snapshot_rejections(),
+        }
+        self._anvil: AnvilMethods | None = None
+        if sealer is not None or settings.deposit_urls:
+            chain = follower, view, self._reader, self._background
+            parts = NodeParts(settings, secret, platform, *chain, reads, calls, self._sent, self._sender, keys)
+            self._anvil = AnvilMethods(parts) if sealer is None else DevChain(parts, sealer)
+            methods = self._anvil.methods(methods)
         self.server = platform.rpc_server(
             settings.host,
             settings.port,
-            {
-                **(read_methods if development is None else development.wrap_methods(read_methods)),
-                **filler.methods(),
-                **keys.methods(),
-                **self._admin.methods(),
-                **self._subscriber.methods(),
-                "eth_syncing": follower.sync.eth_syncing,
-                "web3_clientVersion": self._client_version,
-                "op_supportedCapabilities": self._capabilities,
-                "flashblocks_status": self._status,
-                **test_methods,
-                **restrict_to_operators(commands, secret, operator_addresses),
-            },
+            methods,
             name="rpc-node",
             log=log,
             session_methods=self._subscriber.session_methods(),
@@ -385,34 +202,10 @@ class RpcNode:
             admit=self._count_and_rate_limit,
         )
 
-    def _test_methods(
-        self, accounts: RpcAccounts | None, keys: RpcKeys, view: PreconfView, reads: RpcReads, calls: RpcCalls
-    ) -> tuple[dict[str, Method], dict[str, Method]]:
-        """Return the test methods for any client, and those for operators, which take precedence."""
-        public = self._rewinding.methods()
-        commands = self._rewinding.methods() if self.settings.conductor_urls else {}
-        if accounts is not None:
-            fork = self._reader.file if self._reader else None
-            public |= RpcNodeInfo(view, reads, fork, self._rewinding.snapshots).methods()
-            public |= RpcBlockWaits(self.follower).methods()
-            commands |= accounts.operator_methods()
-        if accounts is not None and self._miner is not None:
-            pool = RpcPool(view, reads, self._sent, self._queues, self._sealer)
-            dump = RpcStateDump(view, self._background, self._miner, self.settings.genesis_path)
-            public |= by_caller(accounts.operators, self._miner.mining_methods(), dict(public))
-            public |= self._miner.methods() | pool.methods()
-            commands |= self._miner.clock.operator_methods() | pool.operator_methods() | dump.operator_methods()
-            commands |= {"eth_sendUnsignedTransaction": keys.send_unsigned}
-            if self.settings.state_edits and view.spec.is_dev_chain:
-                commands |= RpcState(reads, calls, self._deposit_injector, self._miner).operator_methods()
-        rejections = {} if accounts is None else rejecting_methods()
-        return rejections | with_aliases(public), with_aliases(commands)
-
     async def start(self) -> None:
         """Bind the port and start serving. Proxies, execution clients and ingresses may come up later, in any order."""
         await self.server.start()
         await self.follower.start()
-        await self._builder_streams.set_urls(self.settings.builder_ws_urls)
         self._sender.start()
 
     async def run(self) -> None:
@@ -420,29 +213,23 @@ class RpcNode:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._local.warm_up(self._platform))
             tasks.create_task(self.follower.run())
-            tasks.create_task(self._sealer.tasks.wait())
-            tasks.create_task(self._builder_streams.tasks.wait())
+            if self._anvil is not None:
+                tasks.create_task(self._anvil.run())
             tasks.create_task(collect_between_blocks(lambda: self.follower.chain.head.number, self._platform))
 
     async def update_addresses(self, settings: Settings) -> None:
         """Use the groups and proxies of `settings` from now on."""
         await self.follower.set_urls(settings.stream_urls, settings.execution_urls)
-        await self._builder_streams.set_urls(settings.builder_ws_urls)
-        op_node_urls = settings.rewind_op_node_urls or settings.op_node_urls
-        await self._deposit_injector.op_nodes.set_urls(op_node_urls)
-        await self._sealer.set_urls(op_node_urls, settings.execution_urls)
-        await self._queues.set_urls(settings.execution_urls, op_node_urls)
-        await self._rewinding.conductors.set_urls(settings.conductor_urls)
+        if self._anvil is not None:
+            await self._anvil.update_addresses(settings)
 
     async def close(self) -> None:
         """Release all resources."""
         await self.server.close()
         await self._sender.close()
         await self._admin.close()
-        await self._rewinding.close()
-        await self._sealer.close()
-        await self._builder_streams.tasks.close()
-        await self._deposit_injector.close()
+        if self._anvil is not None:
+            await self._anvil.close()
         self._background.close()
         if self._reader is not None:
             await self._reader.close()

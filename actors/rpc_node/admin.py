@@ -13,6 +13,7 @@ from typing import Any
 from flashblocks.actors.execution.view import ChainView
 from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
+from flashblocks.actors.links.jsonrpc.fan_out import ask_all
 from flashblocks.actors.links.jsonrpc.operator_methods import DropMethods
 from flashblocks.actors.links.platform import Platform
 from flashblocks.execution.rpc.arguments import parse_address
@@ -53,9 +54,8 @@ class RpcAdmin(DropMethods):
     async def _call_all_backends(self, local_hashes: Iterable[bytes], method: str, *params: Any) -> list[Any]:
         """Call `method` on every backend and return the results. Raise RpcError for the first that failed."""
         headers = {"Authorization": CALLER.get().authorization}
-        calls = (backend.call(method, *params, headers=headers) for backend in self._backends)
-        outcomes = await asyncio.gather(*calls, return_exceptions=True)
-        responses = [outcome for outcome in outcomes if not isinstance(outcome, BaseException)]
+        outcomes = (await ask_all(self._backends, lambda each: each.call(method, *params, headers=headers))).values()
+        responses = [outcome for outcome in outcomes if not isinstance(outcome, Exception)]
         if responses:
             for tx_hash in local_hashes:
                 if self._view.find_transaction(tx_hash) is None:
@@ -65,6 +65,4 @@ class RpcAdmin(DropMethods):
                 raise RpcError(outcome.code, outcome.message, outcome.data)
             if isinstance(outcome, RpcNoResponse):
                 raise RpcError(SERVER_ERROR, f"not dropped from every ingress and pool: {outcome}")
-            if isinstance(outcome, BaseException):
-                raise outcome
         return responses

@@ -112,6 +112,7 @@ class PreconfFollower:
         execution_urls: Sequence[str],
         stale_after_s: float,
         max_unconfirmed_blocks: int,
+        is_dev_chain: bool,
         registry: CollectorRegistry,
         log: Logger,
         trace: PendingTrace,
@@ -133,6 +134,7 @@ class PreconfFollower:
             self._state_sync = StateSync(self, self.chain, local.persistence, self.peers, secret, log, platform)
         self.sync = SyncStatus(lambda: self.chain.head.number, platform.monotonic, state_sync=self._state_sync)
         self.rewind_epoch = self.era = self.flashblock_count = 0
+        self._is_dev_chain = is_dev_chain
         self._now = platform.monotonic
         self._log = log
         self._trace = trace
@@ -266,7 +268,7 @@ class PreconfFollower:
             self.metrics.upstream.count("unexpected_block_order", reason=DUPLICATE)  # another proxy's copy: not decoded
             return
         try:
-            arrival = event_from_frame(frame)
+            arrival = event_from_frame(frame, is_dev_chain=self._is_dev_chain)
         except WireError as error:
             self._on_malformed_flashblock(error)
             return
@@ -280,7 +282,7 @@ class PreconfFollower:
             return  # upstream websocket-proxy implementations send empty messages as pings
         self.metrics.upstream.count("upstream_messages")
         try:
-            arrival = event_from_foreign(self._foreign.read(message))
+            arrival = event_from_foreign(self._foreign.read(message), is_dev_chain=self._is_dev_chain)
         except WireError as error:
             self._on_malformed_flashblock(error)
             return

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
-from contextlib import nullcontext
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager
 from typing import Any, Literal
 
 import orjson
@@ -12,8 +12,6 @@ import orjson
 from flashblocks.actors.execution.time_slicing import StepRunner, as_single_step
 from flashblocks.actors.links.jsonrpc.parsing import encode_bounded
 from flashblocks.actors.links.jsonrpc.server import Method
-from flashblocks.actors.rpc_node.anvil.accounts import RpcAccounts
-from flashblocks.actors.rpc_node.dev.miner import RpcMiner
 from flashblocks.actors.rpc_node.sender import RpcSender
 from flashblocks.actors.rpc_node.transaction_filler import (
     FilledTransaction,
@@ -26,7 +24,7 @@ from flashblocks.execution.primitives.signing import sign_digest, sign_transacti
 from flashblocks.execution.rpc.arguments import parse_address
 from flashblocks.execution.state.world import WorldState
 from flashblocks.wire.forwarded_for import is_loopback
-from flashblocks.wire.hexadecimal import WireError, data, to_bytes, to_object
+from flashblocks.wire.hexadecimal import WireError, data, to_bytes
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, RpcError
 
 MESSAGE_BYTES_MAX = 256 * 1024
@@ -52,21 +50,16 @@ class RpcKeys:
         filler: TransactionFiller,
         sender: RpcSender,
         run: StepRunner,
-        development: RpcAccounts | None = None,
-        miner: RpcMiner | None = None,
     ) -> None:
         self._keys = {account.address: account.private_key for account in accounts}
         self._filler = filler
         self._sender = sender
         self._run = run
         self._send_lock = asyncio.Lock()
-        self._development = development
-        self._miner = miner
+        self.has_keys = bool(accounts)
 
     def methods(self) -> dict[str, Method]:
-        """Return the RPC handlers by method name, or none if no account is unlocked or can be impersonated."""
-        if not self._keys and self._development is None:
-            return {}
+        """Return the RPC handlers by method name."""
         return {
             "eth_accounts": self.accounts,
             "eth_requestAccounts": self.accounts,
@@ -79,43 +72,35 @@ class RpcKeys:
         }
 
     async def accounts(self) -> list[str]:
-        """eth_accounts: return the unlocked and the impersonated accounts."""
-        impersonated = [] if self._development is None else self._development.impersonated_accounts()
-        return list(dict.fromkeys([*(data(account) for account in self._keys), *impersonated]))
+        """eth_accounts: return the unlocked accounts."""
+        return [data(account) for account in self._keys]
+
+    def has_key(self, account: bytes) -> bool:
+        """Return whether the account is unlocked."""
+        return account in self._keys
+
+    async def fill(self, transaction: Any) -> FilledTransaction:
+        """Fill in a transaction's missing fields. The first account is the default sender."""
+        return await self._filler.fill(transaction, next(iter(self._keys), bytes(20)))
 
     async def send_transaction(self, transaction: Any) -> str:
-        """eth_sendTransaction: fill in what is missing, sign, send, and on a development chain seal."""
-        filled = await self._filler.fill(transaction, next(iter(self._keys), bytes(20)))
-        development = self._development
-        miner = self._miner
-        if development is not None and filled.sender not in self._keys and development.can_impersonate(filled.sender):
-            return await self._send_as_deposit(development, filled)
-        async with nullcontext() if miner is None else miner.clock.applying():
-            async with self._send_lock:  # so that concurrent calls get different nonces
-                raw = await self._sign_filled(filled)
-                requested_number = 0 if miner is None else await miner.request_block(raw, filled.sender)
-                tx_hash = await self._sender.send(data(raw))
-            if miner is not None:
-                await miner.automine(to_bytes(tx_hash), requested_number)
-        return tx_hash
+        """eth_sendTransaction: fill in what is missing, sign and send."""
+        return await self.send_signed(await self.fill(transaction))
 
-    async def send_unsigned(self, transaction: Any) -> str:
-        """eth_sendUnsignedTransaction: send from any account, as if it were impersonated. Only for operators."""
-        assert self._development is not None
-        if to_object(transaction, "transaction").get("from") is None:
-            raise RpcError(INVALID_PARAMS, "from: an unsigned transaction needs a sender")
-        return await self._send_as_deposit(self._development, await self._filler.fill(transaction, bytes(20)))
+    async def send_signed(self, filled: FilledTransaction) -> str:
+        """Sign and send a transaction, and return its hash."""
+        async with self.signing(filled) as raw:
+            return await self._sender.send(data(raw))
 
-    async def _send_as_deposit(self, development: RpcAccounts, filled: FilledTransaction) -> str:
-        if self._miner is not None:
-            await self._miner.preconfirm_accepted()  # they may fund the account
-        await development.check_impersonated(filled)
-        timestamp = 0 if self._miner is None else await self._miner.clock.take_for_deposit()
-        return await development.send_impersonated(filled, timestamp)
+    @asynccontextmanager
+    async def signing(self, filled: FilledTransaction) -> AsyncIterator[bytes]:
+        """Yield the signed transaction for the context to send. Concurrent calls wait, to get different nonces."""
+        async with self._send_lock:
+            yield await self._sign_filled(filled)
 
     async def sign_transaction(self, transaction: Any) -> dict[str, Any]:
         """eth_signTransaction: fill in missing fields and sign, without sending."""
-        filled = await self._filler.fill(transaction, next(iter(self._keys), bytes(20)))
+        filled = await self.fill(transaction)
         raw = await self._sign_filled(filled)
         return {"raw": data(raw), "tx": unmined_transaction_json(raw, filled.sender)}
 

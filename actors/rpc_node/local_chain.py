@@ -110,8 +110,7 @@ class LocalChain:
                 )
             )
             followed = self._payloads.followed_block(flashblock.payload_id)
-            is_subsecond = arrival.is_single_flashblock and not flashblock.is_on_demand
-            if result.status not in ("VALID", "DUPLICATE") or followed is None or is_subsecond:
+            if result.status not in ("VALID", "DUPLICATE") or followed is None or flashblock.is_subsecond:
                 return result, None
             return result, PendingSnapshot(followed, flashblock.index, before)
 

@@ -20,7 +20,7 @@ from flashblocks.actors.ingress.actor import Ingress
 from flashblocks.actors.ingress.settings import Settings as IngressSettings
 from flashblocks.actors.links.platform import Platform
 from flashblocks.actors.rpc_node.actor import RpcNode
-from flashblocks.actors.rpc_node.actor import Settings as RpcNodeSettings
+from flashblocks.actors.rpc_node.settings import Settings as RpcNodeSettings
 from flashblocks.builder.schedule import FlashblockTiming
 from flashblocks.chaos.checker import Violation
 from flashblocks.chaos.simulation.blocks import with_wrong_root
@@ -87,7 +87,6 @@ class RealExecution:
             "genesis_path": self._genesis_path,
             "engine_port": int(ENGINE_PORT),
             "rpc_port": ETH_RPC_PORT,
-            "rewindable": self._rewindable,
         }
 
         def peer_urls(name: str) -> list[str]:

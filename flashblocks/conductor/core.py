@@ -34,7 +34,6 @@ from flashblocks.conductor.events import (
     FlashblockSubmittedEvent,
     LeadershipChangedEvent,
     OpNodeConnectionEvent,
-    OpNodeStatus,
     OpNodeStatusEvent,
     OverrideEndedEvent,
     OverrideStartedEvent,
@@ -68,7 +67,7 @@ from flashblocks.conductor.health_poller import STEADY_TICK_S, TICK_DELAY_S, TIC
 from flashblocks.conductor.lag import is_in_sync
 from flashblocks.conductor.op_node_sync import OpNodeSync, SyncResult
 from flashblocks.conductor.operations import OperationRunner, TransferQueue
-from flashblocks.conductor.reorgs import FORCED_REORG_REASON, ReorgRecovery
+from flashblocks.conductor.reorgs import ReorgRecovery
 from flashblocks.conductor.watchdog import ProgressWatchdog
 from flashblocks.replicated_state.commands import (
     BlockSealed,
@@ -87,11 +86,8 @@ class ConductorCore:
     Args:
         cadence_s: The flashblock time and the block time, in seconds.
         random: Returns random numbers from 0 to 1.
-        rewindable: Whether this is a development chain, on which no block is ever finalized.
     """
 
-    _head_seen = (b"", 0.0)
-    """The hash of the op-node's head, and when it was first reported."""
     _evaluated_at = 0.0
     _on_committed_chain_at = float("-inf")
     """When the op-node's head was last found not to contradict the replicated state."""
@@ -110,7 +106,6 @@ class ConductorCore:
         *,
         paused: bool = False,
         follows_reorgs: bool = False,
-        rewindable: bool = False,
     ) -> None:
         self.context = StepContext(node, PeerReports(peers), raft_status)
         self.control = ControlState(paused=paused)
@@ -125,7 +120,6 @@ class ConductorCore:
         # The replicated state holds the newest of these flashblocks anyway.
         self.story = Story(self, _retained_bytes, random, omitted_fields=("body",), segment_bytes_max=2 << 20)
         """The record of recent events and actions."""
-        self._rewindable = rewindable
         self._running = False
         self._rollup_boost_up = False
         # Reported by the op-node.
@@ -133,7 +127,7 @@ class ConductorCore:
         self.fork_schedule = ""
         """The fork activation times of the op-node's configuration."""
         self.finalized_number = 0
-        """The finalized block number to record in seals; 0 on a rewindable chain."""
+        """The finalized block number to record in seals."""
         self._unadopted_head_number = 0
         """The op-node's head, if the quorum has rejected the blocks up to it; otherwise 0."""
         # The previous re-evaluation's results; an action is emitted only when one changes.
@@ -276,7 +270,7 @@ class ConductorCore:
         if replayed and not isinstance(change, SnapshotRestored):
             return
         if isinstance(change, ChainRewound):
-            self._sync.on_chain_rewound(is_revert=self._rewindable and change.reason != FORCED_REORG_REASON)
+            self._sync.on_chain_rewound()
             self._reorgs.on_chain_rewound(change)
             self.control.on_rewound(now)
         if isinstance(change, EpochClaimed | ChainRewound):
@@ -336,13 +330,13 @@ class ConductorCore:
         status = event.status
         self.poller.on_op_node_status(event.request)
         if status is not None and self.op_node_up:
-            head_s, safe_s = self._head_times(status, now)
-            self.health.on_op_node_status(now, status.head_number, head_s, status.peers, safe_s)
+            head_s = status.head_timestamp
+            self.health.on_op_node_status(now, status.head_number, head_s, status.peers, status.safe_timestamp)
             self.op_node_head = status.head_number, status.head_hash
             if self.context.raft_status.replicated_state.is_canonical(*self.op_node_head):
                 self._unadopted_head_number = 0
             self.watchdog.on_head(head_s)
-            self.finalized_number = 0 if self._rewindable else status.finalized_number
+            self.finalized_number = status.finalized_number
             self.fork_schedule = status.fork_schedule
             self._reorgs.on_op_node_status(status, self.epoch)
             if self.control.in_progress is None and event.request.operation_count == self.control.operation_count:
@@ -351,18 +345,6 @@ class ConductorCore:
         # Under an override, the op-node may still be sequencing on blocks that this process lost when it restarted.
         may_adopt = self._reorgs.adopting or self.context.raft_status.overridden or not self.control.active
         self._on_sync_result(self._sync.on_status(event, self.epoch if may_adopt else None))
-
-    def _head_times(self, status: OpNodeStatus, now: float) -> tuple[float, float]:
-        """Return the times of the op-node's head and safe head.
-
-        A development chain's timestamps may be years from the clock, so its head counts from when it was first seen.
-        """
-        if not self._rewindable:
-            return status.head_timestamp, status.safe_timestamp
-        if status.head_hash != self._head_seen[0]:
-            self._head_seen = status.head_hash, now
-        seen_at = self._head_seen[1]
-        return seen_at, seen_at - (status.head_timestamp - status.safe_timestamp)
 
     def _on_op_node_result(self, event: Event, now: float) -> None:
         match event:

@@ -197,9 +197,6 @@ class OpNodeSync:
     `control` is only read: it says whether the op-node is sequencing.
     """
 
-    _may_skip_query = False
-    """Whether the next pass is the first after a revert of the chain that the op-node is sequencing."""
-
     def __init__(self, context: StepContext, control: ControlState) -> None:
         self.phase = SyncPhase.IDLE
         self.rewind_pending = False
@@ -232,18 +229,13 @@ class OpNodeSync:
         if up:
             self.request_pass()
 
-    def on_chain_rewound(self, *, is_revert: bool) -> None:
-        """Abandon the current pass after a chain rewind, so that the op-node is rewound immediately.
-
-        Args:
-            is_revert: Whether a sequencing op-node is certain to be on the discarded chain, unlike after an L1 reorg.
-        """
+    def on_chain_rewound(self) -> None:
+        """Abandon the current pass after a chain rewind, so that the op-node is rewound immediately."""
         self.rewind_pending = True
         self.rewound_at = self._context.now
         self.phase = SyncPhase.IDLE
         self._slot.abandon()
         self._cached_head = None
-        self._may_skip_query = is_revert and self._control.active and self._control.leader
         self._schedule.expedite()
 
     def advance(self) -> None:
@@ -271,10 +263,6 @@ class OpNodeSync:
     def _start_pass(self, required_number: int = 0) -> SyncResult:
         self._schedule.on_pass_started(required_number)
         self._progress = _PassProgress()
-        may_rewind, self._may_skip_query = self._may_skip_query, False
-        if may_rewind and self._control.active:
-            target = self._state.rewinds[-1]
-            return self._enter(SyncPhase.REWINDING, RewindOpNodeAction(target.number, target.block_hash))
         if self._cached_head is not None and _has_sub_second_blocks(self._state) and not self.rewind_pending:
             plan = plan_catch_up(*self._cached_head, self._state)
             if isinstance(plan, PushBlocks) and _can_push_at_once(plan) and not self._is_far(self._cached_head[0]):

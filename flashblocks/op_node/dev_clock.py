@@ -7,11 +7,15 @@ sets its clock by the heads that it imports.
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+from typing import Final
+
+import msgspec
 
 from flashblocks.op_node.references import L2BlockRef
 from flashblocks.op_node.rollup import RollupConfig
 from flashblocks.op_node.schedule import skip_missed_slots
+from flashblocks.op_node.slot_clock import Slot, SlotClock
+from flashblocks.wire.engine import PayloadAttributes
 from flashblocks.wire.seal_request import ON_DEMAND_PREFIX, REPEAT_S, REQUEST_LIFETIME_S, SealRequest
 
 REQUESTS_MAX: Final = 64
@@ -30,24 +34,13 @@ Requests come in series. A block that is not open yet can take any timestamp, an
 SECOND_MS: Final = 1000
 
 
-class Slot(NamedTuple):
-    """A block's timestamp and the wall clock time at which the block is due, in Unix milliseconds."""
+class DevClock(SlotClock):
+    """Chooses the slots of a development chain's blocks."""
 
-    time_ms: int
-    due_ms: int
-    is_on_demand: bool = False
-    required_tx: bytes = b""
-
-
-class DevClock:
-    """Chooses the slots of a development chain's blocks. `offset_ms` is the chain's time minus the wall clock's."""
-
-    first_block_at = 0.0
-    """Before this time, a restarted op-node may lack a request that its predecessor has confirmed."""
+    skips_slots = True
 
     def __init__(self, config: RollupConfig) -> None:
         self._config = config
-        self.offset_ms = 0
         self._expiry_by_request: dict[SealRequest, float] = {}
         self._steady = (0, 0)
         """The offset that recent heads have had, and the Unix time in milliseconds since when."""
@@ -60,7 +53,7 @@ class DevClock:
         live = [(each, expiry) for each, expiry in self._expiry_by_request.items() if expiry > now]
         self._expiry_by_request = dict([*live[-REQUESTS_MAX:], (request, now + REQUEST_LIFETIME_S)])
 
-    def drop_transaction_requests(self) -> None:
+    def on_restart(self) -> None:
         """Forget the requests that require a transaction, which a new attempt may not find in the builder's pool."""
         self._expiry_by_request = {each: at for each, at in self._expiry_by_request.items() if not each.required_tx}
 
@@ -70,7 +63,7 @@ class DevClock:
 
     def on_head(self, now: float, head: L2BlockRef) -> None:
         """Set the clock by a new head: forward at once, and back once heads have steadily been behind it."""
-        if not self.first_block_at:
+        if not self.first_block_at:  # a restarted op-node may lack a request that its predecessor has confirmed
             self.first_block_at = now if head.number == self._config.genesis_number else now + 1.5 * REPEAT_S
         self._advance_to(now, head)
         offset_ms = head.time_ms - _to_ms(now)
@@ -134,15 +127,18 @@ class DevClock:
         required_tx = next((each.required_tx for each in requests if each.required_tx and each.number == number), b"")
         return Slot(time_ms, due_ms, is_on_demand, required_tx if is_on_demand else b"")
 
-    def beacon_root(self, now: float, head: L2BlockRef, slot: Slot, origin_root: bytes) -> bytes:
-        """Return the parent beacon block root of the block after `head`, given that of its L1 origin.
+    def mark(self, now: float, head: L2BlockRef, slot: Slot, attributes: PayloadAttributes) -> PayloadAttributes:
+        """Put the mark of a block on demand, and if necessary the time, into the parent beacon block root.
 
         Eras wrap around, and tests revert to one block many times a second. The time keeps the payload ids distinct,
         also from that of a block which was abandoned for lack of its transaction.
         """
-        may_repeat = head.hash == self._rewound_to or slot.required_tx
-        root = origin_root[:-8] + _to_ms(now).to_bytes(8) if may_repeat else origin_root
-        return ON_DEMAND_PREFIX + root[len(ON_DEMAND_PREFIX) :] if slot.is_on_demand else root
+        root = attributes.parent_beacon_block_root
+        if head.hash == self._rewound_to or slot.required_tx:
+            root = root[:-8] + _to_ms(now).to_bytes(8)
+        if slot.is_on_demand:
+            root = ON_DEMAND_PREFIX + root[len(ON_DEMAND_PREFIX) :]
+        return msgspec.structs.replace(attributes, parent_beacon_block_root=root, required_tx=slot.required_tx)
 
     def resume_slot(self, now: float, head: L2BlockRef, time_ms: int) -> Slot:
         """Return the slot of a block that another leader opened after `head`. It has at most one block time left."""

@@ -23,13 +23,13 @@ from flashblocks.op_node.actions import (
     StartBuildAction,
 )
 from flashblocks.op_node.attributes import next_attributes
-from flashblocks.op_node.dev_clock import DevClock, Slot
 from flashblocks.op_node.forced_deposits import ForcedDeposits
 from flashblocks.op_node.l1 import SimulatedL1
 from flashblocks.op_node.origin import NextOriginRequired, catch_up_origin, select_origin
 from flashblocks.op_node.references import L2BlockRef
 from flashblocks.op_node.rollup import MAX_SEQUENCER_DRIFT_S, RollupConfig
 from flashblocks.op_node.schedule import SEALING_DURATION_S, build_start_time, seal_start_time, skip_missed_slots
+from flashblocks.op_node.slot_clock import Slot, SlotClock
 from flashblocks.wire.engine import Envelope, PayloadAttributes
 from flashblocks.wire.seal_request import SealRequest
 
@@ -85,8 +85,7 @@ class Phase(Enum):
 class SequencerDriver:
     """Builds consecutive blocks while active. `head` is the execution client's current head."""
 
-    dev_clock: DevClock | None = None
-    """The clock of a development chain; None on any other chain."""
+    clock = SlotClock()
     deposits_synced_number: int | None = None
     """The newest L1 block whose deposits are all known, beyond which the origin does not move; None for no limit."""
 
@@ -204,8 +203,8 @@ class SequencerDriver:
         if resumed is None and 0 < self.max_safe_lag <= head.number - self.safe_number:
             self._due = now + step_s
             return None
-        if resumed is None and self.dev_clock is not None and now < self.dev_clock.first_block_at:
-            self._due = self.dev_clock.first_block_at
+        if resumed is None and now < self.clock.first_block_at:
+            self._due = self.clock.first_block_at
             return None
         slot = self._next_slot(now, head)
         time_ms, due_ms = slot.time_ms, slot.due_ms
@@ -220,16 +219,11 @@ class SequencerDriver:
             except NextOriginRequired:
                 self._due = now + TEMPORARY_ERROR_S
                 return None
-            may_skip = self.dev_clock is not None or self.skip_gap_before
+            may_skip = self.clock.skips_slots or self.skip_gap_before
             lag_s = due_ms // 1000 - origin.block.timestamp
             if lag_s > (SKIPPED_ORIGIN_LAG_S_MAX if may_skip else MAX_SEQUENCER_DRIFT_S):
                 origin = catch_up_origin(self._l1, origin, now, due_ms // 1000, self.deposits_synced_number)
-            attributes = next_attributes(config, self._l1, head, origin, time_ms)
-            if self.dev_clock is not None:
-                root = self.dev_clock.beacon_root(now, head, slot, attributes.parent_beacon_block_root)
-                attributes = msgspec.structs.replace(
-                    attributes, parent_beacon_block_root=root, required_tx=slot.required_tx
-                )
+            attributes = self.clock.mark(now, head, slot, next_attributes(config, self._l1, head, origin, time_ms))
             transactions = attributes.transactions + self.forced.for_next_block(attributes.gas_limit)
             self._attributes = msgspec.structs.replace(attributes, transactions=transactions, era=self._era)
             if self.recover_mode:
@@ -241,30 +235,29 @@ class SequencerDriver:
         return StartBuildAction(self._job, head, self._attributes)
 
     def _next_slot(self, now: float, head: L2BlockRef) -> Slot:
-        if self.dev_clock is not None and self._open_block is not None:
-            return self.dev_clock.resume_slot(now, head, round(self._open_block.attributes.time_s * 1000))
-        if self.dev_clock is not None:
-            return self.dev_clock.next_slot(now, self._era, head)
+        if self._open_block is not None:
+            return self.clock.resume_slot(now, head, round(self._open_block.attributes.time_s * 1000))
+        if (slot := self.clock.next_slot(now, self._era, head)) is not None:
+            return slot
         time_ms = self._config.next_time_ms(head)
         if time_ms < self.skip_gap_before * 1000:
             time_ms = skip_missed_slots(now, time_ms, self._config.block_interval_ms(head))
         return Slot(time_ms, time_ms)
 
     def on_seal_request(self, now: float, request: SealRequest) -> None:
-        """Follow a request on a development chain, starting with the block in progress."""
-        assert self.dev_clock is not None
+        """Pass a request to the clock, and apply it to the block in progress."""
         head = self.head
         if request.required_tx and self._attributes is not None and head and head.number + 1 == request.number:
             return
-        self.dev_clock.add_request(now, request)
+        self.clock.add_request(now, request)
         if self._phase is Phase.START and head and request.starts(head.number + 1, head.timestamp):
             self._due = now
         self._seal_if_requested(now)
 
     def _seal_if_requested(self, now: float) -> None:
-        if self.dev_clock is None or self._phase is not Phase.SEAL or self.head is None or self._attributes is None:
+        if self._phase is not Phase.SEAL or self.head is None or self._attributes is None:
             return
-        if self.dev_clock.is_seal_requested(now, self._era, self.head.number + 1, self._attributes.timestamp):
+        if self.clock.is_seal_requested(now, self._era, self.head.number + 1, self._attributes.timestamp):
             self._due = now
 
     def on_open_block(self, now: float, job: int, response: OpenBlock | NoOpenBlock | None) -> None:
@@ -281,8 +274,8 @@ class SequencerDriver:
                 return
             open_block = None
         self._open_block = open_block
-        if open_block is None and self.dev_clock is not None and self.head is not None:
-            now = self.dev_clock.start_after_query(now, self._era, self.head)
+        if open_block is None and self.head is not None:
+            now = self.clock.start_after_query(now, self._era, self.head)
         self._enter_phase(Phase.START, now)
 
     def on_build_started(self, now: float, job: int, payload_id: bytes) -> None:
@@ -340,7 +333,7 @@ class SequencerDriver:
             self.abandon()
             return
         self._clear()
-        start_at = now if self.dev_clock is None else self.dev_clock.on_inserted(now, self._era, head)
+        start_at = self.clock.on_inserted(now, self._era, head)
         self._enter_phase(Phase.START, start_at)
 
     def on_failed(self, now: float, job: int) -> None:
@@ -365,8 +358,7 @@ class SequencerDriver:
         if self.head is not None and head.hash == self.head.hash:
             return
         self.head = head
-        if self.dev_clock is not None:
-            self.dev_clock.on_head(now, head)
+        self.clock.on_head(now, head)
         if self.stopping:
             self.abandon()
         elif self.active:
@@ -376,8 +368,7 @@ class SequencerDriver:
         """Forget the discarded chain. The next `on_head` restarts the block even if the head is unchanged."""
         self.forced.clear()  # otherwise the deposits of a discarded open block would return
         self.head = None
-        if self.dev_clock is not None:
-            self.dev_clock.on_rewind(now, self._era, head)
+        self.clock.on_rewind(now, self._era, head)
 
     def check(self) -> None:
         """Raise AssertionError if an invariant is broken."""
@@ -411,8 +402,7 @@ class SequencerDriver:
         self._schedule_retry(now)
 
     def _restart(self, now: float) -> None:
-        if self.dev_clock is not None:
-            self.dev_clock.drop_transaction_requests()
+        self.clock.on_restart()
         self._job += 1
         self._step_in_flight = False
         self._clear()

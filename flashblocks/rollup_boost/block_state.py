@@ -130,6 +130,11 @@ class BlockState:
                 entry._decoded = None
 
     @property
+    def is_on_demand(self) -> bool:
+        """Whether the op-node has asked for this block to be built and sealed at once."""
+        return self.attributes is not None and self.attributes.is_on_demand
+
+    @property
     def is_single_flashblock(self) -> bool:
         """Whether this is a 200 ms block that is built as a single flashblock."""
         return self.attributes is not None and self.attributes.is_single_flashblock and not self.attributes.no_tx_pool

@@ -152,9 +152,7 @@ def on_peer_event(
         case HeadPolledEvent():
             peer.on_poll_result(event.failure)
             if not event.failure and event.number:  # a chain that is still at genesis is not stale
-                config = context.config
-                since_s = peer.head_seen_s(event.number, context.now) if config.rewindable else event.timestamp_s
-                peer.on_head_age(context.now - since_s, config.max_unsafe_interval_s)
+                peer.on_head_age(context.now - event.timestamp_s, context.config.max_unsafe_interval_s)
                 committed = [each.number or 0 for each in context.blocks if each.committed_count and not each.rewound]
                 if committed and event.number >= max(committed) - 1:  # the newest block may be open
                     peer.at_chain_head_s = context.now

@@ -16,7 +16,6 @@ class CoreConfig(msgspec.Struct, frozen=True):
         mode: The execution mode at startup.
         max_unsafe_interval_s: Age at which a client's head is stale; 0 disables the check.
         flashblock_time_s: Interval between flashblocks when the fallback EL builds them.
-        rewindable: Whether this is a development chain, whose timestamps do not show a block's age.
     """
 
     commit_required: bool = True
@@ -25,4 +24,3 @@ class CoreConfig(msgspec.Struct, frozen=True):
     ignore_unhealthy_builders: bool = False
     max_unsafe_interval_s: float = MAX_UNSAFE_INTERVAL_S_DEFAULT
     flashblock_time_s: float = FLASHBLOCK_TIME_S_DEFAULT
-    rewindable: bool = False

@@ -49,7 +49,7 @@ from flashblocks.rollup_boost.events import (
     RewindEvent,
 )
 from flashblocks.rollup_boost.get_payload import GetPayloadHandler
-from flashblocks.rollup_boost.health import PeerHealth, compute_health
+from flashblocks.rollup_boost.health import HEALTHY, Health, PeerHealth, compute_health
 from flashblocks.rollup_boost.selection import ExecutionMode, should_send_to_builder
 from flashblocks.rollup_boost.slow_flashblocks import is_slow_flashblock_pending, record_heartbeat
 from flashblocks.rollup_boost.validation import ValidationOutcome, validate_flashblock
@@ -67,7 +67,7 @@ class RollupBoostCore:
     """Sans-I/O state machine of one rollup-boost: validates and submits flashblocks, and serves getPayload."""
 
     _rewound_to = b""
-    """The hash of the newest rewind's target, on a development chain."""
+    """The hash of the newest rewind's target, if the update that selects it is to carry the era."""
 
     def __init__(self, config: CoreConfig) -> None:
         self.context = CoreContext(config, config.mode)
@@ -106,6 +106,16 @@ class RollupBoostCore:
     def block(self, client_id: bytes) -> BlockState | None:
         """Return the block with this payload id, which may be a client's id or the locally computed one."""
         return self.blocks.find(client_id)
+
+    @property
+    def own_health(self) -> Health:
+        """The health without the effects of a stalled chain."""
+        if self.health.status == HEALTHY:
+            return self.health
+        context = self.context
+        since_s = context.now - context.config.max_unsafe_interval_s
+        fallback_el, builder = (each.without_chain_age(since_s) for each in (context.fallback_el, context.builder))
+        return compute_health(self.mode, fallback_el, builder, stream_idle=self.health.stream_idle)
 
     def has_executed(self, target: EngineTarget, block_hash: bytes) -> bool | None:
         """Return whether a client has executed all flashblocks of the committed block with this hash.
@@ -208,7 +218,7 @@ class RollupBoostCore:
     def _is_own_subsecond_block(self, block_hash: bytes) -> bool:
         """Return whether this is the 200 ms block that op-node has just built."""
         block = self.blocks.current_block
-        if block is None or block.attributes is None or block.attributes.is_on_demand:
+        if block is None or block.is_on_demand:
             return False
         return block.is_single_flashblock and block.is_committed_as(block_hash)
 
@@ -317,7 +327,7 @@ class RollupBoostCore:
             return
         self._rewind_epoch = event.epoch
         self._era = event.era
-        self._rewound_to = event.block_hash if self.context.config.rewindable else b""
+        self._rewound_to = event.block_hash
         self.last_streamed = min(self.last_streamed, (event.number + 1, -1))
         for block in self.blocks:
             block.rewound = block.rewound or payload_era(block.payload_id) != event.era

@@ -71,7 +71,7 @@ class HeadPolledEvent(BaseEvent, frozen=True):
     """The periodic poll of a client's head finished. An empty `failure` means success."""
 
     target: EngineTarget
-    timestamp_s: int = 0
+    timestamp_s: float = 0
     failure: str = ""
     number: int = 1
 
@@ -142,7 +142,10 @@ class BlockSealedEvent(BaseEvent, frozen=True):
 
 
 class RewindEvent(BaseEvent, frozen=True):
-    """The chain was rewound to block `number`, and new payloads use `era`. Applied once per leader epoch."""
+    """The chain was rewound to block `number`, and new payloads use `era`. Applied once per leader epoch.
+
+    With `block_hash`, the forkchoice update that selects this block tells the execution clients the era.
+    """
 
     epoch: int
     number: int

@@ -143,7 +143,7 @@ class GetPayloadHandler:
         context = self._context
         return (
             context.config.commit_required
-            and block.entries[0].flashblock.is_on_demand
+            and block.is_on_demand
             and not block.rewound
             and all(has_executed(context, target, block) is not None for target in EngineTarget)
             and block.fallback_cursor.next_index > 0

@@ -45,8 +45,6 @@ class PeerHealth:
     violation_payload_id: bytes = b""
     violation_expires_s: float = 0.0
     has_seen_fresh_head: bool = False
-    head_number: int = 0
-    head_changed_s: float = 0.0
     at_chain_head_s: float | None = None  # when a poll last found the client at the newest sealed block
 
     def on_connection(self, up: bool) -> None:
@@ -64,13 +62,6 @@ class PeerHealth:
         self.poll_failures = self.poll_failures + 1 if failure else 0
         if not failure or self.poll_failures >= POLL_FAILURES_MAX:
             self.failure = failure
-
-    def head_seen_s(self, number: int, now: float) -> float:
-        """Record the number of the client's head, and return when it was first polled."""
-        if number != self.head_number:
-            self.head_number = number
-            self.head_changed_s = now
-        return self.head_changed_s
 
     def on_head_age(self, age_s: float, age_s_max: float) -> None:
         """Record the age of the client's head. A chain that never had a fresh head (an old genesis) is not stale."""

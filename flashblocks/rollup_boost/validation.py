@@ -104,7 +104,8 @@ def _frame_mismatch(block: BlockState, frame: FlashblockFrame, flashblock: Flash
     """Describe a mismatch between frame and body, or return "". Conductors and proxies read only the frame's fields."""
     if (frame.number, frame.index, frame.payload_id) != (flashblock.number, flashblock.index, flashblock.payload_id):
         return "block number, index or payload id differs between frame and body"
-    if frame.single_flashblock != flashblock.whole:
+    is_on_demand = frame.index == 0 and block.is_on_demand
+    if frame.single_flashblock != (is_on_demand or flashblock.is_subsecond):
         return "the single-flashblock flag differs between frame and body"
     if frame.block_hash != flashblock.diff.block_hash:
         return "the block hash differs between frame and body"

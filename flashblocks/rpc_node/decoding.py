@@ -18,7 +18,7 @@ from flashblocks.wire.payload_id import payload_id
 ZERO_EIP1559_PARAMS = bytes(8)
 
 
-def event_from_frame(frame: FlashblockFrame) -> FlashblockEvent:
+def event_from_frame(frame: FlashblockFrame, *, is_dev_chain: bool = False) -> FlashblockEvent:
     """Decode a frame from one of the cluster's proxies. Raise WireError if the frame contradicts its body."""
     flashblock = decode_body(frame.body)
     claimed = (frame.number, frame.index, frame.payload_id, frame.block_hash)
@@ -28,7 +28,7 @@ def event_from_frame(frame: FlashblockFrame) -> FlashblockEvent:
         raise WireError("frame: the parent hash differs from the body's")
     if flashblock.base is not None and not payload_id_matches_attributes(flashblock):
         raise WireError("frame: the payload id does not match the attributes")
-    return _build_event(flashblock, frame.epoch, frame.parent_hash, frame.digest, frame.traceparent)
+    return _build_event(flashblock, frame.epoch, frame.parent_hash, frame.digest, frame.traceparent, is_dev_chain)
 
 
 def payload_id_matches_attributes(first: Flashblock) -> bool:
@@ -49,15 +49,15 @@ def payload_id_matches_attributes(first: Flashblock) -> bool:
     )
 
 
-def event_from_foreign(foreign: ExternalFlashblock) -> FlashblockEvent:
+def event_from_foreign(foreign: ExternalFlashblock, *, is_dev_chain: bool = False) -> FlashblockEvent:
     """Convert a flashblock from a third-party proxy, which has no epoch. Raise WireError if index 0 was not seen."""
     if foreign.parent_hash == UNKNOWN_HASH:
         raise WireError("flashblock: index 0 of its payload was not seen")
-    return _build_event(foreign.flashblock, 0, foreign.parent_hash, foreign.frame.digest, "")
+    return _build_event(foreign.flashblock, 0, foreign.parent_hash, foreign.frame.digest, "", is_dev_chain)
 
 
 def _build_event(
-    flashblock: Flashblock, epoch: int, parent_hash: bytes, digest: bytes, traceparent: str
+    flashblock: Flashblock, epoch: int, parent_hash: bytes, digest: bytes, traceparent: str, is_dev_chain: bool
 ) -> FlashblockEvent:
     return FlashblockEvent(
         epoch=epoch,
@@ -70,5 +70,5 @@ def _build_event(
         transactions=tuple(keccak256(raw) for raw in flashblock.diff.transactions),
         flashblock=flashblock,
         traceparent=traceparent,
-        is_single_flashblock=flashblock.whole,
+        is_single_flashblock=flashblock.whole if is_dev_chain else flashblock.is_subsecond,
     )

@@ -3,6 +3,7 @@
 from typing import Final
 
 NEEDS_DEV_CHAIN: Final = "needs a development chain: flashblocks up --dev"
+NOT_REWINDABLE: Final = "this chain cannot be rewound; to use snapshots, start it with: flashblocks up --dev"
 NONCE_TOO_LOW: Final = "a nonce cannot be lowered, or a transaction could be included twice; use evm_revert"
 
 _TEST_PREFIXES = ("anvil_", "hardhat_", "evm_", "tenderly_")

@@ -45,6 +45,7 @@ class PayloadAttributes(msgspec.Struct, frozen=True, kw_only=True):
             extension, which is not part of the payload id.
         required_tx: The hash of a pool transaction without which a block on demand is abandoned, or empty. Our
             extension, which is not part of the payload id either.
+        is_on_demand: Whether this is a development chain's block that is to be built and sealed at once.
     """
 
     timestamp: int
@@ -59,6 +60,7 @@ class PayloadAttributes(msgspec.Struct, frozen=True, kw_only=True):
     era: int = 0
     due_ms: int = 0
     required_tx: bytes = b""
+    is_on_demand: bool = False
 
     @property
     def time_s(self) -> float:
@@ -69,11 +71,6 @@ class PayloadAttributes(msgspec.Struct, frozen=True, kw_only=True):
     def due_s(self) -> float:
         """The Unix time on the wall clock at which the block is due."""
         return self.due_ms / 1000 if self.due_ms else self.time_s
-
-    @property
-    def is_on_demand(self) -> bool:
-        """Whether this is a development chain's block that is to be built and sealed at once."""
-        return self.parent_beacon_block_root.startswith(ON_DEMAND_PREFIX)
 
     @property
     def is_single_flashblock(self) -> bool:
@@ -110,7 +107,7 @@ class PayloadAttributes(msgspec.Struct, frozen=True, kw_only=True):
         return obj
 
     @classmethod
-    def from_json(cls, obj: Any) -> PayloadAttributes:
+    def from_json(cls, obj: Any, *, is_dev_chain: bool = False) -> PayloadAttributes:
         """Parse payload attributes. `withdrawals` must be empty, as on every OP chain.
 
         Raises:
@@ -123,13 +120,12 @@ class PayloadAttributes(msgspec.Struct, frozen=True, kw_only=True):
         if not isinstance(no_tx_pool, bool | None):
             raise WireError("noTxPool: expected a boolean")
         min_base_fee = fields.get("minBaseFee")
+        beacon_root = to_bytes(_required_field(fields, "parentBeaconBlockRoot"), 32, "parentBeaconBlockRoot")
         return cls(
             timestamp=to_int(_required_field(fields, "timestamp"), "timestamp", 64),
             prev_randao=to_bytes(_required_field(fields, "prevRandao"), 32, "prevRandao"),
             fee_recipient=to_bytes(_required_field(fields, "suggestedFeeRecipient"), 20, "suggestedFeeRecipient"),
-            parent_beacon_block_root=to_bytes(
-                _required_field(fields, "parentBeaconBlockRoot"), 32, "parentBeaconBlockRoot"
-            ),
+            parent_beacon_block_root=beacon_root,
             transactions=_parse_transactions(fields.get("transactions")),
             no_tx_pool=bool(no_tx_pool),
             gas_limit=to_int(_required_field(fields, "gasLimit"), "gasLimit", 64),
@@ -138,6 +134,7 @@ class PayloadAttributes(msgspec.Struct, frozen=True, kw_only=True):
             era=to_int(fields.get("era", 0), "era", 5),
             due_ms=to_int(fields.get("dueMs", 0), "dueMs", 64),
             required_tx=to_bytes(fields["requiredTx"], 32, "requiredTx") if "requiredTx" in fields else b"",
+            is_on_demand=is_dev_chain and beacon_root.startswith(ON_DEMAND_PREFIX),
         )
 
 

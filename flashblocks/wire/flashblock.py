@@ -100,13 +100,18 @@ class Flashblock(msgspec.Struct, frozen=True):
 
     @property
     def is_on_demand(self) -> bool:
-        """Whether this flashblock is an entire block that a development chain has built on demand."""
+        """Whether this flashblock has the mark of a block on demand. Only a development chain acts on it."""
         return self.base is not None and self.base.parent_beacon_block_root.startswith(ON_DEMAND_PREFIX)
+
+    @property
+    def is_subsecond(self) -> bool:
+        """Whether this flashblock is an entire 200 ms block."""
+        return self.index == 0 and read_millis_part(self.diff.transactions) is not None
 
     @property
     def whole(self) -> bool:
         """Whether this flashblock is an entire block: a 200 ms block, or one built on demand."""
-        return self.is_on_demand or (self.index == 0 and read_millis_part(self.diff.transactions) is not None)
+        return self.is_on_demand or self.is_subsecond
 
 
 class _PackedBase(FlashblockBase, frozen=True, array_like=True):

@@ -169,7 +169,13 @@ def merge_rewind(rewinds: Sequence[RewindFrame], new: RewindFrame) -> tuple[Rewi
 
 
 def build_frame(
-    flashblock: Flashblock, body: bytes, parent_hash: bytes, epoch: int = 0, traceparent: str = ""
+    flashblock: Flashblock,
+    body: bytes,
+    parent_hash: bytes,
+    epoch: int = 0,
+    traceparent: str = "",
+    *,
+    is_dev_chain: bool = False,
 ) -> FlashblockFrame:
     """Wrap a flashblock and its encoded body in a frame."""
     return FlashblockFrame(
@@ -182,7 +188,7 @@ def build_frame(
         body_digest(body),
         traceparent,
         body,
-        single_flashblock=flashblock.whole,
+        single_flashblock=flashblock.whole if is_dev_chain else flashblock.is_subsecond,
     )
 
 

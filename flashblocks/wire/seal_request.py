@@ -20,6 +20,7 @@ ON_DEMAND_PREFIX: Final = b"ondemand"
 """Begins the parent beacon block root of a block that was requested before it opened, and is a single flashblock.
 
 The mark is in the block, so that every component can tell from the attributes or from the flashblock alone.
+On any chain but a development chain, the root comes from L1 and the mark means nothing.
 """
 
 

@@ -8,8 +8,8 @@ import pytest
 from web3 import Web3
 from web3.exceptions import Web3RPCError
 
-from flashblocks.actors.rpc_node.dev.rewind import NOT_REWINDABLE
 from flashblocks.execution.accounts import TEST_ACCOUNTS
+from flashblocks.rpc_node.unsupported_methods import NOT_REWINDABLE
 from tests.clients.rpc_stack import running_rpc_stack
 from tests.fuzz.target import running_group
 from tests.waiting import wait_until

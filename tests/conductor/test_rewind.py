@@ -21,7 +21,6 @@ from flashblocks.conductor.health import UnhealthyReason
 from flashblocks.conductor.lag import LAG_S_MAX
 from flashblocks.conductor.op_node_sync import SELF_INSERT_GRACE_S
 from flashblocks.conductor.publishing import open_block_frames
-from flashblocks.conductor.reorgs import FORCED_REORG_REASON
 from flashblocks.replicated_state.commands import Accepted, BlockSealed, ChainRewound, Rewind
 from flashblocks.wire.frames import LeadershipFrame, RejectedFrame
 from tests.conductor.chain_builder import NODE
@@ -89,24 +88,6 @@ def test_leader_that_rewinds_sends_subscribers_nothing_that_they_have() -> None:
     _, newest = harness.chain.state_machine.state.rewinds
     sent = [action for action in harness.actions if isinstance(action, AnnounceRewindAction | PublishAction)]
     assert sent == [AnnounceRewindAction(newest)]
-
-
-def test_sequencer_of_a_development_chain_is_rewound_without_a_query() -> None:
-    harness = CoreHarness(blocks=4, rewindable=True)
-    harness.become_leader()
-    target = rewind(harness, 1)
-    harness.dispatch(RewindOpNodeResultEvent(harness.last_action(RewindOpNodeAction), ok=True))
-    assert harness.core.sealing_epoch is not None and QueryOpNodeAction not in harness.action_types()
-
-    rewind(harness, 0)
-    harness.dispatch(RewindOpNodeResultEvent(harness.last_action(RewindOpNodeAction), ok=False))
-    harness.report_op_node_status(harness.last_action(QueryOpNodeAction), target, active=True)
-    retry = harness.last_action(RewindOpNodeAction)
-    assert retry == RewindOpNodeAction(*target), "it had yet to insert the target, so the retry does not wait"
-    harness.dispatch(RewindOpNodeResultEvent(retry, ok=True))
-
-    rewind(harness, 1, FORCED_REORG_REASON)
-    assert RewindOpNodeAction not in harness.action_types(), "after an L1 reorg it keeps the blocks that it derived"
 
 
 def test_follower_that_missed_rewinds_rewinds_far_enough_and_resyncs() -> None:

@@ -1,7 +1,9 @@
 import msgspec
 import pytest
 
-from flashblocks.op_node.dev_clock import DevClock, Slot
+from flashblocks.op_node.dev_clock import DevClock
+from flashblocks.op_node.slot_clock import Slot
+from flashblocks.wire.engine import PayloadAttributes
 from flashblocks.wire.hexadecimal import WireError
 from flashblocks.wire.seal_request import REPEAT_S, REQUEST_LIFETIME_S, SealRequest
 from tests.op_node.chain import CONFIG, GENESIS, GENESIS_TIME
@@ -12,6 +14,11 @@ YEAR_S = 365 * 86_400
 
 def head_at(timestamp: float, number: int = 5):
     return msgspec.structs.replace(GENESIS, number=number, timestamp=int(timestamp), hash=number.to_bytes(32, "big"))
+
+
+ATTRIBUTES = PayloadAttributes(
+    timestamp=1, prev_randao=b"", fee_recipient=b"", parent_beacon_block_root=bytes(32), gas_limit=1
+)
 
 
 def slot(time_s: float, due_s: float) -> Slot:
@@ -44,9 +51,9 @@ def test_follower_adopts_a_clock_that_is_behind_only_from_live_heads(import_s: f
 def test_builds_after_rewinds_to_one_block_differ_even_if_the_era_repeats() -> None:
     clock = DevClock(CONFIG)
     head = head_at(NOW)
-    assert clock.beacon_root(NOW, head, slot(NOW + 2, NOW + 2), bytes(32)) == bytes(32)
+    assert clock.mark(NOW, head, slot(NOW + 2, NOW + 2), ATTRIBUTES) == ATTRIBUTES
     clock.on_rewind(NOW, 1, head)
-    assert len({clock.beacon_root(now, head, slot(NOW + 1, now + 2), bytes(32)) for now in (NOW, NOW + 0.01)}) == 2
+    assert len({clock.mark(now, head, slot(NOW + 1, now + 2), ATTRIBUTES) for now in (NOW, NOW + 0.01)}) == 2
 
 
 def test_request_with_a_timestamp_out_of_range_is_rejected() -> None:

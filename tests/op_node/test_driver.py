@@ -434,11 +434,11 @@ TestSequencerMachine = SequencerMachine.TestCase
 
 def test_rewindable_chain_skips_missed_slots() -> None:
     driver = started_driver(NOW + 101.0)
-    driver.dev_clock = DevClock(CONFIG)
+    driver.clock = DevClock(CONFIG)
     build = advance_to_build(driver, NOW + 101.0)
     assert build.head == GENESIS and build.attributes.timestamp == GENESIS_TIME + 102
     driver = started_driver(NOW + 100_000.0)
-    driver.dev_clock = DevClock(CONFIG)
+    driver.clock = DevClock(CONFIG)
     assert not advance_to_build(driver, NOW + 100_000.0).attributes.no_tx_pool, (
         "pool transactions are included immediately, even after hours"
     )

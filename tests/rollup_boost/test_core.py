@@ -245,12 +245,12 @@ def test_flashblocks_from_before_a_rewind_are_not_submitted(samples):
     assert harness.core.blocks.current_id == later, "the current era is added for an op-node that does not send one"
 
 
-@pytest.mark.parametrize(("rewindable", "era"), [(True, 3), (False, 0)])
-def test_update_that_rewinds_a_development_chain_carries_the_era(samples, rewindable, era):
-    harness = CoreHarness(samples, rewindable=rewindable)
+@pytest.mark.parametrize(("has_target", "era"), [(True, 3), (False, 0)])
+def test_update_that_rewinds_a_development_chain_carries_the_era(samples, has_target, era):
+    harness = CoreHarness(samples)
     harness.open_block()
     harness.receive_validate_commit(0)
-    harness.dispatch(RewindEvent(2, samples.flashblock(0).number - 1, era=3, block_hash=samples.head))
+    harness.dispatch(RewindEvent(2, samples.flashblock(0).number - 1, era=3, block_hash=samples.head * has_target))
     assert harness.core.blocks.unsettled() == []
     heads = harness.frame(0).block_hash, samples.head
     actions = harness.dispatch(*(ForkchoiceUpdatedEvent(2, head, None, b"") for head in heads))

@@ -12,7 +12,7 @@ from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, Rp
 from flashblocks.tracing.logs import Logger
 from flashblocks.wire.engine import Envelope
 from flashblocks.wire.hexadecimal import WireError, quantity, to_bytes
-from flashblocks.wire.jsonrpc import PRUNED_HISTORY
+from flashblocks.wire.jsonrpc import PRUNED_HISTORY, SERVER_ERROR
 
 OLDEST_STATE_METHOD = "flashblocks_oldestState"
 EXECUTION_RESULT_METHOD = "flashblocks_found"
@@ -21,6 +21,8 @@ RESPONSE_S_MAX = 2.0
 DEPRIORITIZE_S = 5.0
 TRIES_MAX = 4
 """Failures after which a call gives up. A peer that lacks the block is not counted: only one group may have it."""
+NO_DATA_CODES = (SERVER_ERROR, -32001)
+"""The codes with which geth and reth reject a valid read of a block or a state that they lack."""
 NOT_FOUND = "not found"
 
 BatchResponse = tuple[Any, dict[str, Any] | None]
@@ -122,7 +124,7 @@ class ExecutionPeers:
             last = RpcRejected(int(rejection.get("code", 0)), str(rejection.get("message", "no response")))
             if last.code == PRUNED_HISTORY:
                 self.deprioritize(url)
-            elif NOT_FOUND in last.message:
+            elif last.code in NO_DATA_CODES:
                 lagging.append(url)
         raise last
 

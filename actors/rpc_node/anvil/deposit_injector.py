@@ -2,19 +2,19 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Sequence
+from functools import partial
 from secrets import token_bytes
-from typing import Any
+from typing import Any, Protocol
 
 import msgspec
 
 from flashblocks.actors.execution.fork_discovery import UNPREDICTABLE_STATE
 from flashblocks.actors.links.client_list import ClientList
-from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
+from flashblocks.actors.links.jsonrpc.fan_out import ask_all
 from flashblocks.actors.links.platform import Platform
 from flashblocks.actors.rpc_node.anvil.fork_deposits import ForkDeposits
-from flashblocks.actors.rpc_node.dev.sealer import Sealer
 from flashblocks.actors.rpc_node.sender import RpcSender
 from flashblocks.execution.block.state_edits import StateEdit
 from flashblocks.execution.pool.validation import FORK_STATE_UNAVAILABLE
@@ -23,6 +23,7 @@ from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, SERVER_ERROR, RpcError
 from flashblocks.wire.keccak import keccak256
 from flashblocks.wire.keys import Secret
+from flashblocks.wire.seal_request import SealRequest
 
 RESPONSE_S_MAX = 1.0
 INCLUSION_S_MAX = 5.0
@@ -43,6 +44,16 @@ class Deposit(msgspec.Struct, frozen=True, kw_only=True):
     data: bytes = b""
 
 
+class DepositSealer(Protocol):
+    """What seals a development chain's deposits ahead of their slot."""
+
+    def request_for(self, timestamp: int) -> SealRequest:
+        """Return the request that gives the next block to be opened this timestamp."""
+
+    async def seal_deposit(self, tx_hash: bytes, timestamp: int = 0) -> bool:
+        """Seal the block that takes a forced deposit, at `timestamp` if given. Return False if no block takes it."""
+
+
 class DepositInjector:
     """Injects deposits and waits for their preconfirmation, or has `sealer` seal them on a development chain.
 
@@ -55,19 +66,14 @@ class DepositInjector:
         secret: Secret | None,
         sender: RpcSender,
         platform: Platform,
-        fork: ForkDeposits | None = None,
-        sealer: Sealer | None = None,
+        fork: ForkDeposits | None,
     ) -> None:
-        self._sealer = sealer
+        self.sealer: DepositSealer | None = None
         self._fork = fork
         self.op_nodes = ClientList(
             op_node_urls, lambda url: platform.rpc_client(url, jwt_secret=secret, timeout_s=RESPONSE_S_MAX)
         )
         self._sender = sender
-
-    async def close(self) -> None:
-        """Close the connections."""
-        await self.op_nodes.close()
 
     async def inject(self, *deposits: Deposit, timestamp: int = 0) -> list[str]:
         """Inject the deposits, and return their hashes once all are in a flashblock. Raise RpcError on failure.
@@ -100,30 +106,27 @@ class DepositInjector:
     async def _force(self, raws: list[bytes], timestamp: int = 0) -> None:
         """Send the deposits to every op-node, and wait for the last one's flashblock."""
         params: list[Any] = [[data(raw) for raw in raws]]
-        if self._sealer is not None and timestamp:
-            params.append(self._sealer.request_for(timestamp).to_json())
+        if self.sealer is not None and timestamp:
+            params.append(self.sealer.request_for(timestamp).to_json())
         for _ in range(TRIES_MAX):
-            responses = await asyncio.gather(*(self._send_to_op_node(op_node, params) for op_node in self.op_nodes))
-            rejection = next((response for response in responses if response), None)
-            if rejection is not None:
-                raise RpcError(SERVER_ERROR, rejection)
+            for outcome in (await ask_all(self.op_nodes, partial(_force_at, params))).values():
+                if isinstance(outcome, RpcRejected):  # one that does not respond is not the leader
+                    raise RpcError(SERVER_ERROR, outcome.message)
             last = keccak256(raws[-1])
-            if self._sealer is not None and await self._sealer.seal_deposit(last, timestamp):
+            if self.sealer is not None and await self.sealer.seal_deposit(last, timestamp):
                 return
             if await self._sender.wait_for_inclusion(last, INCLUSION_S_MAX):
                 return
         raise RpcError(SERVER_ERROR, "no block included the deposit; check the cluster with: flashblocks status")
 
-    async def _send_to_op_node(self, op_node: RpcClient, params: list[Any]) -> str:
-        try:
-            await op_node.call("flashblocks_forceDeposits", *params)
-        except RpcRejected as rejected:
-            if rejected.code == INVALID_PARAMS and len(params) > 1:  # the previous release takes no seal request
-                return await self._send_to_op_node(op_node, params[:1])
-            return rejected.message
-        except RpcNoResponse:
-            pass  # a dead op-node is not the leader
-        return ""
+
+async def _force_at(params: list[Any], op_node: RpcClient) -> None:
+    try:
+        await op_node.call("flashblocks_forceDeposits", *params)
+    except RpcRejected as rejected:
+        if rejected.code != INVALID_PARAMS or len(params) == 1:
+            raise
+        await _force_at(params[:1], op_node)  # the previous release takes no seal request
 
 
 def _encode(deposit: Deposit) -> bytes:

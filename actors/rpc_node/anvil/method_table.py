@@ -7,7 +7,7 @@ from typing import Any, NoReturn
 
 from flashblocks.actors.links.jsonrpc.operator_methods import Operators
 from flashblocks.actors.links.jsonrpc.server import Method
-from flashblocks.rpc_node.unsupported_methods import ALIASES, REJECTIONS
+from flashblocks.rpc_node.unsupported_methods import ALIASES, NOT_REWINDABLE, REJECTIONS
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 
 
@@ -28,6 +28,15 @@ def by_caller(
         return call
 
     return {name: choosing(name) for name in for_operators}
+
+
+def snapshot_rejections() -> dict[str, Method]:
+    """Return the snapshot and reset methods of a chain that is not a development chain."""
+
+    async def reject(*_: Any) -> NoReturn:
+        raise RpcError(SERVER_ERROR, NOT_REWINDABLE)
+
+    return with_aliases(dict.fromkeys(("evm_snapshot", "evm_revert", "anvil_reset"), reject))
 
 
 def rejecting_methods() -> dict[str, Method]:

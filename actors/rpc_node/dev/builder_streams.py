@@ -35,6 +35,6 @@ class BuilderStreams:
     def _on_frame(self, frame: Frame) -> None:
         if isinstance(frame, FlashblockFrame) and frame.index == 0:
             with suppress(WireError):  # rollup-boost reports a faulty builder
-                arrival = event_from_frame(frame)
+                arrival = event_from_frame(frame, is_dev_chain=True)
                 if arrival.flashblock is not None and arrival.flashblock.is_on_demand:
                     self._prewarm(arrival)

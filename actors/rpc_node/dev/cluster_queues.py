@@ -6,7 +6,7 @@ A component that is down is skipped. Pools restart empty, and an op-node asks it
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -14,14 +14,13 @@ from typing import Any
 from flashblocks.actors.links.client_list import ClientList
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import call_batch
-from flashblocks.actors.links.platform import Platform
-from flashblocks.actors.rpc_node.sender import RpcSender
+from flashblocks.actors.links.jsonrpc.fan_out import ask_all, call_all
+from flashblocks.actors.rpc_node.anvil.methods import NodeParts
+from flashblocks.actors.rpc_node.settings import Settings
 from flashblocks.rpc_node.evm_snapshots import QueueContents
-from flashblocks.rpc_node.sent_transactions import SentTransactions
 from flashblocks.wire.hexadecimal import data, to_bytes
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 from flashblocks.wire.keccak import keccak256
-from flashblocks.wire.keys import Secret
 
 RESPONSE_S_MAX = 3.0
 NEW_ERA_S_MAX = 10.0
@@ -33,30 +32,18 @@ DEPOSIT_QUERIES = (("flashblocks_depositIds", ()), ("flashblocks_forcedDeposits"
 class ClusterQueues:
     """Reads, clears and refills the ingresses' outboxes, the pools, the bundles and the op-nodes' deposits."""
 
-    def __init__(
-        self,
-        sender: RpcSender,
-        sent: SentTransactions,
-        *,
-        ingress_urls: Sequence[str],
-        execution_urls: Sequence[str],
-        op_node_urls: Sequence[str],
-        jwt_secret: Secret | None,
-        platform: Platform,
-    ) -> None:
-        def connect(urls: Sequence[str]) -> ClientList[RpcClient]:
-            return ClientList(urls, partial(platform.rpc_client, jwt_secret=jwt_secret, timeout_s=RESPONSE_S_MAX))
+    def __init__(self, node: NodeParts) -> None:
+        connect = partial(node.platform.rpc_client, jwt_secret=node.secret, timeout_s=RESPONSE_S_MAX)
+        self._sender = node.sender
+        self._sent = node.sent
+        self.ingresses = ClientList(node.settings.ingress_urls, connect)
+        self._pools = ClientList(node.settings.execution_urls, connect)
+        self._op_nodes = ClientList(node.settings.deposit_urls, connect)
 
-        self._sender = sender
-        self._sent = sent
-        self.ingresses = connect(ingress_urls)
-        self._pools = connect(execution_urls)
-        self._op_nodes = connect(op_node_urls)
-
-    async def set_urls(self, execution_urls: Sequence[str], op_node_urls: Sequence[str]) -> None:
+    async def set_urls(self, settings: Settings) -> None:
         """Replace the execution clients and the op-nodes."""
-        await self._pools.set_urls(execution_urls)
-        await self._op_nodes.set_urls(op_node_urls)
+        await self._pools.set_urls(settings.execution_urls)
+        await self._op_nodes.set_urls(settings.deposit_urls)
 
     async def close(self) -> None:
         """Close the connections."""
@@ -122,34 +109,13 @@ class ClusterQueues:
 
     async def _deposits(self) -> tuple[frozenset[str], set[bytes]]:
         """Return the ids of the op-nodes' L1 deposits and the hashes of their forced ones."""
-
-        async def ask(op_node: RpcClient) -> list[list[str]] | None:
-            try:
-                responses = await call_batch(op_node, DEPOSIT_QUERIES)
-            except RpcRejected:
-                return [[], []]
-            except RpcNoResponse:
-                return None
-            return [(response and response[0]) or [] for response in responses]  # an external binary rejects both
-
-        known = [each for each in await asyncio.gather(*map(ask, self._op_nodes)) if each is not None]
-        if self._op_nodes and not known:
+        outcomes = (await ask_all(self._op_nodes, partial(call_batch, calls=DEPOSIT_QUERIES))).values()
+        if outcomes and all(isinstance(each, RpcNoResponse) for each in outcomes):
             raise RpcError(SERVER_ERROR, "no op-node responds; check the cluster with: flashblocks status")
+        batches = [each for each in outcomes if isinstance(each, list)]
+        known = [[(each and each[0]) or [] for each in batch] for batch in batches]  # an external binary rejects both
         deposit_ids = frozenset(deposit_id for ids, _ in known for deposit_id in ids)
         return deposit_ids, {keccak256(to_bytes(raw)) for _, raws in known for raw in raws}
-
-
-async def call_all(clients: Iterable[RpcClient], method: str, *params: Any) -> dict[str, Any]:
-    """Call all clients at once, and return the non-null results by URL. An external binary rejects these methods."""
-
-    async def call(client: RpcClient) -> Any:
-        try:
-            return await client.call(method, *params)
-        except (RpcRejected, RpcNoResponse):
-            return None
-
-    results = await asyncio.gather(*map(call, clients))
-    return {client.url: result for client, result in zip(clients, results, strict=True) if result is not None}
 
 
 async def _drop_at_ingress(ingress: RpcClient, method: str, params: Sequence[Any]) -> None:

@@ -3,20 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
 from typing import Any
 
-from flashblocks.actors.execution.reads import RpcReads
 from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.actors.rpc_node.anvil.arguments import parse_quantity
+from flashblocks.actors.rpc_node.anvil.methods import NodeParts
 from flashblocks.actors.rpc_node.dev.clock import RpcClock, check_timestamp
 from flashblocks.actors.rpc_node.dev.cluster_queues import ClusterQueues
 from flashblocks.actors.rpc_node.dev.sealer import Sealer
-from flashblocks.actors.rpc_node.follower import PreconfFollower
-from flashblocks.actors.rpc_node.sender import RpcSender
+from flashblocks.actors.rpc_node.transaction_filler import FilledTransaction
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction
-from flashblocks.rpc_node.sent_transactions import SentTransactions
 from flashblocks.wire.hexadecimal import data, to_bytes, to_int
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, RpcError
 
@@ -26,24 +23,14 @@ MINED_BLOCKS_MAX = 10_000
 class RpcMiner:
     """Seals a block for each `eth_sendTransaction`, and as many as a client asks for."""
 
-    def __init__(
-        self,
-        follower: PreconfFollower,
-        reads: RpcReads,
-        sender: RpcSender,
-        sent: SentTransactions,
-        queues: ClusterQueues,
-        sealer: Sealer,
-        discard_empty_block: Callable[[], Awaitable[None]],
-        *,
-        is_forked: bool,
-    ) -> None:
-        self._is_forked = is_forked
-        self.clock = RpcClock(follower, sealer, discard_empty_block)
-        self._chain = follower.chain
-        self._reads = reads
-        self._sender = sender
-        self._sent = sent
+    def __init__(self, node: NodeParts, queues: ClusterQueues, sealer: Sealer, clock: RpcClock) -> None:
+        self._is_forked = node.reader is not None
+        self._chain = node.follower.chain
+        self._reads = node.reads
+        self._sender = node.sender
+        self._sent = node.sent
+        self._keys = node.keys
+        self._clock = clock
         self._queues = queues
         self._sealer = sealer
         self._lock = asyncio.Lock()  # so that the counts of concurrent calls add up
@@ -66,17 +53,26 @@ class RpcMiner:
 
     async def send_raw(self, raw: str) -> str:
         """eth_sendRawTransaction, as on any chain but at the requested time."""
-        await self.clock.apply()
+        await self._clock.apply()
         tx_hash = await self._sender.send(raw)
         self._sealer.on_raw_sent(to_bytes(tx_hash))
         return tx_hash
 
     async def send_raw_and_wait(self, raw: str, timeout_ms: Any = None) -> dict[str, Any]:
         """eth_sendRawTransactionSync, as on any chain but at the requested time."""
-        await self.clock.apply()
+        await self._clock.apply()
         return await self._sender.send_and_wait(raw, timeout_ms)
 
-    async def request_block(self, raw: bytes, sender: bytes) -> int:
+    async def send_and_seal(self, filled: FilledTransaction) -> str:
+        """Sign and send a transaction, and return its hash once its block is sealed."""
+        async with self._clock.applying():
+            async with self._keys.signing(filled) as raw:
+                requested_number = await self._request_block(raw, filled.sender)
+                tx_hash = await self._sender.send(data(raw))
+            await self._automine(to_bytes(tx_hash), requested_number)
+        return tx_hash
+
+    async def _request_block(self, raw: bytes, sender: bytes) -> int:
         """Request a block for a transaction that is about to be sent, if it can run. Return the number, or 0."""
         head = self._chain.head
         if self._is_forked or head.state is None or self._sent.nonces(sender):  # a fork first has to fetch the state
@@ -89,7 +85,7 @@ class RpcMiner:
         can_run = cost <= head.state.balance(sender) and await self._is_executable(transaction, sender)
         return self._sealer.request_block_for(transaction.hash) if can_run else 0
 
-    async def automine(self, tx_hash: bytes, requested_number: int) -> None:
+    async def _automine(self, tx_hash: bytes, requested_number: int) -> None:
         """Seal the block with a transaction that was just sent, unless it waits for another nonce or a lower fee."""
         await self._sealer.wait_until_sealed_or_open(requested_number)
         transaction = self._sent.get(tx_hash)  # None once it is sealed or dropped
@@ -119,7 +115,7 @@ class RpcMiner:
         is_timed = fields.get("timestamp") is not None
         async with self._lock:
             if is_timed and count:
-                await self.clock.set_next_block_timestamp(fields["timestamp"])
+                await self._clock.set_next_block_timestamp(fields["timestamp"])
             await self._mine(count, 1 if is_timed else 0)
         return "0x0"
 
@@ -130,22 +126,22 @@ class RpcMiner:
         head = self._chain.head
         check_timestamp((sealer.requested_timestamp() or head.header.timestamp) + count * interval_s)
         accepted = await self._accepted()
-        if count == 1 and not accepted and await self.clock.mine_at_requested_time():
+        if count == 1 and not accepted and await self._clock.mine_at_requested_time():
             return
-        first = await self.clock.apply()
+        first = await self._clock.apply()
         filled_number = await self._preconfirm(accepted)
         is_spaced = first is None and interval_s > 1  # Hardhat always names an interval of 1, also for a single block
         if is_spaced:
             first_time = head.header.timestamp + interval_s
-            if not sealer.has_subsecond_blocks and (await self.clock.next_block()).header.timestamp != first_time:
-                await self.clock.replace_open_block(first_time)
+            if not sealer.has_subsecond_blocks and (await self._clock.next_block()).header.timestamp != first_time:
+                await self._clock.replace_open_block(first_time)
             if sealer.has_subsecond_blocks or count == 1:
                 first = await sealer.advance_to(first_time)
         number = max(head.number + count if first is None else first.number + count - 1, filled_number)
         if not interval_s or count == 1:
             await sealer.seal_through(number)
             return
-        start = (head if is_spaced and first is None else first or await self.clock.next_block()).header
+        start = (head if is_spaced and first is None else first or await self._clock.next_block()).header
         await sealer.seal_through(number, start.timestamp + (number - start.number) * interval_s, interval_s)
 
     async def preconfirm_accepted(self) -> int:

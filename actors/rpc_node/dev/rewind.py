@@ -1,17 +1,16 @@
 """`evm_snapshot`, `evm_revert` and `anvil_reset` for a chain started with `--dev`.
 
 A revert is an ordinary rewind: a quorum of conductors commits it, and every component follows, including this node. The
-call returns once the local chain is back at the snapshot and the leader builds on it. On any other chain these
-methods fail with a hint.
+call returns once the local chain is back at the snapshot and the leader builds on it.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Any, NoReturn
+from typing import Any
 
 import msgspec
 
@@ -19,20 +18,18 @@ from flashblocks.actors.fork.endpoints import display_names
 from flashblocks.actors.fork.reader import ForkFile
 from flashblocks.actors.links.client_list import ClientList
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
+from flashblocks.actors.links.jsonrpc.fan_out import call_all
 from flashblocks.actors.links.jsonrpc.server import Method
-from flashblocks.actors.links.platform import Platform
 from flashblocks.actors.rpc_node.anvil.arguments import parse_quantity
-from flashblocks.actors.rpc_node.dev.cluster_queues import ClusterQueues, call_all
+from flashblocks.actors.rpc_node.anvil.methods import NodeParts
+from flashblocks.actors.rpc_node.dev.cluster_queues import ClusterQueues
 from flashblocks.actors.rpc_node.dev.sealer import DEPOSIT_BLOCKS_MAX, Sealer
-from flashblocks.actors.rpc_node.follower import PreconfFollower
-from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.replicated_state.commands import RejectionReason
 from flashblocks.rpc_node.events import BlockRef
 from flashblocks.rpc_node.evm_snapshots import EvmSnapshot, EvmSnapshots, QueueContents
 from flashblocks.wire.hexadecimal import data, quantity, to_int, to_object
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, REWIND_REFUSED, SERVER_ERROR, RpcError
 from flashblocks.wire.keccak import keccak256
-from flashblocks.wire.keys import Secret
 
 RESPONSE_S_MAX = 3.0
 REWIND_S_MAX = 30.0
@@ -44,53 +41,25 @@ UNCHECKED_BLOCKS_MAX = 64
 UNCHANGED_INDEX_MAX = 3
 """A revert leaves an empty open block with so few flashblocks alone: the next test has most of a slot anyway."""
 FINAL_REJECTIONS = (RejectionReason.UNKNOWN_HEAD.value, RejectionReason.BELOW_FINAL.value)
-NOT_REWINDABLE = "this chain cannot be rewound; to use snapshots, start it with: flashblocks up --dev"
 
 
 class RpcRewind:
-    """The snapshot, revert and reset methods. With empty `conductor_urls` the chain is not rewindable."""
+    """The snapshot, revert and reset methods."""
 
-    def __init__(
-        self,
-        follower: PreconfFollower,
-        queues: ClusterQueues,
-        sealer: Sealer,
-        genesis: ChainBlock,
-        conductor_urls: Sequence[str],
-        jwt_secret: Secret | None,
-        platform: Platform,
-        fork: ForkFile | None = None,
-    ) -> None:
-        self._fork = fork
-        self._now = platform.monotonic
-        self._follower = follower
+    def __init__(self, node: NodeParts, queues: ClusterQueues, sealer: Sealer) -> None:
+        connect = partial(node.platform.rpc_client, jwt_secret=node.secret, timeout_s=RESPONSE_S_MAX)
+        self.conductors = ClientList(node.settings.conductor_urls, connect)
+        self.snapshots = EvmSnapshots()
+        self._fork = None if node.reader is None else node.reader.file
+        self._now = node.platform.monotonic
+        self._follower = node.follower
         self._queues = queues
         self._sealer = sealer
-        self._genesis = BlockRef(genesis.number, genesis.hash)
-        self.conductors = ClientList(
-            conductor_urls, lambda url: platform.rpc_client(url, jwt_secret=jwt_secret, timeout_s=RESPONSE_S_MAX)
-        )
-        self.snapshots = EvmSnapshots()
         self._lock = asyncio.Lock()
 
-    def methods(self) -> dict[str, Method]:
+    def operator_methods(self) -> dict[str, Method]:
         """Return the RPC handlers by method name."""
-        if not self.conductors:
-            return dict.fromkeys(("evm_snapshot", "evm_revert", "anvil_reset", "hardhat_reset"), self.reject)
-        return {
-            "evm_snapshot": self.snapshot,
-            "evm_revert": self.revert,
-            "anvil_reset": self.reset,
-            "hardhat_reset": self.reset,
-        }
-
-    async def close(self) -> None:
-        """Close the connections."""
-        await asyncio.gather(self.conductors.close(), self._queues.close())
-
-    async def reject(self, *_: Any) -> NoReturn:
-        """Reject the call, because the chain is not rewindable."""
-        raise RpcError(SERVER_ERROR, NOT_REWINDABLE)
+        return {"evm_snapshot": self.snapshot, "evm_revert": self.revert, "anvil_reset": self.reset}
 
     async def snapshot(self) -> str:
         """evm_snapshot: return a snapshot id.
@@ -131,8 +100,11 @@ class RpcRewind:
         if options is not None:
             fields = to_object(options, "reset options")
             _check_same_fork(to_object(fields.get("forking") or fields, "forking"), self._fork)
+        chain = self._follower.chain
+        genesis_hash = chain.canonical_hash(chain.genesis_number)
+        assert genesis_hash is not None, "every chain keeps its first block"
         async with self._lock:
-            await self._restore(EvmSnapshot(self._genesis), "anvil_reset")
+            await self._restore(EvmSnapshot(BlockRef(chain.genesis_number, genesis_hash)), "anvil_reset")
             self.snapshots.clear()
 
     async def discard_empty_block(self) -> None:
@@ -179,7 +151,8 @@ class RpcRewind:
             await _wait_for_all(self._queues.ingresses, partial(_has_ingress_rewound, epoch))
             return epoch
 
-        if block == self._genesis or self._follower.chain.head.number - block.number > UNCHECKED_BLOCKS_MAX:
+        chain = self._follower.chain
+        if block.number == chain.genesis_number or chain.head.number - block.number > UNCHECKED_BLOCKS_MAX:
             await self._check_rewind(block)
         old_eras = await self._queues.clear(snapshot.queued)
         await self._sealer.rewind_to(block, commit)

@@ -16,8 +16,10 @@ import msgspec
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.links.client_list import ClientList
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
+from flashblocks.actors.links.jsonrpc.fan_out import ask_all
 from flashblocks.actors.links.platform import Platform
 from flashblocks.actors.rpc_node.follower import PreconfFollower
+from flashblocks.actors.rpc_node.settings import Settings
 from flashblocks.execution.primitives.header import Header
 from flashblocks.execution.rpc.serialization import RpcBlock, block_time_ms
 from flashblocks.rpc_node.chain_updates import (
@@ -51,22 +53,12 @@ JUMP_FLASHBLOCKS_MAX = 100  # after which a leader that has not changed the time
 class Sealer:
     """Has blocks sealed ahead of their slots, and waits until this node has them.
 
-    Args:
-        has_own_clients: Whether no execution client is external, so that a block can be a single flashblock.
-
     Attributes:
         requested_time: The change of the clock that the next transaction or mined block applies.
     """
 
     def __init__(
-        self,
-        follower: PreconfFollower,
-        op_node_urls: Sequence[str],
-        execution_urls: Sequence[str],
-        jwt_secret: Secret | None,
-        platform: Platform,
-        *,
-        has_own_clients: bool,
+        self, settings: Settings, follower: PreconfFollower, jwt_secret: Secret | None, platform: Platform
     ) -> None:
         def connect(url: str) -> RpcClient:
             return platform.rpc_client(url, jwt_secret=jwt_secret, timeout_s=RESPONSE_S_MAX)
@@ -76,13 +68,13 @@ class Sealer:
         self._follower = follower
         self._chain = follower.chain
         self._clients = {
-            SEAL_METHOD: ClientList(op_node_urls, connect),
-            FLUSH_METHOD: ClientList(execution_urls, connect),
+            SEAL_METHOD: ClientList(settings.deposit_urls, connect),
+            FLUSH_METHOD: ClientList(settings.execution_urls, connect),
         }
         self._without_method: set[str] = set()  # the URLs of fallback ELs and of external binaries
-        self._has_own_clients = has_own_clients
+        self._has_own_clients = settings.state_edits  # an external client cannot build a single flashblock
         self._sealed_for_read = -1
-        self._paused_after = -1  # the last block requested, after which the leader waits briefly for the next request
+        self._last_request: SealRequest | None = None
         self._leader_head: tuple[int, BlockRef] | None = None  # the era and the head in the latest response
         self._changed = asyncio.Event()
         follower.listeners.append(self._on_update)
@@ -92,10 +84,10 @@ class Sealer:
         await self.tasks.close()
         await asyncio.gather(*(clients.close() for clients in self._clients.values()))
 
-    async def set_urls(self, op_node_urls: Sequence[str], execution_urls: Sequence[str]) -> None:
+    async def set_urls(self, settings: Settings) -> None:
         """Ask these groups from now on."""
-        await self._clients[SEAL_METHOD].set_urls(op_node_urls)
-        await self._clients[FLUSH_METHOD].set_urls(execution_urls)
+        await self._clients[SEAL_METHOD].set_urls(settings.deposit_urls)
+        await self._clients[FLUSH_METHOD].set_urls(settings.execution_urls)
 
     @property
     def has_subsecond_blocks(self) -> bool:
@@ -114,7 +106,11 @@ class Sealer:
     @property
     def is_paused(self) -> bool:
         """Whether the leader, as far as this node knows, waits for a request before it opens the next block."""
-        return self._paused_after == self._chain.head.number and self._follower.pending() is None
+        head = self._chain.head
+        last = self._last_request
+        if last is None or (last.era, last.number) != (self._follower.era, head.number):
+            return False
+        return self._follower.pending() is None and not last.starts(head.number + 1, head.header.timestamp)
 
     def newest_block(self) -> RpcBlock:
         """Return the open block, or the head if none is open."""
@@ -131,21 +127,19 @@ class Sealer:
     def seal_for_read(self, number: int) -> None:
         """Ask once for a block that a client's read waits for."""
         self._sealed_for_read = number
-        self._broadcast(SEAL_METHOD, SealRequest(era=self._follower.era, number=number).to_json())
+        self._request(SealRequest(era=self._follower.era, number=number))
 
     def on_raw_sent(self, tx_hash: bytes) -> None:
         """Have a transaction published now if it follows such a read: its client sends one transaction at a time."""
-        if self._paused_after == self._chain.head.number:
+        if self.is_paused:
             self.open_block()
         if self._sealed_for_read == self._chain.head.number:
             self._broadcast(FLUSH_METHOD, data(tx_hash))
 
     def open_block(self) -> None:
         """End the leader's pause after a seal on demand, so that the next block opens."""
-        self._paused_after = -1
         if self._follower.pending() is None and not self.has_subsecond_blocks:
-            request = SealRequest(era=self._follower.era, timestamp=self._chain.head.header.timestamp + BLOCK_STEP_S)
-            self._broadcast(SEAL_METHOD, request.to_json())
+            self._request(self.request_for(self._chain.head.header.timestamp + BLOCK_STEP_S))
 
     def request_block_for(self, tx_hash: bytes) -> int:
         """Request the next block for a transaction that is about to be sent, and return its number.
@@ -154,9 +148,8 @@ class Sealer:
         """
         if not self.is_paused or not self._builds_on_demand:
             return 0
-        number = self._paused_after = self._chain.head.number + 1
-        request = SealRequest(era=self._follower.era, number=number, single_flashblock=True, required_tx=tx_hash)
-        self._broadcast(SEAL_METHOD, request.to_json())
+        number = self._chain.head.number + 1
+        self._request(SealRequest(era=self._follower.era, number=number, single_flashblock=True, required_tx=tx_hash))
         return number
 
     async def wait_until_sealed_or_open(self, number: int) -> None:
@@ -176,7 +169,6 @@ class Sealer:
         request = SealRequest(
             era=0, number=number, timestamp=timestamp, interval_s=interval_s, single_flashblock=self._has_own_clients
         )
-        self._paused_after = number
         with self._requesting(request):
             await self.wait_until(lambda: self._chain.head.number >= number)
 
@@ -221,17 +213,15 @@ class Sealer:
             yield False
             return
         request = SealRequest(era=self._follower.era, number=head.number, timestamp=timestamp, keeps_pause=True)
-
-        async def ask(op_node: RpcClient) -> Any:
-            try:
-                return await op_node.call(SEAL_METHOD, request.to_json(), timeout_s=CONFIRMATION_S_MAX)
-            except (RpcRejected, RpcNoResponse):
-                return False
-
-        responses = await asyncio.gather(*map(ask, self._clients[SEAL_METHOD]))
+        outcomes = await ask_all(
+            self._clients[SEAL_METHOD],
+            lambda each: each.call(SEAL_METHOD, request.to_json(), timeout_s=CONFIRMATION_S_MAX),
+        )
         confirmation = {"hash": data(head.hash), "number": head.number, "betweenBlocks": True}
         with self._requesting(request, keep_era=True, delay_s=REPEAT_S):
-            yield [each for each in responses if each is not None] == [confirmation]  # a follower responds with null
+            yield [each for each in outcomes.values() if each is not None] == [
+                confirmation
+            ]  # a follower responds with null
 
     @contextmanager
     def timestamp_after_rewind(self, timestamp: int) -> Iterator[None]:
@@ -262,8 +252,6 @@ class Sealer:
             async with _fail_if_stalled():
                 while not has_followed():
                     await self._changed.wait()
-        if self.newest_block().number == target.number:
-            self._paused_after = target.number
 
     def request_for(self, timestamp: int) -> SealRequest:
         """Return the request that gives the next block to be opened this timestamp."""
@@ -321,8 +309,7 @@ class Sealer:
             if delay_s:
                 await asyncio.sleep(delay_s)
             while True:
-                current = request if keep_era else msgspec.structs.replace(request, era=self._follower.era)
-                self._broadcast(SEAL_METHOD, current.to_json())
+                self._request(request if keep_era else msgspec.structs.replace(request, era=self._follower.era))
                 await asyncio.sleep(REPEAT_S)
 
         task = self.tasks.spawn(repeat(), "seal request")
@@ -331,6 +318,10 @@ class Sealer:
         finally:
             if task is not None:
                 task.cancel()
+
+    def _request(self, request: SealRequest) -> None:
+        self._last_request = request
+        self._broadcast(SEAL_METHOD, request.to_json())
 
     def _broadcast(self, method: str, parameter: Any) -> None:
         for client in self._clients[method]:
@@ -356,8 +347,6 @@ class Sealer:
         self._notify()
 
     def _on_update(self, update: ChainUpdate) -> None:
-        if isinstance(update, ChainRewound):
-            self._paused_after = -1
         if isinstance(update, HeadChanged) and update.added and self._sealed_for_read == self._chain.head.number:
             self.open_block()  # the reader is about to send a raw transaction
         if isinstance(update, FlashblockAppended | HeadChanged | BlockInvalidated | ChainRewound):
