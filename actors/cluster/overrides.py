@@ -22,7 +22,7 @@ SOMETIMES_PLANNED = frozenset(
     {
         *("rewindable", "keep_blocks", "skip_gap_before", "genesis_hash", "raft_joining_peers", "state_edits"),
         *("engine_host", "metrics_host", "metrics_port"),
-        *("op_node_urls", "conductor_urls", "rewind_op_node_urls", "builder_ws_urls"),
+        *("op_node_urls", "conductor_urls", "rewind_op_node_urls"),
     }
 )
 """The settings that the plan has only for some clusters."""

@@ -573,8 +573,6 @@ class _PlanBuilder:
                 "rewind_op_node_urls": [http_url(at, own.op_node_rpc) for at, own in groups],
                 "state_edits": not any(map(self._has_external_client, range(len(groups)))),
             }
-            if settings["state_edits"] and not self.is_placed:  # on many hosts, only its own group reaches a builder
-                settings["builder_ws_urls"] = [ws_url(self.placement.inner, own.builder_ws) for _, own in groups]
         addresses = {"http": http_url(host, port), "ws": ws_url(host, port)}
         return self._plan("rpc-node", f"rpc-{index}", index, host, addresses, settings)
 

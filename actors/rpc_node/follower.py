@@ -86,13 +86,7 @@ class _Jump(msgspec.Struct, frozen=True):
     install: Callable[[], HeadChange]
 
 
-class _Prewarm(msgspec.Struct, frozen=True):
-    """Queue entry: execute an uncommitted block as a side block."""
-
-    arrival: FlashblockEvent
-
-
-_QueueEntry = Action | _Prewarm | _SetHead | _Jump | _CompleteRewind | _Barrier
+_QueueEntry = Action | _SetHead | _Jump | _CompleteRewind | _Barrier
 
 
 class PreconfFollower:
@@ -297,12 +291,6 @@ class PreconfFollower:
         self.metrics.upstream.count("upstream_errors")
         self._log.warning("malformed flashblock", error=str(error))
 
-    # Inputs from the builders
-
-    def prewarm(self, arrival: FlashblockEvent) -> None:
-        """Execute a single-flashblock block ahead of its commit, without making it pending or canonical."""
-        self._queue.put_nowait(_Prewarm(arrival))
-
     # Inputs from the execution clients
 
     def _on_client_heads(self, heads: ClientHeads) -> None:
@@ -362,10 +350,6 @@ class PreconfFollower:
         match action:
             case ExecuteAction(arrival):
                 await self._execute_flashblock(arrival)
-            case _Prewarm(arrival):
-                # A deposed leader's block must not displace the one that is being followed.
-                if self.pending() is None and payload_era(arrival.payload_id) == self.era:
-                    await self._local.prewarm(arrival)
             case PublishAction(arrival):
                 self.era = payload_era(arrival.payload_id)
                 self.flashblock_count += 1

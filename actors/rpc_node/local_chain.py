@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from pathlib import Path
 from typing import TypeVar
 
@@ -16,7 +15,6 @@ from flashblocks.execution.chain.chain import HeadChange, ImportResult, UnknownB
 from flashblocks.execution.chain.execution_result import ExecutionResult
 from flashblocks.execution.chain.follower import PayloadFollower, ValidationResult, run_to_completion
 from flashblocks.execution.chain.persistence import REWOUND_BELOW_OLDEST_STATE
-from flashblocks.execution.chain.store import StoreError
 from flashblocks.execution.errors import InvalidTransaction, MissingState
 from flashblocks.execution.pool.pool import LONG_RUNNING_GAS_MIN
 from flashblocks.execution.primitives.header import ZERO_HASH, Block
@@ -117,22 +115,6 @@ class LocalChain:
         is_small = not arrival.transactions or flashblock.diff.gas_used <= BRIEF_GAS_MAX
         is_validated = arrival.epoch > 0  # another stream may understate the gas
         return await self._run(work, is_brief=is_small and is_validated and arrival.parent_hash == self.chain.head.hash)
-
-    async def prewarm(self, arrival: FlashblockEvent) -> None:
-        """Execute and store an uncommitted child of the head as a side block, which `execute` and `set_head` reuse."""
-        flashblock = arrival.flashblock
-        assert flashblock is not None
-        if arrival.parent_hash != self.chain.head.hash or self.is_long_running(flashblock):
-            return  # for a long-running transaction, an execution client's result is cheaper
-        known = [self._known_transaction(tx_hash) for tx_hash in arrival.transactions]
-
-        def work() -> None:
-            result = self._payloads.apply(flashblock, decoded=_decode_transactions(flashblock.diff.transactions, known))
-            if result.status == "VALID":
-                with suppress(StoreError):  # `set_head` tries again
-                    self._payloads.insert_into_chain(result.block_hash)
-
-        await self._run(work, is_brief=flashblock.diff.gas_used <= BRIEF_GAS_MAX)
 
     # Blocks
 

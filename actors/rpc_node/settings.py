@@ -63,13 +63,7 @@ class Settings(CallLimits, frozen=True, kw_only=True, forbid_unknown_fields=True
             "made after the snapshot; if empty, --op-node-urls is used"
         ),
     ] = ()
-    builder_ws_urls: Annotated[
-        tuple[str, ...],
-        Meta(
-            description="WebSocket URLs of a development chain's builders, whose blocks on demand are executed before "
-            "their commit, so that sends and mines return sooner"
-        ),
-    ] = ()
+    builder_ws_urls: Annotated[tuple[str, ...], Meta(description="Ignored; accepted for compatibility")] = ()
     state_edits: Annotated[
         bool,
         Meta(

@@ -130,7 +130,6 @@ class RealExecution:
                 ingress_urls=(_url(INGRESS),),
                 conductor_urls=tuple(f"{group}/conductor:{RPC_PORT}" for group in rewound_groups),
                 op_node_urls=tuple(f"{group}/op-node:{RPC_PORT}" for group in rewound_groups),
-                builder_ws_urls=tuple(f"{group}/builder:{STREAM_PORT}" for group in rewound_groups),
                 flashblock_time_ms=self._timing.flashblock_time_ms,
             )
             self._add(name, EDGE, RpcNode, settings, skew)

@@ -11,9 +11,6 @@ BLOCKS_KEPT_MAX = 32  # about six seconds of 200 ms blocks, which a new leader b
 class BlockRegistry:
     """Recent blocks by locally computed payload id. `current_id` is the block being built; empty before the first."""
 
-    _settled_count = 0
-    """How many of the oldest blocks are known to be settled."""
-
     def __init__(self) -> None:
         self.current_id = b""
         self._blocks: dict[bytes, BlockState] = {}
@@ -30,26 +27,12 @@ class BlockRegistry:
         return reversed(self._blocks.values())
 
     def unsettled(self) -> list[BlockState]:
-        """Return the blocks that may not be settled, oldest first; usually one or two."""
-        return list(self._blocks.values())[self._settled_count :]
-
-    def skip_settled(self) -> None:
-        """Leave the oldest blocks out of `unsettled` if they are settled. Call this at the end of a step."""
-        for block in self.unsettled():
-            if not block.is_settled:
-                return
-            self._settled_count += 1
-
-    def rescan(self) -> None:
-        """Make `unsettled` return every block again, because a settled one may change."""
-        self._settled_count = 0
+        """Return the blocks that are not settled, oldest first; usually one or two."""
+        return [block for block in self if not block.is_settled]
 
     def get(self, payload_id: bytes) -> BlockState | None:
         """Return the block with this locally computed payload id."""
-        block = self._blocks.get(payload_id)
-        if block is not None and block.is_settled:
-            self.rescan()  # the caller may change it
-        return block
+        return self._blocks.get(payload_id)
 
     def find(self, client_id: bytes) -> BlockState | None:
         """Return the block with this payload id, which may be a client's id or the locally computed one."""
@@ -112,7 +95,6 @@ class BlockRegistry:
     def check(self) -> None:
         """Assert the invariants that hold between steps."""
         assert len(self) <= BLOCKS_KEPT_MAX
-        assert all(block.is_settled for block in list(self)[: self._settled_count])
         for block in self:
             block.check()
         numbers = [block.number for block in self if block.committed_count and not block.done]
@@ -120,6 +102,5 @@ class BlockRegistry:
 
     def _evict(self, payload_id: bytes) -> None:
         del self._blocks[payload_id]
-        self._settled_count = max(0, self._settled_count - 1)
         self._builder_ids.pop(payload_id, None)
         self._aliases = {alias: own_id for alias, own_id in self._aliases.items() if own_id != payload_id}

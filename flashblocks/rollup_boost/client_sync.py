@@ -186,9 +186,7 @@ def _on_invalid(context: CoreContext, event: ApplyResultEvent, block: BlockState
 
 
 def _reset_cursors(context: CoreContext, target: EngineTarget, *, from_start: bool) -> None:
-    if from_start:
-        context.blocks.rescan()
-    for block in context.blocks.unsettled():
+    for block in context.blocks if from_start else context.blocks.unsettled():
         cursor = _cursor(block, target)
         cursor.reset_backoff()
         if from_start:

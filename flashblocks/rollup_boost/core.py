@@ -174,7 +174,6 @@ class RollupBoostCore:
             case EngineCallFinishedEvent() | ClientConnectionEvent() | HeadPolledEvent():
                 client_sync.on_peer_event(context, event)
         self._advance()
-        self.blocks.skip_settled()
         self.story.record(now, event, None, context.actions)
         return context.actions
 

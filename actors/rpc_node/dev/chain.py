@@ -8,7 +8,6 @@ from typing import Any
 from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.actors.rpc_node.anvil.method_table import by_caller
 from flashblocks.actors.rpc_node.anvil.methods import AnvilMethods, NodeParts
-from flashblocks.actors.rpc_node.dev.builder_streams import BuilderStreams
 from flashblocks.actors.rpc_node.dev.clock import RpcClock
 from flashblocks.actors.rpc_node.dev.cluster_queues import ClusterQueues
 from flashblocks.actors.rpc_node.dev.miner import RpcMiner
@@ -35,24 +34,20 @@ class DevChain(AnvilMethods):
         self._clock = RpcClock(node.follower, sealer, self._rewind.discard_empty_block)
         self._miner = RpcMiner(node, self._queues, sealer, self._clock)
         self._pool = RpcPool(node.view, node.reads, node.sent, self._queues, sealer)
-        self._builder_streams = BuilderStreams(node.follower.prewarm, node.platform)
 
     async def run(self) -> None:
         """Send the seal requests until cancelled."""
-        await self._builder_streams.set_urls(self._node.settings.builder_ws_urls)
-        await asyncio.gather(self._sealer.tasks.wait(), self._builder_streams.tasks.wait())
+        await self._sealer.tasks.wait()
 
     async def update_addresses(self, settings: Settings) -> None:
         """Use the groups of `settings` from now on."""
         await super().update_addresses(settings)
-        await self._builder_streams.set_urls(settings.builder_ws_urls)
         await self._sealer.set_urls(settings)
         await self._queues.set_urls(settings)
         await self._rewind.conductors.set_urls(settings.conductor_urls)
 
     async def close(self) -> None:
         """Close the connections."""
-        await self._builder_streams.tasks.close()
         await asyncio.gather(
             super().close(), self._sealer.close(), self._queues.close(), self._rewind.conductors.close()
         )

@@ -32,7 +32,6 @@ UPDATED_WHILE_RUNNING = {
         "op_node_urls",
         "rewind_op_node_urls",
         "conductor_urls",
-        "builder_ws_urls",
     },
 }
 """The settings that each component's `update_addresses` applies."""

@@ -85,7 +85,7 @@ def test_series_of_calls_makes_one_single_flashblock_block_each():
 
 
 @pytest.mark.parametrize("is_corrupt", [False, True], ids=["valid", "wrong root"])
-def test_block_on_demand_is_prewarmed_but_neither_pending_nor_latest_before_its_commit(is_corrupt):
+def test_block_on_demand_is_neither_pending_nor_latest_before_its_commit(is_corrupt):
     async def scenario(chain):
         await asyncio.sleep(1)  # the first leader may hand over while its peers start
         await chain.call("evm_mine")
@@ -96,10 +96,8 @@ def test_block_on_demand_is_prewarmed_but_neither_pending_nor_latest_before_its_
             chain.kill(chain.cluster.network.slots[f"{group}/conductor"], 0, restart_s=1)
         sending = asyncio.create_task(chain.transfer())
         await asyncio.sleep(0.1)
-        (built,) = builder.source.publisher.published
+        assert len(builder.source.publisher.published) == 1
         builder.publishes_wrong_roots = False
-        prewarmed = chain.component("rpc-0").follower.chain.block_in_memory(built.block_hash)
-        assert (prewarmed is None) == is_corrupt
         assert (await chain.block())["hash"] == head["hash"] and not (await chain.block("pending"))["transactions"]
         assert await chain.number("eth_getBalance", RECIPIENT, "pending") == 0
         assert not sending.done()
