@@ -8,10 +8,10 @@ import pytest
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from flashblocks.actors.op_node.actor import OpNode
 from flashblocks.actors.op_node.settings import Settings
+from flashblocks.chaos.simulation.components import NULL_LOGGER
 from flashblocks.execution.block.genesis import default_genesis
 from flashblocks.op_node import l1
 from flashblocks.op_node.dev_clock import DevClock
-from flashblocks.tracing.logs import NULL_LOGGER
 from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.seal_request import ON_DEMAND_PREFIX
 from tests.actors.rpc_node.dev.simulated_chain import run_on_dev_chain
