@@ -78,9 +78,8 @@ class Deployment:
         found: dict[str, Any] = json.loads(self.endpoints_path.read_bytes())
         return found
 
-    def ray_up(self) -> None:
-        """Run `ray up` on the operator's host and wait until all hosts have joined Ray."""
-        started_at = time.monotonic()
+    def copy_sources(self) -> None:
+        """Give the operator's host the SSH key, the source tree and a cluster.yaml with these hosts."""
         operator = self.machines[OPERATOR]
         key = operator.file(f"{HOME}/.ssh/id_ed25519")
         shutil.copy(self.machines.key, key)
@@ -94,17 +93,26 @@ class Deployment:
                 target.parent.mkdir(exist_ok=True)
                 shutil.copy(source, target)
         operator.file(f"{SOURCES}/cluster.yaml").write_text(self._cluster_yaml())
-        operator.run("flashblocks", "ray", "token")
+
+    def ray_up(self) -> None:
+        """Run `ray up` on the operator's host and wait until all hosts have joined Ray."""
+        started_at = time.monotonic()
+        self.copy_sources()
+        self.machines[OPERATOR].run("flashblocks", "ray", "token")
         self._run_as_operator("ray", "up", "-y", "cluster.yaml")
         self.await_nodes()
         self.took_s["ray up"] = time.monotonic() - started_at
 
-    def replace_address(self, old: str, new: str) -> None:
-        """Replace address *old* with *new* in the operator's cluster.yaml and run `ray up` again."""
+    def edit_address(self, old: str, new: str) -> None:
+        """Replace address *old* with *new* in the operator's cluster.yaml."""
         file = self.machines[OPERATOR].file(f"{SOURCES}/cluster.yaml")
         text = file.read_text()
         assert not re.search(rf"\b{re.escape(new)}\b", text), f"{new} is in cluster.yaml already"
         file.write_text(re.sub(rf"\b{re.escape(old)}\b", new, text))
+
+    def replace_address(self, old: str, new: str) -> None:
+        """Replace address *old* with *new* in the operator's cluster.yaml and run `ray up` again."""
+        self.edit_address(old, new)
         self._run_as_operator("ray", "up", "-y", "cluster.yaml")
 
     def await_nodes(self) -> None:

@@ -1,0 +1,53 @@
+"""Runs the commands of docs/many-hosts.md in order, as printed except for the example's addresses."""
+
+import asyncio
+import time
+
+import pytest
+
+from tests.clients.first_transaction import first_transactions
+from tests.docs.pages import ROOT, examples
+from tests.hosts.deployment import EDGE, HEAD, HOSTS, OPERATOR, SEQUENCERS, SOURCES, SPARE, Deployment
+from tests.hosts.machines import Machines
+from tests.hosts.test_with_a_spare_host import wait_for_ray
+
+pytestmark = [pytest.mark.hosts, pytest.mark.timeout(1800)]
+
+COMMAND_S_MAX = 600.0
+REPLACED = SEQUENCERS[2]
+EXAMPLE_HOSTS = {"192.0.2.13": REPLACED, "192.0.2.16": SPARE}
+WORKERS_AFTER_REPLACEMENT = (*(name for name in SEQUENCERS if name != REPLACED), SPARE, EDGE)
+HOSTS_BY_COMMENT = {
+    "": (OPERATOR,),
+    "on your machine, from the new source tree": (OPERATOR,),
+    "on the head": (HEAD,),
+    "on each host once updated, head first": (HEAD, *WORKERS_AFTER_REPLACEMENT),
+}
+
+
+def run(machines: Machines, line: str) -> None:
+    """Run a line on the hosts that its comment names."""
+    for address, name in EXAMPLE_HOSTS.items():
+        line = line.replace(address, machines.address(name))
+    for name in HOSTS_BY_COMMENT[line.partition(" # ")[2]]:
+        started = time.monotonic()
+        script = f"cd {SOURCES} && {line}" if name == OPERATOR else line
+        done = machines[name].run("bash", "-c", script, timeout_s=COMMAND_S_MAX)
+        print(f"{name}$ {line}  ({time.monotonic() - started:.0f} s)\n{done.stdout}")
+
+
+def test_page_deploys_replaces_a_host_and_upgrades() -> None:
+    commands = [each for each in examples(ROOT / "docs" / "many-hosts.md") if "pytest" not in each.key]
+    with Machines(HOSTS) as machines:
+        for machine in machines:  # a host's root file system is read-only
+            machine.run("sh", "-c", "mount -t tmpfs tmpfs /var/lib && install -d -m 700 /var/lib/flashblocks")
+        deployment = Deployment(machines)
+        deployment.copy_sources()
+        for command, following in zip(commands, [*commands[1:], None], strict=True):
+            if following is not None and following.key == "ray exec cluster.yaml 'flashblocks ray restart'":
+                machines[REPLACED].kill()
+                deployment.edit_address(machines.address(REPLACED), machines.address(SPARE))
+            if "replace-host" in command.key:
+                asyncio.run(wait_for_ray(machines[SPARE]))
+            run(machines, command.text)
+        assert first_transactions(f"http://{machines.address(EDGE)}:8545", count=5)["transfers"] == 5
