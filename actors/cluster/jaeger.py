@@ -84,7 +84,7 @@ def choose_jaeger_ports(reserved: Collection[int], is_free: Callable[[int], bool
     raise JaegerError(f"--jaeger: ports {UI_PORT} and {OTLP_PORT} and their alternatives are in use; stop a cluster")
 
 
-def spans_per_block(flashblocks: int = 10, groups: int = 5, edge_components: int = 3) -> int:
+def spans_per_block(flashblocks: int, groups: int, edge_components: int) -> int:
     """Estimate the spans in a block's trace. *edge_components* counts proxies and rpc-nodes.
 
     Load does not change it, because each transaction has a small trace of its own.
@@ -92,7 +92,7 @@ def spans_per_block(flashblocks: int = 10, groups: int = 5, edge_components: int
     return (flashblocks + 2) * (6 + 2 * groups + edge_components)
 
 
-def jaeger_config(ports: JaegerPorts, block_spans: int = spans_per_block()) -> str:
+def jaeger_config(ports: JaegerPorts, block_spans: int) -> str:
     """Return a configuration (JSON, and so YAML) with bounded in-memory storage that listens on loopback only.
 
     Jaeger's built-in one opens a dozen more fixed ports, so two could not run side by side. Its storage counts traces,
@@ -130,9 +130,7 @@ def jaeger_config(ports: JaegerPorts, block_spans: int = spans_per_block()) -> s
     return json.dumps(config, indent=2)
 
 
-def jaeger_program(
-    path: str, ports: JaegerPorts, data_dir: Path, log_path: Path, block_spans: int = spans_per_block()
-) -> dict[str, Any]:
+def jaeger_program(path: str, ports: JaegerPorts, data_dir: Path, log_path: Path, block_spans: int) -> dict[str, Any]:
     """Return the `ProgramSpec` with which the external-binary actor runs Jaeger in *data_dir*."""
     return {
         "seat": JAEGER,

@@ -15,7 +15,7 @@ from typing import Any, Literal
 
 import msgspec
 
-from flashblocks.actors.cluster.jaeger import JAEGER, JaegerPorts, jaeger_program
+from flashblocks.actors.cluster.jaeger import JAEGER, JaegerPorts, jaeger_program, spans_per_block
 from flashblocks.actors.cluster.placement import ANY_ADDRESS, LOOPBACK, Placement, http_url, local_placement, ws_url
 from flashblocks.actors.cluster.ports import (
     GROUPS_MAX,
@@ -613,7 +613,10 @@ class _PlanBuilder:
 
     def jaeger(self, ports: JaegerPorts) -> ComponentPlan:
         log_path = self.data_dir / LOG_DIRECTORY / f"{JAEGER}-0.log"
-        program = jaeger_program(self.options.jaeger, ports, self.data_dir / JAEGER / JAEGER, log_path)
+        options = self.options
+        flashblocks = max(1, round(options.block_time_s * 1000 / options.flashblock_time_ms))
+        block_spans = spans_per_block(flashblocks, options.groups, options.proxies + options.rpc_nodes)
+        program = jaeger_program(options.jaeger, ports, self.data_dir / JAEGER / JAEGER, log_path, block_spans)
         addresses = {"http": http_url(LOOPBACK, ports.ui), "otlp": http_url(LOOPBACK, ports.otlp)}
         return self._plan(JAEGER, JAEGER, 0, LOOPBACK, addresses, {"program": program})
 

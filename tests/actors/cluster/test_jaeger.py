@@ -14,8 +14,6 @@ from flashblocks.actors.cluster.jaeger import (
     JaegerPorts,
     choose_jaeger_ports,
     find_jaeger,
-    jaeger_program,
-    spans_per_block,
 )
 from flashblocks.actors.cluster.plan import ClusterOptions, build_plan
 from flashblocks.actors.cluster.ports import OFFSET_MAX, OFFSET_STEP, cluster_ports
@@ -84,10 +82,18 @@ def test_jaeger_stays_on_loopback_when_the_cluster_is_public():
     assert program.environment["OTEL_TRACES_SAMPLER"] == "always_off"  # or it would send spans to port 4317
 
 
-@pytest.mark.parametrize("size", [(), (5, 1, 2), (10, 9, 18), (300, 5, 3)])
-def test_stored_traces_fit_below_the_memory_limits(size):
-    spans = spans_per_block(*size)
-    program = jaeger_program("jaeger", JaegerPorts(1, 2), Path("/data"), Path("/log"), spans)
+@pytest.mark.parametrize(
+    ("options", "spans"),
+    [
+        (ClusterOptions(), 228),
+        (ClusterOptions(groups=1, proxies=1, block_time_s=0.2), 30),
+        (ClusterOptions(groups=9, proxies=9, rpc_nodes=9), 504),
+        (ClusterOptions(block_time_s=60), 5738),
+    ],
+)
+def test_stored_traces_fit_below_the_memory_limits(options, spans):
+    ports = msgspec.structs.replace(cluster_ports(**options.counts), jaeger=JaegerPorts(1, 2))
+    program = build_plan(msgspec.structs.replace(options, jaeger="jaeger"), ports, Path("/data"))[0].settings["program"]
     config = json.loads(program["files"]["config.yaml"])
     kept = config["extensions"]["jaeger_storage"]["backends"]["memory"]["memory"]["max_traces"]
     limiter = config["processors"]["memory_limiter"]
