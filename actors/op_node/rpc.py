@@ -306,7 +306,7 @@ class OpNodeRpc:
     async def request_seal(self, request: Any) -> dict[str, Any] | None:
         """Seal a development chain's blocks up to a height or a time. The leader returns its head once it is there."""
         head = await self._driver.request_seal(self._parse_seal_request(request))
-        return None if head is None else {**head.id.to_json(), "betweenBlocks": self._core.driver.is_between_blocks}
+        return None if head is None else head.id.to_json()
 
     def _parse_seal_request(self, request: Any) -> SealRequest:
         if not isinstance(self._core.driver.clock, DevClock):

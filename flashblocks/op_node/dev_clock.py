@@ -85,7 +85,7 @@ class DevClock(SlotClock):
         if not self.is_seal_requested(now, era, head.number, head.timestamp):
             return now
         self._restart_after = head.hash
-        is_next_requested = any(each.starts(head.number + 1, head.timestamp) for each in self._requests(now, era))
+        is_next_requested = any(each.covers(head.number + 1, head.timestamp) for each in self._requests(now, era))
         return (
             now if is_next_requested or self._config.block_interval_ms(head) < SECOND_MS else now + PAUSE_AFTER_SEAL_S
         )
@@ -110,8 +110,7 @@ class DevClock(SlotClock):
         number = head.number + 1
         requests = self._requests(now, era)
         timed = [each for each in requests if each.timestamp_of(number) * SECOND_MS > head.time_ms]
-        reserved = [each for each in timed if each.keeps_pause]  # the pool may have a transaction that needs this time
-        times_ms = [each.timestamp_of(number) * SECOND_MS for each in reserved or timed]
+        times_ms = [each.timestamp_of(number) * SECOND_MS for each in timed]
         is_sealed_at_once = any(number <= each.number for each in requests)
         if not times_ms and not is_sealed_at_once and head.hash != self._restart_after:
             time_ms = skip_missed_slots(now + self.offset_ms / 1000, regular_ms, step_ms)

@@ -161,11 +161,6 @@ class SequencerDriver:
         return self._phase
 
     @property
-    def is_between_blocks(self) -> bool:
-        """Whether the block after the head has been started neither here nor by an earlier leader."""
-        return self._phase is Phase.START and self._attributes is None and self._open_block is None
-
-    @property
     def building_payload_id(self) -> bytes | None:
         """The payload id of the build in progress, if any."""
         return self._payload_id
@@ -250,7 +245,7 @@ class SequencerDriver:
         if request.required_tx and self._attributes is not None and head and head.number + 1 == request.number:
             return
         self.clock.add_request(now, request)
-        if self._phase is Phase.START and head and request.starts(head.number + 1, head.timestamp):
+        if self._phase is Phase.START and head and request.covers(head.number + 1, head.timestamp):
             self._due = now
         self._seal_if_requested(now)
 

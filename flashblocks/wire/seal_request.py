@@ -35,7 +35,6 @@ class SealRequest(msgspec.Struct, frozen=True, kw_only=True):
         single_flashblock: Whether those of these blocks that are not open yet are built as one flashblock each.
         required_tx: The hash of the transaction that block `number` is requested for, or empty. Such a request is
             tried once. It is void if the block has already been started, or if the builder cannot include it.
-        keeps_pause: Whether the next block only gets `timestamp`, and starts no sooner than it would otherwise.
     """
 
     era: int
@@ -44,19 +43,14 @@ class SealRequest(msgspec.Struct, frozen=True, kw_only=True):
     interval_s: int = 0
     single_flashblock: bool = False
     required_tx: bytes = b""
-    keeps_pause: bool = False
 
     def timestamp_of(self, number: int) -> int:
         """Return the requested Unix time of block `number`."""
         return self.timestamp - max(0, self.number - number) * self.interval_s
 
-    def ends(self, number: int, timestamp: int) -> bool:
-        """Return whether the block with this number and timestamp is to be sealed now."""
+    def covers(self, number: int, timestamp: int) -> bool:
+        """Return whether block `number` is requested, given its timestamp or, before it opens, its parent's."""
         return number <= self.number or timestamp < self.timestamp
-
-    def starts(self, number: int, parent_timestamp: int) -> bool:
-        """Return whether the block with this number is to be started now."""
-        return not self.keeps_pause and self.ends(number, parent_timestamp)
 
     def to_json(self) -> dict[str, Any]:
         """Serialize the request."""
@@ -67,7 +61,6 @@ class SealRequest(msgspec.Struct, frozen=True, kw_only=True):
             "interval": quantity(self.interval_s),
             "singleFlashblock": self.single_flashblock,
             "requiredTx": data(self.required_tx) if self.required_tx else None,
-            "keepsPause": self.keeps_pause,
         }
 
     @classmethod
@@ -81,5 +74,4 @@ class SealRequest(msgspec.Struct, frozen=True, kw_only=True):
             interval_s=to_int(fields.get("interval"), "interval", TIMESTAMP_BITS),
             single_flashblock=fields.get("singleFlashblock") is True,
             required_tx=to_bytes(fields["requiredTx"], 32, "requiredTx") if fields.get("requiredTx") else b"",
-            keeps_pause=fields.get("keepsPause") is True,
         )

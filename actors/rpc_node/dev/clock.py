@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import AsyncExitStack, asynccontextmanager
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 from flashblocks.actors.links.jsonrpc.server import Method
@@ -75,30 +74,15 @@ class RpcClock:
         """Start the block with the requested time and return it, or return None if no time is requested."""
         async with self._lock:  # a concurrent send must not overtake the jump
             timestamp, is_exact = self._take()
-            return await self._start_block(timestamp, is_exact) if timestamp else None
-
-    @asynccontextmanager
-    async def applying(self) -> AsyncIterator[None]:
-        """Like `apply`, but let the context fill and seal the block in one step if the leader has yet to open it."""
-        async with AsyncExitStack() as stack:
-            async with self._lock:
-                epoch = self._follower.rewind_epoch
-                timestamp, is_exact = self._take()
-                is_reserved = await stack.enter_async_context(self._sealer.reserving(timestamp))
-                if timestamp and not is_reserved:
-                    await self._start_block(timestamp, is_exact)
-            try:
-                yield
-            finally:
-                if is_reserved and self._follower.rewind_epoch == epoch:
-                    await self._sealer.advance_to(timestamp)  # the context may have made no block
+            if is_exact:
+                await self._ensure_not_passed(timestamp, gap_s=0)
+            return await self._sealer.advance_to(timestamp) if timestamp else None
 
     async def mine_at_requested_time(self) -> bool:
         """Seal one block with the requested time. Return False if no time is requested."""
-        async with self._lock, AsyncExitStack() as stack:
+        async with self._lock:
             timestamp, is_exact = self._take()
-            may_be_passed = is_exact and self._may_be_passed(timestamp)
-            if may_be_passed and not await stack.enter_async_context(self._sealer.reserving(timestamp)):
+            if is_exact:
                 await self._ensure_not_passed(timestamp, gap_s=0)
             if timestamp:
                 await self._sealer.seal_at(timestamp)
@@ -130,19 +114,11 @@ class RpcClock:
         self._sealer.requested_time = requested.applied()
         return timestamp, bool(requested.timestamp)
 
-    async def _start_block(self, timestamp: int, is_exact: bool) -> RpcBlock:
-        if is_exact:
-            await self._ensure_not_passed(timestamp, gap_s=0)
-        return await self._sealer.advance_to(timestamp)
-
-    def _may_be_passed(self, timestamp: int) -> bool:
-        return timestamp <= self._follower.chain.head.header.timestamp + OPEN_BLOCK_LEAD_S_MAX
-
     async def _ensure_not_passed(self, timestamp: int, gap_s: int) -> None:
         """Have the open block be at least `gap_s` before this time, or raise RpcError."""
-        if not self._may_be_passed(timestamp):
-            return
         head_time = self._follower.chain.head.header.timestamp
+        if timestamp > head_time + OPEN_BLOCK_LEAD_S_MAX:
+            return
         latest = timestamp if self._sealer.has_subsecond_blocks else timestamp - gap_s
         if (await self.next_block()).header.timestamp > latest > head_time:
             await self.replace_open_block(latest)

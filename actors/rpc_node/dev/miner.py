@@ -65,11 +65,11 @@ class RpcMiner:
 
     async def send_and_seal(self, filled: FilledTransaction) -> str:
         """Sign and send a transaction, and return its hash once its block is sealed."""
-        async with self._clock.applying():
-            async with self._keys.signing(filled) as raw:
-                requested_number = await self._request_block(raw, filled.sender)
-                tx_hash = await self._sender.send(data(raw))
-            await self._automine(to_bytes(tx_hash), requested_number)
+        await self._clock.apply()
+        async with self._keys.signing(filled) as raw:
+            requested_number = await self._request_block(raw, filled.sender)
+            tx_hash = await self._sender.send(data(raw))
+        await self._automine(to_bytes(tx_hash), requested_number)
         return tx_hash
 
     async def _request_block(self, raw: bytes, sender: bytes) -> int:

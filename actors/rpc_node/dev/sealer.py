@@ -16,7 +16,6 @@ import msgspec
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.links.client_list import ClientList
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
-from flashblocks.actors.links.jsonrpc.fan_out import ask_all
 from flashblocks.actors.links.platform import Platform
 from flashblocks.actors.rpc_node.follower import PreconfFollower
 from flashblocks.actors.rpc_node.settings import Settings
@@ -40,8 +39,6 @@ from flashblocks.wire.seal_request import FLUSH_METHOD, ON_DEMAND_PREFIX, REPEAT
 
 BLOCK_STEP_S = 1  # from a block that was sealed on demand to the next
 RESPONSE_S_MAX = 1.0
-CONFIRMATION_S_MAX = 0.1
-"""How long the op-nodes have to confirm a reserved timestamp. Opening its block instead takes less."""
 STALL_S_MAX = 30.0
 """How long a call waits while the chain does not change."""
 DEPOSIT_BLOCKS_MAX = 3  # a deposit that takes longer is queued only at an op-node that is not the leader
@@ -110,7 +107,7 @@ class Sealer:
         last = self._last_request
         if last is None or (last.era, last.number) != (self._follower.era, head.number):
             return False
-        return self._follower.pending() is None and not last.starts(head.number + 1, head.header.timestamp)
+        return self._follower.pending() is None and not last.covers(head.number + 1, head.header.timestamp)
 
     def newest_block(self) -> RpcBlock:
         """Return the open block, or the head if none is open."""
@@ -202,27 +199,6 @@ class Sealer:
             raise RpcError(SERVER_ERROR, "the leader does not change the time; start its op-node with --rewindable")
         return self.newest_block()
 
-    @asynccontextmanager
-    async def reserving(self, timestamp: int) -> AsyncIterator[bool]:
-        """Try to give the next block this timestamp without opening it, and yield whether that is certain.
-
-        It is if the leader has yet to start that block, and every op-node that could succeed it has the request too.
-        """
-        head = self._chain.head
-        if not self.is_paused or not self._builds_on_demand or timestamp <= head.header.timestamp:
-            yield False
-            return
-        request = SealRequest(era=self._follower.era, number=head.number, timestamp=timestamp, keeps_pause=True)
-        outcomes = await ask_all(
-            self._clients[SEAL_METHOD],
-            lambda each: each.call(SEAL_METHOD, request.to_json(), timeout_s=CONFIRMATION_S_MAX),
-        )
-        confirmation = {"hash": data(head.hash), "number": head.number, "betweenBlocks": True}
-        with self._requesting(request, keep_era=True, delay_s=REPEAT_S):
-            yield [each for each in outcomes.values() if each is not None] == [
-                confirmation
-            ]  # a follower responds with null
-
     @contextmanager
     def timestamp_after_rewind(self, timestamp: int) -> Iterator[None]:
         """Request this timestamp for the first block after the rewind that is made in the context."""
@@ -304,10 +280,8 @@ class Sealer:
         return None if found is None else found[0].number
 
     @contextmanager
-    def _requesting(self, request: SealRequest, *, keep_era: bool = False, delay_s: float = 0.0) -> Iterator[None]:
+    def _requesting(self, request: SealRequest, *, keep_era: bool = False) -> Iterator[None]:
         async def repeat() -> None:
-            if delay_s:
-                await asyncio.sleep(delay_s)
             while True:
                 self._request(request if keep_era else msgspec.structs.replace(request, era=self._follower.era))
                 await asyncio.sleep(REPEAT_S)
