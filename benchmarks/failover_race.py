@@ -65,7 +65,7 @@ def measure_failovers(options: argparse.Namespace, conductor: Sequence[str]) -> 
 
 async def watch_heads(target: DrillTarget, drill_process: subprocess.Popen[bytes]) -> list[float]:
     """Return the times at which any execution client first had each new block, until the drill ends."""
-    urls = [group["actors"]["fallback-el"]["rpc"] for group in target.groups()]
+    urls = [group.actors["fallback-el"].rpc for group in target.groups()]
     newest = 0
     times = []
     while drill_process.poll() is None:

@@ -94,7 +94,7 @@ async def measure_steady_state(deployment: Deployment, seconds: float) -> dict[s
         "preconfirmed_ms": {name: report.preconfirmed_ms.get(name, float("nan")) for name in QUANTILES},
         "sent": report.sent,
         "preconfirmed": report.preconfirmed,
-        "epochs": status_after["epoch"] - status["epoch"],
+        "epochs": status_after.epoch - status.epoch,
     }
 
 

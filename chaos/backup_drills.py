@@ -60,7 +60,7 @@ class Backup(OperationFault):
 
     async def _leader_url(self) -> str:
         leader, _ = await self._target.wait_for_leader(RESTORED_S_MAX)
-        return str(leader["actors"]["fallback-el"]["rpc"])
+        return leader.actors["fallback-el"].rpc
 
 
 def backup_drills() -> list[Drill]:

@@ -34,11 +34,10 @@ class BadRequestFlood(Fault):
     def __init__(self, target: DrillTarget, rng: random.Random) -> None:
         self.hold_s = FLOOD_S
         endpoints = target.endpoints()
-        groups = [group["actors"] for group in endpoints["groups"]]
-        self._urls: list[str] = [node["http"] for node in (*endpoints["rpc_nodes"], *endpoints["ingress"])]
-        self._urls += [group["conductor"]["rpc"] for group in groups] + [group["op-node"]["rpc"] for group in groups]
+        self._urls = [node.http for node in (*endpoints.rpc_nodes, *endpoints.ingress)]
+        self._urls += [group.actors[each].rpc for each in ("conductor", "op-node") for group in endpoints.groups]
         self.victims: list[Victim] = []
-        self._bodies = bad_request_factories(endpoints["chain_id"], rng)
+        self._bodies = bad_request_factories(endpoints.chain_id, rng)
         self._rng = rng
         self._tasks: list[asyncio.Task[None]] = []
         self.sent = self.answered = 0

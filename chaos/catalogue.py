@@ -187,15 +187,15 @@ def _network_drills() -> list[Drill]:
 
     def minority(context: FaultContext) -> Fault:
         with_leader = [context.leader, *context.random_followers(1)]
-        names = {group["name"] for group in with_leader}
-        others = [group for group in context.followers if group["name"] not in names]
+        names = {group.name for group in with_leader}
+        others = [group for group in context.followers if group.name not in names]
         return network.NetworkPartition(context.target, with_leader, others)
 
     def followers_cut(context: FaultContext) -> Fault:
         two = context.random_followers(2)
-        names = {group["name"] for group in two}
+        names = {group.name for group in two}
         return network.NetworkPartition(
-            context.target, two, [group for group in context.all_groups() if group["name"] not in names]
+            context.target, two, [group for group in context.all_groups() if group.name not in names]
         )
 
     def isolate_leader(direction: str) -> Callable[[FaultContext], Fault]:
@@ -314,7 +314,7 @@ def _host_drills() -> list[Drill]:
         return lambda context: FileDamage(context.target, kind, select_victims([context.leader], actors), damage_files)
 
     def behind(context: FaultContext) -> Fault:
-        hold_s = BEHIND_BLOCKS * float(context.target.endpoints()["block_time_s"])
+        hold_s = BEHIND_BLOCKS * context.target.endpoints().block_time_s
         return KeepDown(context.target, select_victims(context.random_followers(1), ACTORS), hold_s)
 
     clocks = [

@@ -15,6 +15,8 @@ from types import TracebackType
 from typing import Any, Literal, NamedTuple, Self
 
 from flashblocks.actors.cluster import ray_access
+from flashblocks.actors.cluster.endpoints import AccountEntry
+from flashblocks.actors.cluster.endpoints import Group as GroupEntry
 from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.chaos import network
 from flashblocks.chaos.background_loop import BackgroundLoop
@@ -159,12 +161,12 @@ class Chain:
 
     def groups(self) -> list[Group]:
         """Return all sequencer groups."""
-        return [Group(entry["name"], self) for entry in self.target.groups()]
+        return [Group(entry.name, self) for entry in self.target.groups()]
 
     def leader(self, timeout_s: float = LEADER_S_MAX) -> Group:
         """Return the group that is sequencing, waiting for one if a failover is under way."""
         entry, _ = self.loop.run(self.target.wait_for_leader(timeout_s))
-        return Group(entry["name"], self)
+        return Group(entry.name, self)
 
     def followers(self) -> list[Group]:
         """Return all groups except the leader."""
@@ -195,8 +197,8 @@ class Chain:
         This needs root and nftables, and a cluster on this machine.
         """
         inside = [self._entry(group) for group in groups]
-        names = {entry["name"] for entry in inside}
-        outside = [entry for entry in self.target.groups() if entry["name"] not in names]
+        names = {entry.name for entry in inside}
+        outside = [entry for entry in self.target.groups() if entry.name not in names]
         if not inside or not outside:
             raise ValueError("a partition needs at least one group on each side")
         if reason := remote_hosts_skip_reason(self.target) or network.partition_skip_reason(self.target):
@@ -207,7 +209,7 @@ class Chain:
 
     def transfer(self, to: Group | str | None = None) -> Group:
         """Transfer leadership to a group, by default one that the leader chooses, and return the new leader."""
-        successor = None if to is None else self._entry(to)["name"]
+        successor = None if to is None else self._entry(to).name
         if self.leader().name == successor:
             return Group(successor, self)
         new = self._replace_leader(lambda leader: self.inject(LeadershipTransfer(self.target, leader, successor)))
@@ -215,7 +217,7 @@ class Chain:
 
     def kill_leader(self) -> dict[str, Any]:
         """SIGKILL the leader's conductor and return the new leader as `{group, epoch, active, took_ms}`."""
-        return self._replace_leader(lambda leader: self.kill(leader["name"], "conductor"))
+        return self._replace_leader(lambda leader: self.kill(leader.name, "conductor"))
 
     def inject(self, fault: Fault, seconds: float | None = None) -> ActiveFault:
         """Inject a fault and return once it is in effect. It is lifted after its `hold_s`, or `seconds` if earlier."""
@@ -325,7 +327,7 @@ class Chain:
             self.wait_until_healthy(START_S_MAX)
         self._recording = recording
         self._fault_numbers = itertools.count(1)
-        self.loop.run(recording.start([sender._asdict() for sender in senders]))
+        self.loop.run(recording.start([AccountEntry(*sender) for sender in senders]))
         self.wait_until_steady()
         self.loop.run(recording.wait_for_load())
         if not recording.header.count:
@@ -345,19 +347,19 @@ class Chain:
     ) -> ActiveFault:
         _validate_seconds(seconds)
         names = [_validate_component(component) for component in components] or ACTORS
-        entry = self.loop.run(self.target.wait_for_processes(self._entry(group)["name"], names, HEALTHY_S_MAX))
+        entry = self.loop.run(self.target.wait_for_processes(self._entry(group).name, names, HEALTHY_S_MAX))
         return self.inject(SignalFault(self.target, kind, select_victims([entry], names), math.inf), seconds)
 
-    def _replace_leader(self, depose: Callable[[dict[str, Any]], object]) -> dict[str, Any]:
+    def _replace_leader(self, depose: Callable[[GroupEntry], object]) -> dict[str, Any]:
         leader, status = self.loop.run(self.target.wait_for_leader(LEADER_S_MAX))
         started = time.monotonic()
         depose(leader)
         return self.loop.run(self.target.wait_for_successor(leader, status, started, LEADER_S_MAX))
 
-    def _entry(self, group: Group | str) -> dict[str, Any]:
+    def _entry(self, group: Group | str) -> GroupEntry:
         """Return the group's current entry in endpoints.json."""
         name = group.name if isinstance(group, Group) else group
-        entries = {entry["name"]: entry for entry in self.target.groups()}
+        entries = {entry.name: entry for entry in self.target.groups()}
         if name not in entries:
             raise ValueError(f"no group named {name!r}; choose from {', '.join(entries)}")
         return entries[name]

@@ -10,12 +10,13 @@ import asyncio
 import contextlib
 import itertools
 import random
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
 import orjson
 
+from flashblocks.actors.cluster.endpoints import Endpoints, Group
 from flashblocks.chaos.faults import Fault, Victim
 from flashblocks.chaos.history import HistoryEvent
 from flashblocks.chaos.target import DrillError, DrillTarget
@@ -53,11 +54,11 @@ class FloodTargets(NamedTuple):
 class FloodClient:
     """One untrusted client of a flood."""
 
-    def __init__(self, targets: FloodTargets, endpoints: Mapping[str, Any], rng: random.Random) -> None:
+    def __init__(self, targets: FloodTargets, endpoints: Endpoints, rng: random.Random) -> None:
         self.targets = targets
         self.rng = rng
-        self._chain_id = endpoints["chain_id"]
-        self._account = endpoints["accounts"][-1]
+        self._chain_id = endpoints.chain_id
+        self._account = endpoints.accounts[-1]
         self._nonces = itertools.count(FUTURE_NONCE + rng.randrange(2**40))
 
     async def connect(self, address: str) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
@@ -100,7 +101,7 @@ class FloodClient:
     def large_future_transaction(self) -> str:
         """Return a maximum-size transaction, hex-encoded, from a funded account and with a nonce far in the future."""
         raw = sign_transaction(
-            bytes.fromhex(self._account["private_key"].removeprefix("0x")),
+            bytes.fromhex(self._account.private_key.removeprefix("0x")),
             chain_id=self._chain_id,
             nonce=next(self._nonces),
             to=self.rng.randbytes(20),
@@ -193,16 +194,16 @@ class ClientFlood(Fault):
 
     hold_s = FLOOD_S
 
-    def __init__(self, target: DrillTarget, follower: dict[str, Any], kind: str, rng: random.Random) -> None:
+    def __init__(self, target: DrillTarget, follower: Group, kind: str, rng: random.Random) -> None:
         self.kind = f"flood of {kind}"
         self.victims = list[Victim]()
         endpoints = target.endpoints()
-        clients = [_host_port(follower["actors"][name]["rpc"]) for name in ("builder", "fallback-el")]
-        nodes = [_host_port(node["http"]) for node in endpoints["rpc_nodes"]]
-        ingresses = [_host_port(node["http"]) for node in endpoints["ingress"]]
-        streams = [_host_port(url) for url in endpoints["stream"]]
+        clients = [_host_port(follower.actors[name].rpc) for name in ("builder", "fallback-el")]
+        nodes = [_host_port(node.http) for node in endpoints.rpc_nodes]
+        ingresses = [_host_port(node.http) for node in endpoints.ingress]
+        streams = [_host_port(url) for url in endpoints.stream]
         targets = FloodTargets(
-            [*streams, _host_port(follower["actors"]["conductor"]["ws"])], nodes + clients, nodes + ingresses + clients
+            [*streams, _host_port(follower.conductor.ws)], nodes + clients, nodes + ingresses + clients
         )
         self._send_once = FLOODS[kind]
         self._clients = [FloodClient(targets, endpoints, random.Random(rng.random())) for _ in range(FLOOD_CLIENTS)]

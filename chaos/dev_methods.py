@@ -9,6 +9,7 @@ from typing import Any
 
 import orjson
 
+from flashblocks.actors.cluster.endpoints import Group
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.chaos.drill import Drill
 from flashblocks.chaos.faults import ACTORS, KILL, SignalFault, select_victims
@@ -38,8 +39,8 @@ def dev_methods_drill() -> Drill:
 def dev_chain_skip_reason(target: DrillTarget) -> str | None:
     """Return a skip reason unless the cluster runs a development chain with an rpc-node."""
     endpoints = target.endpoints()
-    path = Path(endpoints.get("genesis", ""))
-    if endpoints["rpc_nodes"] and path.is_file() and orjson.loads(path.read_bytes())["config"].get("devChain"):
+    path = Path(endpoints.genesis)
+    if endpoints.rpc_nodes and path.is_file() and orjson.loads(path.read_bytes())["config"].get("devChain"):
         return None
     return "it needs a development chain; run it alone, or on a cluster started with: flashblocks up --dev"
 
@@ -47,7 +48,7 @@ def dev_chain_skip_reason(target: DrillTarget) -> str | None:
 class KillDuringTestMethods(SignalFault):
     """Edits a new account in rounds, before, during and after the kill. Every call must succeed."""
 
-    def __init__(self, target: DrillTarget, leader: dict[str, Any], delay_s: float) -> None:
+    def __init__(self, target: DrillTarget, leader: Group, delay_s: float) -> None:
         super().__init__(target, KILL, select_victims([leader], ACTORS))
         self._node = ""
         self._delay_s = delay_s
@@ -58,7 +59,7 @@ class KillDuringTestMethods(SignalFault):
 
     async def prepare(self) -> None:
         """Finish one round, and continue in the background until a random point of a later one."""
-        self._node = self._target.endpoints()["rpc_nodes"][0]["http"]
+        self._node = self._target.endpoints().rpc_nodes[0].http
         await self._run_round()
         self._calling = asyncio.create_task(self._run_rounds())
         await asyncio.sleep(self._delay_s)
@@ -90,9 +91,9 @@ class KillDuringTestMethods(SignalFault):
                 raise DrillError(f"after {self._rounds} calls of {method}, its value is {int(result, 16)}")
         for group in self._target.groups():
             for client in ("builder", "fallback-el"):
-                root = await self._state_root(group["actors"][client]["rpc"], at)
+                root = await self._state_root(group.actors[client].rpc, at)
                 if root != head["stateRoot"]:
-                    raise DrillError(f"{group['name']}/{client} has state root {root} in block {int(at, 16)}")
+                    raise DrillError(f"{group.name}/{client} has state root {root} in block {int(at, 16)}")
         return events
 
     def abandon(self) -> None:

@@ -8,6 +8,7 @@ from typing import Any
 
 import msgspec
 
+from flashblocks.actors.cluster.endpoints import Group
 from flashblocks.chaos.expectation import RecoveryBound, StreamExpectation
 from flashblocks.chaos.faults import Fault
 from flashblocks.chaos.target import DrillError, DrillTarget
@@ -17,17 +18,17 @@ class FaultContext(msgspec.Struct, frozen=True):
     """Inputs for creating a fault: the cluster, its current leader and followers, and the drill's seeded generator."""
 
     target: DrillTarget
-    leader: dict[str, Any]
-    followers: list[dict[str, Any]]
+    leader: Group
+    followers: list[Group]
     random: random.Random
 
-    def random_followers(self, count: int) -> list[dict[str, Any]]:
+    def random_followers(self, count: int) -> list[Group]:
         """Return `count` randomly chosen follower groups. Raises DrillError if the cluster has fewer."""
         if count > len(self.followers):
             raise DrillError(f"the drill needs {count} followers, but the cluster has {len(self.followers)}")
         return self.random.sample(self.followers, count)
 
-    def all_groups(self) -> list[dict[str, Any]]:
+    def all_groups(self) -> list[Group]:
         """Return all groups, the leader first."""
         return [self.leader, *self.followers]
 

@@ -71,7 +71,7 @@ def open_chain(directory: RunDirectory) -> Iterator[Chain]:
     with connect_to_hosts(directory) as reached:
         target = DrillTarget(reached.endpoints)
         endpoints = DrillTarget(directory.endpoints).endpoints()  # with the hosts' own pids
-        with contextlib.closing(Chain(directory.name, endpoints, target)) as chain:
+        with contextlib.closing(Chain(directory.name, msgspec.to_builtins(endpoints), target)) as chain:
             yield chain
 
 

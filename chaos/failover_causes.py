@@ -6,8 +6,9 @@ import asyncio
 import time
 from collections.abc import Sequence
 from fnmatch import fnmatchcase
-from typing import Any, Final
+from typing import Final
 
+from flashblocks.actors.cluster.status import Failover
 from flashblocks.actors.component.fault_points import FAULT_POINTS
 from flashblocks.chaos.history import DrillStarted, FailoverTraced, HistoryEvent, LeaderObserved
 from flashblocks.chaos.target import DrillTarget
@@ -77,9 +78,8 @@ async def read_failovers(target: DrillTarget, history: Sequence[HistoryEvent], r
     before = leaders[False]
     deadline = time.monotonic() + TRACE_S_MAX
     while True:
-        urls = [group["actors"]["conductor"]["rpc"] for group in target.groups()]
-        statuses = [status for status in await asyncio.gather(*map(target.status, urls)) if status is not None]
-        summaries = [status["last_failover"] for status in statuses if "last_failover" in status]
+        statuses = [each for each in await asyncio.gather(*map(target.conductor_status, target.groups())) if each]
+        summaries = [status.last_failover for status in statuses if not status.is_external]
         found = [_to_event(run, each) for each in summaries if each is not None and _is_after(each, before)]
         is_external = bool(statuses) and not summaries  # op-conductor records no traces
         if found or is_external or leaders[True].group == before.group:
@@ -89,14 +89,14 @@ async def read_failovers(target: DrillTarget, history: Sequence[HistoryEvent], r
         await asyncio.sleep(POLL_S)
 
 
-def _is_after(summary: dict[str, Any], leader: LeaderObserved) -> bool:
+def _is_after(summary: Failover, leader: LeaderObserved) -> bool:
     """Return whether a failover ended `leader`'s epoch or a later one. An override keeps the epoch."""
-    return bool(summary["epoch"] > leader.epoch or (summary["epoch"] == leader.epoch and summary["to"] != leader.group))
+    return summary.epoch > leader.epoch or (summary.epoch == leader.epoch and summary.to != leader.group)
 
 
-def _to_event(run: int, summary: dict[str, Any]) -> FailoverTraced:
-    cause = (summary["cause"], summary["failed_component"], summary["reason"])
-    return FailoverTraced(time.time(), run, *cause, summary["took_ms"], round(sum(summary["steps_ms"].values()), 1))
+def _to_event(run: int, summary: Failover) -> FailoverTraced:
+    cause = (summary.cause, summary.failed_component, summary.reason)
+    return FailoverTraced(time.time(), run, *cause, summary.took_ms, round(sum(summary.steps_ms.values()), 1))
 
 
 def describe_failover(traced: FailoverTraced) -> str:

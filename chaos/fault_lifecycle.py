@@ -119,7 +119,7 @@ class FaultLifecycle:
         found = await (self._target.wait_for_leader(STEADY_S_MAX) if after else self._target.active_leader())
         if found is not None:
             group, status = found
-            self._history.append(LeaderObserved(time.time(), self._number, group["name"], int(status["epoch"]), after))
+            self._history.append(LeaderObserved(time.time(), self._number, group.name, status.epoch, after))
 
     async def _lift_when_due(self) -> float:
         """Undo the fault and return the Unix time at which that started."""

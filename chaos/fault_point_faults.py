@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import os
 from pathlib import Path
-from typing import Any
 
+from flashblocks.actors.cluster.endpoints import Group
 from flashblocks.actors.cluster.supervisor import wait_for_exit
 from flashblocks.actors.component.fault_points import DIVERGES, FAULT_POINTS, FAULT_POINTS_VARIABLE, arm
 from flashblocks.chaos.faults import HANG_S, Fault, Victim, select_victims, wait_until_restored
@@ -56,7 +56,7 @@ class BuilderDivergence(Fault):
 
     kind = "diverges"
 
-    def __init__(self, target: DrillTarget, group: dict[str, Any]) -> None:
+    def __init__(self, target: DrillTarget, group: Group) -> None:
         self.victims = select_victims([group], ["builder"])
         self.hold_s = HANG_S
         self._target = target
@@ -79,7 +79,7 @@ class BuilderDivergence(Fault):
             self._armed.unlink(missing_ok=True)
 
 
-def crash_at(target: DrillTarget, group: dict[str, Any], fault_point: str) -> CrashAtFaultPoint:
+def crash_at(target: DrillTarget, group: Group, fault_point: str) -> CrashAtFaultPoint:
     """Return a fault that crashes the actor owning `fault_point` in `group`, an entry of endpoints.json."""
     (victim,) = select_victims([group], [FAULT_POINTS[fault_point]])
     return CrashAtFaultPoint(target, victim, fault_point)
@@ -99,7 +99,7 @@ def fault_points_skip_reason(target: DrillTarget, actor: str = "conductor") -> s
     """Return why fault points cannot be armed in this actor of the cluster, or None if they can."""
     if uses_external_binary(target, actor):
         return f"a group runs an external binary as its {actor}, which has no fault points"
-    if fault_point_directory(int(target.groups()[0]["actors"][actor]["pid"] or 0)) is None:
+    if fault_point_directory(target.groups()[0].actors[actor].pid) is None:
         return (
             "the cluster has no fault points; let the drill start its own cluster, or start one with "
             f"{FAULT_POINTS_VARIABLE}=DIRECTORY"
@@ -109,7 +109,7 @@ def fault_points_skip_reason(target: DrillTarget, actor: str = "conductor") -> s
 
 def uses_external_binary(target: DrillTarget, actor: str) -> bool:
     """Return whether any group runs an external binary as this actor."""
-    return any(_is_external_binary(int(group["actors"][actor]["pid"] or 0)) for group in target.groups())
+    return any(_is_external_binary(group.actors[actor].pid) for group in target.groups())
 
 
 def _is_external_binary(pid: int) -> bool:

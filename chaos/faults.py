@@ -10,10 +10,10 @@ import contextlib
 import signal
 import time
 from collections.abc import Iterable, Sequence
-from typing import Any
 
 import msgspec
 
+from flashblocks.actors.cluster.endpoints import Group
 from flashblocks.actors.hosts.signalling import send_signal, signal_process
 from flashblocks.chaos.history import ActorRestored, FaultInjected, HistoryEvent
 from flashblocks.chaos.target import DrillError, DrillTarget
@@ -74,9 +74,9 @@ def fault_events(fault: Fault, run: int, at: float) -> list[HistoryEvent]:
     return [FaultInjected(at, run, fault.kind, one.actor, one.group, one.pid) for one in fault.victims]
 
 
-def select_victims(groups: Iterable[dict[str, Any]], actors: Sequence[str]) -> list[Victim]:
+def select_victims(groups: Iterable[Group], actors: Sequence[str]) -> list[Victim]:
     """Return the named actors of each group, where groups are entries of endpoints.json."""
-    return [Victim(group["name"], actor, int(group["actors"][actor]["pid"])) for group in groups for actor in actors]
+    return [Victim(group.name, actor, group.actors[actor].pid) for group in groups for actor in actors]
 
 
 class SignalFault(Fault):
@@ -116,9 +116,9 @@ class SignalFault(Fault):
 class KillAtFlashblock(SignalFault):
     """Kill the leader's conductor right after the first, middle or last flashblock of a block."""
 
-    def __init__(self, target: DrillTarget, leader: dict[str, Any], block_fraction: float) -> None:
+    def __init__(self, target: DrillTarget, leader: Group, block_fraction: float) -> None:
         super().__init__(target, KILL, select_victims([leader], ["conductor"]))
-        self._url = leader["actors"]["conductor"]["rpc"]
+        self._url = leader.conductor.rpc
         self._block_fraction = block_fraction
 
     async def prepare(self) -> None:
@@ -127,7 +127,7 @@ class KillAtFlashblock(SignalFault):
         deadline = time.monotonic() + INDEX_WAIT_S_MAX
         while time.monotonic() < deadline:
             status = await self._target.status(self._url)
-            index = status["index"] if status is not None else None
+            index = status.index if status is not None else None
             if index is not None:
                 # The number of flashblocks per block depends on the sequencer.
                 last = before if index < before else last
@@ -183,9 +183,9 @@ class KeepDown(Fault):
 
     async def _stop_replacements(self) -> None:
         while True:
-            groups = {group["name"]: group for group in self._target.groups()}
+            groups = {group.name: group for group in self._target.groups()}
             for victim, held in self._held_pids.items():
-                pid = int(groups[victim.group]["actors"][victim.actor]["pid"] or 0)
+                pid = int(groups[victim.group].actors[victim.actor].pid or 0)
                 if pid not in (0, held):
                     with contextlib.suppress(ProcessLookupError):
                         signal_process(pid, signal.SIGSTOP)
@@ -198,7 +198,7 @@ class LeadershipTransfer(Fault):
 
     kind = TRANSFER
 
-    def __init__(self, target: DrillTarget, leader: dict[str, Any], successor: str | None = None) -> None:
+    def __init__(self, target: DrillTarget, leader: Group, successor: str | None = None) -> None:
         self.victims = select_victims([leader], ["conductor"])
         self._target = target
         self._leader = leader

@@ -36,7 +36,7 @@ class FileDamage(Fault):
 
     async def inject(self) -> None:
         """Stop the processes, damage their files, then kill them. Raises DrillError if there is no file to damage."""
-        data_dir = Path(self._target.endpoints()["data_dir"])
+        data_dir = Path(self._target.endpoints().data_dir)
         for victim in self.victims:
             send_signal(victim.pid, signal.SIGSTOP)
             self._stopped.append(victim.pid)

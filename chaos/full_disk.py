@@ -8,8 +8,8 @@ import os
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
+from flashblocks.actors.cluster.endpoints import Group
 from flashblocks.chaos.faults import ACTORS, HANG_S, Fault, select_victims, wait_until_restored
 from flashblocks.chaos.history import HistoryEvent
 from flashblocks.chaos.target import DrillError, DrillTarget
@@ -25,11 +25,11 @@ class FullDisk(Fault):
 
     kind = "full disk"
 
-    def __init__(self, target: DrillTarget, group: dict[str, Any]) -> None:
+    def __init__(self, target: DrillTarget, group: Group) -> None:
         self.victims = select_victims([group], ACTORS)
         self.hold_s = 2 * HANG_S
         self._target = target
-        self._ballast = Path(target.endpoints()["data_dir"]) / group["name"] / BALLAST_FILE
+        self._ballast = Path(target.endpoints().data_dir) / group.name / BALLAST_FILE
 
     async def inject(self) -> None:
         """Fill the disk with a ballast file. Raises DrillError if the group's directory is not a mount point."""
@@ -94,6 +94,6 @@ def mount_group_disks(data_dir: Path, groups: int) -> Iterator[None]:
 def full_disk_skip_reason(target: DrillTarget) -> str | None:
     """Return why the full disk fault cannot run on this cluster, or None if it can."""
     endpoints = target.endpoints()
-    if os.path.ismount(Path(endpoints["data_dir"]) / endpoints["groups"][0]["name"]):
+    if os.path.ismount(Path(endpoints.data_dir) / endpoints.groups[0].name):
         return None
     return "the groups have no separate file systems; run the drill as root and let it start its own cluster"

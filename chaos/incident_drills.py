@@ -44,8 +44,8 @@ def incident_drills() -> list[Drill]:
 
     def failing(context: FaultContext) -> Fault:
         endpoints = context.target.endpoints()
-        account = endpoints["accounts"][-1]
-        sender = Sender(endpoints["chain_id"], account["address"], account["private_key"])
+        account = endpoints.accounts[-1]
+        sender = Sender(endpoints.chain_id, account.address, account.private_key)
         return CombinedFault(
             [FailingTransactions(context.target, sender), LeadershipTransfer(context.target, context.leader)]
         )

@@ -17,6 +17,7 @@ from typing import Any
 
 import msgspec
 
+from flashblocks.actors.cluster.endpoints import Endpoints
 from flashblocks.actors.cluster.stream_reader import stream_messages
 from flashblocks.actors.links.backoff import Backoff
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
@@ -120,9 +121,9 @@ class LoadGenerator:
     """One load run against a cluster. `record`, if given, receives history events for the drill checker."""
 
     def __init__(
-        self, endpoints: Mapping[str, Any], options: LoadOptions, record: Callable[[HistoryEvent], None] | None = None
+        self, endpoints: Endpoints, options: LoadOptions, record: Callable[[HistoryEvent], None] | None = None
     ) -> None:
-        if endpoints["rpc"] is None:
+        if endpoints.rpc is None:
             raise LoadError("the cluster has no rpc-node to send to")
         unknown = set(options.mix) - set(MIXES)
         if unknown or not options.mix:
@@ -131,11 +132,11 @@ class LoadGenerator:
             raise LoadError("--tps must be greater than 0")
         self._options = options
         self._record = record
-        self._streams: Sequence[str] = endpoints["stream"]
+        self._streams: Sequence[str] = endpoints.stream
         connections_max = CONNECTIONS_MAX + CONCURRENT_RECEIPT_POLLS_MAX + 1
-        self._rpc = RpcClient(endpoints["rpc"]["http"], timeout_s=SEND_S_MAX, connections_max=connections_max)
+        self._rpc = RpcClient(endpoints.rpc.http, timeout_s=SEND_S_MAX, connections_max=connections_max)
         self._connection_slots = asyncio.Semaphore(CONNECTIONS_MAX)
-        self._senders = SenderPool(endpoints["chain_id"], endpoints["accounts"])
+        self._senders = SenderPool(endpoints.chain_id, endpoints.accounts)
         self._timings: dict[bytes, TransactionTiming] = {}
         self._rejected: dict[tuple[Sender, int], bytes] = {}  # raw transactions by sender and released nonce
         self._counts: Counter[str] = Counter()
@@ -415,7 +416,7 @@ def _error_summary(error: Exception) -> str:
     return f"{REPORTED_ERROR_NAMES.get(name, name)}: {error}"[:120]
 
 
-async def drill_load(endpoints: Mapping[str, Any], tps: float, record: Callable[[HistoryEvent], None]) -> None:
+async def drill_load(endpoints: Endpoints, tps: float, record: Callable[[HistoryEvent], None]) -> None:
     """Send transfers at *tps* until cancelled, passing every event to *record*. At 0 tps nothing is sent."""
     if tps == 0:
         await asyncio.Event().wait()

@@ -16,10 +16,10 @@ import shutil
 import subprocess
 from collections.abc import Iterable, Sequence
 from pathlib import Path
-from typing import Any
 
 import msgspec
 
+from flashblocks.actors.cluster.endpoints import Group
 from flashblocks.chaos.faults import ACTORS, HANG_S, Fault, Victim, select_victims, wait_until_restored
 from flashblocks.chaos.history import HistoryEvent
 from flashblocks.chaos.target import DrillError, DrillTarget
@@ -95,8 +95,8 @@ class NetworkPartition(Fault):
     def __init__(
         self,
         target: DrillTarget,
-        left: Sequence[dict[str, Any]],
-        right: Sequence[dict[str, Any]],
+        left: Sequence[Group],
+        right: Sequence[Group],
         direction: str = BOTH,
         hold_s: float = HANG_S,
     ) -> None:
@@ -157,7 +157,7 @@ class NetworkPartition(Fault):
 class FullIsolation(NetworkPartition):
     """Isolate every group from all other groups."""
 
-    def __init__(self, target: DrillTarget, groups: Sequence[dict[str, Any]], hold_s: float) -> None:
+    def __init__(self, target: DrillTarget, groups: Sequence[Group], hold_s: float) -> None:
         super().__init__(target, groups, [], BOTH, hold_s)
         self._machines = [[one.pid for one in select_victims([group], ACTORS)] for group in groups]
 
@@ -172,9 +172,9 @@ class FullIsolation(NetworkPartition):
         }
 
 
-def raft_ports(groups: Iterable[dict[str, Any]]) -> list[int]:
+def raft_ports(groups: Iterable[Group]) -> list[int]:
     """Return the Raft port of each group's conductor."""
-    return [int(group["actors"]["conductor"]["raft"].rpartition(":")[2]) for group in groups]
+    return [int(group.conductor.raft.rpartition(":")[2]) for group in groups]
 
 
 def socket_inodes(pids: Iterable[int]) -> set[int]:

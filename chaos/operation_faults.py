@@ -46,7 +46,7 @@ class OperationFault(Fault):
         """Start the command."""
         self._process = await asyncio.create_subprocess_exec(
             *self._command,
-            *("--name", self._target.endpoints()["name"]),
+            *("--name", self._target.endpoints().name),
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,

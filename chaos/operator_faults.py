@@ -11,6 +11,8 @@ from typing import Any
 
 import orjson
 
+from flashblocks.actors.cluster.endpoints import Group
+from flashblocks.actors.cluster.status import NO_STATUS, Status
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.chaos.faults import HANG_S, TRANSFER_S_MAX, Fault, KeepDown, select_victims, wait_until_restored
 from flashblocks.chaos.history import HistoryEvent
@@ -25,20 +27,18 @@ UNDO_RESTART_S_MAX = 15.0
 """How long the undo calls of one fault wait for processes that are restarting."""
 
 
-async def operator_call(
-    target: DrillTarget, group: dict[str, Any], actor: str, url: str, method: str, *params: Any
-) -> Any:
+async def operator_call(target: DrillTarget, group: Group, actor: str, url: str, method: str, *params: Any) -> Any:
     """Make an operator RPC call and return its result. Raises DrillError on rejection or timeout."""
     try:
         return await target.client(url).call(method, *params, timeout_s=TRANSFER_S_MAX)
     except (RpcRejected, RpcNoResponse) as error:
-        raise DrillError(f"{group['name']}/{actor} failed {method}: {error}") from None
+        raise DrillError(f"{group.name}/{actor} failed {method}: {error}") from None
 
 
 class ReversibleCalls(Fault):
     """Base class of faults made of RPC calls that other calls undo, even if the drill is aborted."""
 
-    def __init__(self, target: DrillTarget, groups: Sequence[dict[str, Any]], actor: str, hold_s: float) -> None:
+    def __init__(self, target: DrillTarget, groups: Sequence[Group], actor: str, hold_s: float) -> None:
         self.victims = select_victims(groups, [actor])
         self.hold_s = hold_s
         self._target = target
@@ -71,12 +71,12 @@ class StandaloneOverride(KeepDown):
     def __init__(
         self,
         target: DrillTarget,
-        groups: Sequence[dict[str, Any]],
-        survivors: Sequence[dict[str, Any]],
+        groups: Sequence[Group],
+        survivors: Sequence[Group],
         hold_s: float,
     ) -> None:
         super().__init__(target, select_victims(groups, ["conductor"]), hold_s)
-        self._survivors = {group["actors"]["conductor"]["rpc"]: group for group in survivors}
+        self._survivors = {group.conductor.rpc: group for group in survivors}
         self._standalone_url = ""
 
     async def prepare(self) -> None:
@@ -85,8 +85,8 @@ class StandaloneOverride(KeepDown):
         deadline = time.monotonic() + HALTED_S_MAX
         while time.monotonic() < deadline:
             statuses = [(await self._target.status(url), url) for url in self._survivors]
-            if all(status is not None and status["leader"] is None for status, _ in statuses):
-                _, self._standalone_url = max(statuses, key=lambda one: _position(one[0] or {}))
+            if all(status is not None and status.leader is None for status, _ in statuses):
+                _, self._standalone_url = max(statuses, key=lambda one: _position(one[0] or NO_STATUS))
                 return
             await asyncio.sleep(HALTED_POLL_S)
         raise DrillError("a majority of conductors is down, but a survivor still reports a leader or does not respond")
@@ -100,9 +100,9 @@ class StandaloneOverride(KeepDown):
         """Wait until the killed conductors are back. Raises DrillError if the override did not end automatically."""
         found = await super().recovered(run)
         status = await self._target.status(self._standalone_url)
-        if status is None or status["role"] == "overridden":
+        if status is None or status.role == "overridden":
             raise DrillError(
-                f"{self._survivors[self._standalone_url]['name']} still leads standalone after the quorum returned"
+                f"{self._survivors[self._standalone_url].name} still leads standalone after the quorum returned"
             )
         return found
 
@@ -113,8 +113,8 @@ class StandaloneOverride(KeepDown):
             post_best_effort(self._target, self._standalone_url, encode_request("conductor_overrideLeader", False))
 
 
-def _position(status: dict[str, Any]) -> tuple[int, int, int]:
-    return status["epoch"], status["number"], -1 if status["index"] is None else status["index"]
+def _position(status: Status) -> tuple[int, int, int]:
+    return status.epoch, status.number or 0, -1 if status.index is None else status.index
 
 
 def encode_request(method: str, *params: Any) -> bytes:
@@ -138,7 +138,7 @@ class OperatorRewind(Fault):
 
     kind = "rewind"
 
-    def __init__(self, target: DrillTarget, leader: dict[str, Any], blocks: int) -> None:
+    def __init__(self, target: DrillTarget, leader: Group, blocks: int) -> None:
         self._target = target
         self._leader = leader
         self._blocks = blocks
@@ -146,11 +146,11 @@ class OperatorRewind(Fault):
 
     async def inject(self) -> None:
         """Call conductor_rewind on the leader."""
-        url = self._leader["actors"]["conductor"]["rpc"]
+        url = self._leader.conductor.rpc
         status = await self._target.status(url)
         if status is None:
-            raise DrillError(f"{self._leader['name']}/conductor is not responding")
-        block = max(0, status["sealed"] - self._blocks)
+            raise DrillError(f"{self._leader.name}/conductor is not responding")
+        block = max(0, (status.sealed or 0) - self._blocks)
         await operator_call(
             self._target, self._leader, "conductor", url, "conductor_rewind", hex(block), None, "a drill"
         )
@@ -161,13 +161,13 @@ class PauseConductors(ReversibleCalls):
 
     kind = "paused"
 
-    def __init__(self, target: DrillTarget, groups: Sequence[dict[str, Any]]) -> None:
+    def __init__(self, target: DrillTarget, groups: Sequence[Group]) -> None:
         super().__init__(target, groups, "conductor", HANG_S)
 
     async def prepare(self) -> None:
         """Pause the conductors. Each one is paused once its call returns."""
         for group in self._groups:
-            url = group["actors"]["conductor"]["rpc"]
+            url = group.conductor.rpc
             self.register_undo(url, "conductor_resume")
             await operator_call(self._target, group, "conductor", url, "conductor_pause")
 
@@ -177,14 +177,14 @@ class TransferToPaused(PauseConductors):
 
     kind = "handed to who is paused"
 
-    def __init__(self, target: DrillTarget, leader: dict[str, Any], successor: dict[str, Any]) -> None:
+    def __init__(self, target: DrillTarget, leader: Group, successor: Group) -> None:
         super().__init__(target, [successor])
         self._leader = leader
         self._successor = successor
 
     async def inject(self) -> None:
         """Transfer leadership to the paused conductor."""
-        await self._target.transfer_leadership(self._leader, self._successor["name"])
+        await self._target.transfer_leadership(self._leader, self._successor.name)
 
 
 class DisableBuilder(ReversibleCalls):
@@ -192,13 +192,13 @@ class DisableBuilder(ReversibleCalls):
 
     kind = "builder switched off"
 
-    def __init__(self, target: DrillTarget, leader: dict[str, Any]) -> None:
+    def __init__(self, target: DrillTarget, leader: Group) -> None:
         super().__init__(target, [leader], "rollup-boost", HANG_S)
 
     async def inject(self) -> None:
         """Set rollup-boost's execution mode to disabled."""
         (group,) = self._groups
-        url = group["actors"][self._actor]["debug"]
+        url = group.actors[self._actor].debug
         self.register_undo(url, "debug_setExecutionMode", {"execution_mode": "enabled"})
         await operator_call(
             self._target, group, self._actor, url, "debug_setExecutionMode", {"execution_mode": "disabled"}

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from flashblocks.actors.cluster import ray_access
+from flashblocks.actors.cluster.endpoints import Group
 from flashblocks.actors.cluster.reaper import marked_processes
 from flashblocks.actors.cluster.run_directory import MARKER_VARIABLE, RunDirectory
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
@@ -41,7 +42,7 @@ class TransferToUnready(SignalFault):
     Base halted for 33 minutes on 2025-08-05 because a new leader could not sequence but kept leadership.
     """
 
-    def __init__(self, target: DrillTarget, leader: dict[str, Any], successor: dict[str, Any]) -> None:
+    def __init__(self, target: DrillTarget, leader: Group, successor: Group) -> None:
         super().__init__(target, HANG, select_victims([successor], ["op-node"]))
         self.kind = "handed to who is not ready"
         self._from = leader
@@ -53,7 +54,7 @@ class TransferToUnready(SignalFault):
 
     async def inject(self) -> None:
         """Transfer leadership to the successor. Raises DrillError if the transfer is rejected."""
-        await self._target.transfer_leadership(self._from, self._to["name"])
+        await self._target.transfer_leadership(self._from, self._to.name)
 
 
 class FailingTransactions(Fault):
@@ -68,7 +69,7 @@ class FailingTransactions(Fault):
         self.victims: list[Victim] = []
         self.hold_s = FAILING_S
         self._sender = sender
-        self._client = target.client(target.endpoints()["rpc"]["http"])
+        self._client = target.client(target.rpc_url())
         self._task: asyncio.Task[None] | None = None
         self._hashes: list[str] = []
 
@@ -162,10 +163,10 @@ class RayKill(Fault):
 
     kind = "ray.kill"
 
-    def __init__(self, target: DrillTarget, group: dict[str, Any], actor: str) -> None:
+    def __init__(self, target: DrillTarget, group: Group, actor: str) -> None:
         self.victims = select_victims([group], [actor])
         self._target = target
-        self._name = f"{group['name']}/{actor}"
+        self._name = f"{group.name}/{actor}"
         self._kill: Callable[[], None]
 
     async def prepare(self) -> None:
@@ -186,7 +187,7 @@ class RayKill(Fault):
         from flashblocks.actors.hosts.ray_cluster import kill_actor
 
         try:
-            actor = ray_access.get_actor(RunDirectory(self._target.endpoints()["name"]), self._name)
+            actor = ray_access.get_actor(RunDirectory(self._target.endpoints().name), self._name)
         except ray_access.RayAccessError as error:
             raise DrillError(str(error)) from None
         self._kill = partial(kill_actor, actor)

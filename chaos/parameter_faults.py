@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
 
+from flashblocks.actors.cluster.endpoints import Group
 from flashblocks.actors.component.fault_points import CLOCK, SLOW_DISK
 from flashblocks.chaos.fault_point_faults import fault_point_directory
 from flashblocks.chaos.faults import ACTORS, HANG_S, Fault, select_victims, wait_until_restored
@@ -12,12 +12,12 @@ from flashblocks.chaos.history import HistoryEvent
 from flashblocks.chaos.target import DrillError, DrillTarget
 
 
-def clock_jump(target: DrillTarget, groups: Sequence[dict[str, Any]], offset_s: float) -> ParameterFault:
+def clock_jump(target: DrillTarget, groups: Sequence[Group], offset_s: float) -> ParameterFault:
     """Return a fault that offsets `time.time` in every actor of `groups`. Monotonic clocks are unaffected."""
     return ParameterFault(target, groups, f"clock {offset_s:+.0f} s", CLOCK, offset_s)
 
 
-def slow_disk(target: DrillTarget, groups: Sequence[dict[str, Any]], delay_s: float) -> ParameterFault:
+def slow_disk(target: DrillTarget, groups: Sequence[Group], delay_s: float) -> ParameterFault:
     """Return a fault that adds `delay_s` to every journal and chain store write in `groups`."""
     return ParameterFault(target, groups, f"slow disk +{delay_s * 1000:.0f} ms", SLOW_DISK, delay_s)
 
@@ -25,9 +25,7 @@ def slow_disk(target: DrillTarget, groups: Sequence[dict[str, Any]], delay_s: fl
 class ParameterFault(Fault):
     """Set one fault parameter in all actors of some groups for `hold_s`, then clear it."""
 
-    def __init__(
-        self, target: DrillTarget, groups: Sequence[dict[str, Any]], kind: str, parameter: str, value: float
-    ) -> None:
+    def __init__(self, target: DrillTarget, groups: Sequence[Group], kind: str, parameter: str, value: float) -> None:
         self.kind = kind
         self.hold_s = HANG_S
         self.victims = select_victims(groups, ACTORS)

@@ -7,9 +7,12 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Coroutine, Mapping, Sequence
+from collections.abc import Coroutine, Sequence
 from typing import Any
 
+import msgspec
+
+from flashblocks.actors.cluster.endpoints import AccountEntry
 from flashblocks.chaos.evaluation import INCLUSION_DEADLINE_S, check_load_observed
 from flashblocks.chaos.history import (
     DrillStarted,
@@ -101,11 +104,11 @@ class Recording:
         self._background: list[asyncio.Task[Any]] = []
         self._sources: list[str] = []
 
-    async def start(self, accounts: Sequence[Mapping[str, str]]) -> None:
+    async def start(self, accounts: Sequence[AccountEntry]) -> None:
         """Start the observers, and the load from `accounts`."""
         if self.header.tps and not accounts:
             raise DrillError("there is no funded account to send the load from; pass `accounts`, or set tps to 0")
-        endpoints = {**self._target.endpoints(), "accounts": accounts}
+        endpoints = msgspec.structs.replace(self._target.endpoints(), accounts=list(accounts))
         self._background = [asyncio.create_task(observer) for observer in self._create_observers()]
         self._background.append(asyncio.create_task(drill_load(endpoints, self.header.tps, self.history.append)))
         if not self.header.count:
@@ -135,23 +138,23 @@ class Recording:
         endpoints = self._target.endpoints()
         record = self.history.append
         observers: list[Coroutine[Any, Any, None]] = []
-        for number, url in enumerate(endpoints["stream"]):
+        for number, url in enumerate(endpoints.stream):
             for kind in ("text", "frames"):
                 name = f"proxy-{number} {kind}"
                 self._sources.append(name)
                 observers.append(Subscriber(name, f"{url}?announce=true", record, frames=kind == "frames").run())
-        for group in endpoints["groups"]:
-            url = group["actors"]["conductor"]["ws"]
-            observers.append(Subscriber(f"{group['name']}/conductor", url, record, frames=True, edge=False).run())
-        for node in endpoints["rpc_nodes"]:
-            observers.append(RpcObserver(node["name"], node["http"], node["ws"], record).run())
+        for group in endpoints.groups:
+            url = group.conductor.ws
+            observers.append(Subscriber(f"{group.name}/conductor", url, record, frames=True, edge=False).run())
+        for node in endpoints.rpc_nodes:
+            observers.append(RpcObserver(node.name, node.http, node.ws, record).run())
         return observers
 
     async def _record_replaced_processes(self) -> None:
         """Record every restart, because a user's code can kill actors by its own means, such as `ray.kill`."""
         known: dict[str, int] = {}
         while True:
-            for name, pid in self._target.pids().items():
+            for name, pid in self._target.endpoints().pids().items():
                 if known.get(name, pid) != pid:
                     self.history.append(ProcessReplaced(time.time(), name, known[name]))
                 known[name] = pid
@@ -226,8 +229,8 @@ class Recording:
     def _nodes(self) -> list[tuple[str, str]]:
         endpoints = self._target.endpoints()
         nodes = [
-            (f"{group['name']}/{actor}", group["actors"][actor]["rpc"])
-            for group in endpoints["groups"]
+            (f"{group.name}/{actor}", group.actors[actor].rpc)
+            for group in endpoints.groups
             for actor in ("fallback-el", "builder")
         ]
-        return nodes + [(node["name"], node["http"]) for node in endpoints["rpc_nodes"]]
+        return nodes + [(node.name, node.http) for node in endpoints.rpc_nodes]

@@ -37,9 +37,9 @@ class SecretRotation(OperationFault):
             raise DrillError("a conductor still uses a certificate of the old Raft password")
         for group in self._target.groups():
             for component in ENGINE_SERVERS:
-                url = group["actors"][component]["engine"]
+                url = group.actors[component].engine
                 if await _accepts(url, self._old_jwt) or not await _accepts(url, self._current_jwt()):
-                    raise DrillError(f"{group['name']}/{component} does not accept exactly the new JWT secret")
+                    raise DrillError(f"{group.name}/{component} does not accept exactly the new JWT secret")
         return events
 
     def _current_jwt(self) -> bytes:
@@ -48,9 +48,8 @@ class SecretRotation(OperationFault):
         return keys_of(secret).current
 
     async def _raft_authorities(self) -> set[str]:
-        urls = [group["actors"]["conductor"]["rpc"] for group in self._target.groups()]
-        statuses = [await self._target.status(url) for url in urls]
-        return {status["raft"]["certificate_authority"] for status in statuses if status is not None}
+        statuses = [await self._target.conductor_status(group) for group in self._target.groups()]
+        return {status.raft.certificate_authority for status in statuses if status is not None}
 
 
 async def _accepts(url: str, key: bytes) -> bool:

@@ -82,7 +82,7 @@ class DrillRunner:
     async def _create_fault(self, create: Callable[[FaultContext], Fault]) -> Fault:
         target = self._chain.target
         leader, _ = await target.wait_for_leader(STEADY_S_MAX)
-        followers = [one for one in target.groups() if one["name"] != leader["name"]]
+        followers = [one for one in target.groups() if one.name != leader.name]
         return create(FaultContext(target, leader, followers, self._random))
 
     def _print_run(self, run: FaultRun, failovers: list[FailoverTraced]) -> None:

@@ -28,17 +28,17 @@ class ScaleUpAndDown(OperationFault):
     async def lift(self) -> None:
         """Wait for the cluster to grow, and shrink it again. Raises DrillError if a step fails."""
         await super().lift()
-        await self._lead_with(self._target.groups()[-1]["name"])
+        await self._lead_with(self._target.groups()[-1].name)
         await asyncio.sleep(LEAD_S)
         await self._down.inject()
         await self._down.lift()
 
     async def _lead_with(self, name: str) -> None:
         leader, _ = await self._target.wait_for_leader(LEADER_S_MAX)
-        if leader["name"] != name:
+        if leader.name != name:
             await self._target.transfer_leadership(leader, name)
             leader, _ = await self._target.wait_for_leader(LEADER_S_MAX)
-        if leader["name"] != name:
+        if leader.name != name:
             raise DrillError(f"the new group {name} did not keep the leadership that it was given")
 
     def abandon(self) -> None:
@@ -49,14 +49,14 @@ class ScaleUpAndDown(OperationFault):
 
 def _scale_arguments(target: DrillTarget, added: int) -> list[str]:
     endpoints = target.endpoints()
-    return ["scale", *(f"--{kind.replace('_', '-')}={len(endpoints[kind]) + added}" for kind in COUNTS_MAX)]
+    return ["scale", *(f"--{kind.replace('_', '-')}={len(getattr(endpoints, kind)) + added}" for kind in COUNTS_MAX)]
 
 
 def _skip_reason(target: DrillTarget) -> str | None:
     if any(uses_external_binary(target, component) for component in ("op-node", "conductor")):
         return "an external op-node or conductor cannot learn of a new group"
     endpoints = target.endpoints()
-    full = [kind for kind, count_max in COUNTS_MAX.items() if len(endpoints[kind]) >= count_max]
+    full = [kind for kind, count_max in COUNTS_MAX.items() if len(getattr(endpoints, kind)) >= count_max]
     return f"the cluster already has as many {full[0].replace('_', '-')} as it can" if full else None
 
 

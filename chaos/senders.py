@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import heapq
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 
+from flashblocks.actors.cluster.endpoints import AccountEntry
 from flashblocks.execution.primitives.signing import sign_transaction
 
 MAX_FEE_WEI = 10**10
@@ -60,8 +61,8 @@ class Sender:
 class SenderPool:
     """The accounts of ``endpoints.json``, used round-robin."""
 
-    def __init__(self, chain_id: int, accounts: Sequence[Mapping[str, str]]) -> None:
-        self.all = [Sender(chain_id, account["address"], account["private_key"]) for account in accounts]
+    def __init__(self, chain_id: int, accounts: Sequence[AccountEntry]) -> None:
+        self.all = [Sender(chain_id, account.address, account.private_key) for account in accounts]
 
     def sender_and_recipient(self, number: int) -> tuple[Sender, Sender]:
         """Return the sender and the recipient of the transaction with this sequence number."""

@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 import os
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
@@ -66,10 +66,10 @@ class ResourceMonitor:
     def sample(self, now: float) -> None:
         """Sample every process once, skipping any that has exited."""
         try:
-            endpoints = self._target.endpoints()
+            pids = self._target.endpoints().pids()
         except DrillError:
             return  # the cluster is shutting down
-        for name, pid in cluster_processes(endpoints):
+        for name, pid in pids.items():
             try:
                 pages = int((self._proc / str(pid) / "statm").read_text().split()[1])
                 descriptors = len(os.listdir(self._proc / str(pid) / "fd"))
@@ -85,18 +85,6 @@ class ResourceMonitor:
             if samples[-1].at_s - samples[0].at_s >= WARMUP_S
         ]
         return sorted(grown, key=lambda one: (-one.mib_per_hour, one.name))
-
-
-def cluster_processes(endpoints: dict[str, Any]) -> Iterator[tuple[str, int]]:
-    """Yield (name, pid) for every running process in a cluster's endpoints."""
-    for group in endpoints["groups"]:
-        for actor, entry in group["actors"].items():
-            if entry.get("pid"):
-                yield f"{group['name']}/{actor}", int(entry["pid"])
-    for value in endpoints.values():
-        for entry in value if isinstance(value, list) else ():
-            if isinstance(entry, dict) and "actors" not in entry and entry.get("pid"):
-                yield str(entry["name"]), int(entry["pid"])
 
 
 def _growth(name: str, pid: int, samples: Sequence[ResourceSample]) -> ResourceGrowth:

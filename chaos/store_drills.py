@@ -93,12 +93,12 @@ def _database(directory: Path) -> Path:
 
 
 def _data_dir(target: DrillTarget, victim: Victim) -> Path:
-    return Path(target.endpoints()["data_dir"]) / victim.group / victim.actor
+    return Path(target.endpoints().data_dir) / victim.group / victim.actor
 
 
 def pruning_skip_reason(target: DrillTarget) -> str | None:
     """Return a skip reason unless the cluster prunes."""
-    path = RunDirectory(target.endpoints()["name"]).options
+    path = RunDirectory(target.endpoints().name).options
     if path.exists() and orjson.loads(path.read_bytes())["options"].get("keep_blocks"):
         return None
     return "the cluster does not prune; start one with --keep-blocks"

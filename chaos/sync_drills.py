@@ -8,7 +8,8 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from flashblocks.actors.cluster.client import EXECUTION_CLIENTS, Group
+from flashblocks.actors.cluster.client import EXECUTION_CLIENTS
+from flashblocks.actors.cluster.endpoints import Group
 from flashblocks.actors.execution.state_sync import DURING_STATE_SYNC
 from flashblocks.actors.execution.store_faults import marker_path
 from flashblocks.actors.execution.sync_server import WHILE_SERVING_STATE
@@ -62,9 +63,9 @@ class ForcedStateSync(FileDamage):
         events = await super().recovered(run)
         await self._target.wait_for_groups(RESTORED_S_MAX)
         for actor in EXECUTION_CLIENTS:
-            status = await self._target.status(self._group["actors"][actor]["rpc"])
-            if status is not None and status["state_sync_block"] is None:
-                raise DrillError(f"{self._group['name']}/{actor} caught up without a state sync")
+            status = await self._target.status(self._group.actors[actor].rpc)
+            if status is not None and status.state_sync_block is None:
+                raise DrillError(f"{self._group.name}/{actor} caught up without a state sync")
         return events
 
     def abandon(self) -> None:
@@ -84,7 +85,7 @@ async def wait_until_pruned(target: DrillTarget, timeout_s: float) -> None:
             return False
         return block is not None and int(block["number"], 16) > 1
 
-    urls = [group["actors"][actor]["rpc"] for group in target.groups() for actor in EXECUTION_CLIENTS]
+    urls = [group.actors[actor].rpc for group in target.groups() for actor in EXECUTION_CLIENTS]
     deadline = time.monotonic() + timeout_s
     while not all(await asyncio.gather(*map(has_pruned, urls))):
         if time.monotonic() > deadline:
@@ -100,7 +101,7 @@ def sync_drills() -> list[Drill]:
             (group,) = context.random_followers(1)
             peers = [each for each in context.followers if each is not group]
             armed = select_victims([group] if point == DURING_STATE_SYNC else peers, EXECUTION_CLIENTS)
-            data_dir = Path(context.target.endpoints()["data_dir"])
+            data_dir = Path(context.target.endpoints().data_dir)
             markers = [marker_path(data_dir / each.group / each.actor, point) for each in armed] if point else []
             return ForcedStateSync(context.target, group, point or "wiped", markers)
 

@@ -8,7 +8,9 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from flashblocks.actors.cluster.catch_up import CatchUpDeadline
-from flashblocks.actors.cluster.client import EDGE_COMPONENTS, POLL_S, ClusterClient, ClusterError, Group
+from flashblocks.actors.cluster.client import POLL_S, ClusterClient, ClusterError
+from flashblocks.actors.cluster.endpoints import Group
+from flashblocks.actors.cluster.status import NO_STATUS
 from flashblocks.actors.hosts.signals import is_remote_pid
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.chaos.history import SealedBlock, parse_sealed_block
@@ -25,20 +27,18 @@ DrillError = ClusterError
 class DrillTarget(ClusterClient):
     """Client of the cluster that a drill injects faults into."""
 
-    def pids(self) -> dict[str, int]:
-        """Return the pid of every component that has one, by a name such as `proxy-0` or `sequencer-0/builder`."""
-        endpoints = self.endpoints()
-        entries = {entry["name"]: entry for key in (*EDGE_COMPONENTS, "others") for entry in endpoints.get(key, ())}
-        for group in endpoints["groups"]:
-            entries |= {f"{group['name']}/{component}": entry for component, entry in group["actors"].items()}
-        return {name: entry["pid"] for name, entry in entries.items() if entry.get("pid")}
+    def rpc_url(self) -> str:
+        """Return the URL of the first rpc-node. Raises DrillError if there is none."""
+        if (rpc := self.endpoints().rpc) is None:
+            raise DrillError("the cluster has no rpc-node; start it with --rpc-nodes 1")
+        return rpc.http
 
     async def wait_for_actor(self, group: str, actor: str, old_pid: int, timeout_s: float) -> int:
         """Wait until an actor runs under a pid other than `old_pid` and its group is in sync. Return the new pid."""
         deadline = CatchUpDeadline(self, timeout_s)
         while not await deadline.has_expired():
-            found = next(one for one in self.groups() if one["name"] == group)
-            pid = int(found["actors"][actor]["pid"] or 0)
+            found = next(one for one in self.groups() if one.name == group)
+            pid = found.actors[actor].pid
             if pid not in (0, old_pid) and await self.is_in_sync(found):
                 return pid
             await asyncio.sleep(2 * POLL_S)
@@ -48,8 +48,8 @@ class DrillTarget(ClusterClient):
         """Wait until these actors of a group have a process, as one that is restarting has not. Return the group."""
         deadline = time.monotonic() + timeout_s
         while True:
-            found = next(one for one in self.groups() if one["name"] == group)
-            missing = [actor for actor in actors if not _exists(int(found["actors"][actor]["pid"] or 0))]
+            found = next(one for one in self.groups() if one.name == group)
+            missing = [actor for actor in actors if not _exists(found.actors[actor].pid)]
             if not missing:
                 return found
             if time.monotonic() > deadline:
@@ -59,7 +59,7 @@ class DrillTarget(ClusterClient):
     async def wait_for_groups(self, timeout_s: float) -> None:
         """Wait until every group is running and in sync. Raises DrillError after `timeout_s` without progress."""
         deadline = CatchUpDeadline(self, timeout_s)
-        while behind := [group["name"] for group in self.groups() if not await self.is_in_sync(group)]:
+        while behind := [group.name for group in self.groups() if not await self.is_in_sync(group)]:
             if await deadline.has_expired():
                 raise DrillError(f"{', '.join(behind)}: not in sync after {timeout_s:.0f} s; see `flashblocks status`")
             await asyncio.sleep(POLL_S)
@@ -84,16 +84,16 @@ class DrillTarget(ClusterClient):
         """Describe what keeps the cluster from being healthy."""
         problems = [] if await self.active_leader() is not None else ["no leader is sequencing"]
         endpoints = self.endpoints()
-        for group in endpoints["groups"]:
-            conductor = await self.status(group["actors"]["conductor"]["rpc"], "conductor") or {}
+        for group in endpoints.groups:
+            conductor = await self.conductor_status(group) or NO_STATUS
             if not await self.is_in_sync(group):
-                problems.append(f"{group['name']} is not in sync")
-            elif conductor.get("health", "healthy") != "healthy":  # an external conductor gives no reason
-                problems.append(f"{group['name']} is unhealthy ({conductor['health']})")
-        for key, component in EDGE_COMPONENTS.items():
-            for entry in endpoints[key]:
-                if await self.status(entry["http"], component) is None:
-                    problems.append(f"{entry['name']} is not responding")
+                problems.append(f"{group.name} is not in sync")
+            elif conductor.health not in (None, "healthy"):  # an external conductor gives no reason
+                problems.append(f"{group.name} is unhealthy ({conductor.health})")
+        for component, processes in endpoints.edge().items():
+            for entry in processes:
+                if await self.status(entry.http, component) is None:
+                    problems.append(f"{entry.name} is not responding")
         return problems
 
     async def read_blocks(self, source: str, url: str, first: int, last: int) -> list[SealedBlock]:
@@ -120,7 +120,7 @@ def _exists(pid: int) -> bool:
 
 def remote_hosts_skip_reason(target: DrillTarget) -> str | None:
     """Return a skip reason if the cluster has processes on other hosts, whose files and sockets are out of reach."""
-    pids = [int(actor["pid"] or 0) for group in target.groups() for actor in group["actors"].values()]
+    pids = [actor.pid for group in target.groups() for actor in group.actors.values()]
     if any(is_remote_pid(pid) for pid in pids):
         return "the drill needs local access to files or sockets, but the cluster's processes run on other hosts"
     return None

@@ -12,6 +12,7 @@ from typing import Any
 import orjson
 
 from flashblocks.actors.cluster.data_directory import schedule_upgrades
+from flashblocks.actors.cluster.endpoints import Group
 from flashblocks.actors.hosts.signalling import send_signal
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.chaos.fault_point_faults import uses_external_binary
@@ -53,7 +54,7 @@ UPGRADE_PROBE_GAS = 7_000_000
 
 def next_upgrade(target: DrillTarget, wanted: str = "") -> str:
     """Return `wanted`, or else the next upgrade that the chain can activate. Raises DrillError if it cannot."""
-    genesis = orjson.loads(Path(target.endpoints()["genesis"]).read_bytes())
+    genesis = orjson.loads(Path(target.endpoints().genesis).read_bytes())
     active = {fork for fork in UPGRADES if (at := activation_time(genesis, fork)) is not None and at <= time.time()}
     remaining = UPGRADES[max((UPGRADES.index(fork) + 1 for fork in active), default=0) :]
     if active | {wanted} >= EXCLUSIVE_UPGRADES:
@@ -78,7 +79,7 @@ def upgrade_skip_reason(target: DrillTarget, wanted: str = "") -> str | None:
 
 def single_flashblock_skip_reason(target: DrillTarget) -> str | None:
     """Return a skip reason if the chain has single-flashblock blocks, which have no first, middle and last index."""
-    path = Path(target.endpoints().get("genesis", ""))
+    path = Path(target.endpoints().genesis)
     activation = activation_time(orjson.loads(path.read_bytes()), DENIM) if path.is_file() else None
     if activation is None or activation > time.time():
         return None
@@ -94,9 +95,7 @@ class UpgradeDay(Fault):
 
     kind = "upgrade and kill"
 
-    def __init__(
-        self, target: DrillTarget, updated: Sequence[dict[str, Any]], outdated: dict[str, Any], rules: str = ""
-    ) -> None:
+    def __init__(self, target: DrillTarget, updated: Sequence[Group], outdated: Group, rules: str = "") -> None:
         self.victims: list[Victim] = []
         self._target = target
         self._updated = updated
@@ -110,18 +109,18 @@ class UpgradeDay(Fault):
         """Write the schedule and restart the updated groups. Return during the last block before the upgrade."""
         endpoints = self._target.endpoints()
         self._upgrade = next_upgrade(self._target, self._upgrade)
-        block_time_s = endpoints["block_time_s"]
+        block_time_s = int(endpoints.block_time_s)  # a chain of 200 ms blocks has no upgrade left
         head = await self._call_rpc("eth_getBlockByNumber", "latest", False)
         head_time = int(head["timestamp"], 16)
         blocks = int(time.time() + ACTIVATION_DELAY_S - head_time) // block_time_s
         self._activation_block = int(head["number"], 16) + blocks
         begins = head_time + blocks * block_time_s
-        schedule_upgrades(Path(endpoints["data_dir"]), {self._upgrade: begins}, block_time_s, int(time.time()))
+        schedule_upgrades(Path(endpoints.data_dir), {self._upgrade: begins}, block_time_s, int(time.time()))
         # The leader comes last: by then a majority has the schedule and it has transferred leadership.
         for group in self._updated:
             await self._restart_group(group)
-        for node in endpoints["rpc_nodes"]:
-            send_signal(node["pid"], signal.SIGKILL)
+        for node in endpoints.rpc_nodes:
+            send_signal(node.pid, signal.SIGKILL)
         await self._call_rpc("eth_chainId")
         if await self._sealed_height() > self._activation_block - 2:
             raise DrillError(
@@ -140,8 +139,8 @@ class UpgradeDay(Fault):
     async def _send_upgrade_probe(self) -> int:
         """Send a transaction that executes differently after the upgrade, and return the number of its block."""
         endpoints = self._target.endpoints()
-        account = endpoints["accounts"][-1]
-        sender = Sender(endpoints["chain_id"], account["address"], account["private_key"])
+        account = endpoints.accounts[-1]
+        sender = Sender(endpoints.chain_id, account.address, account.private_key)
         sender.nonce = int(await self._call_rpc("eth_getTransactionCount", sender.address, "pending"), 16)
         raw, _ = sender.sign(to=None, data=UPGRADE_PROBE_CODE, gas_limit=UPGRADE_PROBE_GAS)
         receipt = await self._call_rpc(
@@ -160,17 +159,17 @@ class UpgradeDay(Fault):
                     f"{self._upgrade} activation block {self._activation_block} contains non-deposit transactions"
                 )
         found = await wait_until_restored(self._target, {victim: victim.pid for victim in self.victims}, run)
-        conductor = await self._target.status(self._outdated["actors"]["conductor"]["rpc"])
-        head = await self._target.head(self._outdated["actors"]["fallback-el"]["rpc"])
+        conductor = await self._target.conductor_status(self._outdated)
+        head = await self._target.head(self._outdated.actors["fallback-el"].rpc)
         if (
             conductor is None
-            or conductor["health"] != FORK_MISMATCH_HEALTH
+            or conductor.health != FORK_MISMATCH_HEALTH
             or head is None
             or head >= self._diverging_block
         ):
-            name = self._outdated["name"]
+            name = self._outdated.name
             raise DrillError(
-                f"outdated {name} should have stopped, but is {conductor and conductor['health']} at block {head}"
+                f"outdated {name} should have stopped, but is {conductor and conductor.health} at block {head}"
             )
         await self._restart_group(self._outdated)
         kills = zip(self._killed_at[1:], self.victims[1:], strict=True)
@@ -178,7 +177,7 @@ class UpgradeDay(Fault):
         return [
             UpgradeActivated(began, self._upgrade, self._activation_block),
             *(FaultInjected(at, run, self.kind, victim.actor, victim.group, victim.pid) for at, victim in kills),
-            FaultInjected(began, run, "not told", WHOLE_GROUP, self._outdated["name"], 0),
+            FaultInjected(began, run, "not told", WHOLE_GROUP, self._outdated.name, 0),
             *found,
             ActorRestored(time.time(), run, 0),
         ]
@@ -213,17 +212,16 @@ class UpgradeDay(Fault):
                 raise DrillError(f"timed out waiting for block {number} to start")
             await asyncio.sleep(POLL_S)
         whole = self._upgrade == DENIM and number > self._activation_block
-        await asyncio.sleep(BLOCK_TIME_MS / 2000 if whole else self._target.endpoints()["block_time_s"] / 2)
+        await asyncio.sleep(BLOCK_TIME_MS / 2000 if whole else self._target.endpoints().block_time_s / 2)
         leader, _ = await self._target.wait_for_leader(RESTORED_S_MAX)
         self.victims += select_victims([leader], ["conductor"])
 
     async def _sealed_height(self) -> int:
         """Return the highest sealed block number that any conductor reports."""
-        urls = [group["actors"]["conductor"]["rpc"] for group in self._target.groups()]
-        statuses = await asyncio.gather(*(self._target.status(url) for url in urls))
-        return max(int(status["sealed"]) for status in statuses if status is not None)
+        statuses = await asyncio.gather(*map(self._target.conductor_status, self._target.groups()))
+        return max(status.sealed or 0 for status in statuses if status is not None)
 
-    async def _restart_group(self, group: dict[str, Any]) -> None:
+    async def _restart_group(self, group: Group) -> None:
         """Restart the components of a group that read the upgrade schedule."""
         restart = SignalFault(self._target, KILL, select_victims([group], SCHEDULE_READERS))
         restart.send_signals()
@@ -231,7 +229,7 @@ class UpgradeDay(Fault):
 
     async def _call_rpc(self, method: str, *params: Any) -> Any:
         """Call the rpc-node until it returns a non-null result. Raises DrillError on rejection or timeout."""
-        client = self._target.client(self._target.endpoints()["rpc"]["http"])
+        client = self._target.client(self._target.rpc_url())
         deadline = time.monotonic() + RESPONSE_S_MAX
         while time.monotonic() < deadline:
             try:

@@ -2,18 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any
-
-from flashblocks.actors.cluster.client import iter_components
+from flashblocks.actors.cluster.endpoints import Process
 from flashblocks.actors.cluster.restarts import OUT_OF_MEMORY
-from flashblocks.cli.snapshot import DEGRADED, GOOD, health, health_grade
+from flashblocks.actors.cluster.status import Status
+from flashblocks.cli.snapshot import DEGRADED, GOOD, Snapshot, health, health_grade
 from flashblocks.conductor.health import UnhealthyReason
 
 UNHEALTHY_PREFIX = "sequencer is not healthy: "
 
 
-def state_word(status: Mapping[str, Any] | None) -> str:
+def state_word(status: Status | None) -> str:
     """Return "ok", "syncing", "degraded", "failing" or "down"."""
     if status is None:
         return "down"
@@ -22,36 +20,32 @@ def state_word(status: Mapping[str, Any] | None) -> str:
     return {GOOD: "ok", DEGRADED: "degraded"}.get(health_grade(status), "failing")
 
 
-def describe_problems(snapshot: Mapping[str, Any]) -> list[str]:
+def describe_problems(snapshot: Snapshot) -> list[str]:
     """Return a line for each problem and each count of unplanned restarts, naming the components that have it."""
     names_by_problem: dict[str, list[str]] = {}
-    for instance, component, entry, _ in iter_components(snapshot):
-        name = f"{instance}/{component}" if "name" not in entry else instance
-        for problem in filter(None, (_describe_state(entry["status"]), *_describe_restarts(entry))):
-            names_by_problem.setdefault(problem, []).append(name)
+    for each in snapshot.endpoints.components():
+        for problem in filter(
+            None, (_describe_state(snapshot.statuses[each.actor_name]), *_describe_restarts(each.process))
+        ):
+            names_by_problem.setdefault(problem, []).append(each.short_name)
     return [
         f"{', '.join(_with_whole_groups(names, snapshot))}: {problem}" for problem, names in names_by_problem.items()
     ]
 
 
-def unplanned_restarts(entry: Mapping[str, Any]) -> int:
-    """Return how often a component was restarted after it crashed or was killed."""
-    return int(entry["restarts"] - entry.get("planned_restarts", 0))
-
-
-def _with_whole_groups(names: list[str], snapshot: Mapping[str, Any]) -> list[str]:
+def _with_whole_groups(names: list[str], snapshot: Snapshot) -> list[str]:
     """Return *names* with a group's name in place of its components, if all of them are there."""
     whole = {
-        group["name"]
-        for group in snapshot["groups"]
-        if all(f"{group['name']}/{component}" in names for component in group["actors"])
+        group.name
+        for group in snapshot.endpoints.groups
+        if all(f"{group.name}/{component}" in names for component in group.actors)
     }
     return list(dict.fromkeys(group if (group := name.partition("/")[0]) in whole else name for name in names))
 
 
-def _describe_restarts(entry: Mapping[str, Any]) -> list[str]:
-    for_memory = entry.get("out_of_memory_kills", 0)
-    causes = {"a crash or kill": unplanned_restarts(entry) - for_memory, OUT_OF_MEMORY: for_memory}
+def _describe_restarts(process: Process) -> list[str]:
+    for_memory = process.out_of_memory_kills
+    causes = {"a crash or kill": process.unplanned_restarts - for_memory, OUT_OF_MEMORY: for_memory}
     return [
         f"restarted {'once' if count == 1 else f'{count} times'} after {cause}"
         for cause, count in causes.items()
@@ -59,15 +53,15 @@ def _describe_restarts(entry: Mapping[str, Any]) -> list[str]:
     ]
 
 
-def _describe_state(status: Mapping[str, Any] | None) -> str:
+def _describe_state(status: Status | None) -> str:
     if status is None:
         return "no response"
-    if status.get("state_sync_percent") is not None:
-        return f"downloading the state, at {status['state_sync_percent']} %"
-    if status.get("highest_block") is not None:
-        return f"syncing, at block {status['number']} of {status['highest_block']}"
+    if status.state_sync_percent is not None:
+        return f"downloading the state, at {status.state_sync_percent} %"
+    if status.highest_block is not None:
+        return f"syncing, at block {status.number} of {status.highest_block}"
     if health_grade(status) == GOOD:
-        missing = status.get("missing_history_blocks")
+        missing = status.missing_history_blocks
         return f"fetching {missing} old blocks" if missing else ""
     word = health(status)
     reason = UnhealthyReason.__members__.get(word.upper())
@@ -75,4 +69,4 @@ def _describe_state(status: Mapping[str, Any] | None) -> str:
         return "lagging behind the chain's head"
     if reason is not None:
         return str(reason.value).removeprefix(UNHEALTHY_PREFIX)
-    return str(status.get("health_detail") or word)
+    return status.health_detail or word

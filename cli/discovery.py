@@ -5,10 +5,8 @@ from __future__ import annotations
 import argparse
 import asyncio
 from pathlib import Path
-from typing import Any
 
-import orjson
-
+from flashblocks.actors.cluster.endpoints import Endpoints, decode_endpoints, read_endpoints
 from flashblocks.actors.cluster.run_directory import RunDirectory, running_clusters
 from flashblocks.actors.hosts.ray_watchdog import watched_addresses
 from flashblocks.cli.output import CommandError, print_notice
@@ -58,15 +56,15 @@ def find_cluster(name: str | None) -> RunDirectory:
     raise CommandError(text)
 
 
-def load_endpoints(run: RunDirectory) -> dict[str, Any]:
+def load_endpoints(run: RunDirectory) -> Endpoints:
     """Return the cluster's ``endpoints.json``. Raise `CommandError` if the cluster is still starting."""
-    found = _fetch_from_controller(run) or read_endpoints(run)
+    found = _fetch_from_controller(run) or read_endpoints(run.endpoints)
     if found is None:
         raise CommandError(f"the cluster {run.name!r} is still starting; try again in a moment")
     return found
 
 
-def _fetch_from_controller(run: RunDirectory) -> dict[str, Any] | None:
+def _fetch_from_controller(run: RunDirectory) -> Endpoints | None:
     """Fetch ``endpoints.json`` from a multi-host cluster's controller and update the local copy.
 
     Return None for a single-machine cluster, or if the controller does not respond.
@@ -81,24 +79,14 @@ def _fetch_from_controller(run: RunDirectory) -> dict[str, Any] | None:
         print_notice("the cluster controller is not responding; pids and restart counts may be stale")
         return None
     write_file(run.endpoints, content, durable=False)
-    found: dict[str, Any] = orjson.loads(content)
-    return found
+    return decode_endpoints(content)
 
 
-def read_endpoints(run: RunDirectory) -> dict[str, Any] | None:
-    """Return the local ``endpoints.json``, or None if it has not been written yet."""
-    try:
-        found: dict[str, Any] = orjson.loads(run.endpoints.read_bytes())
-    except (OSError, orjson.JSONDecodeError):
-        return None
-    return found
-
-
-def read_cluster_secret(directory: RunDirectory, found: dict[str, Any], path: str | None) -> Secret:
+def read_cluster_secret(directory: RunDirectory, found: Endpoints, path: str | None) -> Secret:
     """Return the cluster's JWT secret, which admin methods require. *path* overrides its default location."""
     from flashblocks.actors.cluster.client import find_secret
 
     secret = find_secret(found, directory.endpoints, Path(path) if path else None)
     if secret is None:
-        raise CommandError(f"no JWT secret at {path or found['jwt_secret']}; pass its path with --jwt-secret")
+        raise CommandError(f"no JWT secret at {path or found.jwt_secret}; pass its path with --jwt-secret")
     return secret

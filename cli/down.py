@@ -6,12 +6,13 @@ import argparse
 import asyncio
 from pathlib import Path
 
+from flashblocks.actors.cluster.endpoints import read_endpoints
 from flashblocks.actors.cluster.run_directory import RunDirectory, all_runs
 from flashblocks.actors.cluster.start import stop
 from flashblocks.actors.component.switches import SWITCHES_FILE_SUFFIX
 from flashblocks.actors.hosts.ray_watchdog import watched_addresses
 from flashblocks.actors.hosts.start import MissingRayToken, TeardownResult, tear_down
-from flashblocks.cli.discovery import DEFAULT_NAME, read_endpoints
+from flashblocks.cli.discovery import DEFAULT_NAME
 from flashblocks.cli.output import CommandError, print_line, print_notice
 
 
@@ -66,7 +67,7 @@ def run(options: argparse.Namespace) -> int:
 def _describe_kept_switches(directory: RunDirectory) -> list[str]:
     """Return lines about the operator switches that the next start on this cluster's data directory will restore."""
     state = directory.read_state()
-    endpoints = read_endpoints(directory)
+    endpoints = read_endpoints(directory.endpoints)
     if state is None or endpoints is None or state.temporary_data or not directory.is_running():
         return []
     if not any(Path(state.data_dir).glob(f"*/*/*{SWITCHES_FILE_SUFFIX}")):

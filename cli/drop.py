@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-from collections.abc import Mapping
 from typing import Any
 
+from flashblocks.actors.cluster.endpoints import Endpoints
 from flashblocks.cli.discovery import (
     add_jwt_secret_option,
     add_name_option,
@@ -65,7 +65,7 @@ def _rpc_call_for(subject: str) -> tuple[str, ...]:
     raise CommandError(f"expected a transaction hash, an address or '{ALL}'; got {subject!r}")
 
 
-async def _call_all(found: Mapping[str, Any], secret: Secret, call: tuple[str, ...]) -> list[Any]:
+async def _call_all(found: Endpoints, secret: Secret, call: tuple[str, ...]) -> list[Any]:
     """Call every rpc-node in turn, or every ingress if there is no rpc-node.
 
     Each rpc-node reaches all ingresses and pools, but also tracks the transactions that were sent through it.
@@ -74,12 +74,12 @@ async def _call_all(found: Mapping[str, Any], secret: Secret, call: tuple[str, .
 
     responses = []
     failed = []
-    for entry in found["rpc_nodes"] or found["ingress"]:
-        client = RpcClient(entry["http"], jwt_secret=secret, timeout_s=RESPONSE_S_MAX)
+    for entry in found.rpc_nodes or found.ingress:
+        client = RpcClient(entry.http, jwt_secret=secret, timeout_s=RESPONSE_S_MAX)
         try:
             responses.append(await client.call(*call))
         except (RpcRejected, RpcNoResponse) as error:
-            failed.append(f"{entry['name']}: {error}")
+            failed.append(f"{entry.name}: {error}")
         finally:
             await client.close()
     if failed:

@@ -30,7 +30,7 @@ def run(options: argparse.Namespace) -> int:
         raise CommandError(str(error)) from None
     if directory.is_multi_host():
         print_notice("'ray list' needs a Ray head that was started with: flashblocks ray start --head --dashboard")
-    elif not load_endpoints(directory)["ray"].get("dashboard"):
+    elif (ray := load_endpoints(directory).ray) is None or not ray.dashboard:
         print_notice("'ray list' and 'ray status' need a cluster that was started with: flashblocks up --dashboard")
     if options.json:
         print_json({name: value for name, value in variables.items() if value is not None})

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from flashblocks.actors.cluster.endpoints import read_endpoints
 from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.actors.cluster.plan import ClusterOptions, ComponentPlan
 from flashblocks.actors.cluster.preparation import PREPARING_EVENT, extend_deadline
@@ -18,7 +19,6 @@ from flashblocks.actors.cluster.start import LaunchSpec, LocalClusterHandle
 from flashblocks.actors.component.host_health import with_host_problems
 from flashblocks.actors.hosts.spec import SPEC_FILE, ClusterSpec
 from flashblocks.actors.hosts.start import MultiHostClusterHandle
-from flashblocks.cli.discovery import read_endpoints
 from flashblocks.cli.output import CommandError, print_notice
 from flashblocks.cli.start_progress import FirstFlashblockDetector, StartProgress, progress_events
 
@@ -128,15 +128,16 @@ async def _watch_start(
     reported = None
     try:
         while True:
-            endpoints = read_endpoints(directory)
+            endpoints = read_endpoints(directory.endpoints)
             if endpoints is None or cluster.has_exited():
                 raise CommandError(with_host_problems("the cluster exited during startup"))
             snapshot = await take_snapshot(client, endpoints)
             switches = describe_switches(snapshot)
             if cause := describe_halt(snapshot) or describe_unused_builder(snapshot):
                 return None, switches + cause
-            is_active = (snapshot["leader"] or {}).get("active")
-            if switches and not is_active:  # the stream may only be replaying the flashblocks of a halted chain
+            if (
+                switches and not snapshot.is_sequencing
+            ):  # the stream may only be replaying the flashblocks of a halted chain
                 await asyncio.sleep(POLL_S)
             elif (await asyncio.wait([first], timeout=POLL_S))[0]:
                 return first.result(), switches
@@ -154,8 +155,8 @@ async def _watch_start(
         if isinstance(cluster, MultiHostClusterHandle):
             # This host may only be unable to reach a cluster that is healthy on its own hosts.
             cluster.detach()
-            is_reachable = snapshot["leader"] is not None or any(each["status"] for each in snapshot["proxies"])
-            if not is_reachable or await is_advancing(client, snapshot, endpoints["block_time_s"]):
+            is_reachable = snapshot.leader is not None or snapshot.has_responding_proxy
+            if not is_reachable or await is_advancing(client, snapshot):
                 raise CommandError(format_unreachable_stream(directory.name, _stream_urls(directory)))
     except ClusterError:  # endpoints.json is gone
         raise CommandError(with_host_problems("the cluster exited during startup")) from None
@@ -163,13 +164,13 @@ async def _watch_start(
         await client.close()
     still_running = "; the cluster is still running" if cluster.detached else ""
     raise CommandError(
-        f"timed out waiting for the first flashblock, because of {describe_blocker(blocker, endpoints['data_dir'])}; "
-        f"logs: {endpoints['log_dir']}{still_running}"
+        f"timed out waiting for the first flashblock, because of {describe_blocker(blocker, endpoints.data_dir)}; "
+        f"logs: {endpoints.log_dir}{still_running}"
     )
 
 
 def _stream_urls(directory: RunDirectory) -> list[str]:
-    return [each.addresses["ws"] for each in read_launched(directory)[1] if each.component == "websocket-proxy"]
+    return [each.addresses.ws for each in read_launched(directory)[1] if each.component == "websocket-proxy"]
 
 
 def _log_dir(directory: RunDirectory) -> str:

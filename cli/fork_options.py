@@ -5,13 +5,13 @@ from __future__ import annotations
 import argparse
 import asyncio
 import time
-from collections.abc import Mapping
 from ipaddress import ip_address
 from pathlib import Path
 from string import hexdigits
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
+from flashblocks.actors.cluster.endpoints import Endpoints
 from flashblocks.actors.cluster.plan import SINGLE_FLASHBLOCK_BLOCK_TIME_S
 from flashblocks.cli.output import CommandError, print_notice
 from flashblocks.execution.accounts import FundedAccount
@@ -145,18 +145,18 @@ def prepare_fork(options: argparse.Namespace) -> ForkSetup | None:
     return ForkSetup(int(forked.genesis["config"]["chainId"]), forked, accounts, urls, host_rate)
 
 
-def format_fork_summary(endpoints: Mapping[str, Any]) -> list[str]:
+def format_fork_summary(endpoints: Endpoints) -> list[str]:
     """Return output lines that describe the fork, or none if the chain is not a fork."""
-    forked = endpoints.get("forked")
+    forked = endpoints.forked
     if forked is None:
         return []
     lines = [
         "Fork",
-        f"  block      {forked['number']} {forked['hash']} of chain {forked['chainId']}",
-        f"  cache      {forked['directory']}",
+        f"  block      {forked.number} {forked.hash} of chain {forked.chain_id}",
+        f"  cache      {forked.directory}",
         "  get funds  cast rpc anvil_setBalance ADDRESS WEI, or anvil_impersonateAccount HOLDER",
     ]
-    if endpoints["chain_id"] == forked["chainId"]:
+    if endpoints.chain_id == forked.chain_id:
         lines.append("  warning    same id as the live chain: what you sign here is valid there too (see --chain-id)")
     return lines
 

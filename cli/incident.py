@@ -26,7 +26,6 @@ from flashblocks.wire.files import FileError, read_text
 
 RESPONSE_S_MAX = 20.0
 SUFFIX = ".story.jsonl"
-STORY_ADDRESS_KEYS = {"op-node": "rpc", "rollup-boost": "debug"}
 COMPONENT_SEPARATOR = "."
 """Separator in the story names of components other than the conductor: `sequencer-0.op-node`."""
 
@@ -129,17 +128,12 @@ async def _fetch_stories(options: argparse.Namespace) -> Stories:
         finally:
             await client.close()
 
-    requests = [fetch(group["name"], group["actors"]["conductor"]["rpc"]) for group in cluster["groups"]]
+    requests = [fetch(group.name, group.conductor.rpc) for group in cluster.groups]
     if options.save is not None:
-        for group in cluster["groups"]:
-            urls = (
-                (component, group["actors"].get(component, {}).get(key))
-                for component, key in STORY_ADDRESS_KEYS.items()
-            )
-            requests += [
-                fetch(f"{group['name']}{COMPONENT_SEPARATOR}{component}", url) for component, url in urls if url
-            ]
-        for number, url in enumerate(cluster["stream"]):
+        for group in cluster.groups:
+            urls = {"op-node": group.actors["op-node"].rpc, "rollup-boost": group.actors["rollup-boost"].debug}
+            requests += [fetch(f"{group.name}{COMPONENT_SEPARATOR}{component}", url) for component, url in urls.items()]
+        for number, url in enumerate(cluster.stream):
             requests.append(fetch(f"proxy-{number}{COMPONENT_SEPARATOR}websocket-proxy", _http_origin(url), "/story"))
     found = dict(response for response in await asyncio.gather(*requests) if response is not None)
     if all(COMPONENT_SEPARATOR in name for name in found):

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Mapping
-from typing import Any
+from collections.abc import Callable
 
+from flashblocks.actors.cluster.endpoints import Endpoints, Group
+from flashblocks.actors.cluster.status import NO_STATUS
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
+from flashblocks.cli.snapshot import Snapshot
 from flashblocks.conductor.lag import BLOCK_TIME_S_MIN, is_in_sync
 
 BEHIND_CLOCK_S_MIN = 30
@@ -21,49 +23,52 @@ HEAD_COMPONENTS = ("op-node", "builder", "fallback-el")
 DURATION_UNITS_S = (("d", 86_400), ("h", 3_600), ("min", 60), ("s", 1))
 
 
-def _status(group: Mapping[str, Any], component: str) -> Mapping[str, Any]:
-    return (group["actors"].get(component) or {}).get("status") or {}
+def _heads(snapshot: Snapshot, group: Group) -> list[int]:
+    statuses = (snapshot.status(group, component) for component in HEAD_COMPONENTS)
+    return [status.number for status in statuses if status and status.number is not None]
 
 
-def _heads(group: Mapping[str, Any]) -> list[int]:
-    return [number for each in HEAD_COMPONENTS if (number := _status(group, each).get("number")) is not None]
+def group_head(snapshot: Snapshot, group: Group) -> int | None:
+    """Return the lowest head of a group's components, or None if none responds."""
+    return min(_heads(snapshot, group), default=None)
 
 
-def with_lag(groups: list[dict[str, Any]], leader: str | None) -> list[dict[str, Any]]:
-    """Add each group's `head`, the lowest of its components, and `blocks_behind`. Both are None if none responds."""
-    leading = [group for group in groups if group["name"] == leader] or groups
-    sealed = [_status(group, "conductor").get("sealed") or max(_heads(group), default=0) for group in leading]
-    chain_head = max(sealed, default=0)
-    result = []
-    for group in groups:
-        head = min(_heads(group), default=None)
-        result.append({**group, "head": head, "blocks_behind": None if head is None else max(0, chain_head - head)})
-    return result
+def blocks_behind(snapshot: Snapshot, group: Group) -> int | None:
+    """Return how far the `group_head` is behind the chain's head, or None if it is unknown."""
+    leading = [leader] if (leader := snapshot.leading_group) else snapshot.endpoints.groups
+    chain_head = max(
+        (snapshot.status(each, "conductor") or NO_STATUS).sealed or max(_heads(snapshot, each), default=0)
+        for each in leading
+    )
+    head = group_head(snapshot, group)
+    return None if head is None else max(0, chain_head - head)
 
 
-def behind_clock_s(groups: list[dict[str, Any]], block_time_s: float, now: float) -> int | None:
+def behind_clock_s(snapshot: Snapshot) -> int | None:
     """Return how long the chain's next block is overdue, or None if no op-node reports its head's timestamp."""
-    statuses = [_status(group, "op-node") for group in groups]
-    timestamps = [each["timestamp"] - each.get("clock_offset_s", 0) for each in statuses if each.get("timestamp")]
-    return max(0, int(now - max(timestamps) - max(1, block_time_s))) if timestamps else None
+    statuses = (snapshot.status(group, "op-node") for group in snapshot.endpoints.groups)
+    timestamps = [each.timestamp - each.clock_offset_s for each in statuses if each and each.timestamp]
+    if not timestamps:
+        return None
+    return max(0, int(snapshot.taken_at - max(timestamps) - max(1, snapshot.endpoints.block_time_s)))
 
 
-def describe_lag(snapshot: Mapping[str, Any]) -> list[str]:
+def describe_lag(snapshot: Snapshot) -> list[str]:
     """Return a line if the chain is behind the clock, and one per group that is behind the chain at any block time."""
-    behind_s = snapshot.get("behind_clock_s") or 0
+    behind_s = behind_clock_s(snapshot) or 0
     lines = [f"the chain is {format_duration(behind_s)} behind the clock"] if behind_s >= BEHIND_CLOCK_S_MIN else []
     return lines + [
-        f"{group['name']} is at block {group['head']:,}, {group['blocks_behind']:,} behind the chain's head"
-        for group in snapshot["groups"]
-        if not is_in_sync((group.get("blocks_behind") or 0) * BLOCK_TIME_S_MIN)
+        f"{group.name} is at block {group_head(snapshot, group):,}, {behind:,} behind the chain's head"
+        for group in snapshot.endpoints.groups
+        if not is_in_sync((behind := blocks_behind(snapshot, group) or 0) * BLOCK_TIME_S_MIN)
     ]
 
 
-async def describe_resumed_chain(endpoints: Mapping[str, Any], *, can_skip: bool) -> list[str]:
+async def describe_resumed_chain(endpoints: Endpoints, *, can_skip: bool) -> list[str]:
     """Run `describe_catch_up` on the op-nodes in ``endpoints.json``."""
-    op_nodes = [RpcClient(each["actors"]["op-node"]["rpc"], timeout_s=RESPONSE_S_MAX) for each in endpoints["groups"]]
+    op_nodes = [RpcClient(each.actors["op-node"].rpc, timeout_s=RESPONSE_S_MAX) for each in endpoints.groups]
     try:
-        return await describe_catch_up(op_nodes, endpoints["block_time_s"], can_skip=can_skip)
+        return await describe_catch_up(op_nodes, endpoints.block_time_s, can_skip=can_skip)
     finally:
         await asyncio.gather(*(client.close() for client in op_nodes))
 

@@ -4,19 +4,20 @@ from __future__ import annotations
 
 import asyncio
 import time
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.cli.output import print_notice
 
 if TYPE_CHECKING:
     from flashblocks.actors.cluster.client import ClusterClient
+    from flashblocks.actors.cluster.status import Failover
 
 FAILOVER_S_MAX = 5.0
 POLL_S = 0.05
 
 
-async def wait_for_last_failover(directory: RunDirectory) -> dict[str, Any] | None:
+async def wait_for_last_failover(directory: RunDirectory) -> Failover | None:
     """Wait for a failover in progress to end, and return the leader's summary of its takeover.
 
     Return None if the leader keeps no summary, or, with a notice, if no leader has taken over after `FAILOVER_S_MAX`.
@@ -32,20 +33,20 @@ async def wait_for_last_failover(directory: RunDirectory) -> dict[str, Any] | No
         await client.close()
 
 
-async def _poll_leader(client: ClusterClient) -> dict[str, Any] | None:
+async def _poll_leader(client: ClusterClient) -> Failover | None:
     deadline = time.monotonic() + FAILOVER_S_MAX
-    first_positions: dict[tuple[str, int], tuple[int, int | None]] = {}
+    first_positions: dict[tuple[str, int], tuple[int | None, int | None]] = {}
     while time.monotonic() < deadline:
         if (found := await client.find_leader(client.groups())) is not None:
             group, status = found
-            if "last_failover" not in status:  # op-conductor
+            if status.is_external:
                 return None
-            summary: dict[str, Any] | None = status["last_failover"]
-            if summary is not None and status["publishing"]:
+            summary = status.last_failover
+            if summary is not None and status.publishing:
                 # A rewind raises the epoch without a failover. Any commit shows that the takeover is over.
-                position = (status["number"], status["index"])
-                has_committed = first_positions.setdefault((group["name"], status["epoch"]), position) != position
-                if summary["epoch"] == status["epoch"] or has_committed:
+                position = (status.number, status.index)
+                has_committed = first_positions.setdefault((group.name, status.epoch), position) != position
+                if summary.epoch == status.epoch or has_committed:
                     return summary
         await asyncio.sleep(POLL_S)
     print_notice("no leader is producing flashblocks, so a failover may be unfinished; check: flashblocks status")

@@ -16,6 +16,8 @@ from flashblocks.cli.output import CommandError, print_json, print_line
 
 if TYPE_CHECKING:
     from flashblocks.actors.cluster.client import ClusterClient
+    from flashblocks.actors.cluster.endpoints import Group
+    from flashblocks.actors.cluster.status import Status
 
 TRANSFER_S_MAX = 15.0
 
@@ -84,7 +86,7 @@ def _run_on(directory: RunDirectory, operation: Callable[[ClusterClient], Awaita
     return asyncio.run(run_and_close())
 
 
-async def _find_leader(client: ClusterClient) -> tuple[dict[str, Any], dict[str, Any]]:
+async def _find_leader(client: ClusterClient) -> tuple[Group, Status]:
     found = await client.find_leader(client.groups())
     if found is None:
         raise CommandError("there is no leader at the moment")
@@ -94,15 +96,15 @@ async def _find_leader(client: ClusterClient) -> tuple[dict[str, Any], dict[str,
 async def _show(client: ClusterClient) -> dict[str, Any]:
     from flashblocks.cli.snapshot import leader_entry
 
-    return leader_entry(await _find_leader(client)) or {}
+    return leader_entry(*await _find_leader(client))
 
 
 async def _transfer(client: ClusterClient, wanted: str | None) -> dict[str, Any]:
-    names = [group["name"] for group in client.groups()]
+    names = [group.name for group in client.groups()]
     if wanted is not None and wanted not in names:
         raise CommandError(f"--to {wanted}: no such group; groups: {', '.join(names)}")
     leader, status = await _find_leader(client)
-    if leader["name"] == wanted:
+    if leader.name == wanted:
         return {**await _show(client), "took_ms": 0.0}
     started = time.monotonic()
     await client.transfer_leadership(leader, wanted)
@@ -114,5 +116,5 @@ async def _kill(client: ClusterClient) -> dict[str, Any]:
 
     leader, status = await client.wait_for_leader(TRANSFER_S_MAX)
     started = time.monotonic()
-    send_signal(leader["actors"]["conductor"]["pid"], signal.SIGKILL)
+    send_signal(leader.conductor.pid, signal.SIGKILL)
     return await client.wait_for_successor(leader, status, started, TRANSFER_S_MAX)

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 from urllib.parse import urlsplit
 
+from flashblocks.actors.cluster.endpoints import Endpoints
 from flashblocks.cli.discovery import add_name_option, find_cluster, load_endpoints
 from flashblocks.cli.output import CommandError, print_json, print_line, print_notice
 
@@ -16,8 +17,6 @@ SCRAPE_S_MAX = 2.0
 TEXT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 OPENMETRICS = "application/openmetrics-text"
 OPENMETRICS_TYPE = f"{OPENMETRICS}; version=1.0.0; charset=utf-8"
-METRICS_ADDRESS_KEYS = ("metrics", "rpc", "engine", "http", "ws")
-"""Address keys in ``endpoints.json``. A component serves /metrics at the first of these that it has."""
 
 
 def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
@@ -47,30 +46,22 @@ def run(options: argparse.Namespace) -> int:
     return 0
 
 
-def scrape_addresses(found: Mapping[str, Any]) -> Iterator[tuple[str, dict[str, str]]]:
+def scrape_addresses(found: Endpoints) -> Iterator[tuple[str, dict[str, str]]]:
     """Yield (host:port, labels) for every component in ``endpoints.json``."""
-    for group in found["groups"]:
-        for component, entry in group["actors"].items():
-            yield _scrape_address(entry), {"component": component, "name": group["name"]}
-    for component, kind in (("websocket-proxy", "proxies"), ("rpc-node", "rpc_nodes"), ("ingress", "ingress")):
-        for entry in found[kind]:
-            yield _scrape_address(entry), {"component": component, "name": entry["name"]}
+    for instance, component, process in found.components():
+        url = process.metrics or process.rpc or process.engine or process.http
+        yield urlsplit(url).netloc, {"component": component, "name": instance}
 
 
-def _scrape_address(entry: Mapping[str, Any]) -> str:
-    url: str = next(entry[kind] for kind in METRICS_ADDRESS_KEYS if kind in entry)
-    return urlsplit(url).netloc
-
-
-def discovery_targets(found: Mapping[str, Any]) -> list[dict[str, Any]]:
+def discovery_targets(found: Endpoints) -> list[dict[str, Any]]:
     """Return the response for Prometheus HTTP service discovery (`http_sd_config`)."""
     return [
-        {"targets": [address], "labels": {**labels, "cluster": found["name"]}}
+        {"targets": [address], "labels": {**labels, "cluster": found.name}}
         for address, labels in scrape_addresses(found)
     ]
 
 
-async def collect(found: Mapping[str, Any], *, openmetrics: bool = False) -> str:
+async def collect(found: Endpoints, *, openmetrics: bool = False) -> str:
     """Scrape all components and merge their metrics into one labelled exposition.
 
     A component that does not respond has only `flashblocks_scrape_up 0`. With *openmetrics*, trace ids are included as
@@ -98,7 +89,7 @@ async def collect(found: Mapping[str, Any], *, openmetrics: bool = False) -> str
     return merge(parts, openmetrics=openmetrics)
 
 
-def _serve(address: str, find_endpoints: Callable[[], Mapping[str, Any]]) -> int:
+def _serve(address: str, find_endpoints: Callable[[], Endpoints]) -> int:
     import orjson
 
     class Handler(BaseHTTPRequestHandler):

@@ -5,9 +5,10 @@ from __future__ import annotations
 import argparse
 import asyncio
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import Any
 
+from flashblocks.actors.cluster.status import Status, parse_status
 from flashblocks.cli.discovery import (
     add_jwt_secret_option,
     add_name_option,
@@ -41,7 +42,7 @@ def run(options: argparse.Namespace) -> int:
     run_directory = find_cluster(options.name)
     found = load_endpoints(run_directory)
     secret = read_cluster_secret(run_directory, found, options.jwt_secret)
-    urls = [group["actors"]["conductor"]["rpc"] for group in found["groups"]]
+    urls = [group.conductor.rpc for group in found.groups]
     return asyncio.run(_rewind(urls, secret, options))
 
 
@@ -54,26 +55,26 @@ async def _rewind(urls: Sequence[str], secret: Secret, options: argparse.Namespa
         responses = [(status, client) for status, client in zip(statuses, clients, strict=True) if status is not None]
         if not responses:
             raise CommandError("no conductor responded; check: flashblocks status")
-        responses.sort(key=lambda each: (each[0]["epoch"], each[0]["number"]), reverse=True)
+        responses.sort(key=lambda each: (each[0].epoch, each[0].number or 0), reverse=True)
         newest = responses[0][0]
-        _check_block(options.block, newest)
+        sealed = newest.sealed or 0
+        if not 0 <= options.block <= sealed:
+            raise CommandError(f"cannot rewind to block {options.block}: the latest sealed block is {sealed}")
         await _check_rewind([client for _, client in responses], options.block)
         if not options.yes:
-            print_notice(_format_warning(options.block, newest) + "\nRun the command again with --yes to rewind.")
+            print_notice(
+                _format_warning(options.block, sealed, newest.index is not None)
+                + "\nRun the command again with --yes to rewind."
+            )
             return UNCONFIRMED_STATUS
         epoch = await _request_rewind(clients, options.block, options.reason)
     finally:
         await asyncio.gather(*(client.close() for client in clients))
     if options.json:
-        print_json({"block": options.block, "epoch": epoch, "withdrawn": newest["sealed"] - options.block})
+        print_json({"block": options.block, "epoch": epoch, "withdrawn": sealed - options.block})
     else:
         print_line(f"rewound to block {options.block} in epoch {epoch}; all subscribers were notified")
     return 0
-
-
-def _check_block(block: int, newest: Mapping[str, Any]) -> None:
-    if not 0 <= block <= newest["sealed"]:
-        raise CommandError(f"cannot rewind to block {block}: the latest sealed block is {newest['sealed']}")
 
 
 async def _check_rewind(clients: Sequence[Any], block: int) -> None:
@@ -93,23 +94,20 @@ async def _check_rewind(clients: Sequence[Any], block: int) -> None:
             continue
 
 
-def _format_warning(block: int, newest: Mapping[str, Any]) -> str:
-    sealed = newest["sealed"]
-    opened = newest["index"] is not None
+def _format_warning(block: int, sealed: int, opened: bool) -> str:
     count = sealed - block
     blocks = f"{count} sealed block{'' if count == 1 else 's'}"
     what = " and ".join([*([blocks] if count else []), *(["the open block"] if opened else [])]) or "nothing"
     return f"This discards {what} after block {block}, including transactions that users saw confirmed."
 
 
-async def _status(client: Any) -> Mapping[str, Any] | None:
+async def _status(client: Any) -> Status | None:
     from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 
     try:
-        status: Mapping[str, Any] = await client.call("flashblocks_status")
+        return parse_status(await client.call("flashblocks_status"))
     except (RpcRejected, RpcNoResponse):
         return None
-    return status
 
 
 async def _request_rewind(clients: Sequence[Any], block: int, reason: str) -> int:

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-import asyncio
 import time
-from collections.abc import Mapping
 from typing import Any
 
-from flashblocks.actors.cluster.client import ClusterClient, iter_components, select_leader
-from flashblocks.cli.lag import behind_clock_s, with_lag
+import msgspec
 
-MULTI_HOST_KEYS = ("hosts", "keeper", "listens", "remarks", "ray_address")
+from flashblocks.actors.cluster.client import ClusterClient, select_leader
+from flashblocks.actors.cluster.endpoints import Endpoints, Group
+from flashblocks.actors.cluster.status import Status
+
 RECENT_UPGRADE_S = 3600
 GOOD = "good"
 DEGRADED = "middling"
@@ -21,38 +21,44 @@ _HEALTH_VALUES = {
 }
 
 
-async def take_snapshot(target: ClusterClient, endpoints: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the endpoints with the leader and each component's ``status`` (None if it does not respond)."""
-    statuses = await asyncio.gather(
-        *(target.status(url, component) for _, component, _, url in iter_components(endpoints))
-    )
-    responses = iter(statuses)
-    groups = [
-        {
-            "name": group["name"],
-            "actors": {component: {**entry, "status": next(responses)} for component, entry in group["actors"].items()},
-        }
-        for group in endpoints["groups"]
-    ]
-    rest = {
-        key: [{**entry, "status": next(responses)} for entry in endpoints[key]]
-        for key in ("proxies", "rpc_nodes", "ingress")
-    }
-    leader = leader_of(groups)
-    return {
-        "name": endpoints["name"],
-        "chain_id": endpoints["chain_id"],
-        "page": endpoints.get("page"),
-        "leader": leader,
-        "behind_clock_s": behind_clock_s(groups, endpoints.get("block_time_s", 0), time.time()),
-        "groups": with_lag(groups, None if leader is None else leader["group"]),
-        **rest,
-        "data_dir": endpoints["data_dir"],
-        **{key: endpoints[key] for key in MULTI_HOST_KEYS if key in endpoints},
-    }
+class Snapshot(msgspec.Struct, frozen=True):
+    """A cluster's endpoints, and its components' statuses by actor name; None for those that do not respond."""
+
+    endpoints: Endpoints
+    statuses: dict[str, Status | None]
+    taken_at: float  # Unix time
+
+    def status(self, group: Group, component: str) -> Status | None:
+        """Return the status of a group's component, or None if it does not respond or the group lacks it."""
+        return self.statuses.get(f"{group.name}/{component}")
+
+    @property
+    def leader(self) -> tuple[Group, Status] | None:
+        """The leader's group and the status of its conductor, or None if there is no leader."""
+        return select_leader((group, self.status(group, "conductor")) for group in self.endpoints.groups)
+
+    @property
+    def leading_group(self) -> Group | None:
+        """The leader's group, or None if there is no leader."""
+        return leader[0] if (leader := self.leader) else None
+
+    @property
+    def is_sequencing(self) -> bool:
+        """Whether there is a leader, and its op-node is sequencing."""
+        return (leader := self.leader) is not None and leader[1].active
+
+    @property
+    def has_responding_proxy(self) -> bool:
+        """Whether any websocket-proxy responded."""
+        return any(self.statuses[f"{each.name}/websocket-proxy"] for each in self.endpoints.proxies)
 
 
-async def take_snapshot_and_close(target: ClusterClient, endpoints: Mapping[str, Any]) -> dict[str, Any]:
+async def take_snapshot(target: ClusterClient, endpoints: Endpoints) -> Snapshot:
+    """Query the status of every component in *endpoints*."""
+    return Snapshot(endpoints, await target.statuses(endpoints.components()), time.time())
+
+
+async def take_snapshot_and_close(target: ClusterClient, endpoints: Endpoints) -> Snapshot:
     """Take one snapshot, then close *target*."""
     try:
         return await take_snapshot(target, endpoints)
@@ -60,24 +66,14 @@ async def take_snapshot_and_close(target: ClusterClient, endpoints: Mapping[str,
         await target.close()
 
 
-def leader_of(groups: list[dict[str, Any]]) -> dict[str, Any] | None:
-    """Return the leader among *groups*, whose entries include statuses, or None if there is no leader."""
-    return leader_entry(select_leader((group, group["actors"].get("conductor", {}).get("status")) for group in groups))
+def leader_entry(group: Group, status: Status) -> dict[str, Any]:
+    """Return the JSON object that describes a leader, given the status of its conductor."""
+    return {"group": group.name, "epoch": status.epoch, "active": status.active}
 
 
-def leader_entry(found: tuple[dict[str, Any], dict[str, Any]] | None) -> dict[str, Any] | None:
-    """Convert a (group, conductor status) pair to ``{group, epoch, active}``. None stays None."""
-    if found is None:
-        return None
-    group, status = found
-    return {"group": group["name"], "epoch": status.get("epoch") or 0, "active": bool(status.get("active"))}
-
-
-def describe_upgrades(snapshot: Mapping[str, Any], now: float) -> str:
+def describe_upgrades(snapshot: Snapshot, now: float) -> str:
     """Describe the network upgrades that the leader reports as upcoming or activated in the last hour."""
-    leader = (snapshot["leader"] or {}).get("group")
-    conductors = [group["actors"].get("conductor") or {} for group in snapshot["groups"] if group["name"] == leader]
-    schedule = "".join((each["status"] or {}).get("forks", "") for each in conductors if "status" in each)
+    schedule = leader[1].forks if (leader := snapshot.leader) else ""
     times = {fork: float(time) for fork, _, time in (each.partition(" ") for each in schedule.split(", ")) if time}
     return ", ".join(
         f"{fork} begins in {time - now:.0f} s" if time > now else f"{fork} began {now - time:.0f} s ago"
@@ -86,26 +82,24 @@ def describe_upgrades(snapshot: Mapping[str, Any], now: float) -> str:
     )
 
 
-def role(status: Mapping[str, Any]) -> str:
+def role(status: Status) -> str:
     """Return a component's reported role (leader, follower, non-voter, sequencer), or "" if it has none."""
-    if status.get("role") == "follower" and status.get("raft", {}).get("voter") is False:
-        return "non-voter"
-    return str(status.get("role") or "")
+    return "non-voter" if status.role == "follower" and not status.raft.voter else status.role
 
 
-def health(status: Mapping[str, Any]) -> str:
+def health(status: Status) -> str:
     """Return a component's health as it reports it, or "" if it reports none."""
-    if status.get("syncing") and status.get("health") in ("ok", "ready", "not ready"):
+    if status.syncing and status.health in ("ok", "ready", "not ready"):
         return "syncing"
-    if "health" in status:
-        return str(status["health"])
-    for key, good, bad in (("healthy", "healthy", "unhealthy"), ("ready", "ready", "not ready")):
-        if key in status:
-            return good if status[key] else bad
+    if status.health is not None:
+        return str(status.health)
+    for is_good, good, bad in ((status.healthy, "healthy", "unhealthy"), (status.ready, "ready", "not ready")):
+        if is_good is not None:
+            return good if is_good else bad
     return ""
 
 
-def health_grade(status: Mapping[str, Any]) -> str:
+def health_grade(status: Status) -> str:
     """Classify a component's health as `GOOD`, `DEGRADED` or `BAD`."""
     word = health(status).lower()
     return next((each for each, words in _HEALTH_VALUES.items() if word in words), BAD)

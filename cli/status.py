@@ -6,15 +6,21 @@ import argparse
 import asyncio
 import textwrap
 import time
-from collections.abc import Mapping
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
+import msgspec
+
+from flashblocks.actors.cluster.endpoints import Endpoints
 from flashblocks.actors.component.host_health import with_host_problems
 from flashblocks.cli.discovery import add_name_option, find_cluster, load_endpoints
 from flashblocks.cli.output import print_json, print_line, print_notice
 
+if TYPE_CHECKING:
+    from flashblocks.cli.snapshot import Snapshot
+
 UNHEALTHY_STATUS = 3
+MULTI_HOST_KEYS = ("hosts", "keeper", "listens", "remarks", "ray_address")
 
 
 def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
@@ -25,8 +31,7 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Print the status. Exit with 0 if the chain advances and all components respond, else with 3."""
-    from flashblocks.actors.cluster.client import iter_components
-    from flashblocks.cli.diagnosis import Blocker, describe_blocker
+    from flashblocks.cli.diagnosis import describe_blocker, find_blocker
     from flashblocks.cli.lag import describe_lag
     from flashblocks.cli.snapshot import describe_upgrades
     from flashblocks.cli.switches import describe_halt, describe_switches, describe_unused_builder
@@ -34,15 +39,14 @@ def run(options: argparse.Namespace) -> int:
 
     directory = find_cluster(options.name)
     endpoints = load_endpoints(directory)
-    snapshot = asyncio.run(_inspect(directory.endpoints, endpoints))
-    snapshot["unfinished"] = find_unfinished(directory, endpoints)
-    silent = [
-        f"{instance}/{component}"
-        for instance, component, entry, _ in iter_components(snapshot)
-        if entry["status"] is None
-    ]
+    snapshot, voters, advancing = asyncio.run(_inspect(directory.endpoints, endpoints))
+    halt = describe_halt(snapshot, or_leader=True)
+    blocker = None if advancing or halt else find_blocker(snapshot, voters, time.time())
+    unfinished = find_unfinished(directory, endpoints)
+    silent = [name for name, status in snapshot.statuses.items() if status is None]
     if options.json:
-        print_json(snapshot)
+        findings = {"voters": voters, "advancing": advancing, "blocker": blocker, "unfinished": unfinished}
+        print_json(snapshot_json(snapshot) | msgspec.to_builtins(findings))
     else:
         from rich.console import Console
 
@@ -55,7 +59,7 @@ def run(options: argparse.Namespace) -> int:
         sentences = [
             *describe_problems(snapshot),
             describe_upgrades(snapshot, time.time()),
-            *describe_voters(snapshot),
+            *describe_voters(snapshot, voters),
             *describe_versions(snapshot),
             *describe_incompatible_peers(snapshot),
             *describe_lag(snapshot),
@@ -63,53 +67,65 @@ def run(options: argparse.Namespace) -> int:
         print_line()
         for sentence in filter(None, sentences):
             print_line(textwrap.fill(sentence, console.width, subsequent_indent="  ", break_on_hyphens=False))
-        for line in (*describe_switches(snapshot), *describe_unfinished(snapshot["unfinished"])):
+        for line in (*describe_switches(snapshot), *describe_unfinished(unfinished)):
             print_line(line)
-    for line in describe_halt(snapshot, or_leader=True) or describe_unused_builder(snapshot):
+    for line in halt or describe_unused_builder(snapshot):
         print_notice(line)
-    for host in snapshot.get("hosts", ()):
-        if not host["alive"]:
-            print_notice(
-                f"host {host['address']} is not responding: {', '.join(host['instances']) or 'nothing runs there'}"
-            )
+    for host in endpoints.hosts:
+        if not host.alive:
+            print_notice(f"host {host.address} is not responding: {', '.join(host.instances) or 'nothing runs there'}")
     if silent:
-        print_notice(with_host_problems(f"no response from: {', '.join(silent)}", snapshot["data_dir"]))
-    if snapshot["blocker"] is not None:
-        blocker = describe_blocker(Blocker(**snapshot["blocker"]), snapshot["data_dir"])
-        print_notice(f"the chain does not advance, because of {blocker}")
-    return 0 if snapshot["advancing"] and not silent else UNHEALTHY_STATUS
+        print_notice(with_host_problems(f"no response from: {', '.join(silent)}", endpoints.data_dir))
+    if blocker is not None:
+        print_notice(f"the chain does not advance, because of {describe_blocker(blocker, endpoints.data_dir)}")
+    return 0 if advancing and not silent else UNHEALTHY_STATUS
 
 
-async def _inspect(endpoints_path: Path, endpoints: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a snapshot with the `voters`, whether the chain is `advancing` and, unless it is halted, its `blocker`."""
-    import msgspec
-
+async def _inspect(endpoints_path: Path, endpoints: Endpoints) -> tuple[Snapshot, list[str] | None, bool]:
+    """Return a snapshot, the Raft voters, and whether the chain is advancing."""
     from flashblocks.actors.cluster.client import ClusterClient
-    from flashblocks.cli.diagnosis import find_blocker, find_voters, is_advancing
+    from flashblocks.cli.diagnosis import find_voters, is_advancing
     from flashblocks.cli.snapshot import take_snapshot
-    from flashblocks.cli.switches import describe_halt
 
     cluster = ClusterClient(endpoints_path)
     try:
         snapshot = await take_snapshot(cluster, endpoints)
-        is_active = (snapshot["leader"] or {}).get("active", False)
-        advancing = is_active and await is_advancing(cluster, snapshot, endpoints["block_time_s"])
-        if is_active and not advancing:
+        advancing = snapshot.is_sequencing and await is_advancing(cluster, snapshot)
+        if snapshot.is_sequencing and not advancing:
             snapshot = await take_snapshot(cluster, endpoints)
-        voters = await find_voters(cluster, snapshot)
+        return snapshot, await find_voters(cluster, snapshot), advancing
     finally:
         await cluster.close()
-    is_blocked = not advancing and not describe_halt(snapshot, or_leader=True)
-    blocker = msgspec.to_builtins(find_blocker(snapshot, voters, time.time())) if is_blocked else None
-    return {**snapshot, "voters": voters, "advancing": advancing, "blocker": blocker}
 
 
-def describe_voters(snapshot: Mapping[str, Any]) -> list[str]:
+def snapshot_json(snapshot: Snapshot) -> dict[str, Any]:
+    """Return the part of ``status --json`` that repeats ``endpoints.json``, with each component's complete status."""
+    from flashblocks.cli.lag import behind_clock_s, blocks_behind, group_head
+    from flashblocks.cli.snapshot import leader_entry
+
+    found = msgspec.to_builtins(snapshot.endpoints)
+    entries = []  # in the order of `Endpoints.components`
+    for group, entry in zip(snapshot.endpoints.groups, found["groups"], strict=True):
+        entry |= {"head": group_head(snapshot, group), "blocks_behind": blocks_behind(snapshot, group)}
+        entries += entry["actors"].values()
+    entries += [*found["proxies"], *found["rpc_nodes"], *found["ingress"]]
+    for entry, component in zip(entries, snapshot.endpoints.components(), strict=True):
+        status = snapshot.statuses[component.actor_name]
+        entry["status"] = None if status is None else status.raw
+    return {
+        **{key: found[key] for key in ("name", "chain_id", "page")},
+        "leader": leader_entry(*leader) if (leader := snapshot.leader) else None,
+        "behind_clock_s": behind_clock_s(snapshot),
+        **{key: found[key] for key in ("groups", "proxies", "rpc_nodes", "ingress", "data_dir")},
+        **{key: found[key] for key in MULTI_HOST_KEYS if key in found},
+    }
+
+
+def describe_voters(snapshot: Snapshot, voters: list[str] | None) -> list[str]:
     """Return a line with the number of voters and their quorum, or none if they are unknown."""
-    voters = snapshot["voters"]
     if voters is None:
         return []
-    groups = [group["name"] for group in snapshot["groups"]]
+    groups = [group.name for group in snapshot.endpoints.groups]
     text = f"{len(voters)} voter{'' if len(voters) == 1 else 's'}; a quorum is {len(voters) // 2 + 1}"
     if not_voting := [name for name in groups if name not in voters]:
         text += f"; not voting: {', '.join(not_voting)}"

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any
-
+from flashblocks.actors.cluster.endpoints import Endpoints
 from flashblocks.actors.cluster.plan import ClusterOptions
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 
@@ -13,32 +11,32 @@ WELL_KNOWN_ADDRESSES = frozenset("0x" + account.address.hex() for account in TES
 FAILOVER_GROUPS_MIN = 3
 
 
-def format_summary(endpoints: Mapping[str, Any]) -> list[str]:
+def format_summary(endpoints: Endpoints) -> list[str]:
     """Return the lines with the cluster's addresses, a funded account and the next command to try."""
-    rpc = endpoints["rpc"]
-    name = "" if endpoints["name"] == ClusterOptions().name else f" --name {endpoints['name']}"
-    dashboard = endpoints.get("ray", {}).get("dashboard")
-    can_fail_over = len(endpoints["groups"]) >= FAILOVER_GROUPS_MIN
+    rpc = endpoints.rpc
+    name = "" if endpoints.name == ClusterOptions().name else f" --name {endpoints.name}"
+    dashboard = endpoints.ray and endpoints.ray.dashboard
+    can_fail_over = len(endpoints.groups) >= FAILOVER_GROUPS_MIN
     rows = {
-        "RPC": f"{rpc['http']}  {rpc['ws']}" if rpc else "none (--rpc-nodes 0)",
-        "chain id": endpoints["chain_id"],
-        "stream": "  ".join(endpoints["stream"][:2]),
-        "live page": endpoints.get("page"),
+        "RPC": f"{rpc.http}  {rpc.ws}" if rpc else "none (--rpc-nodes 0)",
+        "chain id": endpoints.chain_id,
+        "stream": "  ".join(endpoints.stream[:2]),
+        "live page": endpoints.page,
         "dashboard": dashboard,
         "its token": dashboard and f'eval "$(flashblocks env{name})"; ray get-auth-token',
-        "Jaeger": endpoints.get("jaeger"),
-        "logs": endpoints["log_dir"],
+        "Jaeger": endpoints.jaeger,
+        "logs": endpoints.log_dir,
         **_account_rows(endpoints),
         "try next": f"flashblocks {'leader kill' if can_fail_over else 'watch'}{name}",
     }
     return ["Addresses", *(f"  {label:<10} {value}" for label, value in rows.items() if value)]
 
 
-def _account_rows(endpoints: Mapping[str, Any]) -> dict[str, str]:
-    if not endpoints["accounts"]:
+def _account_rows(endpoints: Endpoints) -> dict[str, str]:
+    if not endpoints.accounts:
         return {"account": "none; the genesis funds no development account"}
-    first = endpoints["accounts"][0]
-    rows = {"account": f"{first['address']}  (for development only)", "key": first["private_key"]}
-    if first["address"].lower() in WELL_KNOWN_ADDRESSES:
+    first = endpoints.accounts[0]
+    rows = {"account": f"{first.address}  (for development only)", "key": first.private_key}
+    if first.address.lower() in WELL_KNOWN_ADDRESSES:
         return {**rows, "mnemonic": MNEMONIC}
-    return {**rows, "more keys": f"{endpoints['data_dir']}/accounts.json"}
+    return {**rows, "more keys": f"{endpoints.data_dir}/accounts.json"}

@@ -11,9 +11,10 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from flashblocks.actors.cluster.endpoints import read_endpoints
 from flashblocks.actors.cluster.jaeger import UI_PORT
 from flashblocks.actors.cluster.run_directory import ENDPOINTS_FILE, RunDirectory, running_clusters
-from flashblocks.cli.discovery import add_name_option, find_cluster, read_endpoints
+from flashblocks.cli.discovery import add_name_option, find_cluster
 from flashblocks.cli.last_failover import wait_for_last_failover
 from flashblocks.cli.output import CommandError, print_json, print_notice
 
@@ -119,22 +120,23 @@ def _find_last_failover(source: _TraceFiles | Jaeger, cluster: RunDirectory | No
     if cluster is None:
         return find_trace(source, LAST_FAILOVER), NO_FAILOVER_HINT
     failover = asyncio.run(wait_for_last_failover(cluster))
-    if failover is not None and failover["cause"] != names.CAUSE_START:
-        trace_id = failover["trace_id"]
+    if failover is not None and failover.cause != names.CAUSE_START:
+        trace_id = failover.trace_id
         spans = _poll(lambda: reader.select_trace(source.by_id(trace_id), trace_id), _has_root, EXPORT_S_MAX)
-        return spans, NOT_EXPORTED_HINT.format_map(failover)
+        return spans, NOT_EXPORTED_HINT.format(epoch=failover.epoch)
     spans = find_trace(source, LAST_FAILOVER)
     if spans and failover is not None:
-        print_notice(f"this failover precedes the start in epoch {failover['epoch']}, which had no earlier leader")
-    has_one_group = len((read_endpoints(cluster) or {}).get("groups", ())) == 1
+        print_notice(f"this failover precedes the start in epoch {failover.epoch}, which had no earlier leader")
+    endpoints = read_endpoints(cluster.endpoints)
+    has_one_group = endpoints is not None and len(endpoints.groups) == 1
     return spans, ONE_GROUP_HINT if has_one_group else NO_FAILOVER_HINT
 
 
 def _find_finished_trace(source: _TraceFiles | Jaeger, subject: str, cluster: RunDirectory | None) -> list[Any]:
     """Return the spans of a block or transaction. Give a running cluster the time to finish and export them."""
-    endpoints = None if cluster is None else read_endpoints(cluster)
+    endpoints = None if cluster is None else read_endpoints(cluster.endpoints)
     # The root span of a block is recorded when the next block is sealed.
-    wait_s_max = 0.0 if endpoints is None else 2 * endpoints["block_time_s"] + EXPORT_S_MAX
+    wait_s_max = 0.0 if endpoints is None else 2 * endpoints.block_time_s + EXPORT_S_MAX
     return _poll(lambda: find_trace(source, subject), _is_exported, wait_s_max)
 
 
@@ -193,11 +195,8 @@ def _jaeger_source(options: argparse.Namespace) -> Jaeger:
 
 def _own_jaeger(directory: Path) -> str | None:
     """Return the URL of the Jaeger that runs with the cluster of this data directory, or None."""
-    try:
-        url: str | None = json.loads((directory / ENDPOINTS_FILE).read_bytes()).get("jaeger")
-    except (OSError, ValueError):
-        return None
-    return url
+    endpoints = read_endpoints(directory / ENDPOINTS_FILE)
+    return None if endpoints is None else endpoints.jaeger
 
 
 def _select_run(directory: Path) -> None:

@@ -7,8 +7,8 @@ import sys
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
 
+from flashblocks.actors.cluster.endpoints import Endpoints
 from flashblocks.actors.cluster.plan import OptionsError
 from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.actors.cluster.size import read_stored_size
@@ -38,7 +38,7 @@ class OperationRecord:
                 self._path.unlink()
 
 
-def find_unfinished(directory: RunDirectory, endpoints: Mapping[str, Any]) -> dict[str, str]:
+def find_unfinished(directory: RunDirectory, endpoints: Endpoints) -> dict[str, str]:
     """Return the commands that finish the unfinished operations, by operation. They may still be running.
 
     A change of the groups and a rotation leave their state in the data directory, and so outlast ``down``.
@@ -46,7 +46,7 @@ def find_unfinished(directory: RunDirectory, endpoints: Mapping[str, Any]) -> di
     found: dict[str, str] = {}
     with suppress(OSError):
         found = {path.name: path.read_text() for path in directory.unfinished.glob("[!.]*")}
-    data_dir = Path(endpoints["data_dir"])
+    data_dir = Path(endpoints.data_dir)
     with suppress(OptionsError, OSError):
         if (stored := read_stored_size(data_dir)) is not None and (size := stored.size).joining_groups:
             found.setdefault("scale", f"flashblocks scale --groups {size.groups} (or --groups {size.voters})")

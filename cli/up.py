@@ -8,7 +8,7 @@ import os
 import signal
 import sys
 import time
-from collections.abc import AsyncIterator, Coroutine, Iterator, Mapping
+from collections.abc import AsyncIterator, Coroutine, Iterator
 from contextlib import contextmanager, suppress
 from http import HTTPStatus
 from pathlib import Path
@@ -17,6 +17,7 @@ from typing import Any
 import msgspec
 
 from flashblocks.actors.cluster.data_directory import ChainMismatch, CustomGenesis, read_custom_genesis
+from flashblocks.actors.cluster.endpoints import Endpoints, Process, read_endpoints
 from flashblocks.actors.cluster.jaeger import JAEGER, JaegerError, find_jaeger
 from flashblocks.actors.cluster.plan import GENESIS_FILE, ClusterOptions, OptionsError, parse_block_time
 from flashblocks.actors.cluster.ports import INSTANCE_STEP, RPC_PORT, NoFreePorts
@@ -32,7 +33,6 @@ from flashblocks.actors.component.startup_progress import ProgressReporter
 from flashblocks.actors.hosts import start as multi_host
 from flashblocks.actors.hosts.start import MissingRayToken, MultiHostClusterHandle
 from flashblocks.cli import access_options, fork_options
-from flashblocks.cli.discovery import read_endpoints
 from flashblocks.cli.first_flashblock import StartFailed, read_launched, wait_for_first_flashblock
 from flashblocks.cli.init_process import limit_shutdown_time
 from flashblocks.cli.output import (
@@ -505,12 +505,12 @@ async def _run_cluster(
     write_line = print_or_discard if options.detach else print_line
     show = print_notice if options.json else write_line
     first_at, remarks = await wait_for_first_flashblock(cluster, stream, show, options.wait, resumed)
-    endpoints = read_endpoints(cluster.directory)
+    endpoints = read_endpoints(cluster.directory.endpoints)
     if endpoints is None:
         raise CommandError("the cluster is serving but wrote no endpoints.json; see its supervisor.log")
     if first_at is not None and isinstance(cluster, LocalClusterHandle):
-        for node in endpoints["rpc_nodes"]:
-            await wait_for_rpc_node(node["name"], node["http"], endpoints["log_dir"])
+        for node in endpoints.rpc_nodes:
+            await wait_for_rpc_node(node.name, node.http, endpoints.log_dir)
     if first_at is not None:
         show(f"first flashblock {first_at - command_at:.1f} s after the command")
     launched, _ = read_launched(cluster.directory)
@@ -520,7 +520,7 @@ async def _run_cluster(
         show(line)
     summary = [*format_summary(endpoints), *format_exposed_ports(options.host, endpoints, options.insecure_dev_access)]
     if options.json:
-        print_json(endpoints)
+        print_json(msgspec.to_builtins(endpoints))
     else:
         for line in (*format_hosts(endpoints), "", *fork_options.format_fork_summary(endpoints), *summary, ""):
             write_line(line)
@@ -538,7 +538,7 @@ async def _run_cluster(
         cluster.detach()
         show(f"detached; stop the cluster with: flashblocks down --name {options.name}")
         return 0
-    following = asyncio.create_task(_feed_stream_view(follow_stream(endpoints["stream"]), stream))
+    following = asyncio.create_task(_feed_stream_view(follow_stream(endpoints.stream), stream))
     try:
         above = None if options.json else "\n".join([*summary, "", *remarks]).split("\n")
         return await _show_until_exit(cluster, stream, command_at, above)
@@ -575,25 +575,25 @@ async def wait_for_rpc_node(name: str, url: str, log_dir: str, wait_s_max: float
     print_notice(f"{name} is still catching up, at block {heights[-1]}")
 
 
-def format_hosts(endpoints: Mapping[str, Any]) -> list[str]:
+def format_hosts(endpoints: Endpoints) -> list[str]:
     """Return one line per host of a multi-host cluster, listing its instances and exposed ports."""
     lines = []
-    for host in endpoints.get("hosts", ()):
-        reached = sorted({str(each["port"]) for each in endpoints["listens"] if each["address"] == host["address"]})
-        instances = ", ".join(host["instances"]) or "controller"
-        lines.append(f"{host['address']:<16} {instances}; exposed ports: {' '.join(reached)}")
+    for host in endpoints.hosts:
+        reached = sorted({str(each.port) for each in endpoints.listens if each.address == host.address})
+        instances = ", ".join(host.instances) or "controller"
+        lines.append(f"{host.address:<16} {instances}; exposed ports: {' '.join(reached)}")
     return lines
 
 
-def format_exposed_ports(host: str, endpoints: Mapping[str, Any], has_open_page: bool = False) -> list[str]:
+def format_exposed_ports(host: str, endpoints: Endpoints, has_open_page: bool = False) -> list[str]:
     """Return a warning that lists the exposed ports of a single-machine cluster with a non-loopback ``--host``."""
-    if is_loopback(host) or endpoints.get("hosts"):
+    if is_loopback(host) or endpoints.hosts:
         return []
-    services = {"RPC": endpoints["rpc_nodes"], "stream": endpoints["proxies"], "ingress": endpoints["ingress"]}
-    if endpoints.get("page") and has_open_page:
-        services["live page"] = [{"http": endpoints["page"]}]
+    services = {"RPC": endpoints.rpc_nodes, "stream": endpoints.proxies, "ingress": endpoints.ingress}
+    if endpoints.page and has_open_page:
+        services["live page"] = [Process(http=endpoints.page)]
     opened = (
-        f"{what} {' '.join(each['http'].rpartition(':')[2] for each in found)}"
+        f"{what} {' '.join(each.http.rpartition(':')[2] for each in found)}"
         for what, found in services.items()
         if found
     )
@@ -617,17 +617,18 @@ async def _show_until_exit(
         above: The last lines printed, which the live view leaves on the screen; None if stdout is reserved for JSON.
     """
     from flashblocks.actors.cluster.client import ClusterClient
-    from flashblocks.cli.snapshot import take_snapshot
+    from flashblocks.cli.snapshot import Snapshot, take_snapshot
     from flashblocks.cli.view import live_view, status_line
 
     target = ClusterClient(cluster.directory.endpoints)
-    latest: dict[str, Any] = {}
+    latest: Snapshot | None = None
 
     async def poll_snapshots() -> None:
+        nonlocal latest
         while True:
-            endpoints = read_endpoints(cluster.directory)
+            endpoints = read_endpoints(cluster.directory.endpoints)
             if endpoints is not None:
-                latest["snapshot"] = await take_snapshot(target, endpoints)
+                latest = await take_snapshot(target, endpoints)
             await asyncio.sleep(SNAPSHOT_INTERVAL_S)
 
     async def read_failures() -> None:
@@ -645,9 +646,7 @@ async def _show_until_exit(
                 await asyncio.sleep(DRAW_INTERVAL_S)
                 if time.monotonic() >= next_line_at:
                     next_line_at += STATUS_LINE_INTERVAL_S
-                    (print_notice if above is None else print_line)(
-                        status_line(latest.get("snapshot"), stream, time.time())
-                    )
+                    (print_notice if above is None else print_line)(status_line(latest, stream, time.time()))
         else:
             from rich.live import Live
 
@@ -655,7 +654,7 @@ async def _show_until_exit(
                 while not cluster.has_exited():
                     width, height = screen.console.size
                     rows = max(LIVE_ROWS_MIN, height - 1 - sum(max(0, len(line) - 1) // width + 1 for line in above))
-                    view = live_view(latest.get("snapshot"), stream, command_at, time.time(), rows)
+                    view = live_view(latest, stream, command_at, time.time(), rows)
                     screen.update(view, refresh=True)
                     await asyncio.sleep(DRAW_INTERVAL_S)
     finally:

@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Mapping, Sequence
-from typing import Any
+from collections.abc import Sequence
 
 from rich.console import RenderableType
 from rich.text import Text
 
-from flashblocks.actors.component.version import version_of
-from flashblocks.cli.component_states import describe_problems, state_word, unplanned_restarts
-from flashblocks.cli.lag import describe_lag
-from flashblocks.cli.snapshot import BAD, DEGRADED, GOOD, describe_upgrades, health_grade, role
+from flashblocks.actors.cluster.status import NO_STATUS, Status
+from flashblocks.cli.component_states import describe_problems, state_word
+from flashblocks.cli.lag import describe_lag, group_head
+from flashblocks.cli.snapshot import BAD, DEGRADED, GOOD, Snapshot, describe_upgrades, health_grade, role
 from flashblocks.cli.stream import SeenEvent, SeenFlashblock, SeenGap
 from flashblocks.cli.switches import describe_switches
 
@@ -20,6 +19,7 @@ RATE_WINDOW_S = 10.0
 STALE_AFTER_S = 2.5
 SEEN_MAX = 4096
 GROUP_COLUMNS = ("conductor", "op-node", "rollup-boost", "builder", "fallback-el")
+LISTED_SERVERS = ("rpc-node", "websocket-proxy", "ingress", "conductor")
 
 _STYLES = {GOOD: "green", DEGRADED: "yellow", BAD: "red"}
 
@@ -51,7 +51,7 @@ class StreamView:
 
 
 def live_view(
-    snapshot: Mapping[str, Any] | None, stream: StreamView, started_at: float, now: float, rows_max: int
+    snapshot: Snapshot | None, stream: StreamView, started_at: float, now: float, rows_max: int
 ) -> RenderableType:
     """Render the live view in at most *rows_max* rows. The most important lines come first."""
     lines = _headline(snapshot, stream, started_at, now)
@@ -63,8 +63,8 @@ def live_view(
     return Text("\n", no_wrap=True, overflow="ellipsis").join(lines[:rows_max])
 
 
-def _headline(snapshot: Mapping[str, Any] | None, stream: StreamView, started_at: float, now: float) -> list[Text]:
-    leader = snapshot["leader"] if snapshot else None
+def _headline(snapshot: Snapshot | None, stream: StreamView, started_at: float, now: float) -> list[Text]:
+    leader = snapshot.leader if snapshot else None
     last = stream.last
     if last is None:
         progress = Text("no flashblock yet", style="bold")
@@ -77,52 +77,49 @@ def _headline(snapshot: Mapping[str, Any] | None, stream: StreamView, started_at
         f"up {up_s // 3600:d}:{up_s // 60 % 60:02d}:{up_s % 60:02d}, {stream.transactions:,} transactions "
         f"({stream.rate_tps(now):.0f}/s), {stream.gaps} gaps; Ctrl-C stops the cluster"
     )
-    leads = f"{leader['group']} leads (epoch {leader['epoch']})" if leader else "no leader"
+    leads = f"{leader[0].name} leads (epoch {leader[1].epoch})" if leader else "no leader"
     return [Text(f"{leads}, ", style="bold") + progress, Text(totals, style="dim")]
 
 
-def status_line(snapshot: Mapping[str, Any] | None, stream: StreamView, now: float) -> str:
+def status_line(snapshot: Snapshot | None, stream: StreamView, now: float) -> str:
     """Return a one-line version of the live view, for output that is not a terminal."""
-    leader = snapshot["leader"] if snapshot else None
+    leader = snapshot.leading_group if snapshot else None
     last = stream.last
     at = f"block {last.number} index {last.index} epoch {last.epoch}" if last else "no flashblock yet"
-    restarts = sum(map(unplanned_restarts, _entries(snapshot))) if snapshot else 0
-    silent = sum(entry["status"] is None for entry in _entries(snapshot)) if snapshot else 0
+    restarts = sum(each.process.unplanned_restarts for each in snapshot.endpoints.components()) if snapshot else 0
+    silent = sum(status is None for status in snapshot.statuses.values()) if snapshot else 0
     return (
-        f"leader {leader['group'] if leader else '–'}  {at}  flashblocks {stream.flashblocks}  "
+        f"leader {leader.name if leader else '–'}  {at}  flashblocks {stream.flashblocks}  "
         f"transactions {stream.transactions} ({stream.rate_tps(now):.0f}/s)  gaps {stream.gaps}  "
         f"unresponsive components {silent}  restarts {restarts}"
     )
 
 
-def groups_table(snapshot: Mapping[str, Any]) -> list[Text]:
+def groups_table(snapshot: Snapshot) -> list[Text]:
     """Return a header and a line per sequencer group, with its latest block, its role and its components' states."""
     rows = []
-    for group in snapshot["groups"]:
-        states = [_state_cell(group["actors"].get(component)) for component in GROUP_COLUMNS]
-        if conductor := group["actors"].get("conductor", {}).get("status"):
+    for group in snapshot.endpoints.groups:
+        states = [
+            _state_cell(snapshot.status(group, component)) if component in group.actors else Text("none", style="dim")
+            for component in GROUP_COLUMNS
+        ]
+        if conductor := snapshot.status(group, "conductor"):
             leads = role(conductor) == "leader"
             states[0] = Text(role(conductor), style=f"{'bold ' if leads else ''}{states[0].style}")
-        rows.append([Text(group["name"]), _block_cell(group.get("head")), *states])
+        rows.append([Text(group.name), _block_cell(group_head(snapshot, group)), *states])
     return _table(("group", "block", *GROUP_COLUMNS), rows)
 
 
-def addresses_table(snapshot: Mapping[str, Any]) -> list[Text]:
+def addresses_table(snapshot: Snapshot) -> list[Text]:
     """Return a header and a line per rpc-node, proxy, ingress and conductor, with its state and its URL."""
-    entries = [
-        *((entry["name"], entry, entry["http"]) for entry in snapshot["rpc_nodes"]),
-        *((entry["name"], entry, entry["ws"]) for entry in snapshot["proxies"]),
-        *((entry["name"], entry, entry["http"]) for entry in snapshot["ingress"]),
-        *(
-            (f"{group['name']}/conductor", entry, entry["rpc"])
-            for group in snapshot["groups"]
-            if (entry := group["actors"].get("conductor"))
-        ),
-    ]
-    rows = [
-        [Text(name), _block_cell((entry["status"] or {}).get("number")), _state_cell(entry), Text(url)]
-        for name, entry, url in entries
-    ]
+    rows = []
+    for component in LISTED_SERVERS:
+        for each in snapshot.endpoints.components():
+            if each.component == component:
+                status = snapshot.statuses[each.actor_name]
+                url = each.process.ws if component == "websocket-proxy" else each.process.status_url
+                number = (status or NO_STATUS).number
+                rows.append([Text(each.short_name), _block_cell(number), _state_cell(status), Text(url)])
     return _table(("server", "block", "state", "URL"), rows)
 
 
@@ -141,40 +138,30 @@ def _block_cell(number: int | None) -> Text:
     return Text("" if number is None or number < 0 else str(number))
 
 
-def _state_cell(entry: Mapping[str, Any] | None) -> Text:
-    if entry is None:
-        return Text("none", style="dim")
-    status = entry["status"]
+def _state_cell(status: Status | None) -> Text:
     return Text(state_word(status), style=_STYLES[BAD if status is None else health_grade(status)])
 
 
-def describe_versions(snapshot: Mapping[str, Any]) -> list[str]:
+def describe_versions(snapshot: Snapshot) -> list[str]:
     """Return one line per version. If there are several, name their components."""
     components: dict[str, list[str]] = {}
-    for group in snapshot["groups"]:
-        versions = {name: version_of(entry["status"]) for name, entry in group["actors"].items()}
-        is_uniform = len(set(versions.values())) == 1
-        for name, version in versions.items():
-            if version is not None:
-                components.setdefault(str(version), []).append(group["name"] + ("" if is_uniform else f"/{name}"))
-    for entry in (*snapshot["proxies"], *snapshot["rpc_nodes"], *snapshot["ingress"]):
-        if (version := version_of(entry["status"])) is not None:
-            components.setdefault(str(version), []).append(entry["name"])
+    entries = snapshot.endpoints.components()
+    versions = {name: (status or NO_STATUS).version for name, status in snapshot.statuses.items()}
+    for each in entries:
+        if (version := versions[each.actor_name]) is not None:
+            is_uniform = all(
+                versions[other.actor_name] == version for other in entries if other.instance == each.instance
+            )
+            components.setdefault(str(version), []).append(each.instance if is_uniform else each.actor_name)
     if len(components) == 1:
         return [f"version {version}" for version in components]
     return [f"version {version}: {', '.join(dict.fromkeys(names))}" for version, names in components.items()]
 
 
-def describe_incompatible_peers(snapshot: Mapping[str, Any]) -> list[str]:
+def describe_incompatible_peers(snapshot: Snapshot) -> list[str]:
     """Return a line for each Raft peer that a conductor rejects because of its protocol version."""
-    conductors = {group["name"]: group["actors"]["conductor"]["status"] or {} for group in snapshot["groups"]}
     return [
-        f"{name}: {message}"
-        for name, status in conductors.items()
-        for message in status.get("raft", {}).get("incompatible", {}).values()
+        f"{group.name}: {message}"
+        for group in snapshot.endpoints.groups
+        for message in (snapshot.status(group, "conductor") or NO_STATUS).raft.incompatible.values()
     ]
-
-
-def _entries(snapshot: Mapping[str, Any]) -> list[Mapping[str, Any]]:
-    of_groups = [entry for group in snapshot["groups"] for entry in group["actors"].values()]
-    return [*of_groups, *snapshot["proxies"], *snapshot["rpc_nodes"], *snapshot["ingress"]]

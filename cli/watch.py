@@ -32,7 +32,7 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Print flashblocks until interrupted or ``--count`` is reached."""
-    urls = options.url or load_endpoints(find_cluster(options.name))["stream"]
+    urls = options.url or load_endpoints(find_cluster(options.name)).stream
     asyncio.run(_watch(urls, options.count, options.json))
     return 0
 

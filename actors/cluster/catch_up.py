@@ -37,12 +37,12 @@ class CatchUpDeadline:
     async def _sample(self) -> dict[tuple[str, str], int]:
         """Return numbers that rise with progress, by component and kind of work."""
         endpoints = self._cluster.endpoints()
-        preparations = read_preparations(Path(endpoints["data_dir"]))  # only this host's
+        preparations = read_preparations(Path(endpoints.data_dir))  # only this host's
         sample = {(name, each.task): each.sequence for name, each in preparations.items()}
-        urls = [group["actors"][actor]["rpc"] for group in endpoints["groups"] for actor in EXECUTION_CLIENTS]
+        urls = [group.actors[actor].rpc for group in endpoints.groups for actor in EXECUTION_CLIENTS]
         for url, status in zip(urls, await asyncio.gather(*map(self._cluster.status, urls)), strict=True):
-            if status is not None and status.get("highest_block") is not None:
-                sample[url, "blocks"] = status["number"] - status["highest_block"]
-                for key in ("state_sync_percent", "state_sync_bytes"):
-                    sample[url, key] = status.get(key) or 0
+            if status is not None and status.highest_block is not None:
+                sample[url, "blocks"] = (status.number or 0) - status.highest_block
+                sample[url, "state percent"] = status.state_sync_percent or 0
+                sample[url, "state bytes"] = status.state_sync_bytes or 0
         return sample

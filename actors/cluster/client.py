@@ -5,17 +5,19 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
+import msgspec
 import orjson
 
+from flashblocks.actors.cluster.endpoints import ComponentEntry, Endpoints, Group, decode_endpoints
 from flashblocks.actors.cluster.errors import ClusterError as ClusterError  # noqa: PLC0414 – re-exported
 from flashblocks.actors.cluster.plan import JWT_FILE
+from flashblocks.actors.cluster.status import Status, parse_status
 from flashblocks.actors.component.chain_files import read_jwt_secret
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
-from flashblocks.conductor.health import UnhealthyReason
 from flashblocks.conductor.lag import BlockStatus, is_in_sync
 from flashblocks.wire.jsonrpc import METHOD_NOT_FOUND
 from flashblocks.wire.jwt import TokenError
@@ -25,19 +27,7 @@ POLL_S = 0.05
 STATUS_S_MAX = 1.0
 TRANSFER_S_MAX = 10.0
 HTTP_OK = 200
-EDGE_COMPONENTS = {"proxies": "websocket-proxy", "rpc_nodes": "rpc-node", "ingress": "ingress"}
 EXECUTION_CLIENTS = ("fallback-el", "builder")
-# The address at which each group member serves `flashblocks_status`. rollup-boost's engine port requires a JWT.
-STATUS_ADDRESS_KEYS = {
-    "op-node": "rpc",
-    "conductor": "rpc",
-    "rollup-boost": "debug",
-    "builder": "rpc",
-    "fallback-el": "rpc",
-}
-
-Group = dict[str, Any]
-"""A sequencer group's entry in ``endpoints.json``."""
 
 
 class _Block(NamedTuple):
@@ -61,18 +51,16 @@ class ClusterClient:
         self._secret_path = secret_path
         self._clients: dict[str, RpcClient] = {}
 
-    def endpoints(self) -> dict[str, Any]:
+    def endpoints(self) -> Endpoints:
         """Return the current contents of endpoints.json. Raises ClusterError if it cannot be read."""
         try:
-            found: dict[str, Any] = orjson.loads(self.endpoints_path.read_bytes())
-        except (OSError, orjson.JSONDecodeError) as error:
+            return decode_endpoints(self.endpoints_path.read_bytes())
+        except (OSError, msgspec.DecodeError) as error:
             raise ClusterError(f"no running cluster: {self.endpoints_path}: {error}") from None
-        return found
 
     def groups(self) -> list[Group]:
         """Return the groups of endpoints.json."""
-        groups: list[Group] = self.endpoints()["groups"]
-        return groups
+        return self.endpoints().groups
 
     def client(self, url: str) -> RpcClient:
         """Return the cached RPC client for a URL, creating it on first use."""
@@ -86,7 +74,7 @@ class ClusterClient:
         """
         return find_secret(self.endpoints(), self.endpoints_path, self._secret_path)
 
-    async def status(self, url: str, component: str = "") -> dict[str, Any] | None:
+    async def status(self, url: str, component: str = "") -> Status | None:
         """Return a component's status, or None if it does not respond."""
         client = self.client(url)
         try:
@@ -96,23 +84,31 @@ class ClusterClient:
             else:
                 response = await client.call("flashblocks_status", timeout_s=STATUS_S_MAX)
         except RpcRejected as error:
-            return await external_binary_status(client, component) if error.code == METHOD_NOT_FOUND else None
+            response = await external_binary_status(client, component) if error.code == METHOD_NOT_FOUND else None
         except RpcNoResponse:
             return None
-        return response if isinstance(response, dict) else None
+        return parse_status(response)
 
-    async def find_leader(self, groups: Sequence[Group]) -> tuple[Group, dict[str, Any]] | None:
+    async def conductor_status(self, group: Group) -> Status | None:
+        """Return the status of a group's conductor, or None if it does not respond."""
+        return await self.status(group.conductor.rpc, "conductor")
+
+    async def statuses(self, components: Sequence[ComponentEntry]) -> dict[str, Status | None]:
+        """Query *components* concurrently and return their statuses by actor name."""
+        found = await asyncio.gather(*(self.status(each.process.status_url, each.component) for each in components))
+        return {each.actor_name: status for each, status in zip(components, found, strict=True)}
+
+    async def find_leader(self, groups: Sequence[Group]) -> tuple[Group, Status] | None:
         """Query the conductors of *groups* and return the leader's (group, conductor status), or None if none leads."""
-        urls = [group["actors"]["conductor"]["rpc"] for group in groups]
-        statuses = await asyncio.gather(*(self.status(url, "conductor") for url in urls))
+        statuses = await asyncio.gather(*map(self.conductor_status, groups))
         return select_leader(zip(groups, statuses, strict=True))
 
-    async def active_leader(self) -> tuple[Group, dict[str, Any]] | None:
+    async def active_leader(self) -> tuple[Group, Status] | None:
         """Return the (group, conductor status) of the leader if it is sequencing, otherwise None."""
         found = await self.find_leader(self.groups())
-        return found if found is not None and found[1].get("active") else None
+        return found if found is not None and found[1].active else None
 
-    async def wait_for_leader(self, timeout_s: float) -> tuple[Group, dict[str, Any]]:
+    async def wait_for_leader(self, timeout_s: float) -> tuple[Group, Status]:
         """Wait until a leader is sequencing and return its (group, status). Raises ClusterError after `timeout_s`."""
         deadline = time.monotonic() + timeout_s
         while (found := await self.active_leader()) is None:
@@ -122,7 +118,7 @@ class ClusterClient:
         return found
 
     async def wait_for_successor(
-        self, old: Group, old_status: dict[str, Any], since: float, timeout_s: float
+        self, old: Group, old_status: Status, since: float, timeout_s: float
     ) -> dict[str, Any]:
         """Wait until another group or epoch is sequencing, and return `{group, epoch, active, took_ms}`.
 
@@ -130,16 +126,16 @@ class ClusterClient:
         """
         while time.monotonic() - since < timeout_s:
             if (found := await self.active_leader()) is not None:
-                name = found[0]["name"]
-                epoch = found[1].get("epoch") or 0
-                if (name, epoch) != (old["name"], old_status.get("epoch") or 0):
+                name = found[0].name
+                epoch = found[1].epoch
+                if (name, epoch) != (old.name, old_status.epoch):
                     return {"group": name, "epoch": epoch, "active": True, "took_ms": (time.monotonic() - since) * 1000}
             await asyncio.sleep(POLL_S)
         raise ClusterError(f"no new active leader within {timeout_s:.0f} s; check: flashblocks status")
 
     async def transfer_leadership(self, leader: Group, successor: str | None = None) -> None:
         """Ask the leader to hand over to the named group, or to one of its choice. Raises ClusterError on failure."""
-        conductor = self.client(leader["actors"]["conductor"]["rpc"])
+        conductor = self.client(leader.conductor.rpc)
         try:
             if successor is None:
                 await conductor.call("conductor_transferLeader", timeout_s=TRANSFER_S_MAX)
@@ -150,16 +146,16 @@ class ClusterClient:
                 raise ClusterError(f"{successor} is not a member of the Raft cluster")
             await conductor.call("conductor_transferLeaderToServer", successor, address, timeout_s=TRANSFER_S_MAX)
         except (RpcRejected, RpcNoResponse) as error:
-            raise ClusterError(f"{leader['name']} did not transfer leadership: {error}") from None
+            raise ClusterError(f"{leader.name} did not transfer leadership: {error}") from None
 
     async def is_in_sync(self, group: Group) -> bool:
         """Return whether a group's conductor reports no lag, and its execution clients have a recent committed head."""
-        conductor = await self.status(group["actors"]["conductor"]["rpc"], "conductor")
-        if conductor is None or conductor.get("health") == UnhealthyReason.LAGGING.name.lower():
+        conductor = await self.conductor_status(group)
+        if conductor is None or conductor.is_lagging:
             return False
-        clients = [(one["name"], one["actors"][actor]["rpc"]) for one in self.groups() for actor in EXECUTION_CLIENTS]
+        clients = [(one.name, one.actors[actor].rpc) for one in self.groups() for actor in EXECUTION_CLIENTS]
         heads = await asyncio.gather(*(self._block(url, "latest") for _, url in clients))
-        own = {head for (name, _), head in zip(clients, heads, strict=True) if name == group["name"]}
+        own = {head for (name, _), head in zip(clients, heads, strict=True) if name == group.name}
         reference = await self.best_informed_conductor()
         if reference is None:
             return False
@@ -171,32 +167,28 @@ class ClusterClient:
         newest = max((head.timestamp for head in committed), default=0)
         return own <= committed and all(is_in_sync(newest - head.timestamp) for head in committed & own)
 
-    async def best_informed_conductor(self) -> tuple[Group, dict[str, Any]] | None:
+    async def best_informed_conductor(self) -> tuple[Group, Status] | None:
         """Return the (group, conductor status) of the leader or else of the newest replicated state; None if none."""
         groups = self.groups()
-        statuses = await asyncio.gather(
-            *(self.status(each["actors"]["conductor"]["rpc"], "conductor") for each in groups)
-        )
+        statuses = await asyncio.gather(*map(self.conductor_status, groups))
         found = [(group, status) for group, status in zip(groups, statuses, strict=True) if status is not None]
-        return select_leader(found) or max(
-            found, key=lambda each: (each[1].get("epoch") or 0, each[1].get("sealed") or 0), default=None
-        )
+        return select_leader(found) or max(found, key=lambda each: (each[1].epoch, each[1].sealed or 0), default=None)
 
-    async def block_status(self, reference: tuple[Group, dict[str, Any]], number: int, block_hash: str) -> BlockStatus:
+    async def block_status(self, reference: tuple[Group, Status], number: int, block_hash: str) -> BlockStatus:
         """Return whether a block is on the committed chain, according to the `best_informed_conductor`.
 
         Its group's execution clients answer for blocks that are too old for the replicated state, and for conductors
         that lack the method.
         """
         group, status = reference
-        conductor = self.client(group["actors"]["conductor"]["rpc"])
+        conductor = self.client(group.conductor.rpc)
         with contextlib.suppress(RpcRejected, RpcNoResponse):
             found = BlockStatus(await conductor.call("flashblocks_blockStatus", hex(number), block_hash))
-            if found is not BlockStatus.UNKNOWN or number > status["sealed"]:
+            if found is not BlockStatus.UNKNOWN or number > (status.sealed or 0):
                 return found
-        if status.get("health") != UnhealthyReason.LAGGING.name.lower():
+        if not status.is_lagging:
             for client in EXECUTION_CLIENTS:
-                if (block := await self._block(group["actors"][client]["rpc"], hex(number))) is not None:
+                if (block := await self._block(group.actors[client].rpc, hex(number))) is not None:
                     return BlockStatus.COMMITTED if block.hash == block_hash else BlockStatus.NOT_COMMITTED
         return BlockStatus.UNKNOWN
 
@@ -235,35 +227,22 @@ async def external_binary_status(client: RpcClient, component: str) -> dict[str,
         return None
 
 
-def iter_components(endpoints: Mapping[str, Any]) -> Iterator[tuple[str, str, Mapping[str, Any], str]]:
-    """Yield (instance, component, entry, status URL) for every component, in a fixed order with groups first."""
-    for group in endpoints["groups"]:
-        for component, entry in group["actors"].items():
-            # In a multi-host cluster, only rollup-boost's read-only metrics port is reachable from other hosts.
-            yield group["name"], component, entry, entry.get("metrics") or entry[STATUS_ADDRESS_KEYS[component]]
-    for key, component in EDGE_COMPONENTS.items():
-        for entry in endpoints[key]:
-            yield entry["name"], component, entry, entry["http"]
-
-
-def find_secret(endpoints: dict[str, Any], endpoints_path: Path, named: Path | None = None) -> Secret | None:
+def find_secret(endpoints: Endpoints, endpoints_path: Path, named: Path | None = None) -> Secret | None:
     """Read the JWT secret from the file *named*, or else from the default locations.
 
     Return None if none is readable.
     """
     sibling = endpoints_path.with_name(JWT_FILE)
-    for path in (named,) if named is not None else (Path(endpoints.get("jwt_secret", sibling)), sibling):
+    for path in (named,) if named is not None else (Path(endpoints.jwt_secret), sibling):
         with contextlib.suppress(OSError, TokenError):
             return read_jwt_secret(str(path))
     return None
 
 
-def select_leader(statuses: Iterable[tuple[Group, dict[str, Any] | None]]) -> tuple[Group, dict[str, Any]] | None:
+def select_leader(statuses: Iterable[tuple[Group, Status | None]]) -> tuple[Group, Status] | None:
     """Return the (group, conductor status) pair of the leader, including a leader by operator override.
 
     If two groups claim leadership, the higher epoch wins, because the replicated state rejects the other's entries.
     """
-    claims = [
-        (group, status) for group, status in statuses if status and status.get("role") in ("leader", "overridden")
-    ]
-    return max(claims, key=lambda claim: claim[1].get("epoch") or 0, default=None)
+    claims = [(group, status) for group, status in statuses if status and status.role in ("leader", "overridden")]
+    return max(claims, key=lambda claim: claim[1].epoch, default=None)

@@ -1,15 +1,25 @@
-"""Builds ``endpoints.json``, the machine-readable list of a cluster's addresses and processes."""
+"""``endpoints.json``, the machine-readable list of a cluster's addresses and processes.
+
+Readers ignore unknown keys. A new field needs a default, because a running cluster of an earlier release lacks it.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 import orjson
 
-from flashblocks.actors.cluster.plan import GENESIS_FILE, JWT_FILE, LOG_DIRECTORY, ClusterOptions, ComponentPlan
+from flashblocks.actors.cluster.plan import (
+    GENESIS_FILE,
+    JWT_FILE,
+    LOG_DIRECTORY,
+    Addresses,
+    ClusterOptions,
+    ComponentPlan,
+)
 from flashblocks.actors.cluster.restarts import Restarts
 from flashblocks.execution.accounts import TEST_ACCOUNTS, FundedAccount
 from flashblocks.wire.keccak import keccak256
@@ -17,6 +27,175 @@ from flashblocks.wire.keccak import keccak256
 ACCOUNTS_FILE = "accounts.json"
 """Accounts generated for a forked chain on which anvil's default accounts are unusable."""
 GROUP_COMPONENTS = ("op-node", "conductor", "rollup-boost", "builder", "fallback-el")
+
+
+class Process(Addresses, frozen=True, kw_only=True):
+    """A component's process and addresses. A default from a factory is written too, despite `omit_defaults`."""
+
+    name: str = ""  # the instance; empty in a group
+    host: str = ""  # empty on a single machine
+    pid: int = msgspec.field(default_factory=int)  # 0 while there is no process
+    restarts: int = msgspec.field(default_factory=int)
+    planned_restarts: int = msgspec.field(default_factory=int)
+    out_of_memory_kills: int = msgspec.field(default_factory=int)
+
+    @property
+    def status_url(self) -> str:
+        """The URL that serves the status. Of rollup-boost's ports, other hosts reach only the one for metrics."""
+        return self.metrics or self.debug or self.rpc or self.http
+
+    @property
+    def unplanned_restarts(self) -> int:
+        """How often the component was restarted after it crashed or was killed."""
+        return self.restarts - self.planned_restarts
+
+
+class Group(msgspec.Struct, frozen=True):
+    """A sequencer group."""
+
+    name: str
+    actors: dict[str, Process]  # by component
+
+    @property
+    def conductor(self) -> Process:
+        """The group's conductor."""
+        return self.actors["conductor"]
+
+
+class ComponentEntry(NamedTuple):
+    """A process with the names of its instance and its component, such as ``proxy-0`` and ``websocket-proxy``."""
+
+    instance: str
+    component: str
+    process: Process
+
+    @property
+    def actor_name(self) -> str:
+        """The actor's unique name, such as ``proxy-0/websocket-proxy``."""
+        return f"{self.instance}/{self.component}"
+
+    @property
+    def short_name(self) -> str:
+        """The name of the instance if it has only this component, otherwise that of the actor."""
+        return self.process.name or self.actor_name
+
+
+class RpcUrls(msgspec.Struct, frozen=True):
+    """The URLs of the first rpc-node."""
+
+    http: str
+    ws: str
+
+
+class AccountEntry(msgspec.Struct, frozen=True):
+    """A funded development account."""
+
+    address: str
+    private_key: str
+
+
+class Forked(msgspec.Struct, frozen=True, kw_only=True):
+    """The block of the live chain at which the chain was forked, and the sources of its state."""
+
+    chain_id: int = msgspec.field(name="chainId")
+    number: int
+    hash: str
+    time: int
+    endpoints: list[str]
+    directory: str
+
+
+class LocalRay(msgspec.Struct, frozen=True):
+    """The Ray instance of a single-machine cluster."""
+
+    address: str
+    dashboard: str | None = None
+
+
+class HostEntry(msgspec.Struct, frozen=True, kw_only=True):
+    """A host of a multi-host cluster."""
+
+    address: str
+    role: str = msgspec.field(name="for")
+    alive: bool
+    instances: list[str]
+
+
+class Listener(msgspec.Struct, frozen=True, kw_only=True):
+    """A listening socket that other hosts can reach."""
+
+    address: str
+    port: int
+    component: str
+    server: str
+    for_whom: str
+
+
+class Endpoints(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The content of ``endpoints.json``."""
+
+    name: str
+    chain_id: int
+    rpc: RpcUrls | None
+    stream: list[str]
+    page: str | None
+    jaeger: str | None
+    accounts: list[AccountEntry]
+    forked: Forked | None = None
+    groups: list[Group]
+    proxies: list[Process]
+    rpc_nodes: list[Process]
+    ingress: list[Process]
+    others: list[Process]
+    block_time_s: int | float
+    flashblock_time_ms: int
+    genesis_hash: str | None
+    data_dir: str
+    log_dir: str
+    genesis: str
+    jwt_secret: str
+    # A single machine
+    ray: LocalRay | None = None
+    # Multiple hosts
+    hosts: list[HostEntry] = []
+    keeper: list[str] = []  # the URLs at which the controller may run
+    listens: list[Listener] = []
+    ray_address: str = ""
+    remarks: list[str] | None = None
+
+    def edge(self) -> dict[str, list[Process]]:
+        """Return the proxies, rpc-nodes and ingresses, by component."""
+        return {"websocket-proxy": self.proxies, "rpc-node": self.rpc_nodes, "ingress": self.ingress}
+
+    def components(self) -> list[ComponentEntry]:
+        """Return the components of the groups, then those of the edge. The `others` have no status."""
+        return [
+            *(ComponentEntry(group.name, *each) for group in self.groups for each in group.actors.items()),
+            *(ComponentEntry(each.name, component, each) for component, found in self.edge().items() for each in found),
+        ]
+
+    def pids(self) -> dict[str, int]:
+        """Return the pid of every component that has one, by `ComponentEntry.short_name`."""
+        processes = {each.short_name: each.process for each in self.components()}
+        processes |= {each.name: each for each in self.others}
+        return {name: each.pid for name, each in processes.items() if each.pid}
+
+    def encode(self) -> bytes:
+        """Return the content of the file."""
+        return msgspec.json.format(msgspec.json.encode(self))
+
+
+def decode_endpoints(content: bytes | str) -> Endpoints:
+    """Parse ``endpoints.json``. Raise `msgspec.DecodeError` if it is malformed."""
+    return msgspec.json.decode(content, type=Endpoints)
+
+
+def read_endpoints(path: Path) -> Endpoints | None:
+    """Return the ``endpoints.json`` at *path*, or None if it has not been written yet."""
+    try:
+        return decode_endpoints(path.read_bytes())
+    except (OSError, msgspec.DecodeError):
+        return None
 
 
 def describe_endpoints(
@@ -27,54 +206,44 @@ def describe_endpoints(
     restarts: Mapping[str, Restarts],
     data_dir: Path,
     chain: Mapping[str, Any],
-) -> dict[str, Any]:
+) -> Endpoints:
     """Return the content of ``endpoints.json``. *pids* and *restarts* are keyed by actor name."""
-    entries = {each.actor_name: _component_entry(each, pids, restarts) for each in plan}
-    by_component = {
-        component: [entries[each.actor_name] for each in plan if each.component == component]
-        for component in ("websocket-proxy", "rpc-node", "ingress")
-    }
-    first_rpc = by_component["rpc-node"][:1]
-    return {
-        "name": options.name,
-        "chain_id": options.chain_id,
-        "rpc": {"http": first_rpc[0]["http"], "ws": first_rpc[0]["ws"]} if first_rpc else None,
-        "stream": [proxy["ws"] for proxy in by_component["websocket-proxy"]],
-        "page": next((each.addresses["http"] for each in plan if each.component == "page"), None),
-        "jaeger": next((each.addresses["http"] for each in plan if each.component == "jaeger"), None),
-        "accounts": [
-            {"address": checksum_address(funded.address), "private_key": "0x" + funded.private_key.hex()}
+    processes = {each.actor_name: _describe_process(each, pids, restarts) for each in plan}
+    edge = ("websocket-proxy", "rpc-node", "ingress")
+    proxies, rpc_nodes, ingresses = (
+        [processes[each.actor_name] for each in plan if each.component == component] for component in edge
+    )
+    return Endpoints(
+        name=options.name,
+        chain_id=options.chain_id,
+        rpc=RpcUrls(rpc_nodes[0].http, rpc_nodes[0].ws) if rpc_nodes else None,
+        stream=[proxy.ws for proxy in proxies],
+        page=next((each.addresses.http for each in plan if each.component == "page"), None),
+        jaeger=next((each.addresses.http for each in plan if each.component == "jaeger"), None),
+        accounts=[
+            AccountEntry(checksum_address(funded.address), "0x" + funded.private_key.hex())
             for funded in read_generated_accounts(data_dir) or TEST_ACCOUNTS
             if "funded" not in chain or "0x" + funded.address.hex() in chain["funded"]
         ],
-        **({"forked": chain["forked"]} if "forked" in chain else {}),
-        "groups": [
-            {
-                "name": instance,
-                "actors": {
-                    component: entries[f"{instance}/{component}"]
-                    for component in GROUP_COMPONENTS
-                    if f"{instance}/{component}" in entries
-                },
-            }
-            for instance in dict.fromkeys(each.instance for each in plan if each.component in GROUP_COMPONENTS)
+        forked=msgspec.convert(chain["forked"], Forked) if "forked" in chain else None,
+        groups=[
+            Group(
+                name, {each: processes[f"{name}/{each}"] for each in GROUP_COMPONENTS if f"{name}/{each}" in processes}
+            )
+            for name in dict.fromkeys(each.instance for each in plan if each.component in GROUP_COMPONENTS)
         ],
-        "proxies": by_component["websocket-proxy"],
-        "rpc_nodes": by_component["rpc-node"],
-        "ingress": by_component["ingress"],
-        "others": [
-            entries[each.actor_name]
-            for each in plan
-            if each.component not in GROUP_COMPONENTS and each.component not in by_component
-        ],
-        "block_time_s": options.block_time_s,
-        "flashblock_time_ms": options.flashblock_time_ms,
-        "genesis_hash": chain.get("genesis_hash"),
-        "data_dir": str(data_dir),
-        "log_dir": str(data_dir / LOG_DIRECTORY),
-        "genesis": str(data_dir / GENESIS_FILE),
-        "jwt_secret": str(data_dir / JWT_FILE),
-    }
+        proxies=proxies,
+        rpc_nodes=rpc_nodes,
+        ingress=ingresses,
+        others=[processes[each.actor_name] for each in plan if each.component not in (*GROUP_COMPONENTS, *edge)],
+        block_time_s=options.block_time_s,
+        flashblock_time_ms=options.flashblock_time_ms,
+        genesis_hash=chain.get("genesis_hash"),
+        data_dir=str(data_dir),
+        log_dir=str(data_dir / LOG_DIRECTORY),
+        genesis=str(data_dir / GENESIS_FILE),
+        jwt_secret=str(data_dir / JWT_FILE),
+    )
 
 
 def read_generated_accounts(data_dir: Path) -> tuple[FundedAccount, ...]:
@@ -86,11 +255,14 @@ def read_generated_accounts(data_dir: Path) -> tuple[FundedAccount, ...]:
     return tuple(FundedAccount(bytes.fromhex(one["address"]), bytes.fromhex(one["private_key"])) for one in found)
 
 
-def _component_entry(plan: ComponentPlan, pids: Mapping[str, int], restarts: Mapping[str, Restarts]) -> dict[str, Any]:
-    name = {} if plan.component in GROUP_COMPONENTS else {"name": plan.instance}
-    host = {"host": plan.host} if plan.host else {}
-    counts = msgspec.structs.asdict(restarts.get(plan.actor_name, Restarts()))
-    return {**name, **host, "pid": pids.get(plan.actor_name, 0), **plan.addresses, **counts}
+def _describe_process(plan: ComponentPlan, pids: Mapping[str, int], restarts: Mapping[str, Restarts]) -> Process:
+    return Process(
+        name="" if plan.component in GROUP_COMPONENTS else plan.instance,
+        host=plan.host,
+        pid=pids.get(plan.actor_name, 0),
+        **msgspec.structs.asdict(plan.addresses),
+        **msgspec.structs.asdict(restarts.get(plan.actor_name, Restarts())),
+    )
 
 
 def checksum_address(address: bytes) -> str:

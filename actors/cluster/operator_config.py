@@ -11,30 +11,29 @@ from typing import Any
 
 import orjson
 
+from flashblocks.actors.cluster.endpoints import Endpoints, Group
+
 OPERATOR_CONFIG_FILE = "op-conductor-ops.toml"
 
 
-def operator_config(endpoints: Mapping[str, Any]) -> str:
+def operator_config(endpoints: Endpoints) -> str:
     """Return the TOML text for the cluster that *endpoints* (``endpoints.json``) describes."""
-    groups = endpoints["groups"]
-    names = [group["name"] for group in groups]
+    groups = endpoints.groups
+    names = [group.name for group in groups]
     return "\n".join(
         [
-            _toml_table(f"networks.{_toml_value(endpoints['name'])}", {"sequencers": names}),
-            *(
-                _toml_table(f"sequencers.{_toml_value(group['name'])}", _sequencer_entry(group["actors"]))
-                for group in groups
-            ),
+            _toml_table(f"networks.{_toml_value(endpoints.name)}", {"sequencers": names}),
+            *(_toml_table(f"sequencers.{_toml_value(group.name)}", _sequencer_entry(group)) for group in groups),
         ]
     )
 
 
-def _sequencer_entry(actors: Mapping[str, Mapping[str, Any]]) -> dict[str, Any]:
+def _sequencer_entry(group: Group) -> dict[str, Any]:
     return {
-        "raft_addr": actors["conductor"]["raft"],
-        "conductor_rpc_url": actors["conductor"]["rpc"],
-        "node_rpc_url": actors["op-node"]["rpc"],
-        "rollup_boost_debug_rpc_url": actors["rollup-boost"]["debug"],
+        "raft_addr": group.conductor.raft,
+        "conductor_rpc_url": group.conductor.rpc,
+        "node_rpc_url": group.actors["op-node"].rpc,
+        "rollup_boost_debug_rpc_url": group.actors["rollup-boost"].debug,
         "voting": True,
     }
 

@@ -209,6 +209,24 @@ class ClusterOptions(msgspec.Struct, frozen=True, kw_only=True):
         return all(spec_for_group(self.seats.get(component, []), group) for group in range(self.groups))
 
 
+class Addresses(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The URLs of a component's servers; empty for those that it lacks. The names are keys of ``endpoints.json``."""
+
+    rpc: str = ""
+    engine: str = ""
+    debug: str = ""
+    health: str = ""
+    http: str = ""
+    ws: str = ""
+    raft: str = ""  # host:port
+    metrics: str = ""
+    otlp: str = ""
+
+    def by_server(self) -> dict[str, str]:
+        """Return the URLs of the servers that the component has."""
+        return {server: url for server in Addresses.__struct_fields__ if (url := getattr(self, server))}
+
+
 class ComponentPlan(msgspec.Struct, frozen=True, kw_only=True):
     """One component of the cluster: its type, settings and addresses."""
 
@@ -216,7 +234,7 @@ class ComponentPlan(msgspec.Struct, frozen=True, kw_only=True):
     instance: str  # "sequencer-0", "proxy-1", …
     group: int  # the sequencer group, or the index among instances of this component
     settings: dict[str, Any]
-    addresses: dict[str, str]  # as written to endpoints.json: {"rpc": "http://…"}
+    addresses: Addresses
     host: str = ""  # address of the assigned host; empty on a single machine
 
     @property
@@ -349,7 +367,7 @@ class _PlanBuilder:
         instance: str,
         group: int,
         host: str,
-        addresses: dict[str, str],
+        addresses: Addresses,
         settings: dict[str, Any],
     ) -> ComponentPlan:
         settings = {
@@ -411,7 +429,7 @@ class _PlanBuilder:
             "sequencer_stopped": True,
             "conductor_enabled": True,
         }
-        return self._plan("op-node", instance, group, host, {"rpc": http_url(host, own.op_node_rpc)}, settings)
+        return self._plan("op-node", instance, group, host, Addresses(rpc=http_url(host, own.op_node_rpc)), settings)
 
     def conductor(self, group: int) -> ComponentPlan:
         instance, host, own = self._group(group)
@@ -442,11 +460,11 @@ class _PlanBuilder:
             "flashblock_time_ms": self.options.flashblock_time_ms,
             **self._rewind_settings(),
         }
-        addresses = {
-            "rpc": http_url(host, own.conductor_rpc),
-            "ws": ws_url(host, own.conductor_ws, "/ws"),
-            "raft": f"{host}:{own.conductor_raft}",
-        }
+        addresses = Addresses(
+            rpc=http_url(host, own.conductor_rpc),
+            ws=ws_url(host, own.conductor_ws, "/ws"),
+            raft=f"{host}:{own.conductor_raft}",
+        )
         return self._plan("conductor", instance, group, host, addresses, settings)
 
     def rollup_boost(self, group: int) -> ComponentPlan:
@@ -466,15 +484,15 @@ class _PlanBuilder:
             "flashblock_time_ms": self.options.flashblock_time_ms,
         }
         engine = http_url(inner, own.rollup_boost_engine)
-        addresses = {
-            "engine": engine,
-            "debug": http_url(inner, own.rollup_boost_debug),
-            "health": f"{engine}/healthz",
-            "ws": ws_url(inner, own.rollup_boost_ws),
-        }
+        addresses = Addresses(
+            engine=engine,
+            debug=http_url(inner, own.rollup_boost_debug),
+            health=f"{engine}/healthz",
+            ws=ws_url(inner, own.rollup_boost_ws),
+            metrics=http_url(host, own.rollup_boost_metrics) if self.is_placed else "",
+        )
         if self.is_placed:  # the servers above are on loopback, so other hosts need a read-only port
             settings |= {"metrics_host": host, "metrics_port": own.rollup_boost_metrics}
-            addresses["metrics"] = http_url(host, own.rollup_boost_metrics)
         return self._plan("rollup-boost", instance, group, host, addresses, settings)
 
     def builder(self, group: int) -> ComponentPlan:
@@ -492,11 +510,11 @@ class _PlanBuilder:
             "flashblock_time_ms": self.options.flashblock_time_ms,
             "peer_urls": self._execution_peer_urls(group, own.builder_rpc),
         }
-        addresses = {
-            "engine": http_url(self.placement.inner, own.builder_engine),
-            "rpc": http_url(host, own.builder_rpc),
-            "ws": ws_url(self.placement.inner, own.builder_ws),
-        }
+        addresses = Addresses(
+            engine=http_url(self.placement.inner, own.builder_engine),
+            rpc=http_url(host, own.builder_rpc),
+            ws=ws_url(self.placement.inner, own.builder_ws),
+        )
         return self._plan("builder", instance, group, host, addresses, settings)
 
     def fallback_el(self, group: int) -> ComponentPlan:
@@ -512,10 +530,10 @@ class _PlanBuilder:
             **({"second_opinions": False} if host in self.placement.groups[:group] else {}),
             "peer_urls": self._execution_peer_urls(group, own.fallback_el_rpc),
         }
-        addresses = {
-            "engine": http_url(self.placement.inner, own.fallback_el_engine),
-            "rpc": http_url(host, own.fallback_el_rpc),
-        }
+        addresses = Addresses(
+            engine=http_url(self.placement.inner, own.fallback_el_engine),
+            rpc=http_url(host, own.fallback_el_rpc),
+        )
         return self._plan("fallback-el", instance, group, host, addresses, settings)
 
     def _pruning_settings(self) -> dict[str, int]:
@@ -534,7 +552,7 @@ class _PlanBuilder:
             ws_url(address, group.conductor_ws, "/ws")
             for address, group in zip(self.placement.groups, self.ports.groups, strict=True)
         ]
-        addresses = {"ws": ws_url(host, port, "/ws"), "http": http_url(host, port)}
+        addresses = Addresses(ws=ws_url(host, port, "/ws"), http=http_url(host, port))
         settings = {
             **self._trusted_proxy_settings(),
             **self._jwt_settings(),
@@ -573,7 +591,7 @@ class _PlanBuilder:
                 "rewind_op_node_urls": [http_url(at, own.op_node_rpc) for at, own in groups],
                 "state_edits": not any(map(self._has_external_client, range(len(groups)))),
             }
-        addresses = {"http": http_url(host, port), "ws": ws_url(host, port)}
+        addresses = Addresses(http=http_url(host, port), ws=ws_url(host, port))
         return self._plan("rpc-node", f"rpc-{index}", index, host, addresses, settings)
 
     def ingress(self, index: int) -> ComponentPlan:
@@ -590,13 +608,13 @@ class _PlanBuilder:
             # rpc-nodes forward the address of the wallet that sent a transaction
             **self._trusted_proxy_settings(*self.placement.rpc_nodes),
         }
-        return self._plan("ingress", f"ingress-{index}", index, host, {"http": http_url(host, port)}, settings)
+        return self._plan("ingress", f"ingress-{index}", index, host, Addresses(http=http_url(host, port)), settings)
 
     def l1(self) -> ComponentPlan:
         host = self._l1_host
         port = self.ports.l1
         settings = {**self._genesis_settings(), "port": port}
-        return self._plan("l1", "l1", 0, host, {"http": http_url(host, port)}, settings)
+        return self._plan("l1", "l1", 0, host, Addresses(http=http_url(host, port)), settings)
 
     def batcher(self) -> ComponentPlan:
         """Plan the batcher, which is always external: built-in components assume that the chain is on L1."""
@@ -609,7 +627,7 @@ class _PlanBuilder:
             "op_node_urls": ",".join(http_url(at, own.op_node_rpc) for at, own in groups),
             "private_key": BATCHER.private_key.hex(),
         }
-        return self._plan("batcher", "batcher", 0, host, {"rpc": http_url(host, port)}, settings)
+        return self._plan("batcher", "batcher", 0, host, Addresses(rpc=http_url(host, port)), settings)
 
     def jaeger(self, ports: JaegerPorts) -> ComponentPlan:
         log_path = self.data_dir / LOG_DIRECTORY / f"{JAEGER}-0.log"
@@ -617,7 +635,7 @@ class _PlanBuilder:
         flashblocks = max(1, round(options.block_time_s * 1000 / options.flashblock_time_ms))
         block_spans = spans_per_block(flashblocks, options.groups, options.proxies + options.rpc_nodes)
         program = jaeger_program(options.jaeger, ports, self.data_dir / JAEGER / JAEGER, log_path, block_spans)
-        addresses = {"http": http_url(LOOPBACK, ports.ui), "otlp": http_url(LOOPBACK, ports.otlp)}
+        addresses = Addresses(http=http_url(LOOPBACK, ports.ui), otlp=http_url(LOOPBACK, ports.otlp))
         return self._plan(JAEGER, JAEGER, 0, LOOPBACK, addresses, {"program": program})
 
     def with_external_binary(self, plan: ComponentPlan) -> ComponentPlan:
@@ -652,4 +670,4 @@ class _PlanBuilder:
         port = self.ports.page
         settings = {**self._jwt_settings(), "port": port, "endpoints_path": str(self.data_dir / ENDPOINTS_FILE)}
         settings["operator_addresses"] = [*(["*"] if is_open else []), *self._excluded_proxies]
-        return self._plan("page", "page-0", 0, host, {"http": http_url(host, port)}, settings)
+        return self._plan("page", "page-0", 0, host, Addresses(http=http_url(host, port)), settings)

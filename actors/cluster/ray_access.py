@@ -9,7 +9,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-import orjson
+import msgspec
 
 from flashblocks.actors.cluster.ray_actor import wake_actors
 from flashblocks.actors.cluster.ray_environment import (
@@ -50,15 +50,19 @@ def request_access(directory: RunDirectory) -> dict[str, str | None]:
         raise RayAccessError(f"no cluster named {directory.name!r} is running; start one with: flashblocks up")
     if state.ray_address:
         return _multi_host_variables(directory.name, state.ray_address)
+    from flashblocks.actors.cluster.endpoints import decode_endpoints  # every command may import this module
+
     try:
-        address = orjson.loads(directory.endpoints.read_bytes())["ray"]["address"]
+        ray = decode_endpoints(directory.endpoints.read_bytes()).ray
     except OSError:
         raise RayAccessError(f"the cluster {directory.name!r} is still starting; try again in a moment") from None
-    except KeyError:
-        raise RayAccessError(f"an earlier release started the cluster {directory.name!r}; restart it") from None
+    except msgspec.ValidationError:
+        ray = None
+    if ray is None:
+        raise RayAccessError(f"an earlier release started the cluster {directory.name!r}; restart it")
     wake_actors(directory.pid_dir)
     return {
-        ADDRESS_VARIABLE: address,
+        ADDRESS_VARIABLE: ray.address,
         NAMESPACE_VARIABLE: NAMESPACE,
         TOKEN_PATH_VARIABLE: str(directory.path / TOKEN_FILE),
         **LOCAL_CLIENT_ENVIRONMENT,

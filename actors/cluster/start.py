@@ -262,7 +262,7 @@ def launch(
     directory.options.write_bytes(msgspec.json.encode(spec))
     token = directory.path / TOKEN_FILE
     write_secret(token)
-    otlp_url = next((each.addresses["otlp"] for each in spec.plan if each.component == JAEGER), "")
+    otlp_url = next((each.addresses.otlp for each in spec.plan if each.component == JAEGER), "")
     environment = {
         **os.environ,
         **cluster_variables(os.environ, spec.options.name, otlp_url),

@@ -23,10 +23,9 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
-import orjson
 
 from flashblocks.actors.cluster import data_directory
-from flashblocks.actors.cluster.endpoints import describe_endpoints
+from flashblocks.actors.cluster.endpoints import LocalRay, describe_endpoints
 from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.actors.cluster.fork_workers import ForkedWorkers
 from flashblocks.actors.cluster.host_requests import HostPaths
@@ -408,8 +407,8 @@ class Supervisor:
             data_dir=self._data_dir,
             chain=self._chain,
         )
-        found["ray"] = {"address": self._cluster.address, "dashboard": self._cluster.dashboard_url}
-        content = orjson.dumps(found, option=orjson.OPT_INDENT_2)
+        ray = LocalRay(self._cluster.address, self._cluster.dashboard_url)
+        content = msgspec.structs.replace(found, ray=ray).encode()
         try:
             write_file(self._directory.endpoints, content, durable=False)
             write_file(self._data_dir / ENDPOINTS_FILE, content, durable=False)

@@ -37,8 +37,3 @@ def versioned(read_status: Callable[[], Awaitable[dict[str, Any]]]) -> Callable[
         return with_version(await read_status())
 
     return status
-
-
-def version_of(status: dict[str, Any] | None) -> Version | None:
-    """Return the version in a component's status. External binaries and unresponsive components have none."""
-    return msgspec.convert(status["version"], Version) if status and "version" in status else None

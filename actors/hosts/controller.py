@@ -20,7 +20,6 @@ from pathlib import Path
 from typing import Annotated, Any
 
 import msgspec
-import orjson
 from aiohttp import web
 from msgspec import Meta
 
@@ -497,7 +496,7 @@ class Controller:
                 chain=self._chain,
                 alive=self._registry.reachable,
             )
-            self._endpoints = orjson.dumps(found, option=orjson.OPT_INDENT_2)
+            self._endpoints = found.encode()
             sending = (self._send_endpoints(address) for address in list(self._registry.reachable))
             await asyncio.gather(*sending, return_exceptions=True)  # a host that fails now gets the file later
             if not self._is_ready and self._registry.all_serving:

@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-from flashblocks.actors.cluster.endpoints import describe_endpoints
+from flashblocks.actors.cluster.endpoints import Endpoints, HostEntry, Listener, describe_endpoints
 from flashblocks.actors.cluster.placement import EDGE, LOOPBACK, SEQUENCER
 from flashblocks.actors.cluster.plan import ComponentPlan
 from flashblocks.actors.cluster.ports import CONTROLLER_PORT
@@ -31,16 +31,6 @@ CLIENTS_BY_SERVER: Mapping[tuple[str, str], str] = {
 }
 
 
-class Listener(msgspec.Struct, frozen=True, kw_only=True, order=True):
-    """A listening socket that other hosts can reach."""
-
-    address: str
-    port: int
-    component: str
-    server: str
-    for_whom: str
-
-
 def parse_host_port(url: str) -> tuple[str, int]:
     """Return (host, port) from ``http://host:port/path`` or ``host:port``."""
     host, _, port = url.rpartition("//")[2].partition("/")[0].rpartition(":")
@@ -49,15 +39,17 @@ def parse_host_port(url: str) -> tuple[str, int]:
 
 def listen_addresses(each: ComponentPlan) -> list[tuple[str, int]]:
     """Return every (host, port) on which a component listens, including loopback."""
-    return sorted({parse_host_port(url) for url in each.addresses.values()})
+    return sorted({parse_host_port(url) for url in each.addresses.by_server().values()})
 
 
 def exposed_listeners(spec: ClusterSpec, plan: Sequence[ComponentPlan]) -> list[Listener]:
     """Return each socket that listens on a non-loopback address, sorted by host and port."""
     found: dict[tuple[str, int], Listener] = {}
     for each in plan:
-        for server, url in each.addresses.items():
-            host, port = parse_host_port(url)
+        urls = each.addresses.by_server()
+        # Two servers may share a port, and only one of them has its clients listed.
+        for server in sorted(urls, key=lambda server: (each.component, server) not in CLIENTS_BY_SERVER):
+            host, port = parse_host_port(urls[server])
             if host != LOOPBACK and (host, port) not in found:
                 found[host, port] = _listener(host, port, each.component, server)
     for address in spec.placement.keepers:
@@ -79,25 +71,25 @@ def describe_hosts(
     restarts: Mapping[str, Restarts],
     chain: Mapping[str, Any],
     alive: Collection[str],
-) -> dict[str, Any]:
+) -> Endpoints:
     """Return ``endpoints.json`` for a multi-host cluster. Pids are host-local, and 0 on unreachable hosts."""
     placement = spec.placement
     found = describe_endpoints(
         spec.options, plan, pids=pids, restarts=restarts, data_dir=Path(spec.data_dir), chain=chain
     )
-    return {
-        **found,
-        "hosts": [
-            {
-                "address": address,
-                "for": SEQUENCER if address in placement.groups else EDGE,
-                "alive": address in alive,
-                "instances": list(dict.fromkeys(each.instance for each in plan if each.host == address)),
-            }
+    return msgspec.structs.replace(
+        found,
+        hosts=[
+            HostEntry(
+                address=address,
+                role=SEQUENCER if address in placement.groups else EDGE,
+                alive=address in alive,
+                instances=list(dict.fromkeys(each.instance for each in plan if each.host == address)),
+            )
             for address in placement.hosts()
         ],
-        "keeper": spec.controller_urls(),
-        "listens": [msgspec.to_builtins(each) for each in exposed_listeners(spec, plan)],
-        "ray_address": spec.ray_address,
-        "remarks": list(placement.remarks),
-    }
+        keeper=list(spec.controller_urls()),
+        listens=exposed_listeners(spec, plan),
+        ray_address=spec.ray_address,
+        remarks=list(placement.remarks),
+    )

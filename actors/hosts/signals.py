@@ -14,12 +14,11 @@ import subprocess
 import sys
 import threading
 import uuid
-from collections.abc import Mapping
 from types import TracebackType
-from typing import Any
 
-import orjson
+from msgspec.structs import replace
 
+from flashblocks.actors.cluster.endpoints import Endpoints, Group, Process, decode_endpoints
 from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.actors.hosts.controller_client import fetch_first
 from flashblocks.actors.hosts.start import checked_driver_environment
@@ -98,26 +97,28 @@ class RemoteHosts:
     def _fetch_once(self) -> None:
         content = asyncio.run(fetch_first(self._urls, FETCH_S_MAX))
         if content is not None:
-            found = orjson.loads(content)
-            self._hosts = [host["address"] for host in found["hosts"]]
-            write_file(self.endpoints, orjson.dumps(with_remote_pids(found)), durable=False)
+            found = decode_endpoints(content)
+            self._hosts = [host.address for host in found.hosts]
+            write_file(self.endpoints, with_remote_pids(found).encode(), durable=False)
 
 
-def with_remote_pids(endpoints: Mapping[str, Any]) -> dict[str, Any]:
+def with_remote_pids(endpoints: Endpoints) -> Endpoints:
     """Return ``endpoints.json`` with each pid replaced by its `remote_pid`. A pid of 0 stays 0."""
-    host_numbers = {host["address"]: index for index, host in enumerate(endpoints["hosts"], start=1)}
+    host_numbers = {host.address: index for index, host in enumerate(endpoints.hosts, start=1)}
 
-    def with_remote_pid(entry: Mapping[str, Any]) -> dict[str, Any]:
-        return {**entry, "pid": remote_pid(host_numbers[entry["host"]], entry["pid"])}
+    def convert(process: Process) -> Process:
+        return replace(process, pid=remote_pid(host_numbers[process.host], process.pid))
 
-    groups = [
-        {**group, "actors": {actor: with_remote_pid(entry) for actor, entry in group["actors"].items()}}
-        for group in endpoints["groups"]
-    ]
-    edge_entries = {
-        key: [with_remote_pid(entry) for entry in endpoints[key]] for key in ("proxies", "rpc_nodes", "ingress")
-    }
-    return {**endpoints, "groups": groups, **edge_entries}
+    return replace(
+        endpoints,
+        groups=[
+            Group(group.name, {component: convert(each) for component, each in group.actors.items()})
+            for group in endpoints.groups
+        ],
+        proxies=list(map(convert, endpoints.proxies)),
+        rpc_nodes=list(map(convert, endpoints.rpc_nodes)),
+        ingress=list(map(convert, endpoints.ingress)),
+    )
 
 
 def remote_pid(host: int, pid: int) -> int:

@@ -15,12 +15,13 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from flashblocks.actors.cluster.client import EXECUTION_CLIENTS, POLL_S, Group
+from flashblocks.actors.cluster.client import EXECUTION_CLIENTS, POLL_S
 from flashblocks.actors.cluster.data_directory import BACKUP_MANIFEST_FILE
-from flashblocks.actors.cluster.endpoints import ACCOUNTS_FILE
+from flashblocks.actors.cluster.endpoints import ACCOUNTS_FILE, Group
 from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.actors.cluster.plan import GENESIS_FILE, JWT_FILE, RAFT_PASSWORD_FILE
 from flashblocks.actors.cluster.size import SIZE_FILE
+from flashblocks.actors.cluster.status import NO_STATUS
 from flashblocks.actors.component.chain_files import CHAIN_FILE, FORK_FILE
 from flashblocks.actors.component.restored_data import EXECUTION_DATA, RESTORED_DIRECTORY
 from flashblocks.actors.component.startup_progress import ProgressReporter
@@ -71,7 +72,7 @@ class Source(NamedTuple):
     @property
     def name(self) -> str:
         """The client's actor name, which is also its path in the data directory."""
-        return f"{self.group['name']}/{self.client}"
+        return f"{self.group.name}/{self.client}"
 
 
 async def back_up(cluster: ManagedCluster, destination: Path, *, include_secrets: bool = False) -> dict[str, Any]:
@@ -112,15 +113,13 @@ async def find_sources(cluster: ManagedCluster) -> list[Source]:
     """
 
     async def inspect(group: Group) -> Source | None:
-        conductor = await cluster.status(group["actors"]["conductor"]["rpc"], "conductor") or {}
+        conductor = await cluster.conductor_status(group) or NO_STATUS
         for client in EXECUTION_CLIENTS:
-            status = await cluster.status(group["actors"][client]["rpc"])
-            if status is not None and "component" in status:  # an external binary has another kind of store
-                is_healthy = not await group_problem(cluster, group["name"])
-                has_history = not status.get("missing_history_blocks")
-                return Source(
-                    group, client, is_healthy, has_history, conductor.get("role") == "follower", status["number"]
-                )
+            status = await cluster.status(group.actors[client].rpc)
+            if status is not None and not status.is_external:  # an external binary has another kind of store
+                is_healthy = not await group_problem(cluster, group.name)
+                has_history = not status.missing_history_blocks
+                return Source(group, client, is_healthy, has_history, conductor.role == "follower", status.number or 0)
         return None
 
     found = [source for source in await asyncio.gather(*map(inspect, cluster.groups())) if source is not None]
@@ -131,7 +130,7 @@ async def find_sources(cluster: ManagedCluster) -> list[Source]:
     )
     with suppress(TimeoutError):  # for example after a rewind; the result says which block is the last
         async with asyncio.timeout(CATCH_UP_S_MAX):
-            url = found[0].group["actors"][found[0].client]["rpc"] if found else ""
+            url = found[0].group.actors[found[0].client].rpc if found else ""
             while url and (await cluster.head(url) or 0) < newest:  # noqa: ASYNC110 – another process
                 await asyncio.sleep(POLL_S)
     return found
@@ -144,15 +143,13 @@ async def _back_up_from(
     cluster.progress(f"copying from {source.name}{remark}")
     progress = ProgressReporter(lambda report: cluster.progress(f"{report.task}, {report.percent} %"))
     names = {name: name for name in (*CHAIN_FILES, *FORK_SECRETS, *(CLUSTER_SECRETS if include_secrets else ()))}
-    names |= {
-        f"{source.group['name']}/op-node/{name}": f"{RESTORED_DIRECTORY}/op-node/{name}" for name in OP_NODE_FILES
-    }
+    names |= {f"{source.group.name}/op-node/{name}": f"{RESTORED_DIRECTORY}/op-node/{name}" for name in OP_NODE_FILES}
     names[SIZE_FILE] = f"{RESTORED_DIRECTORY}/{SIZE_FILE}"  # for --keep-blocks; a restored cluster may have any size
-    host = source.group["actors"][source.client].get("host", "")
+    host = source.group.actors[source.client].host
     await _copy(cluster, host, f"{source.name}/{CHAIN_DIRECTORY}", names, directory, progress)
-    for l1 in (each for each in cluster.endpoints()["others"] if each["name"] == "l1"):  # later, so it has every origin
+    for l1 in (each for each in cluster.endpoints().others if each.name == "l1"):  # later, so it has every origin
         names = {f"l1/l1/{TRANSACTIONS_FILE}": f"{RESTORED_DIRECTORY}/l1/{TRANSACTIONS_FILE}"}
-        await _copy(cluster, l1.get("host", ""), "", names, directory, progress)
+        await _copy(cluster, l1.host, "", names, directory, progress)
     cluster.progress("verifying the copy")
     manifest = await _run_interruptibly(partial(_verify, directory.path / FILES_DIRECTORY, source.name), progress)
     await _check_committed(cluster, manifest.summary)
@@ -168,7 +165,7 @@ async def _check_committed(cluster: ManagedCluster, copy: BackupSummary) -> None
     if status is BlockStatus.NOT_COMMITTED:
         raise ClusterError(f"its block {copy.number} is not on the committed chain; try again once it is in sync")
     # Without a quorum, a restarted conductor does not know that its newest entries are committed.
-    if status is BlockStatus.UNKNOWN and reference[1].get("rewind_count") != 0:
+    if status is BlockStatus.UNKNOWN and reference[1].rewind_count != 0:
         raise ClusterError(
             f"no conductor can confirm that its block {copy.number} is committed; see `flashblocks status`"
         )

@@ -11,9 +11,8 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
 from typing import Any
 
-import orjson
-
 from flashblocks.actors.cluster.client import ClusterClient, ClusterError
+from flashblocks.actors.cluster.endpoints import Endpoints, decode_endpoints
 from flashblocks.actors.cluster.requests import RequestClient
 from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.actors.hosts.lease import already_running, describe_holder
@@ -44,7 +43,7 @@ class ManagedCluster(ClusterClient):
 
     def hosts(self) -> list[str]:
         """Return the addresses of the hosts. That of a single machine is empty."""
-        return [host["address"] for host in self.endpoints().get("hosts", ())] or [""]
+        return [host.address for host in self.endpoints().hosts] or [""]
 
     async def ask_manager(self, request: str, /, timeout_s: float = REQUEST_S_MAX, **arguments: Any) -> Any:
         """Send a request to the supervisor or controller and return its result. Raises ClusterError on failure."""
@@ -66,10 +65,10 @@ class MultiHostCluster(ManagedCluster):
     """Client of a multi-host cluster. Endpoints and secret come from the controller, so no local file is needed."""
 
     is_multi_host = True
-    _endpoints: dict[str, Any]
+    _endpoints: Endpoints
     _secret: bytes
 
-    def endpoints(self) -> dict[str, Any]:
+    def endpoints(self) -> Endpoints:
         """Return the endpoints that the controller last reported."""
         return self._endpoints
 
@@ -84,7 +83,7 @@ class MultiHostCluster(ManagedCluster):
 
     async def refresh(self, timeout_s: float = REQUEST_S_MAX) -> None:
         """Fetch the endpoints from the controller."""
-        self._endpoints = orjson.loads(await self.ask_manager("endpoints", timeout_s))
+        self._endpoints = decode_endpoints(await self.ask_manager("endpoints", timeout_s))
 
     async def connect(self) -> None:
         """Fetch the endpoints and the secret, waiting for a controller that Ray is restarting."""

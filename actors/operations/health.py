@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Set
-from typing import Any
 
 from flashblocks.actors.cluster.catch_up import CatchUpDeadline
-from flashblocks.actors.cluster.client import ClusterClient, ClusterError, Group
+from flashblocks.actors.cluster.client import ClusterClient, ClusterError
+from flashblocks.actors.cluster.endpoints import Group
+from flashblocks.actors.cluster.status import NO_STATUS, Status
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.operations.cluster import ManagedCluster
 from flashblocks.conductor.health import UnhealthyReason
@@ -35,22 +36,22 @@ def quorum_risk(voters: Set[str], available: Set[str], stopping: Set[str]) -> st
 async def check_quorum(cluster: ClusterClient, stopping: Collection[str] = ()) -> None:
     """Raise `ClusterError` with the reason unless a quorum remains without the groups named in *stopping*."""
     groups = cluster.groups()
-    statuses = await asyncio.gather(*(_conductor_status(cluster, group) for group in groups))
+    statuses = await asyncio.gather(*map(cluster.conductor_status, groups))
     available = [group for group, status in zip(groups, statuses, strict=True) if not _raft_problem(status)]
-    voters = await read_voters(cluster, available) or {group["name"] for group in groups}
-    if reason := quorum_risk(voters, {group["name"] for group in available}, set(stopping)):
+    voters = await read_voters(cluster, available) or {group.name for group in groups}
+    if reason := quorum_risk(voters, {group.name for group in available}, set(stopping)):
         raise ClusterError(reason)
 
 
 async def group_problem(cluster: ClusterClient, name: str) -> str:
     """Return what keeps the group *name* from being healthy and in sync, or "" if nothing does."""
-    group = next((group for group in cluster.groups() if group["name"] == name), None)
+    group = next((group for group in cluster.groups() if group.name == name), None)
     if group is None:
         return "it is not running"
-    status = await _conductor_status(cluster, group)
+    status = await cluster.conductor_status(group)
     if status is None or _raft_problem(status):
         return _raft_problem(status)
-    health = status.get("health", "healthy")
+    health = status.health or "healthy"
     if health != "healthy" and not (health == WITHOUT_BUILDER and await is_builder_switched_off(cluster, group)):
         return f"its conductor reports {health}"
     return "" if await cluster.is_in_sync(group) else "its execution clients are not in sync with the committed chain"
@@ -82,25 +83,19 @@ async def wait_until(
         await asyncio.sleep(POLL_S)
 
 
-async def _conductor_status(cluster: ClusterClient, group: Group) -> dict[str, Any] | None:
-    return await cluster.status(group["actors"]["conductor"]["rpc"], "conductor")
-
-
 async def is_builder_switched_off(cluster: ClusterClient, group: Group) -> bool:
     """Return whether an operator has switched off the builder of *group*, which then streams no flashblocks."""
-    entry = group["actors"]["rollup-boost"]
-    status = await cluster.status(entry.get("metrics") or entry["debug"]) or {}
-    return bool(status.get("switches", {}).get("execution_mode", "enabled") != "enabled")
+    status = await cluster.status(group.actors["rollup-boost"].status_url) or NO_STATUS
+    return status.execution_mode != "enabled"
 
 
-def _raft_problem(status: dict[str, Any] | None) -> str:
+def _raft_problem(status: Status | None) -> str:
     """Return why a conductor does not count towards the quorum, or "" if it does."""
     if status is None:
         return "its conductor does not respond"
-    raft = status.get("raft", {})  # op-conductor reports none
-    if raft.get("fault"):
-        return f"its Raft member has stopped: {raft['fault']}"
-    if raft.get("rejoining") or raft.get("leader", "") is None:
+    if status.raft.fault:
+        return f"its Raft member has stopped: {status.raft.fault}"
+    if status.raft.rejoining or status.raft.leader is None:
         return "its Raft member has not joined a leader"
     return ""
 
@@ -109,7 +104,7 @@ async def read_voters(cluster: ClusterClient, groups: Collection[Group]) -> set[
     """Return the voters according to the first of *groups* that responds, or nothing if none does."""
     for group in groups:
         try:
-            membership = await cluster.client(group["actors"]["conductor"]["rpc"]).call("conductor_clusterMembership")
+            membership = await cluster.client(group.conductor.rpc).call("conductor_clusterMembership")
         except (RpcRejected, RpcNoResponse):
             continue
         return {server["id"] for server in membership["servers"] if server["suffrage"] == VOTER}

@@ -10,7 +10,8 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
 
-from flashblocks.actors.cluster.client import ClusterError, Group
+from flashblocks.actors.cluster.client import ClusterError
+from flashblocks.actors.cluster.endpoints import Group
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.operations.cluster import ManagedCluster
 from flashblocks.actors.operations.health import quorum_risk, wait_until
@@ -26,15 +27,15 @@ async def replace_host(cluster: ManagedCluster, old: str, new: str) -> dict[str,
     Raises:
         ClusterError: If *new* is unsuitable, a step would cost the quorum, or a component is not in sync in time.
     """
-    name = cluster.endpoints()["name"]
+    name = cluster.endpoints().name
     if not cluster.is_multi_host:
         raise ClusterError(f"the cluster {name!r} runs on a single machine; it has no hosts to replace")
     rollout = Rollout(cluster, timeout_s=SYNC_S_MAX)
     await rollout.check_size()
     await cluster.ask_manager("check-replacement", STEP_S_MAX, old=old, new=new)
-    leaving = [group for group in cluster.groups() if group["actors"]["conductor"]["host"] == old]
-    if any([await cluster.status(group["actors"]["conductor"]["rpc"], "conductor") for group in leaving]):
-        await rollout.prepare_to_stop([group["name"] for group in leaving])
+    leaving = [group for group in cluster.groups() if group.conductor.host == old]
+    if any([await cluster.conductor_status(group) for group in leaving]):
+        await rollout.prepare_to_stop([group.name for group in leaving])
     cluster.progress(f"moving the components of {old} to {new}")
     await cluster.ask_manager("deliver-replacement", STEP_S_MAX, old=old, new=new)
     try:
@@ -49,7 +50,7 @@ async def _start_moved_components(cluster: ManagedCluster, rollout: Rollout, new
     """Recreate the actors that Ray still reserves for the old host, and return the instances on the host *new*."""
 
     async def problem() -> str:
-        is_up = any(each["address"] == new and each["alive"] for each in cluster.endpoints()["hosts"])
+        is_up = any(each.address == new and each.alive for each in cluster.endpoints().hosts)
         return "" if is_up else f"it has no report from {new}"
 
     await wait_until(cluster, "the controller", problem, STEP_S_MAX)
@@ -61,26 +62,26 @@ async def _start_moved_components(cluster: ManagedCluster, rollout: Rollout, new
 
 async def _finish(cluster: ManagedCluster, rollout: Rollout, moved: Sequence[str], old: str, new: str) -> list[str]:
     """Wait until the *moved* instances are in sync, then restart and return those that still use the old address."""
-    down = [each["address"] for each in cluster.endpoints()["hosts"] if not each["alive"]]
+    down = [each.address for each in cluster.endpoints().hosts if not each.alive]
     for address in down:
         cluster.progress(f"{address}: not responding; replace it too, or run this command again when it is back")
     groups = cluster.groups()
-    available = [group for group in groups if group["actors"]["conductor"]["host"] not in down]
-    if risk := quorum_risk({group["name"] for group in groups}, {group["name"] for group in available}, set()):
+    available = [group for group in groups if group.conductor.host not in down]
+    if risk := quorum_risk({group.name for group in groups}, {group.name for group in available}, set()):
         cluster.progress(f"{new} cannot sync yet, because {risk}")
         return []
     for instance in moved:
         await rollout.wait_until_healthy(instance)
     cluster.progress(f"{new}: serving")
     outdated = set(await cluster.ask_manager("outdated-instances", STEP_S_MAX, old=old, new=new))
-    outdated |= {group["name"] for group in available if await _has_member_on(cluster, group, old)}
-    names = {group["name"] for group in groups}
+    outdated |= {group.name for group in available if await _has_member_on(cluster, group, old)}
+    names = {group.name for group in groups}
     return await rollout.restart(sorted(outdated & names), sorted(outdated - names))
 
 
 async def _has_member_on(cluster: ManagedCluster, group: Group, host: str) -> bool:
     """Return whether the conductor of *group* dials *host*, as those of earlier releases do until they restart."""
     with suppress(RpcRejected, RpcNoResponse):  # a conductor that is starting reads the current addresses
-        membership = await cluster.client(group["actors"]["conductor"]["rpc"]).call("conductor_clusterMembership")
+        membership = await cluster.client(group.conductor.rpc).call("conductor_clusterMembership")
         return any(server["addr"].rpartition(":")[0] == host for server in membership["servers"])
     return False

@@ -16,10 +16,12 @@ from typing import Any
 
 import msgspec
 
-from flashblocks.actors.cluster.client import EDGE_COMPONENTS, TRANSFER_S_MAX, ClusterError, iter_components
+from flashblocks.actors.cluster.client import TRANSFER_S_MAX, ClusterError
+from flashblocks.actors.cluster.endpoints import Group
 from flashblocks.actors.cluster.installations import ComponentProcess, Inventory
 from flashblocks.actors.cluster.size import ClusterSize
-from flashblocks.actors.component.version import Version, version_of
+from flashblocks.actors.cluster.status import NO_STATUS, Status
+from flashblocks.actors.component.version import Version
 from flashblocks.actors.operations.cluster import ManagedCluster
 from flashblocks.actors.operations.health import (
     IN_SYNC_S_MAX,
@@ -72,7 +74,7 @@ class Rollout:
             raise ClusterError(f"{error}\n{self._describe_stop(inventory.python)}") from None
         python = self._python or inventory.python
         return {
-            "name": self._cluster.endpoints()["name"],
+            "name": self._cluster.endpoints().name,
             "restarted": self._restarted,
             "skipped": skipped,
             "python": python,
@@ -98,7 +100,7 @@ class Rollout:
         await check_quorum(self._cluster, groups)
         await self._wait_for_quorum_without(groups)
         found = await self._cluster.find_leader(self._cluster.groups())
-        if found is not None and found[0]["name"] in groups:
+        if found is not None and found[0].name in groups:
             successor = await self._transfer_leadership(*found, next(iter(await self._successors(groups)), None))
             if successor in groups:
                 raise ClusterError(f"leadership moved to {successor}, which must stop too; try again")
@@ -122,7 +124,7 @@ class Rollout:
     async def _select(self, inventory: Inventory) -> tuple[list[str], list[str], list[str]]:
         """Return the groups and edge components to restart, and those that an unfinished rollout has already moved."""
         components = inventory.components
-        groups = [group["name"] for group in self._cluster.groups()]
+        groups = [group.name for group in self._cluster.groups()]
         edge = sorted((each for each in components if each.component in EDGE_ORDER), key=_edge_position)
         names = [*groups, *(each.instance for each in edge)]
         skipped = []
@@ -149,8 +151,8 @@ class Rollout:
         self._check_protocols(statuses)
         if self._python and groups:
             await self._limit_protocol(self._versions[self._python].protocol.highest, statuses)
-        for key, kind in EDGE_COMPONENTS.items():
-            if len(entries := self._cluster.endpoints()[key]) == 1 and entries[0]["name"] in edge:
+        for kind, processes in self._cluster.endpoints().edge().items():
+            if len(processes) == 1 and processes[0].name in edge:
                 self._cluster.progress(f"there is only one {kind}: its clients will reconnect when it restarts")
         if not self._cluster.is_multi_host:
             for python in self._versions:
@@ -164,7 +166,7 @@ class Rollout:
                 raise ClusterError(f"on {host}: {error}" if host else str(error)) from None
             return msgspec.convert(found, Version)
 
-        if down := [each["address"] for each in self._cluster.endpoints().get("hosts", ()) if not each["alive"]]:
+        if down := [each.address for each in self._cluster.endpoints().hosts if not each.alive]:
             raise ClusterError(f"host {down[0]} is not responding; bring it back, or use `flashblocks replace-host`")
         versions = await asyncio.gather(*map(inspect, hosts))
         if len(set(versions)) > 1:
@@ -172,9 +174,9 @@ class Rollout:
             raise ClusterError(f"{python} differs between the hosts: {found}; install the same release on all")
         self._versions[python] = versions[0]
 
-    def _check_protocols(self, statuses: dict[str, dict[str, Any] | None]) -> None:
+    def _check_protocols(self, statuses: dict[str, Status | None]) -> None:
         for name, status in statuses.items():
-            running = version_of(status)
+            running = (status or NO_STATUS).version
             for python, version in self._versions.items():
                 try:
                     negotiate(version.protocol, python, (running or version).protocol)
@@ -184,12 +186,12 @@ class Rollout:
                         f"upgrade one release at a time, or {NEEDS_STOP}"
                     ) from None
 
-    async def _limit_protocol(self, version: int, statuses: dict[str, dict[str, Any] | None]) -> None:
+    async def _limit_protocol(self, version: int, statuses: dict[str, Status | None]) -> None:
         """Before a rollback, wait until the recent blocks have nothing that conductors of *version* cannot decode."""
         urls = [
-            group["actors"]["conductor"]["rpc"]
+            group.conductor.rpc
             for group in self._cluster.groups()
-            if (running := version_of(statuses.get(f"{group['name']}/conductor")))
+            if (running := (statuses.get(f"{group.name}/conductor") or NO_STATUS).version)
             and running.protocol.highest > version
         ]
 
@@ -205,7 +207,7 @@ class Rollout:
     async def _choose_group(self, waiting: Sequence[str]) -> str:
         """Return the group to restart next: unhealthy followers first, then healthy ones, then the leader."""
         found = await self._cluster.find_leader(self._cluster.groups())
-        leader = found[0]["name"] if found is not None else None
+        leader = found[0].name if found is not None else None
         problems = await asyncio.gather(*(group_problem(self._cluster, name) for name in waiting))
         return min(zip(waiting, problems, strict=True), key=lambda each: (each[0] == leader, not each[1]))[0]
 
@@ -216,7 +218,7 @@ class Rollout:
             name = await self._choose_group(waiting)
             await self._wait_for_quorum_without([name])
             found = await self._cluster.find_leader(self._cluster.groups())
-            if found is None or found[0]["name"] != name:
+            if found is None or found[0].name != name:
                 return name
             if len(waiting) == 1:
                 try:
@@ -243,14 +245,14 @@ class Rollout:
         """Return the healthy groups other than *names* that can lead."""
         found = []
         for group in self._cluster.groups():
-            status = await self._cluster.status(group["actors"]["conductor"]["rpc"], "conductor") or {}
-            can_lead = group["name"] not in names and (status.get("active") or status.get("readiness") != "unable")
-            if can_lead and not await group_problem(self._cluster, group["name"]):
-                found.append(group["name"])
+            status = await self._cluster.conductor_status(group) or NO_STATUS
+            can_lead = group.name not in names and (status.active or status.readiness != "unable")
+            if can_lead and not await group_problem(self._cluster, group.name):
+                found.append(group.name)
         return found
 
-    async def _transfer_leadership(self, leader: dict[str, Any], status: dict[str, Any], to: str | None = None) -> str:
-        self._cluster.progress(f"{leader['name']}: transferring leadership")
+    async def _transfer_leadership(self, leader: Group, status: Status, to: str | None = None) -> str:
+        self._cluster.progress(f"{leader.name}: transferring leadership")
         await self._cluster.transfer_leadership(leader, to)
         successor = await self._cluster.wait_for_successor(leader, status, time.monotonic(), TRANSFER_S_MAX)
         self._cluster.progress(f"{successor['group']} leads")
@@ -279,7 +281,7 @@ class Rollout:
                 return await self._describe_start(each)
         statuses = await self._statuses(instance)
         for each in components:
-            found = version_of(statuses.get(each.name))
+            found = (statuses.get(each.name) or NO_STATUS).version
             if found not in (None, self._versions.get(each.python, found)):
                 return f"{each.name} runs version {found} instead of {self._versions[each.python]}"
         return await self._health_problem(instance)
@@ -291,13 +293,13 @@ class Rollout:
         return f"{process.name} is starting"
 
     async def _health_problem(self, instance: str) -> str:
-        if any(group["name"] == instance for group in self._cluster.groups()):
+        if any(group.name == instance for group in self._cluster.groups()):
             return await group_problem(self._cluster, instance)
         for status in (await self._statuses(instance)).values():
             if status is None:
                 return "it does not respond"
-            is_ready = status.get("ready", True) and status.get("health", "ready") == "ready"
-            if status.get("syncing") or (not is_ready and await self._expects_flashblocks()):
+            is_ready = status.ready is not False and status.health in (None, "ready")
+            if status.syncing or (not is_ready and await self._expects_flashblocks()):
                 return "it has not caught up with the chain"
         return ""
 
@@ -324,7 +326,7 @@ class Rollout:
         undo = f", or roll back: flashblocks rollout --python {previous_python}"
         return (
             f"The rollout stopped {done}, and left the rest running. See the logs in "
-            f"{self._cluster.endpoints()['log_dir']}. Run it again to continue"
+            f"{self._cluster.endpoints().log_dir}. Run it again to continue"
             + (undo if self._python not in ("", previous_python) else "")
         )
 
@@ -332,11 +334,10 @@ class Rollout:
         """Return the cluster's components and their processes."""
         return msgspec.convert(await self._cluster.ask_manager("inventory"), Inventory)
 
-    async def _statuses(self, only: str = "") -> dict[str, dict[str, Any] | None]:
+    async def _statuses(self, only: str = "") -> dict[str, Status | None]:
         """Return the status of each component, or of those of the instance *only*, by actor name."""
-        components = [each for each in iter_components(self._cluster.endpoints()) if only in ("", each[0])]
-        statuses = await asyncio.gather(*(self._cluster.status(url, kind) for _, kind, _, url in components))
-        return {f"{name}/{kind}": status for (name, kind, _, _), status in zip(components, statuses, strict=True)}
+        components = self._cluster.endpoints().components()
+        return await self._cluster.statuses([each for each in components if only in ("", each.instance)])
 
 
 def _is_same_installation(first: str, second: str) -> bool:

@@ -16,8 +16,10 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from flashblocks.actors.cluster.client import HTTP_OK, ClusterError, Group
+from flashblocks.actors.cluster.client import HTTP_OK, ClusterError
+from flashblocks.actors.cluster.endpoints import Group, Process
 from flashblocks.actors.cluster.size import ClusterSize
+from flashblocks.actors.cluster.status import Status
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.operations.cluster import ManagedCluster
 from flashblocks.actors.operations.health import check_quorum, group_problem, read_voters, wait_until
@@ -36,14 +38,14 @@ class Leader(NamedTuple):
     """The leader's group, its conductor's status, and the Raft members according to it."""
 
     group: Group
-    status: dict[str, Any]
+    status: Status
     members: set[str]
     voters: set[str]
 
     @property
     def connected(self) -> set[str]:
         """The leader and the members to which it has a link."""
-        return {self.group["name"], *self.status["raft"]["connected"]}
+        return {self.group.name, *(self.status.raft.connected or ())}
 
 
 def group_names(count: int) -> list[str]:
@@ -99,8 +101,7 @@ async def scale(cluster: ManagedCluster, counts: dict[str, int], sync_timeout_s:
 
 async def _refuse_halted_chain(cluster: ManagedCluster) -> None:
     found = await cluster.find_leader(cluster.groups())
-    status = {} if found is None else found[1]
-    if not status.get("active") and {"paused", "stopped"} & set(status.get("switches", ())):
+    if found is not None and not found[1].active and found[1].is_switched_off:
         raise ClusterError(
             "the chain is halted, so new components could not become ready; resume it as `flashblocks status` shows"
         )
@@ -137,8 +138,8 @@ class _Scaler:
 
     async def _endpoints_problem(self) -> str:
         endpoints = self._cluster.endpoints()
-        kinds = ("groups", "proxies", "rpc_nodes")
-        is_current = all(len(endpoints[kind]) == getattr(self._size, kind) for kind in kinds)
+        counts = (len(endpoints.groups), len(endpoints.proxies), len(endpoints.rpc_nodes))
+        is_current = counts == (self._size.groups, self._size.proxies, self._size.rpc_nodes)
         return "" if is_current else "the new processes have not started"
 
     async def check_groups(self) -> None:
@@ -192,27 +193,27 @@ class _Scaler:
                 await self._configure_voters(count)
 
     async def _add_member(self, name: str, method: str, leader: Leader) -> str:
-        if name not in (*leader.status["raft_peers"], *leader.status["raft_joining_peers"]):
+        if name not in (*leader.status.raft_peers, *leader.status.raft_joining_peers):
             return "the leader has not learned its address"
-        await self._change_membership(leader, method, name, self._group(name)["actors"]["conductor"]["raft"])
+        await self._change_membership(leader, method, name, self._group(name).conductor.raft)
         return ""
 
     async def _promotion_problem(self, name: str) -> str:
         """Return why the group could not lead: it is not in sync, or a running proxy or ingress does not know it."""
         cluster = self._cluster
-        actors = self._group(name)["actors"]
+        actors = self._group(name).actors
         if problem := await group_problem(cluster, name):
-            heads = await asyncio.gather(*(cluster.head(actors[each]["rpc"]) for each in ("builder", "fallback-el")))
+            heads = await asyncio.gather(*(cluster.head(actors[each].rpc) for each in ("builder", "fallback-el")))
             return problem + (f" (at block {min(head or 0 for head in heads)})" if any(heads) else "")
         index = self._staying.index(name)
-        for proxy in cluster.endpoints()["proxies"]:
-            status = await cluster.status(proxy["http"], "websocket-proxy")
-            if status is not None and not any(each["connected"] for each in status["upstreams"][index : index + 1]):
-                return f"{proxy['name']} has not connected to it"
-        for ingress in cluster.endpoints()["ingress"]:
-            status = await cluster.status(ingress["http"])
-            if status is not None and actors["builder"]["rpc"] not in status["targets"]:
-                return f"{ingress['name']} has not learned its address"
+        for proxy in cluster.endpoints().proxies:
+            status = await cluster.status(proxy.http, "websocket-proxy")
+            if status is not None and not any(each.connected for each in status.upstreams[index : index + 1]):
+                return f"{proxy.name} has not connected to it"
+        for ingress in cluster.endpoints().ingress:
+            status = await cluster.status(ingress.http)
+            if status is not None and actors["builder"].rpc not in status.targets:
+                return f"{ingress.name} has not learned its address"
         return ""
 
     async def _configure_voters(self, count: int) -> None:
@@ -234,7 +235,7 @@ class _Scaler:
             return ""
         if risk := removal_risk(leader.voters, leader.connected, members):
             return risk
-        if leader.group["name"] in members:
+        if leader.group.name in members:
             return await self._transfer_to_staying_group(leader)
         name = max(members, key=lambda each: (each not in leader.connected, each))  # a dead voter first
         await self._configure_voters(min(self._size.voters, max(map(group_names(self._size.groups).index, members))))
@@ -246,19 +247,19 @@ class _Scaler:
         for name in self._staying:
             if await self._can_lead(name):
                 await self._cluster.transfer_leadership(leader.group, name)
-                self._cluster.progress(f"{leader.group['name']}: transferred leadership to {name}")
+                self._cluster.progress(f"{leader.group.name}: transferred leadership to {name}")
                 return "leadership has just moved"
-        return f"{leader.group['name']} leads, and none of the remaining groups is healthy, in sync and not paused"
+        return f"{leader.group.name} leads, and none of the remaining groups is healthy, in sync and not paused"
 
     async def _can_lead(self, name: str) -> bool:
         status = await self._conductor_status(name)
-        return status is not None and not status["switches"] and not await group_problem(self._cluster, name)
+        return status is not None and not status.switches and not await group_problem(self._cluster, name)
 
     async def _configuration_problem(self) -> str:
         """Return which conductor still expects its op-node to have the peers that are about to stop."""
         for name in self._staying:
             status = await self._conductor_status(name)
-            if status is not None and status["raft_peers"] != self._staying:
+            if status is not None and status.raft_peers != self._staying:
                 return f"{name} has not learned the new size"
         return ""
 
@@ -266,9 +267,10 @@ class _Scaler:
 
     async def wait_for_edge(self, kind: str) -> None:
         """Wait until the `proxies` or `rpc_nodes` of the target are ready, before any other is stopped."""
-        for entry in self._cluster.endpoints()[kind][: getattr(self._target, kind)]:
-            await self._wait_until_ready(entry["name"], partial(self._edge_problem, entry["http"]))
-            self._cluster.progress(f"{entry['name']}: ready")
+        processes: list[Process] = getattr(self._cluster.endpoints(), kind)
+        for entry in processes[: getattr(self._target, kind)]:
+            await self._wait_until_ready(entry.name, partial(self._edge_problem, entry.http))
+            self._cluster.progress(f"{entry.name}: ready")
 
     async def _edge_problem(self, url: str) -> str:
         try:
@@ -303,28 +305,28 @@ class _Scaler:
 
     async def _find_leader(self) -> Leader | None:
         found = await self._cluster.find_leader(self._cluster.groups())
-        if found is None or found[1]["raft"]["role"] != "leader":
+        if found is None or found[1].raft.role != "leader":
             return None
         group, status = found
-        membership = await self._cluster.client(group["actors"]["conductor"]["rpc"]).call("conductor_clusterMembership")
+        membership = await self._cluster.client(group.conductor.rpc).call("conductor_clusterMembership")
         servers = membership["servers"]
         voters = {server["id"] for server in servers if server["suffrage"] == VOTER}
         return Leader(group, status, {server["id"] for server in servers}, voters)
 
     async def _change_membership(self, leader: Leader, method: str, *params: str) -> None:
-        conductor = self._cluster.client(leader.group["actors"]["conductor"]["rpc"])
+        conductor = self._cluster.client(leader.group.conductor.rpc)
         try:
             await conductor.call(method, *params, 0, timeout_s=CHANGE_S_MAX)
         except RpcRejected as error:
             if any(text in error.message for text in TRANSIENT_REJECTIONS):
                 raise
-            raise _Refused(f"{leader.group['name']} rejected {method} for {params[0]}: {error.message}") from None
+            raise _Refused(f"{leader.group.name} rejected {method} for {params[0]}: {error.message}") from None
 
     def _group(self, name: str) -> Group:
-        return next(group for group in self._cluster.groups() if group["name"] == name)
+        return next(group for group in self._cluster.groups() if group.name == name)
 
-    async def _conductor_status(self, name: str) -> dict[str, Any] | None:
-        return await self._cluster.status(self._group(name)["actors"]["conductor"]["rpc"], "conductor")
+    async def _conductor_status(self, name: str) -> Status | None:
+        return await self._cluster.conductor_status(self._group(name))
 
 
 class _Refused(ClusterError):

@@ -58,7 +58,7 @@ async def rotate_secrets(cluster: ManagedCluster, names: Collection[str], new_jw
             cluster.progress(f"{phase}/{len(Phase)}: {PHASE_DESCRIPTIONS[phase]}")
             changed = {file: content for name in names for file, content in rotating[name].to_files(name).items()}
             await _enter_phase(cluster, without_secrets(files, names) | changed)
-    return {"rotated": list(names), "resumed": resumed, "jwt_secret": cluster.endpoints()["jwt_secret"]}
+    return {"rotated": list(names), "resumed": resumed, "jwt_secret": cluster.endpoints().jwt_secret}
 
 
 def _begin(secret: StoredSecret, wanted: bytes | None) -> StoredSecret:
@@ -94,9 +94,9 @@ async def _raft_problem(cluster: ManagedCluster, needs_new_links: bool) -> str:
     groups = cluster.groups()
     # An unfinished `scale` leaves groups that are no members, and that do not renew their links to each other.
     voters = await read_voters(cluster, groups)
-    ignored = {group["name"] for group in groups} - voters if voters else set()
-    urls = (group["actors"]["conductor"]["rpc"] for group in groups if group["name"] not in ignored)
-    for status in filter(None, await asyncio.gather(*(cluster.status(url, "conductor") for url in urls))):
-        if outdated := sorted(set(status.get("raft", {}).get("outdated_links", ())) - ignored):
-            return f"the links of {status['name']} to {', '.join(outdated)} still use an old certificate"
+    ignored = {group.name for group in groups} - voters if voters else set()
+    members = (group for group in groups if group.name not in ignored)
+    for status in filter(None, await asyncio.gather(*map(cluster.conductor_status, members))):
+        if outdated := sorted(set(status.raft.outdated_links) - ignored):
+            return f"the links of {status.name} to {', '.join(outdated)} still use an old certificate"
     return ""

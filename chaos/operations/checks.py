@@ -9,7 +9,7 @@ from functools import partial
 
 from flashblocks.actors.cluster.client import EXECUTION_CLIENTS
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
-from flashblocks.chaos.operations.cluster import CALL_S_MAX, POLL_S, Block, OperatedCluster, address_of
+from flashblocks.chaos.operations.cluster import CALL_S_MAX, POLL_S, Block, OperatedCluster
 from flashblocks.chaos.operations.shell import Violation
 from flashblocks.chaos.senders import Sender
 from flashblocks.chaos.target import DrillError
@@ -64,7 +64,8 @@ class ChainChecker:
     async def _seal_a_transaction(self) -> None:
         cluster = self._cluster
         endpoints = cluster.target.endpoints()
-        sender = Sender(endpoints["chain_id"], **endpoints["accounts"][-1])
+        account = endpoints.accounts[-1]
+        sender = Sender(endpoints.chain_id, account.address, account.private_key)
         nonces: list[int] = []
 
         async def problem() -> str:
@@ -91,10 +92,10 @@ class ChainChecker:
             head = await cluster.chain_block("latest")
             heads.append(head)
             members = (await cluster.configuration()).members
-            nodes = {each["name"]: each["http"] for each in cluster.target.endpoints()["rpc_nodes"]}
+            nodes = {each.name: each.http for each in cluster.target.endpoints().rpc_nodes}
             for group in cluster.target.groups():
-                if group["name"] in members:  # an unfinished `scale` leaves groups that follow no chain
-                    nodes |= {f"{group['name']}/{each}": address_of(group, each) for each in EXECUTION_CLIENTS}
+                if group.name in members:  # an unfinished `scale` leaves groups that follow no chain
+                    nodes |= {f"{group.name}/{each}": group.actors[each].rpc for each in EXECUTION_CLIENTS}
             for name, url in nodes.items():
                 own = await cluster.block(url, "latest")
                 if own.number < min(heads).number or own != await cluster.chain_block(own.number):

@@ -9,11 +9,11 @@ import time
 from collections.abc import Awaitable, Callable
 from enum import StrEnum
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from flashblocks.actors.cluster.catch_up import CatchUpDeadline
-from flashblocks.actors.cluster.client import Group
 from flashblocks.actors.cluster.data_directory import prepare_data_directory
+from flashblocks.actors.cluster.endpoints import Group
 from flashblocks.actors.cluster.plan import (
     JWT_FILE,
     RAFT_PASSWORD_FILE,
@@ -143,7 +143,7 @@ class OperatedCluster:
     @property
     def rpc_url(self) -> str:
         """The URL of the first rpc-node."""
-        return str(self.target.endpoints()["rpc"]["http"])
+        return self.target.rpc_url()
 
     async def call(self, url: str, method: str, *params: object) -> Outcome:
         """Make a call that changes the cluster, and return it as if it were a command."""
@@ -170,17 +170,17 @@ class OperatedCluster:
 
     async def chain_block(self, tag: int | str) -> Block:
         """Return a block of the leader's chain."""
-        return await self.block((await self.leader())["actors"]["fallback-el"]["rpc"], tag)
+        return await self.block((await self.leader()).actors["fallback-el"].rpc, tag)
 
     async def configuration(self) -> Configuration:
         """Return the cluster's size, members and secrets."""
-        conductor = self.target.client((await self.leader())["actors"]["conductor"]["rpc"])
+        conductor = self.target.client((await self.leader()).conductor.rpc)
         servers = (await conductor.call("conductor_clusterMembership", timeout_s=CALL_S_MAX))["servers"]
         endpoints = self.target.endpoints()
         return Configuration(
-            len(endpoints["groups"]),
-            len(endpoints["proxies"]),
-            len(endpoints["rpc_nodes"]),
+            len(endpoints.groups),
+            len(endpoints.proxies),
+            len(endpoints.rpc_nodes),
             {server["id"]: server["suffrage"] == VOTER for server in servers},
             tuple(hash((self.data_dir / name).read_bytes()) for name in (JWT_FILE, RAFT_PASSWORD_FILE)),
         )
@@ -204,11 +204,6 @@ class OperatedCluster:
             if await deadline.has_expired():
                 raise Violation(found)
             await asyncio.sleep(POLL_S)
-
-
-def address_of(group: Group, component: str, key: str = "rpc") -> Any:
-    """Return an address, or the pid, of one of a group's components."""
-    return group["actors"][component][key]
 
 
 def _started(outcome: Outcome) -> Outcome:

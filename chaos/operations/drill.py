@@ -133,8 +133,9 @@ async def _run_steps(
 async def _send_load(cluster: OperatedCluster, tps: float) -> None:
     """Send transfers during one step. The next one reads the nonces again, which a rewind or restore changes."""
     endpoints = cluster.target.endpoints()
+    endpoints = msgspec.structs.replace(endpoints, accounts=endpoints.accounts[:-1])
     with suppress(LoadError):  # no load was asked for, or the step stopped the cluster before the load began
-        await LoadGenerator({**endpoints, "accounts": endpoints["accounts"][:-1]}, LoadOptions(tps=tps)).run()
+        await LoadGenerator(endpoints, LoadOptions(tps=tps)).run()
 
 
 def format_operations_result(result: OperationsResult) -> str:

@@ -13,8 +13,7 @@ from enum import StrEnum
 from pathlib import Path
 from random import Random
 
-from flashblocks.actors.cluster.client import Group
-from flashblocks.actors.cluster.endpoints import GROUP_COMPONENTS
+from flashblocks.actors.cluster.endpoints import GROUP_COMPONENTS, Group
 from flashblocks.actors.cluster.stream_reader import stream_messages
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from flashblocks.chaos.operations.checks import ChainChecker
@@ -26,7 +25,6 @@ from flashblocks.chaos.operations.cluster import (
     ChainKind,
     Configuration,
     OperatedCluster,
-    address_of,
 )
 from flashblocks.chaos.operations.shell import Interruption, Outcome, Violation, send_signal
 from flashblocks.wire.frames import RewindFrame
@@ -107,9 +105,9 @@ class Operator:
 
     def _send(self, number: signal.Signals, group: Group, components: Iterable[str]) -> None:
         for component in components:
-            self._cluster.shell.comment(f"{number.name} to {group['name']}/{component}")
+            self._cluster.shell.comment(f"{number.name} to {group.name}/{component}")
             with suppress(ProcessLookupError):
-                os.kill(address_of(group, component, "pid"), number)
+                os.kill(group.actors[component].pid, number)
 
     async def _operate(self, *arguments: object, lines_max: int, may_refuse: bool = False) -> Result:
         """Run an operation. After an interruption, either run it again as its message says, or leave it unfinished."""
@@ -134,7 +132,7 @@ class Operator:
     async def _followers(self) -> list[Group]:
         leader = await self._cluster.leader()
         groups = self._cluster.target.groups()
-        return [each for each in groups if each["name"] != leader["name"] and each["name"] in self._before.members]
+        return [each for each in groups if each.name != leader.name and each.name in self._before.members]
 
     @property
     def _voters(self) -> int:
@@ -155,7 +153,7 @@ class Operator:
 
     async def _roll_out(self) -> Result:
         def pids() -> set[int]:
-            return {actor["pid"] for group in self._cluster.target.groups() for actor in group["actors"].values()}
+            return {actor.pid for group in self._cluster.target.groups() for actor in group.actors.values()}
 
         before = pids()
         has_outsiders = len(self._before.members) < self._before.groups
@@ -216,7 +214,7 @@ class Operator:
         return result
 
     async def _epoch(self) -> int:
-        return int((await self._cluster.target.wait_for_leader(WAIT_S_MAX))[1]["epoch"])
+        return (await self._cluster.target.wait_for_leader(WAIT_S_MAX))[1].epoch
 
     async def _back_up(self) -> Result:
         return await self._take_backup(self._interruption(2))
@@ -285,7 +283,7 @@ class Operator:
         if outcome.was_interrupted or not outcome.succeeded:
             _require(await cluster.up())
         await self._checker.check()
-        proxies = len(cluster.target.endpoints()["proxies"]) if "--proxies" in options else self._before.proxies
+        proxies = len(cluster.target.endpoints().proxies) if "--proxies" in options else self._before.proxies
         await self._expect(self._before._replace(proxies=proxies), "`down` and `up`")
         if outcome.succeeded or outcome.was_interrupted:  # these two options convert an ordinary chain
             if "--dev" in options and cluster.kind is not ChainKind.PRUNED and await self._has_test_methods():
@@ -326,13 +324,13 @@ class Operator:
         cluster, random = self._cluster, self._random
         leader = await cluster.leader()
         followers = await self._followers()
-        url = address_of(leader, "conductor")
+        url = leader.conductor.rpc
         change = random.choice(["add", "move", "remove leader", "demote", "remove and add"][: 5 if followers else 3])
         if change == "remove leader":
             method = random.choice(["conductor_removeServer", "conductor_demoteVoter"])
-            return _result(await cluster.call(url, method, leader["name"], 0), may_refuse=True)
+            return _result(await cluster.call(url, method, leader.name, 0), may_refuse=True)
         if change in ("add", "move"):
-            name = "sequencer-8" if change == "add" else random.choice([leader, *followers])["name"]
+            name = "sequencer-8" if change == "add" else random.choice([leader, *followers]).name
             with socket.create_server(("127.0.0.1", 0)) as other_service:
                 cluster.shell.comment("the next address belongs to a service that is no conductor")
                 address = f"127.0.0.1:{other_service.getsockname()[1]}"
@@ -341,19 +339,19 @@ class Operator:
                     raise Violation(f"{name} became a voter at an address where no conductor listens")
             return Result.REFUSED
         follower = random.choice(followers)
-        name, address = follower["name"], address_of(follower, "conductor", "raft")
+        name, address = follower.name, follower.conductor.raft
         if change == "demote":
             _require(await cluster.call(url, "conductor_demoteVoter", name, 0))
         else:
             _require(await cluster.call(url, "conductor_removeServer", name, 0))
             await self._checker.check()
-            url = address_of(await cluster.leader(), "conductor")
+            url = (await cluster.leader()).conductor.rpc
             _require(await cluster.call(url, "conductor_addServerAsNonvoter", name, address, 0))
         await self._expect(self._before._replace(members=self._before.members | {name: False}), change)
         if random.random() < 0.5:  # otherwise the following steps meet a non-voter
 
             async def promote() -> str:
-                conductor = address_of(await cluster.leader(), "conductor")
+                conductor = (await cluster.leader()).conductor.rpc
                 return (await cluster.call(conductor, "conductor_addServerAsVoter", name, address, 0)).message
 
             await self._checker.check()
@@ -376,7 +374,7 @@ class Operator:
 
     async def _transfer(self) -> Result:
         followers = await self._followers()
-        name = self._random.choice(followers)["name"] if followers else "sequencer-1"
+        name = self._random.choice(followers).name if followers else "sequencer-1"
         outcome = await self._cluster.run("leader", "transfer", "--to", name)
         return _result(outcome, may_refuse=not self._before.members.get(name))
 
@@ -404,7 +402,7 @@ def _read_files(data_dir: Path) -> dict[str, bytes]:
 
 async def _wait_for_rewind(cluster: OperatedCluster, epoch: int, is_subscribed: asyncio.Event) -> Block:
     """Return the target of the first rewind after *epoch* that the stream announces."""
-    async for message in stream_messages(cluster.target.endpoints()["stream"], resume=True):
+    async for message in stream_messages(cluster.target.endpoints().stream, resume=True):
         is_subscribed.set()
         if isinstance(message, RewindFrame) and message.epoch > epoch:
             return Block(message.number, "0x" + message.block_hash.hex())

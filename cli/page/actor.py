@@ -11,6 +11,7 @@ from typing import Annotated, Any
 import msgspec
 from msgspec import Meta
 
+from flashblocks.actors.cluster.endpoints import Endpoints
 from flashblocks.actors.component.chain_files import read_jwt_secret
 from flashblocks.actors.component.options import Group, Host, LogLevel, Name
 from flashblocks.actors.component.tasks import Tasks
@@ -168,7 +169,7 @@ class Page:
             "events": msgspec.to_builtins(self._event_log.all()),
         }
 
-    def _endpoints(self) -> dict[str, Any]:
+    def _endpoints(self) -> Endpoints:
         try:
             return self._target.endpoints()
         except DrillError:
@@ -241,17 +242,17 @@ class Page:
     async def _trace(self, what: str) -> Any:
         """Return the `flashblocks trace` result for any subject, or null if there is no trace yet."""
         try:
-            return await asyncio.to_thread(read_trace, Path(self._endpoints()["data_dir"]), str(what))
+            return await asyncio.to_thread(read_trace, Path(self._endpoints().data_dir), str(what))
         except CommandError as error:
             raise RpcError(INVALID_PARAMS, str(error)) from None
 
     async def _forward_to_node(self, method: str, params: list[Any]) -> Any:
         """Forward a read-only RPC call from the page to the first rpc-node."""
-        node = self._endpoints()["rpc"]
+        node = self._endpoints().rpc
         if not method.startswith(READ_ONLY_PREFIXES) or node is None:
             raise RpcError(METHOD_NOT_FOUND, f"the page does not forward {method[:100]}")
         try:
-            return await self._target.client(node["http"]).call(method, *params, timeout_s=NODE_CALL_S_MAX)
+            return await self._target.client(node.http).call(method, *params, timeout_s=NODE_CALL_S_MAX)
         except RpcRejected as error:
             raise RpcError(error.code, error.message, error.data) from None
         except RpcNoResponse as error:
@@ -281,23 +282,19 @@ def _replay_history(lines: bytes) -> Any:
     return msgspec.to_builtins(replay(list(decode(lines.decode()))))
 
 
-def cluster_summary(endpoints: dict[str, Any]) -> dict[str, Any]:
+def cluster_summary(endpoints: Endpoints) -> dict[str, Any]:
     """Return the cluster description that the page needs, without keys or file paths."""
-    kinds = {"proxies": "websocket-proxy", "rpc_nodes": "rpc-node", "ingress": "ingress"}
+    forked = endpoints.forked
     return {
-        "name": endpoints["name"],
-        "chain_id": endpoints["chain_id"],
-        **(
-            {"forked": {key: endpoints["forked"][key] for key in ("chainId", "number")}}
-            if "forked" in endpoints
-            else {}
-        ),
-        "rpc": endpoints["rpc"],
-        "accounts": [account["address"] for account in endpoints["accounts"]],
-        "jaeger": endpoints.get("jaeger"),
-        "stream": endpoints["stream"],
-        "block_time_s": endpoints["block_time_s"],
-        "flashblock_time_ms": endpoints["flashblock_time_ms"],
-        "groups": {group["name"]: list(group["actors"]) for group in endpoints["groups"]},
-        "others": {entry["name"]: [kind] for key, kind in kinds.items() for entry in endpoints[key]},
+        "name": endpoints.name,
+        "chain_id": endpoints.chain_id,
+        **({"forked": {"chainId": forked.chain_id, "number": forked.number}} if forked else {}),
+        "rpc": msgspec.to_builtins(endpoints.rpc),
+        "accounts": [account.address for account in endpoints.accounts],
+        "jaeger": endpoints.jaeger,
+        "stream": endpoints.stream,
+        "block_time_s": endpoints.block_time_s,
+        "flashblock_time_ms": endpoints.flashblock_time_ms,
+        "groups": {group.name: list(group.actors) for group in endpoints.groups},
+        "others": {each.name: [component] for component, found in endpoints.edge().items() for each in found},
     }

@@ -100,7 +100,7 @@ class DrillRunner:
                 "flashblocks.cli.main",
                 *arguments,
                 "--name",
-                self._target.endpoints()["name"],
+                self._target.endpoints().name,
             ),
             stdin=asyncio.subprocess.DEVNULL,
             stdout=output,

@@ -9,7 +9,6 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from flashblocks.actors.cluster.client import iter_components
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.hosts.signalling import send_signal
 from flashblocks.chaos import network
@@ -101,7 +100,7 @@ class FaultInjector:
             raise DrillError(f"{kind}: choose from {', '.join(FAULT_DESCRIPTIONS)}")
         name, _, component = selector.partition("/")
         if name == LEADER:
-            name = (await self._target.wait_for_leader(LEADER_WAIT_S_MAX))[0]["name"]
+            name = (await self._target.wait_for_leader(LEADER_WAIT_S_MAX))[0].name
         fault = await self._create_fault(kind, name, component)
         self._active.add(fault)
         try:
@@ -132,8 +131,8 @@ class FaultInjector:
         if kind in GROUP_FAULTS:
             return await self._create_group_fault(kind, name)
         victims = [
-            Victim(instance, each, int(entry["pid"] or 0))
-            for instance, each, entry, _ in iter_components(self._target.endpoints())
+            Victim(instance, each, process.pid)
+            for instance, each, process in self._target.endpoints().components()
             if instance == name and component in ("", each)
         ]
         if not victims or not all(victim.pid for victim in victims):
@@ -141,7 +140,7 @@ class FaultInjector:
         return Restart(victims) if kind == RESTART else SignalFault(self._target, kind, victims)
 
     async def _create_group_fault(self, kind: str, name: str) -> Fault:
-        chosen = next((group for group in self._target.groups() if group["name"] == name), None)
+        chosen = next((group for group in self._target.groups() if group.name == name), None)
         if chosen is None:
             raise DrillError(f"{name}: no such group")
         if kind == PARTITION:
@@ -149,10 +148,10 @@ class FaultInjector:
             if missing is not None:
                 raise DrillError(missing)
             return network.NetworkPartition(
-                self._target, [chosen], [one for one in self._target.groups() if one["name"] != name]
+                self._target, [chosen], [one for one in self._target.groups() if one.name != name]
             )
         leader, _ = await self._target.wait_for_leader(LEADER_WAIT_S_MAX)
-        return LeadershipTransfer(self._target, leader, None if leader["name"] == name else name)
+        return LeadershipTransfer(self._target, leader, None if leader.name == name else name)
 
 
 def _full_name(instance: str, component: str) -> str:

@@ -37,11 +37,11 @@ class GuaranteePoller:
         """Poll the nodes and publish guarantee changes until cancelled."""
         endpoints = self._target.endpoints()
         observers = [
-            RpcObserver(node["name"], node["http"], node["ws"], self._guarantees.record, self._platform)
-            for node in endpoints["rpc_nodes"]
+            RpcObserver(node.name, node.http, node.ws, self._guarantees.record, self._platform)
+            for node in endpoints.rpc_nodes
         ]
-        nodes = {group["name"]: group["actors"]["fallback-el"]["rpc"] for group in endpoints["groups"]}
-        nodes |= {node["name"]: node["http"] for node in endpoints["rpc_nodes"]}
+        nodes = {group.name: group.actors["fallback-el"].rpc for group in endpoints.groups}
+        nodes |= {node.name: node.http for node in endpoints.rpc_nodes}
         try:
             while True:
                 await asyncio.sleep(CHECK_INTERVAL_S)

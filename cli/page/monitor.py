@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Callable, Mapping
-from typing import Any
+from collections.abc import Callable
 
-from flashblocks.actors.cluster.client import iter_components
+from flashblocks.actors.cluster.endpoints import ComponentEntry
+from flashblocks.actors.cluster.status import NO_STATUS, Status
 from flashblocks.actors.cluster.stream_reader import stream_messages
 from flashblocks.actors.hosts.signals import is_remote_pid
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse
@@ -69,7 +69,7 @@ class ClusterMonitor:
         self._internal_errors = self._connections = 0
         self._tasks = asyncio.TaskGroup()
         self._epoch = 0
-        self._last_status: dict[str, tuple[int, dict[str, Any] | None]] = {}  # (pid, status) by component
+        self._last_status: dict[str, tuple[int, Status | None]] = {}  # (pid, status) by component
         self._pids: dict[str, int] = {}
         self._errors: dict[str, int] = {}
         self._latency: dict[str, tuple[float, float]] = {}
@@ -95,7 +95,7 @@ class ClusterMonitor:
 
     def _has_quorum(self) -> bool:
         """Return whether a majority of the conductors are neither dead nor suspended."""
-        names = [f"{group['name']}/conductor" for group in self._target.groups()]
+        names = [f"{group.name}/conductor" for group in self._target.groups()]
         states = [self._event_log.latest("component", name) for name in names]
         return (
             sum(isinstance(each, ComponentStateEvent) and each.state not in (DOWN, HUNG) for each in states)
@@ -103,7 +103,7 @@ class ClusterMonitor:
         )
 
     async def _follow_stream(self) -> None:
-        streams = self._target.endpoints()["stream"]
+        streams = self._target.endpoints().stream
 
         def on_link(up: bool) -> None:
             # A reconnect starts at the stream's head, so the checker treats it as a new subscriber.
@@ -135,10 +135,10 @@ class ClusterMonitor:
         """Poll the conductors until one reports the leader of `epoch`, then publish it."""
         while self._epoch == epoch:
             for group in self._target.groups():
-                status = await self._target.status(group["actors"]["conductor"]["rpc"])
-                if status is not None and status["epoch"] == epoch:
-                    self._publish(LeaderEvent(at, status["owner"], epoch))
-                    await self._find_cause(status["owner"], epoch)
+                status = await self._target.conductor_status(group)
+                if status is not None and status.epoch == epoch:
+                    self._publish(LeaderEvent(at, status.owner, epoch))
+                    await self._find_cause(status.owner, epoch)
                     return
             await asyncio.sleep(RETRY_S)
 
@@ -147,16 +147,16 @@ class ClusterMonitor:
 
         An earlier takeover is published too: after a rewind, it is still the last one.
         """
-        urls = {group["name"]: group["actors"]["conductor"]["rpc"] for group in self._target.groups()}
+        urls = {group.name: group.conductor.rpc for group in self._target.groups()}
         reported_epoch = None
         for _ in range(CAUSE_POLLS_MAX):
             if self._epoch != epoch or leader not in urls:
                 return
-            failover = (await self._target.status(urls[leader]) or {}).get("last_failover")
-            if failover is not None and failover["epoch"] != reported_epoch:
-                reported_epoch = failover["epoch"]
-                took_ms = None if failover["cause"] == CAUSE_START else failover["took_ms"]
-                cause = (failover["failed_component"], failover["reason"], failover["trace_id"], took_ms)
+            failover = (await self._target.status(urls[leader]) or NO_STATUS).last_failover
+            if failover is not None and failover.epoch != reported_epoch:
+                reported_epoch = failover.epoch
+                took_ms = None if failover.cause == CAUSE_START else failover.took_ms
+                cause = (failover.failed_component, failover.reason, failover.trace_id, took_ms)
                 self._publish(FailoverCauseEvent(self._clock(), reported_epoch, *cause))
             if reported_epoch == epoch:
                 return
@@ -165,31 +165,28 @@ class ClusterMonitor:
     async def _poll_processes(self) -> None:
         """Detect dead or suspended processes within half a second, using only /proc."""
         while True:
-            endpoints = self._target.endpoints()
-            for instance, component, entry, _ in iter_components(endpoints):
-                self._update_state(f"{instance}/{component}", int(entry["pid"] or 0))
+            for each in self._target.endpoints().components():
+                self._update_state(each.actor_name, each.process.pid)
             await asyncio.sleep(PROCESS_POLL_INTERVAL_S)
 
     async def _poll_statuses(self) -> None:
         """Poll the status of each component in turn, spread over the interval to keep the load low."""
-        members = list(iter_components(self._target.endpoints()))
-        await asyncio.gather(
-            *(self._query_status(*each) for each in members)
-        )  # the first round is concurrent, so the page fills quickly
+        # The first round is concurrent, so that the page fills quickly.
+        await asyncio.gather(*map(self._query_status, self._target.endpoints().components()))
         while True:
-            members = list(iter_components(self._target.endpoints()))
+            members = self._target.endpoints().components()
             pause_s = STATUS_POLL_INTERVAL_S / (len(members) + 1)
             await asyncio.sleep(pause_s)
             for each in members:
-                await self._query_status(*each)
+                await self._query_status(each)
                 await asyncio.sleep(pause_s)
 
-    async def _query_status(self, instance: str, component: str, entry: Mapping[str, Any], url: str) -> None:
-        pid = int(entry["pid"] or 0)
+    async def _query_status(self, entry: ComponentEntry) -> None:
+        pid = entry.process.pid
         if process_state(pid) == HEALTHY:
-            status = await self._target.status(url, component)
-            self._last_status[f"{instance}/{component}"] = (pid, status)
-            self._update_state(f"{instance}/{component}", pid)
+            status = await self._target.status(entry.process.status_url, entry.component)
+            self._last_status[entry.actor_name] = (pid, status)
+            self._update_state(entry.actor_name, pid)
 
     def _update_state(self, name: str, pid: int) -> None:
         state, words = classify_component(process_state(pid), pid, *self._last_status.get(name, (0, None)))
@@ -206,19 +203,19 @@ class ClusterMonitor:
     async def _poll_latencies(self) -> None:
         """Poll the rpc-nodes' metrics for send-to-preconfirmation latency and internal errors."""
         while True:
-            for node in self._target.endpoints()["rpc_nodes"]:
+            for node in self._target.endpoints().rpc_nodes:
                 try:
-                    _, metrics = await self._target.client(node["http"]).get("/metrics")
+                    _, metrics = await self._target.client(node.http).get("/metrics")
                 except RpcNoResponse:
                     continue
                 internal = sum(int(float(count)) for count in INTERNAL_ERRORS.findall(metrics))
-                before = self._errors.setdefault(node["name"], internal)
+                before = self._errors.setdefault(node.name, internal)
                 self._internal_errors += max(0, internal - before)
-                self._errors[node["name"]] = internal
+                self._errors[node.name] = internal
                 found = {name: float(value) for name, value in SENT_TO_PRECONFIRMED.findall(metrics)}
                 now = found.get(b"sum", 0.0), found.get(b"count", 0.0)
-                seconds, count = self._latency.get(node["name"], now)
-                self._latency[node["name"]] = now
+                seconds, count = self._latency.get(node.name, now)
+                self._latency[node.name] = now
                 if now[1] > count:
                     fresh = int(now[1] - count)
                     self._publish(LatencyEvent(self._clock(), fresh, round((now[0] - seconds) / fresh * 1000, 1)))
@@ -237,7 +234,7 @@ def process_state(pid: int) -> str:
     return {b"T": HUNG, b"Z": DOWN}.get(state, HEALTHY)
 
 
-def classify_component(process: str, pid: int, status_pid: int, status: Mapping[str, Any] | None) -> tuple[str, str]:
+def classify_component(process: str, pid: int, status_pid: int, status: Status | None) -> tuple[str, str]:
     """Return a component's state and status text.
 
     The process state takes precedence. A status reported by an earlier process (`status_pid`) means that it is still

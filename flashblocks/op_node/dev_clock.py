@@ -59,7 +59,7 @@ class DevClock(SlotClock):
 
     def is_seal_requested(self, now: float, era: int, number: int, timestamp: int) -> bool:
         """Return whether the block with this number and timestamp is to be sealed now."""
-        return any(request.ends(number, timestamp) for request in self._requests(now, era))
+        return any(request.covers(number, timestamp) for request in self._requests(now, era))
 
     def on_head(self, now: float, head: L2BlockRef) -> None:
         """Set the clock by a new head: forward at once, and back once heads have steadily been behind it."""

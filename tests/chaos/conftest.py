@@ -1,11 +1,10 @@
 """Fixture for a fake cluster: an endpoints.json with five groups whose processes do not exist."""
 
-import json
-
 import pytest
 
 from flashblocks.chaos.faults import ACTORS
 from flashblocks.chaos.target import DrillTarget
+from tests.endpoints import write_endpoints
 
 
 @pytest.fixture
@@ -24,18 +23,10 @@ def target(tmp_path):
         }
         for number in range(5)
     ]
-    path = tmp_path / "endpoints.json"
     known = {
         "groups": groups,
         "data_dir": str(tmp_path / "data"),
-        "chain_id": 901,
-        "block_time_s": 2,
         "rpc": {"http": "http://127.0.0.1:9999", "ws": "ws://127.0.0.1:9999"},
-        "proxies": [],
-        "rpc_nodes": [],
-        "ingress": [],
-        "stream": [],
         "accounts": [{"address": "0x" + "11" * 20, "private_key": "0x" + "22" * 32}],
     }
-    path.write_text(json.dumps(known))
-    return DrillTarget(path)
+    return DrillTarget(write_endpoints(tmp_path / "endpoints.json", **known))

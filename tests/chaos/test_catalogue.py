@@ -4,6 +4,7 @@ import json
 import random
 import re
 
+import msgspec
 import pytest
 
 from flashblocks.actors.hosts.signals import remote_pid
@@ -18,6 +19,10 @@ from flashblocks.chaos.target import DrillError
 def fault_context(target, seed=1):
     leader, *followers = target.groups()
     return FaultContext(target, leader, followers, random.Random(seed))
+
+
+def change_endpoints(target, **fields):
+    target.endpoints_path.write_bytes(msgspec.structs.replace(target.endpoints(), **fields).encode())
 
 
 def test_drill_names_are_unique_and_kebab_case():
@@ -58,15 +63,14 @@ def test_drills_select_expected_victims(target):
 
 
 def test_five_group_drill_is_skipped_on_small_cluster(target):
-    few = {**target.endpoints(), "groups": target.groups()[:3]}
-    target.endpoints_path.write_text(json.dumps(few))
+    change_endpoints(target, groups=target.groups()[:3])
     assert "needs 5 groups" in CATALOGUE["three-groups-dead"].skip_reason(target)
     assert CATALOGUE["kill-group"].skip_reason(target) is None
 
 
 def test_upgrade_drill_requires_an_inactive_upgrade(target, tmp_path):
     genesis = tmp_path / "genesis.json"
-    target.endpoints_path.write_text(json.dumps({**target.endpoints(), "genesis": str(genesis)}))
+    change_endpoints(target, genesis=str(genesis))
     missing = []
     for times in ({"karstTime": 0}, {"karstTime": 0, "lagoonTime": 4_000_000_000}, {"karstTime": 0, "lagoonTime": 9}):
         genesis.write_text(json.dumps({"config": times}))
@@ -76,7 +80,7 @@ def test_upgrade_drill_requires_an_inactive_upgrade(target, tmp_path):
 
 def test_mid_block_drill_is_skipped_for_single_flashblock_blocks(target, tmp_path):
     genesis = tmp_path / "genesis.json"
-    target.endpoints_path.write_text(json.dumps({**target.endpoints(), "genesis": str(genesis)}))
+    change_endpoints(target, genesis=str(genesis))
     missing = []
     for config in ({}, {"base": {"denim": 4_000_000_000}}, {"base": {"denim": 0}}):
         genesis.write_text(json.dumps({"config": config}))
@@ -85,7 +89,7 @@ def test_mid_block_drill_is_skipped_for_single_flashblock_blocks(target, tmp_pat
 
 
 def test_multi_host_cluster_skips_drills_that_need_local_access(target):
-    endpoints = target.endpoints()
+    endpoints = json.loads(target.endpoints_path.read_text())
     for number, group in enumerate(endpoints["groups"], start=1):
         for actor in group["actors"].values():
             actor["pid"] = remote_pid(number, 100)

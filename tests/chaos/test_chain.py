@@ -11,8 +11,10 @@ import signal
 import threading
 import time
 
+import msgspec
 import pytest
 
+from flashblocks.actors.cluster.status import Status
 from flashblocks.actors.hosts import signalling
 from flashblocks.chaos import fault_lifecycle, recording, runner
 from flashblocks.chaos import target as target_module
@@ -47,7 +49,7 @@ class ScriptedCluster(DrillTarget):
     load_is_running = False
 
     async def active_leader(self):
-        return self.groups()[0], {"epoch": 1}
+        return self.groups()[0], Status(epoch=1)
 
     async def is_in_sync(self, group):
         return True
@@ -116,7 +118,7 @@ def chain(target, monkeypatch):
     }.items():
         for name in names:
             monkeypatch.setattr(module, name, TICK_S)
-    endpoints = cluster.endpoints()
+    endpoints = msgspec.to_builtins(cluster.endpoints())
     with contextlib.closing(Chain("test", {**endpoints, "accounts": endpoints["accounts"] * 2}, cluster)) as chain:
         yield chain
 
@@ -136,7 +138,7 @@ def test_checked_lifts_and_reports_a_fault_that_the_block_left_in_effect(chain, 
 
 def test_checked_counts_every_restart_that_the_block_caused_by_other_means(chain):
     async def restart_builder():
-        endpoints = chain.target.endpoints()
+        endpoints = msgspec.to_builtins(chain.target.endpoints())
         builder = endpoints["groups"][1]["actors"]["builder"]
         old = builder["pid"]
         builder["pid"] += 10_000

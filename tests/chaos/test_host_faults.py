@@ -99,10 +99,10 @@ async def test_full_disk_fails_writes_until_lifted(target, tmp_path):
             patched.setattr(full_disk, "BALLAST_BLOCK_BYTES", 8 << 20)
             await fault.inject()
         with pytest.raises(OSError) as full:
-            (data / group["name"] / "more").write_bytes(b"x" * 8192)
+            (data / group.name / "more").write_bytes(b"x" * 8192)
         assert full.value.errno == errno.ENOSPC
         await fault.lift()
-        (data / group["name"] / "more").write_bytes(b"x" * 8192)
+        (data / group.name / "more").write_bytes(b"x" * 8192)
     assert full_disk.full_disk_skip_reason(target) is not None
 
 

@@ -17,6 +17,7 @@ from flashblocks.execution.primitives.transaction import decode_transaction
 from flashblocks.wire.hexadecimal import data, to_bytes, to_int
 from flashblocks.wire.jsonrpc import RpcError
 from flashblocks.wire.keccak import keccak256
+from tests.endpoints import make_endpoints
 from tests.idle_clock import IdleClock
 from tests.ports import CLOSED_ADDRESS
 
@@ -52,7 +53,7 @@ def test_quantiles_are_the_nearest_rank(values: list[float], expected: dict[str,
 )
 def test_rejects_invalid_load_options(endpoints: dict[str, Any], options: LoadOptions, text: str) -> None:
     with pytest.raises(LoadError, match=text):
-        LoadGenerator(endpoints, options)
+        LoadGenerator(make_endpoints(**endpoints), options)
 
 
 class FakeNode:
@@ -111,7 +112,7 @@ async def serving(node: FakeNode) -> AsyncIterator[dict[str, Any]]:
     await server.start()
     account = {"address": "0x7e5f4552091a69125d5dfcb7b8c2659029395bdf", "private_key": "0x" + "01".rjust(64, "0")}
     try:
-        yield {**ENDPOINTS, "accounts": [account], "rpc": {"http": server.url}}
+        yield make_endpoints(accounts=[account], rpc={"http": server.url, "ws": ""})
     finally:
         node.released.set()
         await server.close()

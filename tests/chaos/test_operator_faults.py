@@ -5,7 +5,6 @@ import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -13,6 +12,7 @@ from flashblocks.chaos import operator_faults
 from flashblocks.chaos.operator_faults import PauseConductors, TransferToPaused
 from flashblocks.chaos.target import DrillError, DrillTarget
 from tests.actors.group_under_test import Cluster, Group, cluster
+from tests.endpoints import make_group
 from tests.idle_clock import IdleClock
 from tests.waiting import until
 
@@ -26,10 +26,10 @@ async def closing(target: DrillTarget) -> AsyncIterator[None]:
         await target.close()
 
 
-def endpoints_entry(running: Cluster, group: Group) -> dict[str, Any]:
+def endpoints_entry(running: Cluster, group: Group):
     """Return the group's entry as it would appear in endpoints.json."""
     url = f"http://127.0.0.1:{running.rpc_ports[group.index]}"
-    return {"name": group.name, "actors": {"conductor": {"rpc": url, "pid": os.getpid()}}}
+    return make_group(group.name, conductor={"rpc": url, "pid": os.getpid()})
 
 
 async def test_abandon_resumes_paused_conductor(tmp_path: Path, target: DrillTarget) -> None:

@@ -1,13 +1,11 @@
 """Tests of load senders: each nonce is used once, and a released nonce is reused first."""
 
+from flashblocks.actors.cluster.endpoints import AccountEntry
 from flashblocks.chaos.senders import SenderPool
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.primitives.transaction import decode_transaction, recover_sender
 
-ACCOUNTS = [
-    {"address": "0x" + account.address.hex(), "private_key": "0x" + account.private_key.hex()}
-    for account in TEST_ACCOUNTS
-]
+ACCOUNTS = [AccountEntry("0x" + account.address.hex(), "0x" + account.private_key.hex()) for account in TEST_ACCOUNTS]
 
 
 def test_accounts_take_turns_and_sign_for_themselves() -> None:

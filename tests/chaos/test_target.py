@@ -3,11 +3,13 @@
 import json
 import os
 
+import msgspec
 import pytest
 
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from flashblocks.chaos.target import DrillError, DrillTarget
 from flashblocks.wire.jsonrpc import METHOD_NOT_FOUND
+from tests.endpoints import make_group
 
 HEAD = 1000
 
@@ -25,7 +27,7 @@ class ScriptedTarget(DrillTarget):
 
     def client(self, url):
         target = self
-        is_scripted = url == self.groups()[1]["actors"]["builder"]["rpc"]
+        is_scripted = url == self.groups()[1].actors["builder"].rpc
         behind_s, branch = (self._behind_s, self._branch) if is_scripted else (0, "0xaa")
 
         class Client:
@@ -88,11 +90,11 @@ class StartingCluster(DrillTarget):
         self.polls = polls
 
     def groups(self):
-        return [{"name": "sequencer-0"}, {"name": "sequencer-1"}]
+        return [make_group("sequencer-0"), make_group("sequencer-1")]
 
     async def is_in_sync(self, group):
-        self.polls -= group["name"] == "sequencer-1"
-        return group["name"] == "sequencer-0" or self.polls <= 0
+        self.polls -= group.name == "sequencer-1"
+        return group.name == "sequencer-0" or self.polls <= 0
 
 
 async def test_the_first_fault_waits_until_every_group_is_up():
@@ -104,12 +106,12 @@ async def test_the_first_fault_waits_until_every_group_is_up():
 
 
 async def test_restarting_actor_has_no_process_to_signal(target):
-    known = target.endpoints()
+    known = msgspec.to_builtins(target.endpoints())
     actors = known["groups"][0]["actors"]
     actors["conductor"]["pid"] = os.getpid()
     actors["op-node"]["pid"] = 0
     target.endpoints_path.write_text(json.dumps(known))
-    assert await target.wait_for_processes("sequencer-0", ["conductor"], 0) == known["groups"][0]
+    assert await target.wait_for_processes("sequencer-0", ["conductor"], 0) == target.groups()[0]
     for actor in ("op-node", "builder"):  # no pid yet, and the pid of a process that has exited
         with pytest.raises(DrillError, match=f"sequencer-0/{actor} is not running"):
             await target.wait_for_processes("sequencer-0", ["conductor", actor], 0)

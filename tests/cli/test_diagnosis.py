@@ -2,10 +2,11 @@
 
 import pytest
 
+from flashblocks.actors.cluster.status import Status
 from flashblocks.cli.diagnosis import Blocker, describe_blocker, find_blocker, is_advancing
-from flashblocks.cli.snapshot import leader_of
 from flashblocks.cli.status import describe_voters
 from flashblocks.tracing.logs import get_logger, last_warning
+from tests.endpoints import make_snapshot
 from tests.virtual_clock import on_virtual_clock
 
 NOW = 1_700_000_000
@@ -34,7 +35,7 @@ def snapshot(changes, *, leader="sequencer-1", data_dir="/nonexistent"):
             actors[component] = {"status": None if change is None else status | change}
         groups.append({"name": name, "actors": actors})
     proxies = [{"name": "proxy-0", "status": changes.get("proxy-0", {"ready": False})}]
-    return {"leader": leader_of(groups), "groups": groups, "proxies": proxies, "data_dir": str(data_dir)}
+    return make_snapshot({"groups": groups, "proxies": proxies, "data_dir": str(data_dir)})
 
 
 @pytest.mark.parametrize(
@@ -122,7 +123,7 @@ class Leader:
 
     async def find_leader(self, groups):
         number = self._sealed.pop(0) if len(self._sealed) > 1 else self._sealed[0]
-        return None if number is None else (groups[0], {"sealed": number, "number": number, "index": None})
+        return None if number is None else (groups[0], Status(sealed=number, number=number))
 
 
 @pytest.mark.parametrize(
@@ -131,10 +132,10 @@ class Leader:
 )
 @on_virtual_clock
 async def test_chain_advances_only_if_the_leader_adds_to_it(sealed, expected):
-    assert await is_advancing(Leader(*sealed), snapshot({}), 2) is expected
+    assert await is_advancing(Leader(*sealed), snapshot({})) is expected
 
 
 def test_voters_are_counted():
-    assert describe_voters(snapshot({}) | {"voters": ["sequencer-0", "sequencer-1", "x"]}) == [
+    assert describe_voters(snapshot({}), ["sequencer-0", "sequencer-1", "x"]) == [
         "3 voters; a quorum is 2; not voting: sequencer-2; voting without a group here: x"
     ]

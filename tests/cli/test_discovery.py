@@ -9,6 +9,7 @@ import pytest
 from flashblocks.actors.cluster.run_directory import ROOT_VARIABLE, NameClaim, claim_name
 from flashblocks.cli.discovery import find_cluster, load_endpoints
 from flashblocks.cli.output import CommandError
+from tests.endpoints import write_endpoints
 
 
 @pytest.fixture
@@ -46,7 +47,7 @@ def test_selects_only_running_cluster_without_name(claims: dict[str, NameClaim])
 def test_endpoints_are_unavailable_while_starting(claims: dict[str, NameClaim]) -> None:
     with pytest.raises(CommandError, match="still starting"):
         load_endpoints(find_cluster("one"))
-    claims["one"].directory.endpoints.write_text('{"name": "one"}')
-    assert load_endpoints(find_cluster("one")) == {"name": "one"}
+    write_endpoints(claims["one"].directory.endpoints, name="one")
+    assert load_endpoints(find_cluster("one")).name == "one"
     for each in claims.values():
         release(each)

@@ -16,6 +16,7 @@ from flashblocks.actors.links.jsonrpc.server import RpcServer
 from flashblocks.cli import drop
 from flashblocks.cli.main import main
 from flashblocks.wire.jsonrpc import RpcError
+from tests.endpoints import make_endpoints
 
 SECRET = b"\x5a" * 32
 HASH = "0x" + "ab" * 32
@@ -74,7 +75,7 @@ def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
     (tmp_path / "jwt.hex").write_text(SECRET.hex())
     found: dict[str, Any] = {"jwt_secret": str(tmp_path / "jwt.hex"), "rpc_nodes": [], "ingress": []}
     monkeypatch.setattr(drop, "find_cluster", lambda name: RunDirectory(name or "dropping"))
-    monkeypatch.setattr(drop, "load_endpoints", lambda run: found)
+    monkeypatch.setattr(drop, "load_endpoints", lambda run: make_endpoints(**found))
     return found
 
 

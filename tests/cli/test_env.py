@@ -15,6 +15,7 @@ from flashblocks.actors.cluster.ray_actor import WAKE_PIPE, create_wake_pipe
 from flashblocks.actors.cluster.run_directory import ROOT_VARIABLE, RunDirectory, claim_name
 from flashblocks.actors.cluster.start import write_state
 from flashblocks.cli.main import main
+from tests.endpoints import write_endpoints
 
 TOKEN = "5ec2e7"
 
@@ -31,7 +32,7 @@ def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[RunDirectory]:
     directory.pid_dir.mkdir()
     create_wake_pipe(directory.pid_dir)
     (directory.path / ray_environment.TOKEN_FILE).write_text(TOKEN)
-    directory.endpoints.write_text(json.dumps({"ray": {"address": "127.0.0.1:40001"}}))
+    write_endpoints(directory.endpoints, ray={"address": "127.0.0.1:40001"})
     yield directory
     claim.release()
     directory.remove()
@@ -57,7 +58,7 @@ def test_output_sets_up_a_shell_and_wakes_the_actors(cluster: RunDirectory, caps
 
 @pytest.mark.parametrize("dashboard", [None, "http://127.0.0.1:8265"])
 def test_says_when_ray_list_needs_the_dashboard(cluster, capsys, dashboard) -> None:
-    cluster.endpoints.write_text(json.dumps({"ray": {"address": "127.0.0.1:40001", "dashboard": dashboard}}))
+    write_endpoints(cluster.endpoints, ray={"address": "127.0.0.1:40001", "dashboard": dashboard})
     assert main(["env"]) == 0
     assert ("flashblocks up --dashboard" in capsys.readouterr().err) == (dashboard is None)
 

@@ -2,8 +2,10 @@ from typing import Any
 
 import pytest
 
-from flashblocks.cli.lag import behind_clock_s, describe_catch_up, describe_lag, format_duration, with_lag
+from flashblocks.actors.cluster.status import Status
+from flashblocks.cli.lag import behind_clock_s, blocks_behind, describe_catch_up, describe_lag, format_duration
 from flashblocks.cli.snapshot import DEGRADED, health, health_grade
+from tests.endpoints import make_snapshot
 from tests.virtual_clock import World, on_virtual_clock
 
 NIGHT_S = 8 * 3600
@@ -20,10 +22,10 @@ def group(name: str, op_node: int | None, fallback_el: int | None) -> dict[str, 
 
 def test_lag_comes_from_the_clients_heads_and_not_from_the_conductors() -> None:
     groups = [group("a", 2363, 2363), group("b", 2358, 2358), group("c", 2363, 142), group("d", None, None)]
-    groups = with_lag(groups, "a")
-    assert [each["blocks_behind"] for each in groups] == [0, 5, 2221, None]
-    assert behind_clock_s(groups, 2, now=2 * 2363 + 1.9) == 0
-    snapshot = {"groups": groups, "behind_clock_s": behind_clock_s(groups, 2, now=2 * 2364 + NIGHT_S)}
+    snapshot = make_snapshot({"groups": groups}, taken_at=2 * 2363 + 1.9)
+    assert [blocks_behind(snapshot, each) for each in snapshot.endpoints.groups] == [0, 5, 2221, None]
+    assert behind_clock_s(snapshot) == 0
+    snapshot = make_snapshot({"groups": groups}, taken_at=2 * 2364 + NIGHT_S)
     assert describe_lag(snapshot) == [
         "the chain is 8 h behind the clock",
         "c is at block 142, 2,221 behind the chain's head",
@@ -31,8 +33,8 @@ def test_lag_comes_from_the_clients_heads_and_not_from_the_conductors() -> None:
 
 
 def test_syncing_client_is_degraded_unless_it_has_a_worse_problem() -> None:
-    assert health_grade({"health": "ok", "syncing": True}) == DEGRADED
-    assert health({"health": "disk full", "syncing": True}) == "disk full"
+    assert health_grade(Status(health="ok", syncing=True)) == DEGRADED
+    assert health(Status(health="disk full", syncing=True)) == "disk full"
 
 
 @pytest.mark.parametrize(("seconds", "text"), [(0, "0 s"), (61, "1 min 1 s"), (3601, "1 h"), (630_000, "7 d 7 h")])

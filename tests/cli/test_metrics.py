@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-from typing import Any
 
 import structlog
 from prometheus_client import CollectorRegistry, Counter
@@ -11,17 +10,17 @@ from prometheus_client.openmetrics.parser import text_string_to_metric_families
 from flashblocks.actors.links.jsonrpc.server import RpcServer
 from flashblocks.cli.metrics import collect, discovery_targets, scrape_addresses
 from flashblocks.tracing.exposition import sample_names
+from tests.endpoints import make_endpoints
 from tests.ports import CLOSED_ADDRESS, CLOSED_PORT
 
 
-def endpoints(port: int) -> dict[str, Any]:
-    return {
-        "name": "c",
-        "groups": [{"name": "sequencer-0", "actors": {"conductor": {"rpc": f"http://127.0.0.1:{port}", "pid": 1}}}],
-        "proxies": [{"name": "proxy-0", "ws": f"ws://{CLOSED_ADDRESS}/ws"}],
-        "rpc_nodes": [],
-        "ingress": [{"name": "ingress-0", "http": f"http://127.0.0.1:{port}"}],
-    }
+def endpoints(port: int):
+    return make_endpoints(
+        name="c",
+        groups=[{"name": "sequencer-0", "actors": {"conductor": {"rpc": f"http://127.0.0.1:{port}", "pid": 1}}}],
+        proxies=[{"name": "proxy-0", "http": f"http://{CLOSED_ADDRESS}"}],
+        ingress=[{"name": "ingress-0", "http": f"http://127.0.0.1:{port}"}],
+    )
 
 
 def test_every_component_is_a_target_with_its_name() -> None:

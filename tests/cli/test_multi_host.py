@@ -10,7 +10,6 @@ import orjson
 import pytest
 from aiohttp import web
 
-from flashblocks.actors.cluster.client import iter_components
 from flashblocks.actors.cluster.placement import Host, place_components
 from flashblocks.actors.cluster.plan import ClusterOptions
 from flashblocks.actors.cluster.run_directory import (
@@ -36,6 +35,7 @@ from flashblocks.cli.output import CommandError
 from flashblocks.cli.up import format_hosts
 from flashblocks.cli.view import StreamView
 from tests.actors.hosts.test_spec import cluster_spec
+from tests.endpoints import make_endpoints
 from tests.ports import CLOSED_ADDRESS
 
 SPEC = cluster_spec()
@@ -56,7 +56,7 @@ def directory(monkeypatch: pytest.MonkeyPatch) -> Iterator[RunDirectory]:
 
 
 def test_status_uses_rollup_boost_metrics_port() -> None:
-    urls = {(instance, component): url for instance, component, _, url in iter_components(ENDPOINTS)}
+    urls = {(instance, component): each.status_url for instance, component, each in ENDPOINTS.components()}
     assert urls["sequencer-2", "rollup-boost"] == "http://10.0.0.12:7300"
     assert urls["sequencer-2", "builder"] == "http://10.0.0.12:8543"
 
@@ -68,7 +68,7 @@ def test_up_lists_instances_and_exposed_ports_per_host() -> None:
         "exposed ports: 5050 7300 8543 8544 8546 8547 9545",
     ]
     assert lines[5].startswith("10.0.0.21        proxy-0, proxy-1, ingress-0, rpc-0;")
-    assert format_hosts({"groups": []}) == []
+    assert format_hosts(make_endpoints()) == []
 
 
 def test_down_names_the_hosts_it_could_not_clean(directory: RunDirectory) -> None:
@@ -87,7 +87,7 @@ async def test_serving_cluster_keeps_running_when_stream_is_unreachable(
     spec = cluster_spec(placement=placement, options=ClusterOptions(name="x", proxies=1))
     (directory.path / SPEC_FILE).write_bytes(msgspec.json.encode(spec))
     endpoints = describe_hosts(spec, spec.plan(), pids={}, restarts={}, chain={}, alive=set())
-    directory.endpoints.write_bytes(orjson.dumps(endpoints))
+    directory.endpoints.write_bytes(endpoints.encode())
     events = [{"event": event, "after_s": 0.1} for event in ("actors-created", "going-on-without", "ready")]
     events[1]["hosts"] = ["127.0.0.10"]
     directory.progress.write_bytes(b"".join(orjson.dumps(event) + b"\n" for event in events))

@@ -1,22 +1,24 @@
-from typing import Any
-
 from flashblocks.cli.switches import describe_halt, describe_switches, describe_unused_builder
+from tests.endpoints import make_snapshot
 
 PAUSED = {"switches": {"paused": True}}
 
 
-def snapshot(*conductors: dict[str, Any] | None, boost: dict[str, Any] | None = None) -> dict[str, Any]:
+def snapshot(*conductors, boost=None, leader=0):
     groups = [
         {
             "name": f"sequencer-{index}",
             "actors": {
-                "conductor": {"rpc": f"http://c{index}", "status": status},
+                "conductor": {
+                    "rpc": f"http://c{index}",
+                    "status": status | {"role": "leader"} if index == leader else status,
+                },
                 "rollup-boost": {"debug": f"http://b{index}", "status": boost if index == 0 else {}},
             },
         }
         for index, status in enumerate(conductors)
     ]
-    return {"groups": groups, "leader": {"group": "sequencer-0"}, "proxies": [], "rpc_nodes": [], "ingress": []}
+    return make_snapshot({"groups": groups})
 
 
 def test_each_switch_is_listed_once_with_its_components() -> None:
@@ -41,9 +43,9 @@ def test_a_chain_is_halted_only_if_no_sequencer_runs_and_no_conductor_would_star
 
 
 def test_only_the_sequencing_leaders_execution_mode_explains_a_silent_stream() -> None:
-    cluster = snapshot({}, {}, boost={"switches": {"execution_mode": "dry_run"}})
-    reason, remedy = describe_unused_builder(cluster | {"leader": {"group": "sequencer-0", "active": True}})
+    boost, active = {"switches": {"execution_mode": "dry_run"}}, {"active": True}
+    reason, remedy = describe_unused_builder(snapshot(active, {}, boost=boost))
     assert "sequencer-0, is dry_run" in reason
     assert '"params":["enabled"]' in remedy and remedy.endswith(" http://b0")
-    for leader in (None, {"group": "sequencer-0", "active": False}, {"group": "sequencer-1", "active": True}):
-        assert describe_unused_builder(cluster | {"leader": leader}) == []
+    for conductors, leader in (((active, {}), None), (({}, {}), 0), (({}, active), 1)):
+        assert describe_unused_builder(snapshot(*conductors, boost=boost, leader=leader)) == []

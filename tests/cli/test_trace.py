@@ -24,6 +24,7 @@ from flashblocks.tracing.reader import read_files, select_trace, spans_from_jaeg
 from flashblocks.tracing.stages import StageRecorder
 from flashblocks.tracing.tracer import create_tracer
 from flashblocks.tracing.transaction_spans import SendTrace
+from tests.endpoints import write_endpoints
 from tests.ports import CLOSED_ADDRESS
 from tests.tracing.tracer_harness import record_failover
 
@@ -236,7 +237,7 @@ def test_jaeger_query_asks_for_a_name_if_several_clusters_run(monkeypatch, capsy
 
 
 def test_links_to_the_clusters_own_jaeger_and_names_the_failure(data_dir, capsys):
-    (data_dir / "endpoints.json").write_text('{"jaeger": "http://127.0.0.1:17686"}')
+    write_endpoints(data_dir / "endpoints.json", jaeger="http://127.0.0.1:17686")
     assert main(["trace", "last-failover", "--data-dir", str(data_dir)]) == 0
     shown = capsys.readouterr().out
     assert f"http://127.0.0.1:17686/trace/{failover_root(901, 4).trace_id:032x}" in shown

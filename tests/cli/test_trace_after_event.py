@@ -22,6 +22,7 @@ from flashblocks.tracing.failover_spans import FailoverTrace
 from flashblocks.tracing.stages import StageRecorder
 from flashblocks.tracing.tracer import create_tracer
 from flashblocks.tracing.transaction_spans import SendTrace
+from tests.endpoints import write_endpoints
 from tests.tracing.tracer_harness import record_failover
 from tests.waiting import WAIT_S_MAX, until
 
@@ -43,7 +44,7 @@ class Conductor:
 
     async def status(self):
         self.polls += 1
-        return self.fields | {"last_failover": self.failover.last_summary}
+        return self.fields | {"component": "conductor", "last_failover": self.failover.last_summary}
 
     async def story(self):
         self.polls_before_story = self.polls
@@ -86,8 +87,7 @@ async def conductor(tmp_path, monkeypatch):
         write_state(claim, tmp_path, False, ())
         (tmp_path / "jwt.hex").write_text("11" * 32)
         groups = [{"name": GROUP, "actors": {"conductor": {"rpc": server.url}}}]
-        endpoints = {"groups": groups, "block_time_s": 2, "jwt_secret": str(tmp_path / "jwt.hex")}
-        claim.directory.endpoints.write_text(json.dumps(endpoints))
+        write_endpoints(claim.directory.endpoints, groups=groups, jwt_secret=str(tmp_path / "jwt.hex"))
         yield conductor
         claim.release()
     await server.close()

@@ -6,6 +6,7 @@ from flashblocks.actors.cluster.plan import ClusterOptions
 from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.actors.cluster.size import SIZE_FILE, encode_size
 from flashblocks.cli.unfinished import OperationRecord, find_unfinished
+from tests.endpoints import make_endpoints
 
 
 @pytest.fixture
@@ -22,7 +23,7 @@ def record(directory, monkeypatch, command):
 
 
 def test_operation_is_unfinished_from_its_first_change_until_it_succeeds(directory, tmp_path, monkeypatch):
-    endpoints = {"data_dir": str(tmp_path)}
+    endpoints = make_endpoints(data_dir=str(tmp_path))
     interrupted = record(directory, monkeypatch, "scale --proxies 3")
     assert find_unfinished(directory, endpoints) == {}
     interrupted.begin()

@@ -7,10 +7,10 @@ import pytest
 from rich.console import Console
 
 from flashblocks.cli.component_states import describe_problems
-from flashblocks.cli.snapshot import leader_of
 from flashblocks.cli.stream import SeenFlashblock, SeenGap
 from flashblocks.cli.view import StreamView, addresses_table, groups_table, live_view, status_line
 from flashblocks.cli.watch import format_event
+from tests.endpoints import make_snapshot
 
 
 def seen_flashblock(number: int, index: int, *, at: float, transactions: int = 0, epoch: int = 3) -> SeenFlashblock:
@@ -42,7 +42,6 @@ def snapshot() -> dict[str, Any]:
     ]
     return {
         "groups": groups,
-        "leader": leader_of(groups),
         "proxies": [{**entry({"ready": True}), "name": "proxy-0", "ws": "ws://h:1/ws"}],
         "rpc_nodes": [{**entry({"health": "ready", "number": 9}), "name": "rpc-0", "ws": "ws://h:1"}],
         "ingress": [],
@@ -67,19 +66,20 @@ def test_leader_is_the_one_with_highest_epoch() -> None:
         group("c", 6, "follower"),
         {"name": "d", "actors": {"conductor": entry(None)}},
     ]
-    assert leader_of(groups) == {"group": "b", "epoch": 5, "active": True}
-    assert leader_of(groups[2:]) is None
+    assert make_snapshot({"groups": groups}).leading_group.name == "b"
+    assert make_snapshot({"groups": groups[2:]}).leader is None
 
 
 def test_tables_show_roles_states_and_urls_in_plain_words() -> None:
     cluster = snapshot()
-    cluster["groups"][1]["head"] = 9
-    rows = [row.plain.split() for row in (*groups_table(cluster), *addresses_table(cluster))]
+    rows = [
+        row.plain.split() for row in (*groups_table(make_snapshot(cluster)), *addresses_table(make_snapshot(cluster)))
+    ]
     assert ["sequencer-0", "follower", "down", "none", "none", "none"] in rows
     assert ["sequencer-1", "9", "leader", "ok", "none", "none", "none"] in rows
     assert ["rpc-0", "9", "ok", "http://h:1"] in rows
     assert ["proxy-0", "ok", "ws://h:1/ws"] in rows
-    assert describe_problems(cluster) == [
+    assert describe_problems(make_snapshot(cluster)) == [
         "sequencer-0/conductor: the chain stands still",
         "sequencer-0/op-node: no response",
         "sequencer-0/op-node: restarted 2 times after a crash or kill",
@@ -93,11 +93,11 @@ def test_only_unplanned_restarts_are_reported() -> None:
         "conductor": entry({}, 1, planned_restarts=1),
         "builder": entry({}, 1, out_of_memory_kills=1),
     }
-    assert describe_problems(cluster) == [
+    assert describe_problems(make_snapshot(cluster)) == [
         "sequencer-0: restarted once after a crash or kill",
         "sequencer-1/builder: restarted once after the kernel killed it for lack of memory",
     ]
-    assert status_line(cluster, StreamView(), 0).endswith("restarts 3")
+    assert status_line(make_snapshot(cluster), StreamView(), 0).endswith("restarts 3")
 
 
 def test_the_live_view_counts_user_transactions_and_gaps() -> None:
@@ -107,10 +107,10 @@ def test_the_live_view_counts_user_transactions_and_gaps() -> None:
     stream.add(SeenGap(at=100.3, number=9, index_from=2, index_to=3))
     assert stream.rate_tps(100.3) == 2.0
     assert stream.rate_tps(200.0) == 0.0
-    shown = rendered(live_view(snapshot(), stream, started_at=0.0, now=100.3, rows_max=24))
+    shown = rendered(live_view(make_snapshot(snapshot()), stream, started_at=0.0, now=100.3, rows_max=24))
     for text in ("sequencer-1", "20 transactions (2/s)", "100 ms ago", "up 0:01:40", "lagoon begins in 42 s"):
         assert text in shown
-    assert status_line(snapshot(), stream, 100.3) == (
+    assert status_line(make_snapshot(snapshot()), stream, 100.3) == (
         "leader sequencer-1  block 9 index 1 epoch 3  flashblocks 2  transactions 20 (2/s)  gaps 1  "
         "unresponsive components 1  restarts 2"
     )
@@ -144,7 +144,7 @@ def test_widest_states_fit_80_columns_and_the_view_keeps_to_its_rows() -> None:
     stream = StreamView()
     cluster = snapshot()
     stream.add(seen_flashblock(123_456_789, 9, at=99.9, transactions=5))
-    syncing = entry({"health": "ok", "syncing": True, "number": 1, "highest_block": 2})
+    syncing = entry({"health": "ok", "syncing": True, "number": 123_456_789, "highest_block": 123_456_999})
     actors = {
         "conductor": entry({"role": "follower", "raft": {"voter": False}}),
         "op-node": entry({"healthy": False}),
@@ -152,9 +152,9 @@ def test_widest_states_fit_80_columns_and_the_view_keeps_to_its_rows() -> None:
         "builder": syncing,
         "fallback-el": syncing,
     }
-    cluster["groups"] = [{"name": f"sequencer-{place}", "actors": actors, "head": 123_456_789} for place in range(9)]
-    assert max(len(row) for row in groups_table(cluster)) <= 80
-    lines = rendered(live_view(cluster, stream, 0, 100, rows_max=8)).splitlines()
+    cluster["groups"] = [{"name": f"sequencer-{place}", "actors": actors} for place in range(9)]
+    assert max(len(row) for row in groups_table(make_snapshot(cluster))) <= 80
+    lines = rendered(live_view(make_snapshot(cluster), stream, 0, 100, rows_max=8)).splitlines()
     assert len(lines) == 8
     assert lines[0] == "sequencer-1 leads (epoch 3), block 123,456,789, last flashblock 100 ms ago"
     assert lines[1].endswith("Ctrl-C stops the cluster")
@@ -172,4 +172,4 @@ def test_widest_states_fit_80_columns_and_the_view_keeps_to_its_rows() -> None:
 def test_status_shows_the_progress_of_a_sync(fields: dict[str, Any], text: str) -> None:
     cluster = snapshot()
     cluster["groups"][0]["actors"]["builder"] = entry({"health": "ok", "number": 7, **fields})
-    assert f"sequencer-0/builder: {text}" in describe_problems(cluster)
+    assert f"sequencer-0/builder: {text}" in describe_problems(make_snapshot(cluster))

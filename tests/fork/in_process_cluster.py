@@ -29,7 +29,7 @@ class InProcessCluster:
     def __init__(self, components: dict[str, Any], tasks: dict[str, asyncio.Task[None]], rpc_url: str) -> None:
         self.components = components
         self._tasks = tasks
-        self.endpoints: dict[str, Any] = {}
+        self.endpoints = None
         self.rpc_url = rpc_url
         self.rpc = RpcClient(rpc_url, timeout_s=60.0)
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Collection
-from typing import Any
 
+from flashblocks.actors.cluster.endpoints import Group
 from flashblocks.chaos.drill import FaultContext
 from flashblocks.chaos.faults import ACTORS, Fault, Victim, select_victims, wait_until_restored
 from flashblocks.chaos.history import ActorRestored, HistoryEvent
@@ -24,14 +24,12 @@ class HostKilled(Fault):
 
     kind = "host killed"
 
-    def __init__(
-        self, deployment: Deployment, scene: FaultContext, group: dict[str, Any], hold_s: float = HOLD_S
-    ) -> None:
+    def __init__(self, deployment: Deployment, scene: FaultContext, group: Group, hold_s: float = HOLD_S) -> None:
         self.victims = select_victims([group], ACTORS)
         self.hold_s = hold_s
         self._deployment = deployment
         self._target = scene.target
-        self._group = group["name"]
+        self._group = group.name
         self._machine = deployment.host_of(self._group)
 
     async def inject(self) -> None:
@@ -59,12 +57,10 @@ class ActorsKilled(Fault):
 
     kind = "killed"
 
-    def __init__(
-        self, deployment: Deployment, scene: FaultContext, group: dict[str, Any], actors: Collection[str]
-    ) -> None:
+    def __init__(self, deployment: Deployment, scene: FaultContext, group: Group, actors: Collection[str]) -> None:
         self.victims = select_victims([group], list(actors))
         self._target = scene.target
-        self._machine = deployment.host_of(group["name"])
+        self._machine = deployment.host_of(group.name)
 
     async def inject(self) -> None:
         """Kill the actors from inside the host, because the pids in endpoints.json are host-local."""
@@ -82,7 +78,7 @@ class Partitioned(Fault):
         self,
         deployment: Deployment,
         scene: FaultContext,
-        group: dict[str, Any],
+        group: Group,
         *,
         drop_inbound: bool = True,
         drop_outbound: bool = True,
@@ -99,7 +95,7 @@ class Partitioned(Fault):
         self.hold_s = hold_s
         self._network = deployment.machines.network
         self._target = scene.target
-        self._group = group["name"]
+        self._group = group.name
         self._host = deployment.host_of(self._group).name
         self._others = [name for name in deployment.machines.network.hosts if name != self._host]
         self._drop_inbound = drop_inbound

@@ -5,12 +5,12 @@ import sys
 
 import pytest
 
-from flashblocks.actors.cluster.client import iter_components
-from flashblocks.actors.component.version import VERSION, Version, version_of
+from flashblocks.actors.component.version import VERSION, Version
 from flashblocks.chaos.drill import FaultContext
 from flashblocks.chaos.expectation import StreamExpectation
 from flashblocks.chaos.operation_faults import OperationFault
 from flashblocks.wire.protocol import PROTOCOL, VersionRange
+from tests.endpoints import make_snapshot
 from tests.hosts.deployment import HEAD, NAME, SEQUENCERS, Deployment
 from tests.hosts.drills import run_drill
 from tests.installations import create_installation
@@ -36,7 +36,7 @@ async def test_rollout_upgrades_every_host_under_load_and_rolls_back(deployment:
 
     def versions() -> set[Version | None]:
         status = json.loads(head.run("flashblocks", "status", "--name", NAME, "--json").stdout)
-        return {version_of(entry["status"]) for _, _, entry, _ in iter_components(status)}
+        return {each and each.version for each in make_snapshot(status).statuses.values()}
 
     def environments() -> set[str]:
         """Return the environments of all actors, including the agents and the controller."""

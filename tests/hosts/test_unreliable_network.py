@@ -41,7 +41,7 @@ async def test_fails_over_when_leader_host_is_partitioned(
 async def test_chain_continues_with_latency_and_one_percent_loss(deployment: Deployment, leader_is_far: bool) -> None:
     def fault(scene: FaultContext) -> DegradedNetwork:
         groups = [scene.leader, scene.followers[0]] if leader_is_far else scene.followers[:2]
-        far = [deployment.host_of(group["name"]).name for group in groups]
+        far = [deployment.host_of(group.name).name for group in groups]
         return DegradedNetwork(deployment, far, delay_s=0.05, loss=0.01, hold_s=LOSSY_S)
 
     result = await run_drill(deployment, f"far away, leader {leader_is_far}", fault, expect=StreamExpectation.CONTINUES)

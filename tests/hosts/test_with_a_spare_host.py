@@ -55,7 +55,7 @@ async def test_spare_host_replaces_lost_sequencer_host(deployment: Deployment) -
     target = deployment.target()
     try:
         leader, _ = await target.wait_for_leader(SYNC_S_MAX)
-        group = next(each["name"] for each in target.groups() if each["name"] != leader["name"])
+        group = next(each.name for each in target.groups() if each.name != leader.name)
         lost = deployment.host_of(group)
         spare = machines[SPARE]
         others = group_pids(deployment, without=group)
@@ -114,18 +114,18 @@ async def test_running_leader_is_replaced_only_with_a_quorum_and_after_a_transfe
     try:
         await target.wait_until_healthy(SYNC_S_MAX)
         needed, *frozen = target.groups()[:3]
-        conductors = [(deployment.host_of(each["name"]), str(each["actors"]["conductor"]["pid"])) for each in frozen]
+        conductors = [(deployment.host_of(each.name), str(each.conductor.pid)) for each in frozen]
         for host, pid in conductors:
             host.run("kill", "-STOP", pid)
-        refused = replace_host(deployment, deployment.host_of(needed["name"]), new, check=False)
+        refused = replace_host(deployment, deployment.host_of(needed.name), new, check=False)
         for host, pid in conductors:
             host.run("kill", "-CONT", pid)
         assert refused.returncode == 1
-        assert f"stopping {needed['name']} would cost the quorum" in refused.stderr
+        assert f"stopping {needed.name} would cost the quorum" in refused.stderr
         assert {host["address"] for host in deployment.endpoints["hosts"]} == used
 
         await target.wait_until_healthy(SYNC_S_MAX)
-        group = (await target.wait_for_leader(SYNC_S_MAX))[0]["name"]
+        group = (await target.wait_for_leader(SYNC_S_MAX))[0].name
         old = deployment.host_of(group)
         others = group_pids(deployment, without=group)
         done = replace_host(deployment, old, new)

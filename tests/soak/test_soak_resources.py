@@ -3,24 +3,17 @@
 import os
 from pathlib import Path
 
-import orjson
-
-from flashblocks.chaos.soak_resources import PAGE_BYTES, WARMUP_S, ResourceMonitor, cluster_processes, growth_table
+from flashblocks.chaos.soak_resources import PAGE_BYTES, WARMUP_S, ResourceMonitor, growth_table
 from flashblocks.chaos.target import DrillTarget
+from tests.endpoints import write_endpoints
 
 MIB_PAGES = 1024 * 1024 // PAGE_BYTES
 
 
 def endpoints(tmp_path, pid, proxy_pid=0):
     actors = {"conductor": {"pid": pid}, "builder": {"pid": 0}}
-    content = {
-        "groups": [{"name": "sequencer-0", "actors": actors}],
-        "proxies": [{"name": "proxy-0", "pid": proxy_pid}],
-        "stream": ["ws://127.0.0.1:8550/ws"],
-    }
-    path = tmp_path / "endpoints.json"
-    path.write_bytes(orjson.dumps(content))
-    return DrillTarget(path)
+    groups, proxies = [{"name": "sequencer-0", "actors": actors}], [{"name": "proxy-0", "pid": proxy_pid}]
+    return DrillTarget(write_endpoints(tmp_path / "endpoints.json", groups=groups, proxies=proxies))
 
 
 def process(proc: Path, pid: int, mib: int, descriptors: int) -> None:
@@ -32,7 +25,7 @@ def process(proc: Path, pid: int, mib: int, descriptors: int) -> None:
 
 def test_lists_every_running_process(tmp_path):
     target = endpoints(tmp_path, 11, 12)
-    assert list(cluster_processes(target.endpoints())) == [("sequencer-0/conductor", 11), ("proxy-0", 12)]
+    assert target.endpoints().pids() == {"sequencer-0/conductor": 11, "proxy-0": 12}
 
 
 def test_growth_is_measured_after_warmup(tmp_path):

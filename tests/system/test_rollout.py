@@ -15,14 +15,14 @@ from pathlib import Path
 import pytest
 from websockets.sync.client import connect
 
-from flashblocks.actors.cluster.client import iter_components
 from flashblocks.actors.cluster.run_directory import RunDirectory, run_root
-from flashblocks.actors.component.version import VERSION, Version, version_of
+from flashblocks.actors.component.version import VERSION, Version
 from flashblocks.chaos.chain import Chain
 from flashblocks.chaos.drill_cluster import open_chain
 from flashblocks.client import stream
 from flashblocks.wire.frames import SUBPROTOCOL
 from flashblocks.wire.protocol import PROTOCOL, VersionRange
+from tests.endpoints import make_snapshot
 from tests.installations import add_distribution, create_installation, create_released_installation, edit_source
 from tests.promises.survey import keys, missing
 from tests.system.command_line import FLASHBLOCKS, flashblocks
@@ -52,7 +52,7 @@ def run(*arguments: str | Path, check: bool = True) -> subprocess.CompletedProce
 
 def versions() -> dict[str, Version | None]:
     status = json.loads(run("status", "--json", check=False).stdout)
-    return {f"{name}/{kind}": version_of(entry["status"]) for name, kind, entry, _ in iter_components(status)}
+    return {name: each and each.version for name, each in make_snapshot(status).statuses.items()}
 
 
 @pytest.fixture
@@ -76,7 +76,7 @@ def test_upgrade_and_rollback_lose_nothing(chain: Chain, tmp_path: Path) -> None
     seen: list[tuple[int, int, float]] = []
 
     async def start_subscriber() -> asyncio.Task[None]:
-        return asyncio.create_task(subscribe(chain.target.endpoints()["stream"], seen))
+        return asyncio.create_task(subscribe(chain.target.endpoints().stream, seen))
 
     async def stop_subscriber() -> None:
         subscriber.cancel()
@@ -114,7 +114,7 @@ def test_last_release_is_upgraded_to_one_with_a_new_flashblock_field_and_back(tm
         up = ["up", "--name", NAME, "--groups", "3", "--detach"]
         subprocess.run([released, "-P", "-m", "flashblocks.cli.main", *up], check=True, capture_output=True)
         with open_chain(RunDirectory(NAME)) as chain, chain.checked(tps=5) as report:
-            urls = chain.target.endpoints()["stream"]
+            urls = chain.target.endpoints().stream
             command = [released, "-P", "-c", RELEASED_SUBSCRIBER, *urls]
             with open(tmp_path / "seen", "w") as output, subprocess.Popen(command, stdout=output) as subscriber:
                 try:
@@ -127,7 +127,7 @@ def test_last_release_is_upgraded_to_one_with_a_new_flashblock_field_and_back(tm
                     assert subscriber.poll() is None
                 finally:
                     subscriber.kill()
-            restarts = [entry["restarts"] for _, _, entry, _ in iter_components(chain.target.endpoints())]
+            restarts = [each.process.restarts for each in chain.target.endpoints().components()]
     finally:
         run("down", check=False)
     assert report.result.violations == []

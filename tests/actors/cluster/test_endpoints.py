@@ -1,5 +1,6 @@
 """The documented structure of endpoints.json, for the default cluster."""
 
+import json
 from pathlib import Path
 from typing import Any
 
@@ -13,7 +14,7 @@ def default_endpoints() -> dict[str, Any]:
     options = ClusterOptions()
     plan = build_plan(options, cluster_ports(groups=5, proxies=2, rpc_nodes=1, ingresses=1), Path("/data"))
     pids = {each.actor_name: 1000 + number for number, each in enumerate(plan)}
-    return describe_endpoints(
+    found = describe_endpoints(
         options,
         plan,
         pids=pids,
@@ -21,6 +22,7 @@ def default_endpoints() -> dict[str, Any]:
         data_dir=Path("/data"),
         chain={"genesis_hash": "0xaa"},
     )
+    return json.loads(found.encode())
 
 
 def test_default_endpoints_have_documented_keys() -> None:
@@ -65,4 +67,4 @@ def test_rpc_is_null_without_rpc_node() -> None:
     options = ClusterOptions(rpc_nodes=0)
     plan = build_plan(options, cluster_ports(groups=5, proxies=2, rpc_nodes=0, ingresses=1), Path("/data"))
     pids = {each.actor_name: 1 for each in plan}
-    assert describe_endpoints(options, plan, pids=pids, restarts={}, data_dir=Path("/data"), chain={})["rpc"] is None
+    assert describe_endpoints(options, plan, pids=pids, restarts={}, data_dir=Path("/data"), chain={}).rpc is None

@@ -91,10 +91,10 @@ def test_group_uses_own_members_and_backfills_from_other_groups() -> None:
 def test_execution_clients_of_a_single_group_recover_from_each_other() -> None:
     plan = local_plan(groups=1)
     builder, fallback_el = (find(plan, f"sequencer-0/{name}") for name in ("builder", "fallback-el"))
-    assert builder.settings["peer_urls"] == [fallback_el.addresses["rpc"]]
-    assert fallback_el.settings["peer_urls"] == [builder.addresses["rpc"]]
-    assert find(plan, "sequencer-0/op-node").settings["peer_urls"] == [builder.addresses["rpc"]]
-    assert find(plan, "sequencer-0/conductor").settings["peer_execution_urls"] == [builder.addresses["rpc"]]
+    assert builder.settings["peer_urls"] == [fallback_el.addresses.rpc]
+    assert fallback_el.settings["peer_urls"] == [builder.addresses.rpc]
+    assert find(plan, "sequencer-0/op-node").settings["peer_urls"] == [builder.addresses.rpc]
+    assert find(plan, "sequencer-0/conductor").settings["peer_execution_urls"] == [builder.addresses.rpc]
 
 
 def test_every_conductor_names_the_same_raft_members() -> None:
@@ -108,7 +108,7 @@ def test_every_conductor_names_the_same_raft_members() -> None:
 def test_proxies_subscribe_to_every_conductor() -> None:
     proxy = find(local_plan(groups=3), "proxy-1/websocket-proxy")
     assert proxy.settings["upstream_ws"] == [f"ws://127.0.0.1:{8546 + 100 * g}/ws" for g in range(3)]
-    assert proxy.addresses["ws"] == "ws://127.0.0.1:8560/ws"
+    assert proxy.addresses.ws == "ws://127.0.0.1:8560/ws"
 
 
 @pytest.mark.parametrize(
@@ -151,7 +151,10 @@ def test_multi_host_groups_use_standard_ports() -> None:
     assert conductors[0].settings["raft_peers"] == {f"sequencer-{i}": f"10.0.0.1{i}:5050" for i in range(5)}
     assert all(each.settings["host"] == each.host for each in conductors)
     assert find(plan, "proxy-1/websocket-proxy").settings["upstream_ws"][4] == "ws://10.0.0.14:8546/ws"
-    assert find(plan, "rpc-0/rpc-node").addresses == {"http": "http://10.0.0.21:8545", "ws": "ws://10.0.0.21:8545"}
+    assert find(plan, "rpc-0/rpc-node").addresses.by_server() == {
+        "http": "http://10.0.0.21:8545",
+        "ws": "ws://10.0.0.21:8545",
+    }
 
 
 def test_group_internal_servers_bind_to_loopback() -> None:
@@ -159,11 +162,11 @@ def test_group_internal_servers_bind_to_loopback() -> None:
     for group in range(5):
         boost = find(plan, f"sequencer-{group}/rollup-boost")
         assert boost.settings["host"] == "127.0.0.1"
-        assert boost.addresses["metrics"] == f"http://10.0.0.1{group}:7300"
+        assert boost.addresses.metrics == f"http://10.0.0.1{group}:7300"
         for component in ("builder", "fallback-el"):
             client = find(plan, f"sequencer-{group}/{component}")
             assert client.settings["engine_host"] == "127.0.0.1"
-            assert client.addresses["rpc"].startswith(f"http://10.0.0.1{group}:")
+            assert client.addresses.rpc.startswith(f"http://10.0.0.1{group}:")
 
 
 def test_loopback_urls_refer_only_to_own_group() -> None:

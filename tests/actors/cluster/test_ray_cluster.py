@@ -14,7 +14,7 @@ import orjson
 import pytest
 
 from flashblocks.actors.cluster import reaper
-from flashblocks.actors.cluster.plan import ClusterOptions, ComponentPlan
+from flashblocks.actors.cluster.plan import Addresses, ClusterOptions, ComponentPlan
 from flashblocks.actors.cluster.run_directory import (
     MARKER_VARIABLE,
     ROOT_VARIABLE,
@@ -70,7 +70,7 @@ def start_tiny_cluster(name: str, count: int = 2) -> LocalClusterHandle:
             instance=f"tiny-{index}",
             group=index,
             settings={"port": port, "group": index, "data_dir": str(data / f"tiny-{index}")},
-            addresses={"rpc": f"http://127.0.0.1:{port}"},
+            addresses=Addresses(rpc=f"http://127.0.0.1:{port}"),
         )
         for index, port in enumerate(ports)
     ]

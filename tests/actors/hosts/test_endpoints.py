@@ -1,5 +1,7 @@
 """The exposed listeners and endpoints.json derived from a cluster spec."""
 
+import msgspec
+
 from flashblocks.actors.hosts.endpoints import describe_hosts, exposed_listeners
 from tests.actors.hosts.test_spec import cluster_spec
 
@@ -20,6 +22,7 @@ def test_endpoints_report_which_hosts_are_alive() -> None:
     found = describe_hosts(
         spec, plan, pids={plan[0].actor_name: 7}, restarts={}, chain={}, alive={"10.0.0.10", "10.0.0.21"}
     )
+    found = msgspec.to_builtins(found)
     assert [host["alive"] for host in found["hosts"]] == [True, False, False, False, False, True]
     assert found["hosts"][5]["for"] == "edge"
     assert found["groups"][0]["actors"]["conductor"]["host"] == "10.0.0.10"

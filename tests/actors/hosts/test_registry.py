@@ -2,13 +2,13 @@
 
 import msgspec
 
-from flashblocks.actors.cluster.plan import ComponentPlan
+from flashblocks.actors.cluster.plan import Addresses, ComponentPlan
 from flashblocks.actors.cluster.restarts import Restarts
 from flashblocks.actors.hosts.registry import HostReport, ProcessRegistry
 
 
 def component(name: str, host: str) -> ComponentPlan:
-    return ComponentPlan(component=name, instance="g", group=0, settings={}, addresses={}, host=host)
+    return ComponentPlan(component=name, instance="g", group=0, settings={}, addresses=Addresses(), host=host)
 
 
 PLAN = [component("conductor", "a"), component("builder", "a"), component("ingress", "b")]

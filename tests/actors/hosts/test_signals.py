@@ -21,8 +21,8 @@ def test_every_endpoint_gets_a_remote_pid() -> None:
     pids = {each.actor_name: 100 for each in plan}
     del pids["sequencer-1/builder"]
     found = with_remote_pids(describe_hosts(spec, plan, pids=pids, restarts={}, chain={}, alive=set()))
-    actors = found["groups"][1]["actors"]
-    assert actors["builder"]["pid"] == 0
-    assert actors["conductor"]["pid"] == remote_pid(2, 100)
-    assert found["ingress"][0]["pid"] == found["rpc_nodes"][0]["pid"] == remote_pid(6, 100)
-    assert actors["conductor"]["rpc"] == "http://10.0.0.11:8547"
+    actors = found.groups[1].actors
+    assert actors["builder"].pid == 0
+    assert actors["conductor"].pid == remote_pid(2, 100)
+    assert found.ingress[0].pid == found.rpc_nodes[0].pid == remote_pid(6, 100)
+    assert actors["conductor"].rpc == "http://10.0.0.11:8547"

@@ -14,6 +14,7 @@ from flashblocks.actors.cluster.data_directory import INCOMPLETE_FILE, ChainMism
 from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.actors.cluster.host_requests import HostPaths, handle_host_request
 from flashblocks.actors.cluster.plan import ClusterOptions
+from flashblocks.actors.cluster.status import Status
 from flashblocks.actors.component.restored_data import read_restore_rewind
 from flashblocks.actors.operations import backup_source
 from flashblocks.actors.operations.backup import STORE_DIRECTORY, back_up
@@ -24,6 +25,7 @@ from flashblocks.conductor.lag import BlockStatus
 from flashblocks.execution.chain.database import ACCOUNT_NODES, BLOCKS, DATABASE_FILE, Database
 from flashblocks.execution.chain.store import StoreCorrupt, StoreError
 from flashblocks.execution.chain.verification import verify_store
+from tests.endpoints import make_endpoints, make_group
 from tests.execution.chain.test_state_store import Model, small_limits  # noqa: F401
 from tests.file_systems import without_shared_mappings
 
@@ -45,26 +47,29 @@ class Stores:
             (data_dir / name).write_text(content)
 
     def endpoints(self):
-        return {"others": []}
+        return make_endpoints()
 
     def groups(self):
         actors = ("conductor", "fallback-el")
         return [
-            {"name": f"sequencer-{index}", "actors": {actor: {"rpc": index} for actor in actors}}
+            make_group(f"sequencer-{index}", **{actor: {"rpc": str(index)} for actor in actors})
             for index in range(len(self.models))
         ]
 
-    async def status(self, index, component=""):
-        return {"component": component, "role": "follower" if index else "leader", "number": await self.head(index)}
+    async def status(self, url):
+        return Status(component="any", role="leader" if url == "0" else "follower", number=await self.head(url))
 
-    async def head(self, index):
-        return self.models[index].chain.head.number
+    async def conductor_status(self, group):
+        return await self.status(group.conductor.rpc)
+
+    async def head(self, url):
+        return self.models[int(url)].chain.head.number
 
     async def is_in_sync(self, group):
         return True
 
     async def best_informed_conductor(self):
-        return self.groups()[0], {"rewind_count": self.rewind_count}
+        return self.groups()[0], Status(rewind_count=self.rewind_count)
 
     async def block_status(self, reference, number, block_hash):
         return self.block_statuses.pop(0) if self.block_statuses else BlockStatus.COMMITTED

@@ -39,7 +39,7 @@ class ModelHosts(ModelCluster):
     def adopt(self, spec) -> None:
         self.spec = spec
         self.plan = spec.plan()
-        self.by_url = {url: each for each in self.plan for url in each.addresses.values()}
+        self.by_url = {url: each for each in self.plan for url in each.addresses.by_server().values()}
         alive = set(spec.placement.hosts()) - self.lost
         self.found = describe_hosts(spec, self.plan, pids={}, restarts={}, chain={}, alive=alive)
 
@@ -50,7 +50,7 @@ class ModelHosts(ModelCluster):
     async def call(self, method):
         is_stale = self.reads_addresses_once and self.started_at[self.called] < self.delivered_at
         groups = self.first_groups if is_stale else self.groups()
-        return {"servers": [{"id": g["name"], "addr": g["actors"]["conductor"]["raft"], "suffrage": 0} for g in groups]}
+        return {"servers": [{"id": g.name, "addr": g.conductor.raft, "suffrage": 0} for g in groups]}
 
     async def ask_manager(self, request, /, timeout_s=0, old="", new="", **arguments):
         if request == "deliver-replacement" and not self.spec.has_replaced(old, new):

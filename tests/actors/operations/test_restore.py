@@ -30,7 +30,7 @@ class Managed(ClusterClient):
     progress = staticmethod(print)
 
     def __init__(self, system: InProcessCluster) -> None:
-        self.data_dir = Path(system.endpoints["data_dir"])
+        self.data_dir = Path(system.endpoints.data_dir)
         super().__init__(self.data_dir / "endpoints.json")
         self.endpoints = lambda: system.endpoints
 

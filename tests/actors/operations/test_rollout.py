@@ -14,6 +14,7 @@ from flashblocks.actors.cluster.plan import ClusterOptions, build_plan
 from flashblocks.actors.cluster.ports import choose_ports
 from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.actors.cluster.size import ClusterSize
+from flashblocks.actors.cluster.status import Status
 from flashblocks.actors.component.version import Version
 from flashblocks.actors.operations.cluster import ManagedCluster
 from flashblocks.actors.operations.rollout import Rollout
@@ -47,7 +48,7 @@ class ModelCluster(ManagedCluster):
         data_dir = self.directory.temporary_data
         self.plan = build_plan(options, ports, data_dir)
         self.found = describe_endpoints(options, self.plan, pids={}, restarts={}, data_dir=data_dir, chain={})
-        self.by_url = {url: each for each in self.plan for url in each.addresses.values()}
+        self.by_url = {url: each for each in self.plan for url in each.addresses.by_server().values()}
         self.installations = Installations("/old")
         self.started_at: dict[str, float] = defaultdict(float)
         self.leader = "sequencer-1"
@@ -69,25 +70,25 @@ class ModelCluster(ManagedCluster):
         each = self.by_url[url]
         if not self.is_up(each.instance):
             return None
-        version = msgspec.to_builtins(VERSIONS[self.installations.of(each.actor_name)])
+        version = VERSIONS[self.installations.of(each.actor_name)]
         if each.component != "conductor":
-            return {"version": version, "ready": self.is_up(each.instance, SYNC_S)}
+            return Status(version=version, ready=self.is_up(each.instance, SYNC_S))
         leads = each.instance == self.leader
         readiness = "unable" if each.instance in self.paused else "ready"
         role = "leader" if leads else "follower"
-        return {"version": version, "role": role, "active": leads, "epoch": self.epoch, "readiness": readiness}
+        return Status(version=version, role=role, active=leads, epoch=self.epoch, readiness=readiness)
 
     async def is_in_sync(self, group):
-        return self.is_up(group["name"], SYNC_S)
+        return self.is_up(group.name, SYNC_S)
 
     def client(self, url):
         return self
 
     async def call(self, method):
-        return {"servers": [{"id": group["name"], "suffrage": 0} for group in self.groups()]}
+        return {"servers": [{"id": group.name, "suffrage": 0} for group in self.groups()]}
 
     def elect(self):
-        self.leader = next(g["name"] for g in self.groups() if g["name"] != self.leader and self.is_up(g["name"]))
+        self.leader = next(g.name for g in self.groups() if g.name != self.leader and self.is_up(g.name))
         self.epoch += 1
 
     async def transfer_leadership(self, leader, successor=None):

@@ -8,12 +8,14 @@ import pytest
 from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.actors.cluster.size import ClusterSize
+from flashblocks.actors.cluster.status import parse_status
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from flashblocks.actors.operations.cluster import ManagedCluster
 from flashblocks.actors.operations.scale import group_names, scale
 from flashblocks.cli.scale import describe
 from flashblocks.wire.jsonrpc import SERVER_ERROR
 from flashblocks.wire.suffrage import NON_VOTER, VOTER
+from tests.endpoints import make_endpoints
 from tests.virtual_clock import on_virtual_clock
 
 TIMEOUT_S = 600.0
@@ -41,14 +43,16 @@ class ModelCluster(ManagedCluster):
     def endpoints(self):
         names = group_names(self.size.groups)
         groups = [{"name": name, "actors": {"conductor": {"rpc": name, "raft": name}}} for name in names]
-        return {"groups": groups, "proxies": [], "rpc_nodes": [], "ingress": []}
+        return make_endpoints(groups=groups)
 
     async def status(self, url, component=""):
         names = group_names(self.size.groups)
         role = "leader" if url == names[0] else "follower"
         peers = {"raft_peers": names[: self.size.voters], "raft_joining_peers": names[self.size.voters :]}
         raft = {"role": role, "connected": names}
-        return {"role": role, "active": not self.switches, "switches": self.switches, "raft": raft, **peers}
+        return parse_status(
+            {"role": role, "active": not self.switches, "switches": self.switches, "raft": raft, **peers}
+        )
 
     async def is_in_sync(self, group):
         return True

@@ -7,11 +7,13 @@ from types import SimpleNamespace
 import pytest
 
 from flashblocks.actors.cluster.errors import ClusterError
+from flashblocks.actors.cluster.status import parse_status
 from flashblocks.actors.cluster.stored_secrets import SECRET_NAMES, LocalSecrets, read_secrets, write_secrets
 from flashblocks.actors.component.secret_files import REFRESH_S
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse
 from flashblocks.actors.links.websocket.connections import REVOCATION_CHECK_S
 from flashblocks.actors.operations.secret_rotation import SETTLE_S, rotate_secrets
+from tests.endpoints import make_endpoints, make_group
 from tests.virtual_clock import on_virtual_clock
 
 OLD = {"jwt.hex": b"11" * 32, "raft-password": b"22" * 32}
@@ -36,14 +38,14 @@ class Cluster:
     async def reload_secret(self) -> None:
         pass
 
-    def endpoints(self) -> dict:
-        return {"jwt_secret": "jwt.hex", "data_dir": str(self.directory.path.parent), "groups": []}
+    def endpoints(self):
+        return make_endpoints(jwt_secret="jwt.hex", data_dir=str(self.directory.path.parent))
 
-    def groups(self) -> list[dict]:
-        return [{"name": name, "actors": {"conductor": {"rpc": name}}} for name in GROUPS]
+    def groups(self):
+        return [make_group(name, conductor={"rpc": name}) for name in GROUPS]
 
-    async def status(self, url: str, component: str) -> dict | None:
-        return {"name": url, "raft": self.raft[url]} if url in self.raft else None
+    async def conductor_status(self, group):
+        return parse_status({"name": group.name, "raft": self.raft[group.name]}) if group.name in self.raft else None
 
     def client(self, url: str) -> "Cluster":
         return self

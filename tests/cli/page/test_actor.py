@@ -18,20 +18,12 @@ from flashblocks.actors.links.jsonrpc.server import RpcServer
 from flashblocks.cli.page import actor
 from flashblocks.cli.page.actor import Page, Settings
 from flashblocks.wire.durable import write_file
+from tests.endpoints import DEFAULTS
 from tests.ports import CLOSED_ADDRESS
 
-ENDPOINTS = {
-    "name": "default",
-    "chain_id": 901,
-    "rpc": None,
+ENDPOINTS = DEFAULTS | {
     "stream": [f"ws://{CLOSED_ADDRESS}/ws"],
     "accounts": [{"address": "0x01", "private_key": "0xsecret"}],
-    "block_time_s": 2,
-    "flashblock_time_ms": 200,
-    "groups": [],
-    "proxies": [],
-    "rpc_nodes": [],
-    "ingress": [],
     "jwt_secret": "/data/jwt.hex",
 }
 FOLLOW = {"jsonrpc": "2.0", "id": 1, "method": "page_follow", "params": []}

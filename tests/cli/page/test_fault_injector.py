@@ -7,7 +7,6 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-import orjson
 import pytest
 
 from flashblocks.chaos import faults, network
@@ -15,6 +14,7 @@ from flashblocks.chaos.target import DrillError, DrillTarget
 from flashblocks.cli.page.fault_injector import FaultInjector
 from flashblocks.cli.page.monitor import DOWN, HEALTHY, HUNG, process_state
 from flashblocks.page.events import FaultEvent
+from tests.endpoints import write_endpoints
 from tests.ports import CLOSED_ADDRESS
 
 
@@ -29,8 +29,7 @@ def processes(tmp_path: Path) -> Iterator[dict[str, subprocess.Popen[bytes]]]:
     }
     groups = [{"name": "sequencer-0", "actors": {name.partition("/")[2]: entries[name] for name in names[:2]}}]
     proxies = [{"name": "proxy-0", **entries[names[2]]}]
-    found = {"groups": groups, "proxies": proxies, "rpc_nodes": [], "ingress": []}
-    (tmp_path / "endpoints.json").write_bytes(orjson.dumps(found))
+    write_endpoints(tmp_path / "endpoints.json", groups=groups, proxies=proxies)
     yield children
     for process in children.values():
         process.kill()

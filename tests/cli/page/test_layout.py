@@ -49,7 +49,7 @@ async def opened_page(tmp_path, viewport, single_flashblock_blocks=False):
     entry = {"pid": 0, "host": "127.0.0.1"} | dict.fromkeys(("rpc", "debug", "http"), f"http://{CLOSED_ADDRESS}")
     endpoints = ENDPOINTS | {
         "rpc": {"http": node.url, "ws": node.url.replace("http", "ws")},
-        "accounts": [{"address": ACCOUNT}],
+        "accounts": [{"address": ACCOUNT, "private_key": ""}],
         "groups": [{"name": name, "actors": dict.fromkeys(ACTORS, entry)} for name in GROUPS],
         "proxies": [{"name": "proxy-0", **entry}],
     }

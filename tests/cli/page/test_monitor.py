@@ -8,6 +8,7 @@ import time
 
 import pytest
 
+from flashblocks.actors.cluster.status import parse_status
 from flashblocks.cli.page.monitor import DOWN, HEALTHY, HUNG, STARTING, UNHEALTHY, classify_component, process_state
 
 GOOD = {"role": "leader", "health": "healthy"}
@@ -28,7 +29,7 @@ GOOD = {"role": "leader", "health": "healthy"}
 def test_classifies_component_by_process_state_then_status(
     process: str, said_by: int, status: dict[str, str] | None, expected: tuple[str, str]
 ) -> None:
-    assert classify_component(process, 7, said_by, status) == expected
+    assert classify_component(process, 7, said_by, parse_status(status)) == expected
 
 
 def test_detects_stopped_and_dead_processes_via_proc() -> None:
