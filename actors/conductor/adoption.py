@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 
-from flashblocks.actors.links.jsonrpc.execution_peers import PayloadBackfill
+from flashblocks.actors.links.jsonrpc.payload_backfill import PayloadBackfill
 from flashblocks.conductor.actions import AdoptBlocksAction
 from flashblocks.conductor.catch_up import envelope_of
 from flashblocks.conductor.events import AdoptBlocksResultEvent

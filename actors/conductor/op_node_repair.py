@@ -9,7 +9,7 @@ from typing import Final
 from flashblocks.actors.conductor.op_node_client import OpNodeClient, RewindOutcome
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.engine_client import EngineClient, EngineNoResponse, EngineRejected
-from flashblocks.actors.links.jsonrpc.execution_peers import PayloadBackfill
+from flashblocks.actors.links.jsonrpc.payload_backfill import PayloadBackfill
 from flashblocks.conductor.catch_up import rewind_candidates
 from flashblocks.op_node.rewinds import RESEND_AFTER_S, TIMEOUT_S_MIN
 from flashblocks.replicated_state.state import ReplicatedState

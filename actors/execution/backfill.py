@@ -1,4 +1,4 @@
-"""Backfill missed blocks from peer execution clients (`debug_getRawBlock`) until the client can follow again.
+"""Backfill missed blocks from peer execution clients until the client can follow again.
 
 A client that is far behind first syncs the state, and backfills only the blocks after it.
 """
@@ -10,6 +10,7 @@ from collections.abc import Sequence
 
 from flashblocks.actors.execution.live_chain import LiveChain
 from flashblocks.actors.execution.state_sync import StateSync
+from flashblocks.actors.links.jsonrpc.block_fetcher import BlockFetcher
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import NOT_FOUND, ExecutionPeers
 from flashblocks.execution.chain.chain import UnknownBlock
@@ -18,10 +19,9 @@ from flashblocks.execution.chain.store import StoreError
 from flashblocks.execution.errors import ExecutionError
 from flashblocks.execution.primitives.header import ZERO_HASH, Block, Header
 from flashblocks.wire.engine import ForkchoiceState
-from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes
+from flashblocks.wire.hexadecimal import WireError
 from flashblocks.wire.keys import Secret
 
-WALK_BACK_BLOCKS_MAX = 64  # by parent hash from the target; a deeper gap is filled by number from the local head
 BATCH_BLOCKS = 32
 ORPHAN_BLOCKS_MAX = 64
 RETRY_S = 0.5
@@ -46,6 +46,7 @@ class ChainBackfill:
         self._unknown_target: bytes | None = None  # a target whose ancestors the only peer lacks too
         self._forkchoice: ForkchoiceState | None = None
         self._orphans: dict[bytes, Block] = {}
+        self._fetcher = BlockFetcher(self.peers, at_hand=self._orphans)
         self._wake = asyncio.Event()
 
     def request(self, block_hash: bytes, forkchoice: ForkchoiceState | None = None) -> None:
@@ -127,21 +128,21 @@ class ChainBackfill:
             self._log.warning("failed to set the backfilled block as head", error=str(error))
 
     async def _import_up_to(self, target: bytes) -> bool:
-        missing = [await self._fetch(target)]
-        self.target_number = missing[0].header.number
+        tip = await self._fetcher.block(target)
+        self.target_number = tip.header.number
         if await self._sync_state_if_needed():
             return False  # the target may now be below the head
-        if self._live.persistence is not None and await self._forks_below_oldest_state(missing[0].header):
+        if self._live.persistence is not None and await self._forks_below_oldest_state(tip.header):
             self._live.persistence.repair_reason = REWOUND_BELOW_OLDEST_STATE
             return False
-        while not await self._can_import(missing[-1]) and len(missing) < WALK_BACK_BLOCKS_MAX:
-            missing.append(await self._fetch(missing[-1].header.parent_hash))
-        if not await self._can_import(missing[-1]) and not await self._import_by_number(missing[-1].header.number):
+        missing = await self._fetcher.branch(tip, self._has_state)
+        oldest = missing[0].header
+        if not await self._has_state(oldest.parent_hash) and not await self._import_by_number(oldest.number):
             return False
-        for block in reversed(missing):
+        for block in missing:
             if not await self._import(block):
                 return False
-        self._log.info("backfilled", number=missing[0].header.number, blocks=len(missing))
+        self._log.info("backfilled", number=tip.header.number, blocks=len(missing))
         return True
 
     async def _sync_state_if_needed(self) -> bool:
@@ -152,8 +153,7 @@ class ChainBackfill:
         if self._unknown_target is not None and self._unknown_target == self._target:
             # The chain has stopped, and its last blocks are only in the Raft log. op-node imports them once this client
             # has the blocks before them, so the sync cannot be verified against a committed block.
-            raw = await self.peers.call("debug_getRawHeader", "latest")
-            head = Header.from_rlp(to_bytes(raw, None, "raw header"))
+            (head,) = await self._fetcher.headers("latest")
             if head.number < self.target_number:
                 return await sync.sync_if_needed(head.number, lambda: self._target and head.hash)
         return await sync.sync_if_needed(self.target_number, lambda: self._target)
@@ -167,30 +167,23 @@ class ChainBackfill:
         number = min(oldest, target.number)
         own_hash = chain.canonical_hash(number)
         try:  # one peer answers both calls, so the second header is an ancestor of the first
-            raws = await self.peers.call_many([("debug_getRawHeader", [quantity(n)]) for n in (target.number, number)])
+            newer, older = await self._fetcher.headers(target.number, number)
         except RpcRejected:  # the peers have pruned that block, or do not have the target yet
             return False
-        newer, older = (Header.from_rlp(to_bytes(raw, None, "raw header")) for raw in raws)
         return newer.hash == target.hash and own_hash not in (None, older.hash)
 
-    async def _can_import(self, block: Block) -> bool:
-        """Return whether the chain has the parent's state. A followed parent may have lost its own ancestors."""
-        parent_hash = block.header.parent_hash
-        await self._live.restore_state(parent_hash)
-        return self._live.follower.insert_into_chain(parent_hash) and self._live.chain.state(parent_hash) is not None
+    async def _has_state(self, block_hash: bytes) -> bool:
+        """Return whether the chain has the state after a block. A followed block may have lost its own ancestors."""
+        await self._live.restore_state(block_hash)
+        return self._live.follower.insert_into_chain(block_hash) and self._live.chain.state(block_hash) is not None
 
     async def _import_by_number(self, end: int) -> bool:
         """Import the peers' canonical blocks after the common ancestor and before `end`; False after a state sync."""
-        number = await self._first_to_import(end)
-        while number < end:
-            count = min(BATCH_BLOCKS, end - number)
-            calls = [("debug_getRawBlock", [quantity(number + offset)]) for offset in range(count)]
-            for response in await self.peers.call_many(calls):
-                block = Block.from_rlp(to_bytes(response, None, "raw block"))
+        async for batch in self._fetcher.batches(range(await self._first_to_import(end), end), BATCH_BLOCKS):
+            for block in batch:
                 if not await self._import(block):
                     raise WireError(f"peer block {block.header.number} does not extend the local chain")
-                number = block.header.number + 1
-            self._advance_head(block.header)
+            self._advance_head(batch[-1].header)
             if await self._sync_state_if_needed():
                 return False
         return True
@@ -216,23 +209,12 @@ class ChainBackfill:
         number = min(chain.head.number, end - 1)
         stride = 1
         while number > chain.earliest_number:
-            response = await self.peers.call("debug_getRawHeader", quantity(number))
-            peer_header = Header.from_rlp(to_bytes(response, None, "raw header"))
+            (peer_header,) = await self._fetcher.headers(number)
             if chain.canonical_hash(number) == peer_header.hash:
                 break
             number = max(number - stride, chain.earliest_number)
             stride = stride * 2
         return number + 1
-
-    async def _fetch(self, block_hash: bytes) -> Block:
-        orphan = self._orphans.get(block_hash)
-        if orphan is not None:
-            return orphan
-        raw = to_bytes(await self.peers.call("debug_getRawBlock", data(block_hash)), None, "raw block")
-        block = Block.from_rlp(raw)
-        if block.hash != block_hash:
-            raise WireError(f"requested block 0x{block_hash.hex()} from a peer, but received 0x{block.hash.hex()}")
-        return block
 
     async def _import(self, block: Block) -> bool:
         imported = await self._live.import_block(block)

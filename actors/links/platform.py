@@ -19,7 +19,7 @@ from websockets.asyncio.client import connect
 from flashblocks.actors.component import fault_points
 from flashblocks.actors.component.clock import schedule_time
 from flashblocks.actors.links.jsonrpc.client import RpcClient
-from flashblocks.actors.links.jsonrpc.execution_peers import PayloadBackfill
+from flashblocks.actors.links.jsonrpc.payload_backfill import PayloadBackfill
 from flashblocks.actors.links.jsonrpc.server import RpcServer
 from flashblocks.actors.links.websocket.dial import connect_websocket
 from flashblocks.actors.links.websocket.frame_client import FrameClient

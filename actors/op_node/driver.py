@@ -14,7 +14,7 @@ from flashblocks.actors.component import fault_points
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.engine_client import EngineClient, EngineNoResponse, EngineRejected
-from flashblocks.actors.links.jsonrpc.execution_peers import PayloadBackfill
+from flashblocks.actors.links.jsonrpc.payload_backfill import PayloadBackfill
 from flashblocks.actors.links.platform import Platform
 from flashblocks.actors.op_node.gossip import Gossip
 from flashblocks.actors.op_node.trace import OpNodeTrace

@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.execution.state_sync import StateSync
+from flashblocks.actors.links.jsonrpc.block_fetcher import BlockFetcher
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import (
     EXECUTION_RESULT_METHOD,
@@ -19,7 +20,7 @@ from flashblocks.actors.rpc_node.local_chain import LocalChain
 from flashblocks.execution.chain.execution_result import EMPTY_RESULT, ExecutionResult
 from flashblocks.execution.chain.persistence import REWOUND_BELOW_OLDEST_STATE
 from flashblocks.execution.errors import ExecutionError
-from flashblocks.execution.primitives.header import Block, Header
+from flashblocks.execution.primitives.header import Block
 from flashblocks.rpc_node.actions import BackfillAction
 from flashblocks.rpc_node.events import BlockRef, CanonicalBlockEvent
 from flashblocks.tracing.logs import Logger
@@ -31,7 +32,6 @@ CONFIRMING_CLIENTS = 2
 BACKFILL_BATCH_BLOCKS = 8
 BACKFILL_RESPONSE_S_MAX = 15.0  # full blocks are megabytes, and a busy client is slow
 BACKFILL_TRIES_MAX = 4
-FORK_DEPTH_BLOCKS_MAX = 64
 EXECUTION_RESULT_S_MAX = 0.1  # executing the flashblock locally takes about as long
 
 
@@ -141,27 +141,22 @@ class ClientSync:
 
     async def _fetch_from(self, url: str, request: BackfillAction) -> bool:
         """Fetch and import the range from one execution client, and return whether that succeeded."""
-        client = self._peers.client(url)
         last = request.last
         if last is None:
-            last = to_int(await client.call("eth_blockNumber"))
-            if last < request.first:
-                return False
-        for start in range(request.first, last + 1, BACKFILL_BATCH_BLOCKS):
-            numbers = range(start, min(start + BACKFILL_BATCH_BLOCKS, last + 1))
-            calls = [("debug_getRawBlock", (quantity(number),)) for number in numbers]
-            responses = await call_batch(client, calls, BACKFILL_RESPONSE_S_MAX)
-            for number, response in zip(numbers, responses, strict=True):
-                if response is None or response[1] is not None or not isinstance(response[0], str):
-                    return False
-                block = Block.from_rlp(to_bytes(response[0]))
-                if number == request.last and request.tip_hash not in (None, block.hash):
-                    return False
-                if not await self._import_with_ancestors(url, block):
-                    return False
-            if await self._sync_state_if_needed():
-                break
-        return True
+            last = to_int(await self._peers.client(url).call("eth_blockNumber"))
+        numbers = range(request.first, last + 1)
+        batches = BlockFetcher(self._peers, url).batches(numbers, BACKFILL_BATCH_BLOCKS, BACKFILL_RESPONSE_S_MAX)
+        try:
+            async for batch in batches:
+                for block in batch:
+                    is_other_tip = block.header.number == request.last and request.tip_hash not in (None, block.hash)
+                    if is_other_tip or not await self._import_with_ancestors(url, block):
+                        return False
+                if await self._sync_state_if_needed():
+                    break
+        except RpcRejected:
+            return False
+        return bool(numbers)
 
     async def _leave_deep_fork(self, url: str) -> bool:
         """Import the first block in which the committed chain differs from the local one. Return whether there is one.
@@ -195,36 +190,33 @@ class ClientSync:
                 high = middle
             else:
                 low = middle
-        block = Block.from_rlp(to_bytes(await self._peers.client(url).call("debug_getRawBlock", quantity(high))))
+        block = await BlockFetcher(self._peers, url).block(high)
         await self._local.restore_state(block.header.parent_hash)
         return await self._import_with_ancestors(url, block)
 
     async def _hash_at(self, url: str, number: int) -> bytes | None:
         """Return the hash of a client's block, or None if it has pruned the block, which is then final."""
         try:
-            raw = await self._peers.client(url).call("debug_getRawHeader", quantity(number))
+            (header,) = await BlockFetcher(self._peers, url).headers(number)
         except RpcRejected as error:
             if error.code == PRUNED_HISTORY:
                 return None
             raise
-        return Header.from_rlp(to_bytes(raw)).hash
+        return header.hash
 
     async def _import_with_ancestors(self, url: str, block: Block) -> bool:
         """Import a block, preceded by its missing ancestors if it is on another branch.
 
         Return whether that succeeded.
         """
-        branch = [block]
-        while not await self._local.can_build_on(branch[-1].header.parent_hash):
-            if len(branch) >= FORK_DEPTH_BLOCKS_MAX or branch[-1].header.parent_hash in self._local.chain:
-                return False
-            parent_hash = branch[-1].header.parent_hash
-            raw = await self._peers.client(url).call("debug_getRawBlock", "0x" + parent_hash.hex())
-            parent = Block.from_rlp(to_bytes(raw))
-            if parent.hash != parent_hash:
-                return False
-            branch.append(parent)
-        for each in reversed(branch):
+
+        async def is_known(block_hash: bytes) -> bool:
+            return await self._local.can_build_on(block_hash) or block_hash in self._local.chain
+
+        branch = await BlockFetcher(self._peers, url).branch(block, is_known)
+        if not await self._local.can_build_on(branch[0].header.parent_hash):
+            return False
+        for each in branch:
             imported = await self._local.import_block(each)
             if imported.status != "VALID":
                 self._log.warning("fetched block is invalid", block=each.header.number, error=imported.error, url=url)

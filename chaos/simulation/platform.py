@@ -17,7 +17,8 @@ import orjson
 
 from flashblocks.actors.links.jsonrpc.caller import CALLER, Caller
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
-from flashblocks.actors.links.jsonrpc.execution_peers import ExecutionPeers, PayloadBackfill
+from flashblocks.actors.links.jsonrpc.execution_peers import ExecutionPeers
+from flashblocks.actors.links.jsonrpc.payload_backfill import PayloadBackfill
 from flashblocks.actors.links.jsonrpc.server import Method, Post, Probes, WebSocketEndpoint
 from flashblocks.actors.links.platform import Platform
 from flashblocks.actors.links.websocket.connections import Query

@@ -9,9 +9,7 @@ from contextlib import suppress
 from typing import Any
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
-from flashblocks.tracing.logs import Logger
-from flashblocks.wire.engine import Envelope
-from flashblocks.wire.hexadecimal import WireError, quantity, to_bytes
+from flashblocks.wire.hexadecimal import WireError
 from flashblocks.wire.jsonrpc import PRUNED_HISTORY, SERVER_ERROR
 
 OLDEST_STATE_METHOD = "flashblocks_oldestState"
@@ -101,15 +99,21 @@ class ExecutionPeers:
         """Try peers in turn and return the first result; raise the last RpcRejected or RpcNoResponse if all fail."""
         return (await self.call_many([(method, params)]))[0]
 
-    async def call_many(self, calls: Sequence[tuple[str, Sequence[Any]]]) -> list[Any]:
-        """Send all calls to a single peer, so that the results are consistent. Fail over and raise like `call`."""
+    async def call_many(
+        self, calls: Sequence[tuple[str, Sequence[Any]]], only: str | None = None, timeout_s: float | None = None
+    ) -> list[Any]:
+        """Send all calls to a single peer, so that the results are consistent. Fail over and raise like `call`.
+
+        Args:
+            only: The URL of the one peer to ask.
+        """
         last: RpcRejected | RpcNoResponse = RpcNoResponse("no execution client is configured")
         lagging: list[str] = []
-        for asked, url in enumerate(self.round_robin()):
+        for asked, url in enumerate(self.round_robin() if only is None else [only]):
             if asked - len(lagging) == TRIES_MAX:
                 break
             try:
-                responses = await call_batch(self._clients[url], calls)
+                responses = await call_batch(self._clients[url], calls, timeout_s)
             except (RpcNoResponse, RpcRejected) as error:
                 self.deprioritize(url)
                 last = error
@@ -158,37 +162,3 @@ def expect_object(value: Any, what: str) -> dict[str, Any]:
     if not isinstance(value, dict):
         raise WireError(f"{what}: expected an object")
     return value
-
-
-class PayloadBackfill:
-    """Fetches payloads that have left the replicated state from any execution client, using `debug_getRawBlock`.
-
-    Payloads are not validated here; the engine that imports them does that.
-    """
-
-    def __init__(self, urls: list[str], log: Logger) -> None:
-        self._peers = ExecutionPeers(urls)
-        self._log = log
-
-    async def set_urls(self, urls: list[str]) -> None:
-        """Replace the execution clients."""
-        await self._peers.set_urls(urls)
-
-    async def fetch(self, number: int) -> Envelope | None:
-        """Return the payload of block `number`, or None if no peer can currently provide it."""
-        # Imported lazily: a conductor backfills only in disaster recovery, and should not load the execution code
-        # before then.
-        from flashblocks.execution.block.payloads import envelope_from_block
-        from flashblocks.execution.errors import InvalidBlock, InvalidEncoding
-        from flashblocks.execution.primitives.header import Block
-
-        try:
-            raw = to_bytes(await self._peers.call("debug_getRawBlock", quantity(number)), None, "block")
-            return envelope_from_block(Block.from_rlp(raw))
-        except (RpcRejected, RpcNoResponse, WireError, InvalidEncoding, InvalidBlock) as error:
-            self._log.info("block backfill failed", block=number, error=str(error))
-            return None
-
-    async def close(self) -> None:
-        """Close the connections."""
-        await self._peers.close()

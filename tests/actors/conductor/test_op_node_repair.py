@@ -12,7 +12,7 @@ from flashblocks.actors.conductor.op_node_client import OpNodeClient, RewindOutc
 from flashblocks.actors.conductor.op_node_repair import BACKFILL_BATCH_BLOCKS, OpNodeRepair
 from flashblocks.actors.links.jsonrpc.client import RpcClient
 from flashblocks.actors.links.jsonrpc.engine_client import EngineClient
-from flashblocks.actors.links.jsonrpc.execution_peers import PayloadBackfill
+from flashblocks.actors.links.jsonrpc.payload_backfill import PayloadBackfill
 from flashblocks.actors.links.jsonrpc.server import RpcServer
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
 from flashblocks.execution.primitives.header import Block

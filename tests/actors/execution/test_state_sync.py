@@ -8,9 +8,10 @@ import msgspec
 import pytest
 import structlog
 
-from flashblocks.actors.execution import backfill, state_sync, sync_server
+from flashblocks.actors.execution import state_sync, sync_server
 from flashblocks.actors.execution.sync_server import BLOCKS_METHOD, PIVOT_METHOD, STATE_METHOD, pack, unpack
 from flashblocks.actors.fallback_el.actor import FallbackEl, Settings
+from flashblocks.actors.links.jsonrpc import block_fetcher
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from flashblocks.chaos.simulation.data_directory import DataDirectory
 from flashblocks.chaos.simulation.platform import create_platform
@@ -40,7 +41,7 @@ def small_limits(monkeypatch):
     monkeypatch.setattr(state_sync, "PIVOT_DEPTH_BLOCKS_MIN", DEPTH_BLOCKS)
     monkeypatch.setattr(sync_pivot, "PIVOT_DEPTH_BLOCKS_MIN", DEPTH_BLOCKS)
     monkeypatch.setattr(checkpoints, "RECENT_BLOCKS_MIN", DEPTH_BLOCKS + 1)
-    monkeypatch.setattr(backfill, "WALK_BACK_BLOCKS_MAX", 2)
+    monkeypatch.setattr(block_fetcher, "WALK_BACK_BLOCKS_MAX", 2)
     monkeypatch.setattr(state_download, "CHUNK_BYTES", 2_000)
     monkeypatch.setattr(history_download, "CHUNK_BLOCKS_MAX", 16)
 

@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
+from flashblocks.actors.links.jsonrpc.block_fetcher import WALK_BACK_BLOCKS_MAX
 from flashblocks.actors.links.websocket.connections import Query
 from flashblocks.actors.rpc_node.actor import RpcNode
-from flashblocks.actors.rpc_node.client_sync import FORK_DEPTH_BLOCKS_MAX
 from flashblocks.execution.block.open_block import SealedBlock
 from flashblocks.rpc_node.chain_updates import HeadChanged
 from flashblocks.wire.frames import Frame, RewindFrame, merge_rewind
@@ -76,7 +76,7 @@ async def test_restart_keeps_the_blocks_built_since_a_rewind(sequencer: Rewindin
 
 
 @pytest.mark.parametrize(
-    ("old_blocks", "new_blocks"), [(5, 1), (3, 3), (2, 5), (FORK_DEPTH_BLOCKS_MAX + 2, FORK_DEPTH_BLOCKS_MAX + 5)]
+    ("old_blocks", "new_blocks"), [(5, 1), (3, 3), (2, 5), (WALK_BACK_BLOCKS_MAX + 2, WALK_BACK_BLOCKS_MAX + 5)]
 )
 async def test_restart_applies_a_rewind_that_happened_while_the_node_was_down(
     sequencer: RewindingSequencer, tmp_path: Path, old_blocks: int, new_blocks: int

@@ -8,7 +8,8 @@ import pytest
 import structlog
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
-from flashblocks.actors.links.jsonrpc.execution_peers import ExecutionPeers, PayloadBackfill, call_batch
+from flashblocks.actors.links.jsonrpc.execution_peers import ExecutionPeers, call_batch
+from flashblocks.actors.links.jsonrpc.payload_backfill import PayloadBackfill
 from flashblocks.actors.links.jsonrpc.server import RpcServer
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
 from flashblocks.execution.block.payloads import block_from_envelope, envelope_from_block

@@ -1,0 +1,71 @@
+"""Fetches headers and blocks from execution clients, with `debug_getRawHeader` and `debug_getRawBlock`."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from types import MappingProxyType
+
+from flashblocks.actors.links.jsonrpc.client import RpcRejected
+from flashblocks.actors.links.jsonrpc.execution_peers import ExecutionPeers
+from flashblocks.execution.primitives.header import Block, Header
+from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes
+
+WALK_BACK_BLOCKS_MAX = 64
+"""The longest branch that is followed by parent hash. A deeper gap is filled by number."""
+
+
+class BlockFetcher:
+    """Reads blocks from any of the peers, or only from the one at `url`. It executes nothing.
+
+    Every method raises RpcRejected or RpcNoResponse if no peer has the data, and WireError or ExecutionError if the
+    data is malformed.
+
+    Args:
+        at_hand: Blocks by hash that need not be fetched.
+    """
+
+    def __init__(
+        self, peers: ExecutionPeers, url: str | None = None, at_hand: Mapping[bytes, Block] = MappingProxyType({})
+    ) -> None:
+        self._peers = peers
+        self._url = url
+        self._at_hand = at_hand
+
+    async def headers(self, *names: int | str) -> list[Header]:
+        """Return the headers with these numbers or tags, all from one peer."""
+        params = [name if isinstance(name, str) else quantity(name) for name in names]
+        return list(map(Header.from_rlp, await self._fetch("debug_getRawHeader", params)))
+
+    async def block(self, name: int | bytes) -> Block:
+        """Return the block with this number or hash."""
+        if isinstance(name, bytes) and name in self._at_hand:
+            return self._at_hand[name]
+        (raw,) = await self._fetch("debug_getRawBlock", [data(name) if isinstance(name, bytes) else quantity(name)])
+        block = Block.from_rlp(raw)
+        if isinstance(name, bytes) and block.hash != name:
+            raise WireError(f"requested block {data(name)} from a peer, but received {data(block.hash)}")
+        return block
+
+    async def batches(self, numbers: range, size: int, timeout_s: float | None = None) -> AsyncIterator[list[Block]]:
+        """Yield the canonical blocks with these numbers in order, up to the first that no peer has."""
+        while numbers:
+            try:
+                raws = await self._fetch("debug_getRawBlock", list(map(quantity, numbers[:size])), timeout_s)
+            except RpcRejected:
+                size = min(size, len(numbers)) // 2
+                if not size:
+                    raise
+                continue
+            yield list(map(Block.from_rlp, raws))
+            numbers = numbers[size:]
+
+    async def branch(self, tip: Block, is_known: Callable[[bytes], Awaitable[bool]]) -> list[Block]:
+        """Return `tip` and its ancestors after a known one, oldest first; at most `WALK_BACK_BLOCKS_MAX` blocks."""
+        blocks = [tip]
+        while len(blocks) < WALK_BACK_BLOCKS_MAX and not await is_known(blocks[-1].header.parent_hash):
+            blocks.append(await self.block(blocks[-1].header.parent_hash))
+        return blocks[::-1]
+
+    async def _fetch(self, method: str, names: list[str], timeout_s: float | None = None) -> list[bytes]:
+        results = await self._peers.call_many([(method, (name,)) for name in names], self._url, timeout_s)
+        return [to_bytes(result, None, method) for result in results]

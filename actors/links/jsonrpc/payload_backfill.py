@@ -1,0 +1,39 @@
+"""Fetches payloads that have left the replicated state from any execution client."""
+
+from __future__ import annotations
+
+from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
+from flashblocks.actors.links.jsonrpc.execution_peers import ExecutionPeers
+from flashblocks.tracing.logs import Logger
+from flashblocks.wire.engine import Envelope
+from flashblocks.wire.hexadecimal import WireError
+
+
+class PayloadBackfill:
+    """A source of payloads. They are not validated here; the engine that imports them does that."""
+
+    def __init__(self, urls: list[str], log: Logger) -> None:
+        self._peers = ExecutionPeers(urls)
+        self._log = log
+
+    async def set_urls(self, urls: list[str]) -> None:
+        """Replace the execution clients."""
+        await self._peers.set_urls(urls)
+
+    async def fetch(self, number: int) -> Envelope | None:
+        """Return the payload of block `number`, or None if no peer can currently provide it."""
+        # Imported lazily: a conductor backfills only in disaster recovery, and should not load the execution code
+        # before then.
+        from flashblocks.actors.links.jsonrpc.block_fetcher import BlockFetcher
+        from flashblocks.execution.block.payloads import envelope_from_block
+        from flashblocks.execution.errors import InvalidBlock, InvalidEncoding
+
+        try:
+            return envelope_from_block(await BlockFetcher(self._peers).block(number))
+        except (RpcRejected, RpcNoResponse, WireError, InvalidEncoding, InvalidBlock) as error:
+            self._log.info("block backfill failed", block=number, error=str(error))
+            return None
+
+    async def close(self) -> None:
+        """Close the connections."""
+        await self._peers.close()
