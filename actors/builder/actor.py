@@ -11,7 +11,6 @@ import sys
 import time
 from typing import Annotated, Any, NoReturn
 
-import msgspec
 from msgspec import Meta
 
 from flashblocks.actors.builder.candidates import FlashblockFactory
@@ -21,16 +20,11 @@ from flashblocks.actors.builder.source import FlashblockSource
 from flashblocks.actors.component.options import (
     BlockTimeS,
     FlashblockTimeMs,
-    GenesisPath,
-    Group,
-    Host,
-    KeepBlocks,
-    LogLevel,
-    Name,
 )
 from flashblocks.actors.component.tasks import Tasks
-from flashblocks.actors.execution.client import ClientOptions, ExecutionClient
+from flashblocks.actors.execution.client import ClientRole, ExecutionClient
 from flashblocks.actors.execution.live_chain import ChainCallbacks, LiveChain
+from flashblocks.actors.execution.settings import EnginePort, ExecutionSettings, RpcPort
 from flashblocks.actors.execution.warm_up import warm_up
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.actors.links.websocket.frame_server import Peer
@@ -56,39 +50,11 @@ SUBSCRIBERS_MAX_DEFAULT = 256
 DROPPED_CODE = -32000
 
 
-class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class Settings(ExecutionSettings, frozen=True, kw_only=True):
     """The builder's options. The timing defaults are explained in `flashblocks.builder.schedule`."""
 
-    name: Name = "sequencer-0"
-    group: Group = 0
-    host: Host = "127.0.0.1"
-    engine_host: Annotated[
-        str,
-        Meta(
-            description="IP address for the Engine API and the flashblock stream, which only this group uses; empty "
-            "uses --host"
-        ),
-    ] = ""
-    data_dir: Annotated[
-        str, Meta(description="Directory for the chain store and traces; empty keeps the chain in memory only")
-    ] = ""
-    log_level: LogLevel = "info"
-    jwt_secret_path: Annotated[
-        str,
-        Meta(
-            description="Path to the file with the Engine API's JWT secret in hex; empty disables authentication "
-            "(tests only)"
-        ),
-    ] = ""
-    operator_addresses: Annotated[
-        list[str],
-        Meta(
-            description="Remote IP addresses or networks that may call operator methods without a JWT; `*` allows all"
-        ),
-    ] = []
-    genesis_path: GenesisPath
-    engine_port: Annotated[int, Meta(description="TCP port of the Engine API; 0 picks a free port")] = 8552
-    rpc_port: Annotated[int, Meta(description="TCP port of the Ethereum JSON-RPC; 0 picks a free port")] = 8543
+    engine_port: EnginePort = 8552
+    rpc_port: RpcPort = 8543
     ws_port: Annotated[int, Meta(description="TCP port of the flashblock WebSocket stream; 0 picks a free port")] = 1111
     block_time_s: BlockTimeS = BLOCK_TIME_MS_DEFAULT // 1000
     flashblock_time_ms: FlashblockTimeMs = FLASHBLOCK_TIME_MS_DEFAULT
@@ -98,9 +64,6 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     end_buffer_ms: Annotated[
         int, Meta(description="Time at the end of each block in which no flashblock is published, in milliseconds")
     ] = END_BUFFER_MS_DEFAULT
-    peer_urls: Annotated[
-        list[str], Meta(description="RPC URLs of other execution clients, used to backfill missed blocks")
-    ] = []
     extra_block_deadline_secs: Annotated[
         float,
         Meta(
@@ -123,14 +86,6 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
             "and external clients; 0 means no limit"
         ),
     ] = SUBSCRIBERS_MAX_DEFAULT
-    keep_blocks: KeepBlocks = 0
-    rewindable: Annotated[
-        bool,
-        Meta(
-            description="Run a development chain that can be rewound to any block; rewound transactions do not return"
-            " to the pool"
-        ),
-    ] = False
 
 
 class Builder:
@@ -151,23 +106,8 @@ class Builder:
             tasks=self._tasks,
         )
         self.client = ExecutionClient(
-            ClientOptions(
-                component="builder",
-                name=settings.name,
-                group=settings.group,
-                host=settings.host,
-                engine_host=settings.engine_host,
-                engine_port=settings.engine_port,
-                rpc_port=settings.rpc_port,
-                genesis_path=settings.genesis_path,
-                data_dir=settings.data_dir,
-                jwt_secret_path=settings.jwt_secret_path,
-                operator_addresses=settings.operator_addresses,
-                peer_urls=settings.peer_urls,
-                trust_senders=True,  # the builder only proposes; the fallback EL validates
-                keep_blocks=settings.keep_blocks,
-                rewindable=settings.rewindable,
-            ),
+            ClientRole("builder", trust_senders=True),  # the builder only proposes; the fallback EL validates
+            settings,
             log,
             self._create_source,
             ChainCallbacks(

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -34,6 +34,7 @@ from flashblocks.actors.execution.native_libraries import load_native_libraries
 from flashblocks.actors.execution.payload_source import PayloadSource
 from flashblocks.actors.execution.pool_admin import PoolAdmin
 from flashblocks.actors.execution.pool_intake import PoolIntake
+from flashblocks.actors.execution.settings import ExecutionSettings
 from flashblocks.actors.execution.sync_server import SyncServer
 from flashblocks.actors.execution.warm_up import load_interpreter_when_idle
 from flashblocks.actors.fork.reader import open_reader
@@ -51,26 +52,12 @@ RPC_LIMITS = ServerLimits(request_size_bytes_max=5 * 1024 * 1024)
 """The same limits as on an rpc-node. Only the Engine API carries complete blocks."""
 
 
-class ClientOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """The configuration of an execution client. An empty `data_dir` keeps the chain in memory only."""
+class ClientRole(msgspec.Struct, frozen=True):
+    """What a builder's execution client and a fallback EL's do differently."""
 
     component: str
-    name: str
-    group: int
-    host: str
-    engine_host: str = ""
-    engine_port: int
-    rpc_port: int
-    genesis_path: str
-    data_dir: str
-    jwt_secret_path: str
-    operator_addresses: Sequence[str] = ()
-    peer_urls: list[str]
     sync_every_block: bool = True
     archive: bool = False
-    keep_blocks: int = 0
-    rewindable: bool = False  # a development chain, even if the genesis does not say so
-    pool: PoolLimits = PoolLimits()
     cross_check: bool = False  # re-execute some blocks with the interpreter, which takes 15 MB
     trust_senders: bool = False  # trust the senders claimed for transactions forwarded with a valid JWT
 
@@ -80,7 +67,8 @@ class ExecutionClient:
 
     def __init__(
         self,
-        options: ClientOptions,
+        role: ClientRole,
+        settings: ExecutionSettings,
         log: Logger,
         create_source: Callable[[LiveChain], PayloadSource],
         callbacks: ChainCallbacks = ChainCallbacks(),  # noqa: B008  immutable
@@ -89,7 +77,8 @@ class ExecutionClient:
         status: Callable[[], dict[str, Any]] | None = None,
         platform: Platform = REAL_PLATFORM,
     ) -> None:
-        self.options = options
+        self._role = role
+        self._settings = settings
         self._platform = platform
         self.registry = CollectorRegistry()
         self._log = log
@@ -97,13 +86,13 @@ class ExecutionClient:
         self.live = live = self._open(callbacks)
         self.source = create_source(live)
         self._executor = CallExecutor(active_threads_max=1, throttled=True, platform=platform)
-        secret = read_jwt_secret(options.jwt_secret_path)
-        self.backfill = ChainBackfill(live, options.peer_urls, secret)
+        secret = read_jwt_secret(settings.jwt_secret_path)
+        self.backfill = ChainBackfill(live, settings.peer_urls, secret)
         intake = PoolIntake(
             live.pool,
             live.recover_senders,
             live.on_submitted,
-            trust_senders=options.trust_senders,
+            trust_senders=role.trust_senders,
             fetch_accounts=live.fetch_accounts,
             clock=platform.schedule_time,
         )
@@ -127,10 +116,10 @@ class ExecutionClient:
             public |= self._sync_server.methods()
         admin = PoolAdmin(live).methods()
         self.engine_server = platform.rpc_server(
-            options.engine_host or options.host,
-            options.engine_port,
+            settings.engine_host or settings.host,
+            settings.engine_port,
             {**public, **admin, **traced_methods(live.stages, engine.methods())},
-            name=f"{options.component} engine",
+            name=f"{role.component} engine",
             log=log,
             jwt_secret=secret,
             posts=engine.posts(),
@@ -138,10 +127,10 @@ class ExecutionClient:
             registry=self.registry,
         )
         self.rpc_server = platform.rpc_server(
-            options.host,
-            options.rpc_port,
-            {**guard_operator_methods(public, secret, options.operator_addresses), **require_token(secret, admin)},
-            name=f"{options.component} rpc",
+            settings.host,
+            settings.rpc_port,
+            {**guard_operator_methods(public, secret, settings.operator_addresses), **require_token(secret, admin)},
+            name=f"{role.component} rpc",
             log=log,
             links={handover.PATH: port},
             probes=self._probes,
@@ -150,41 +139,42 @@ class ExecutionClient:
         )
 
     def _open(self, callbacks: ChainCallbacks) -> LiveChain:
-        options = self.options
+        role = self._role
+        settings = self._settings
         log = self._log
-        if options.keep_blocks and options.rewindable:
+        if settings.keep_blocks and settings.rewindable:
             raise SettingsError("--keep-blocks cannot be used with --rewindable, which can return to any block")
-        data_dir = Path(options.data_dir) if options.data_dir else None
-        genesis = load_genesis_file(options.genesis_path, data_dir, log)
-        is_dev_chain = genesis[0].is_dev_chain or options.rewindable
-        switches = SwitchStore(MinerSwitches, options.data_dir, options.component, log)
+        data_dir = Path(settings.data_dir) if settings.data_dir else None
+        genesis = load_genesis_file(settings.genesis_path, data_dir, log)
+        is_dev_chain = genesis[0].is_dev_chain or settings.rewindable
+        switches = SwitchStore(MinerSwitches, settings.data_dir, role.component, log)
         load_engine()  # first, because opening the chain may execute blocks
         load_native_libraries()
         persistence, chain = open_chain(
             genesis,
             data_dir,
             log,
-            archive=options.archive or (is_dev_chain and not options.keep_blocks),
-            keep_blocks=options.keep_blocks,
-            has_peers=bool(options.peer_urls),
+            archive=role.archive or (is_dev_chain and not settings.keep_blocks),
+            keep_blocks=settings.keep_blocks,
+            has_peers=bool(settings.peer_urls),
             use_thread=not self._platform.simulated,
         )
-        stages = self._platform.stages(options.component, options.name, options.data_dir, self.registry)
+        stages = self._platform.stages(role.component, settings.name, settings.data_dir, self.registry)
         return LiveChain(
             chain,
             persistence,
-            options.pool,
+            PoolLimits(),
             switches,
             stages,
             self.registry,
             log,
             callbacks,
             self._request_block,
-            sync_every_block=options.sync_every_block,
+            sync_every_block=role.sync_every_block,
             is_dev_chain=is_dev_chain,
-            cross_check=options.cross_check,
-            group=options.group,
-            reader=open_reader(options.genesis_path),
+            cross_check=role.cross_check,
+            group=settings.group,
+            reader=open_reader(settings.genesis_path),
             crash_guard=None if data_dir is None or self._platform.simulated else open_crash_guard(data_dir),
             platform=self._platform,
         )
@@ -213,7 +203,7 @@ class ExecutionClient:
             group.create_task(self.live.maintain())
             group.create_task(collect_between_blocks(lambda: self.live.chain.head.number, self._platform))
             group.create_task(self.backfill.run())
-            if self.options.cross_check:
+            if self._role.cross_check:
                 group.create_task(load_interpreter_when_idle(self._platform))
 
     async def close(self) -> None:
@@ -233,9 +223,9 @@ class ExecutionClient:
         head = self.live.chain.head
         followed = self.live.follower.blocks()
         return {
-            "component": self.options.component,
-            "name": self.options.name,
-            "group": self.options.group,
+            "component": self._role.component,
+            "name": self._settings.name,
+            "group": self._settings.group,
             "pid": os.getpid(),
             "health": "ok" if self.live.store_error is None else self.live.store_error,
             "number": head.number,

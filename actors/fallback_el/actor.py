@@ -5,11 +5,10 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Annotated, Any
 
-import msgspec
 from msgspec import Meta
 
-from flashblocks.actors.component.options import GenesisPath, Group, Host, KeepBlocks, LogLevel, Name
-from flashblocks.actors.execution.client import ClientOptions, ExecutionClient
+from flashblocks.actors.execution.client import ClientRole, ExecutionClient
+from flashblocks.actors.execution.settings import ExecutionSettings
 from flashblocks.actors.execution.warm_up import warm_up
 from flashblocks.actors.fallback_el.builder_crashes import BuilderCrashes
 from flashblocks.actors.fallback_el.payloads import FallbackPayloadSource
@@ -17,38 +16,9 @@ from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.tracing.logs import Logger
 
 
-class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class Settings(ExecutionSettings, frozen=True, kw_only=True):
     """The fallback EL's options."""
 
-    name: Name
-    group: Group = 0
-    host: Host = "127.0.0.1"
-    engine_host: Annotated[
-        str, Meta(description="IP address for the Engine API, which only this group uses; empty uses --host")
-    ] = ""
-    data_dir: Annotated[
-        str, Meta(description="Directory for the chain store and traces; empty keeps the chain in memory only")
-    ] = ""
-    log_level: LogLevel = "info"
-    jwt_secret_path: Annotated[
-        str,
-        Meta(
-            description="Path to the file with the Engine API's JWT secret in hex; empty disables authentication "
-            "(tests only)"
-        ),
-    ] = ""
-    operator_addresses: Annotated[
-        list[str],
-        Meta(
-            description="Remote IP addresses or networks that may call operator methods without a JWT; `*` allows all"
-        ),
-    ] = []
-    genesis_path: GenesisPath
-    engine_port: Annotated[int, Meta(description="TCP port of the Engine API; 0 picks a free port")] = 8551
-    rpc_port: Annotated[int, Meta(description="TCP port of the Ethereum JSON-RPC; 0 picks a free port")] = 8544
-    peer_urls: Annotated[
-        list[str], Meta(description="RPC URLs of other execution clients, used to backfill missed blocks")
-    ] = []
     sync_every_block: Annotated[
         bool,
         Meta(
@@ -57,7 +27,6 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
         ),
     ] = True
     archive: Annotated[bool, Meta(description="Serve the state of every block, not only of the last 128")] = False
-    keep_blocks: KeepBlocks = 0
     second_opinions: Annotated[
         bool,
         Meta(
@@ -65,13 +34,6 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
             "client per machine is enough"
         ),
     ] = True
-    rewindable: Annotated[
-        bool,
-        Meta(
-            description="Run a development chain that can be rewound to any block; rewound transactions do not return"
-            " to the pool"
-        ),
-    ] = False
 
 
 class FallbackEl:
@@ -80,26 +42,8 @@ class FallbackEl:
     def __init__(self, settings: Settings, log: Logger, platform: Platform = REAL_PLATFORM) -> None:
         self._platform = platform
         self.settings = settings
-        options = ClientOptions(
-            component="fallback-el",
-            name=settings.name,
-            group=settings.group,
-            host=settings.host,
-            engine_host=settings.engine_host,
-            engine_port=settings.engine_port,
-            rpc_port=settings.rpc_port,
-            genesis_path=settings.genesis_path,
-            data_dir=settings.data_dir,
-            jwt_secret_path=settings.jwt_secret_path,
-            operator_addresses=settings.operator_addresses,
-            peer_urls=settings.peer_urls,
-            sync_every_block=settings.sync_every_block,
-            archive=settings.archive,
-            keep_blocks=settings.keep_blocks,
-            rewindable=settings.rewindable,
-            cross_check=settings.second_opinions,
-        )
-        self.client = ExecutionClient(options, log, FallbackPayloadSource, platform=platform)
+        role = ClientRole("fallback-el", settings.sync_every_block, settings.archive, settings.second_opinions)
+        self.client = ExecutionClient(role, settings, log, FallbackPayloadSource, platform=platform)
         if settings.data_dir and not platform.simulated:
             self.client.live.crash_guard.postponed = BuilderCrashes(Path(settings.data_dir), platform.monotonic)
 

@@ -18,9 +18,10 @@ from websockets.asyncio.client import connect
 
 from flashblocks.actors.builder.actor import Builder
 from flashblocks.actors.builder.actor import Settings as BuilderSettings
-from flashblocks.actors.execution.client import ClientOptions, ExecutionClient
+from flashblocks.actors.execution.client import ClientRole, ExecutionClient
 from flashblocks.actors.execution.live_chain import LiveChain
 from flashblocks.actors.execution.payload_source import UnknownPayload
+from flashblocks.actors.execution.settings import ExecutionSettings
 from flashblocks.actors.fallback_el.actor import FallbackEl
 from flashblocks.actors.fallback_el.actor import Settings as ElSettings
 from flashblocks.actors.links.jsonrpc.engine_client import EngineClient
@@ -190,17 +191,9 @@ class ScriptedBuilder:
     def __init__(self, files: ChainFiles, platform: Platform) -> None:
         self.stream = platform.frame_server("127.0.0.1", 0, None)
         self.client = ExecutionClient(
-            ClientOptions(
-                component="builder",
-                name="scripted",
-                group=0,
-                host="127.0.0.1",
-                engine_port=0,
-                rpc_port=0,
-                genesis_path=files.genesis,
-                data_dir="",
-                jwt_secret_path=files.jwt,
-                peer_urls=[],
+            ClientRole("builder"),
+            ExecutionSettings(
+                name="scripted", engine_port=0, rpc_port=0, genesis_path=files.genesis, jwt_secret_path=files.jwt
             ),
             quiet_log(),
             lambda live: ScriptedSource(live, self.stream, platform),
