@@ -7,8 +7,8 @@ import os
 from pathlib import Path
 
 from flashblocks.actors.cluster.endpoints import Group
-from flashblocks.actors.cluster.supervisor import wait_for_exit
 from flashblocks.actors.component.fault_points import DIVERGES, FAULT_POINTS, FAULT_POINTS_VARIABLE, arm
+from flashblocks.actors.component.processes import wait_for_exit
 from flashblocks.chaos.faults import HANG_S, Fault, Victim, select_victims, wait_until_restored
 from flashblocks.chaos.history import HistoryEvent
 from flashblocks.chaos.target import DrillError, DrillTarget

@@ -20,7 +20,7 @@ from flashblocks.actors.cluster.plan import (
     ClusterOptions,
     ComponentPlan,
 )
-from flashblocks.actors.cluster.restarts import Restarts
+from flashblocks.actors.cluster.process_registry import Restarts
 from flashblocks.execution.accounts import TEST_ACCOUNTS, FundedAccount
 from flashblocks.wire.keccak import keccak256
 

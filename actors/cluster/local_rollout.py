@@ -12,9 +12,9 @@ from typing import Any
 
 from flashblocks.actors.cluster.fork_workers import ForkedWorkers
 from flashblocks.actors.cluster.installations import Installations, runtime_env_for, take_inventory
-from flashblocks.actors.cluster.ray_actor import STOP_S_MAX, read_pid_file
+from flashblocks.actors.cluster.process_registry import ProcessRegistry
+from flashblocks.actors.cluster.ray_actor import STOP_S_MAX
 from flashblocks.actors.cluster.requests import Handler
-from flashblocks.actors.cluster.restarts import RestartCounter
 from flashblocks.actors.cluster.run_directory import RunDirectory
 
 
@@ -33,12 +33,12 @@ class LocalRollout:
         cluster: Any,
         forked: ForkedWorkers | None,
         in_ray_thread: Callable[[Callable[[], None]], Awaitable[None]],
-        restarts: RestartCounter,
+        registry: ProcessRegistry,
     ) -> None:
         self._directory = directory
         self._cluster = cluster
         self._in_ray_thread = in_ray_thread
-        self._restarts = restarts
+        self._registry = registry
         self._installations = Installations()
         self._fork_servers = {} if forked is None else {sys.executable: forked}  # by installation
         self._restarting = asyncio.Lock()
@@ -60,9 +60,7 @@ class LocalRollout:
         return runtime_env_for(str(self._fork_servers[python].launcher) if python in self._fork_servers else python)
 
     async def _inventory(self) -> Any:
-        plan = self._cluster.plans()
-        pid_files = {each.actor_name: read_pid_file(self._directory.pid_dir / each.pid_file_name) for each in plan}
-        return take_inventory(plan, self._installations, {name: found for name, found in pid_files.items() if found})
+        return take_inventory(self._cluster.plans(), self._installations, self._registry.processes())
 
     async def _load(self, python: str) -> None:
         """Load the code that is now installed for *python*, which may have changed, into its fork server."""
@@ -75,7 +73,7 @@ class LocalRollout:
     async def _restart(self, names: list[str], python: str) -> None:
         """Stop the actors *names* gracefully and create them again from *python*, or from their own if it is empty."""
         async with self._restarting:
-            self._restarts.expect(names)
+            self._registry.expect_restart(names)
             await self._cluster.stop_components(STOP_S_MAX, names)
             if python:
                 self._installations = self._installations.with_moved(names, python)

@@ -10,6 +10,7 @@ or when its starter dies without detaching.
 from __future__ import annotations
 
 import asyncio
+import itertools
 import os
 import signal
 import sys
@@ -34,24 +35,24 @@ from flashblocks.actors.cluster.local_scaling import resized_spec, store_spec
 from flashblocks.actors.cluster.operator_config import OPERATOR_CONFIG_FILE, operator_config
 from flashblocks.actors.cluster.plan import ComponentPlan, count_needed_for_first_block
 from flashblocks.actors.cluster.preparation import watching_preparations
+from flashblocks.actors.cluster.process_registry import OUT_OF_MEMORY, MemoryKills, ProcessRegistry
 from flashblocks.actors.cluster.progress import ProgressWriter
 from flashblocks.actors.cluster.ray_actor import create_wake_pipe, read_pid_file, start_error_path
 from flashblocks.actors.cluster.ray_environment import GCS, RAY_PROCESSES
 from flashblocks.actors.cluster.reaper import descendants, find_descendants_by_name
 from flashblocks.actors.cluster.request_server import RequestServer
 from flashblocks.actors.cluster.requests import Handler
-from flashblocks.actors.cluster.restarts import OUT_OF_MEMORY, MemoryKills, RestartCounter
 from flashblocks.actors.cluster.run_directory import ENDPOINTS_FILE, RunDirectory, clean_after_crash
 from flashblocks.actors.cluster.size import ClusterSize, describe_resize, instances_of, not_in, remove_instances
 from flashblocks.actors.cluster.start import DETACH_MESSAGE, LaunchSpec
 from flashblocks.actors.cluster.stored_secrets import LocalSecrets
 from flashblocks.actors.component.host_health import describe_host_problems, with_host_problems
+from flashblocks.actors.component.processes import EXIT_POLL_S, is_alive, wait_for_exit
 from flashblocks.wire.durable import write_file
 
 STOP_COMPONENTS_S_MAX = 4.0
 START_S_MAX = 180.0
 PID_FILE_POLL_S = 0.05
-EXIT_POLL_S = 0.1
 WRITE_RETRY_S = 1.0
 MEMORY_KILLS_POLL_S = 1.0
 FIRST_BATCH_S_MAX = 2.0
@@ -84,10 +85,8 @@ class Supervisor:
         self._cluster: Any = None
         self._forked: ForkedWorkers | None = None
         self._chain: dict[str, Any] = {}
-        self._pids: dict[str, int] = {}
-        self._restarts = RestartCounter()
+        self._registry = ProcessRegistry(spec.plan)
         self._memory_kills = MemoryKills()
-        self._serving: set[str] = set()
         self._is_ray_up = False
         self._is_gcs_lost = False
         self._without_process: set[str] = set()  # actor names
@@ -132,7 +131,7 @@ class Supervisor:
         """Return a human-readable reason for a failed start."""
         if not isinstance(error, TimeoutError):
             return str(error) or type(error).__name__
-        silent = [each.actor_name for each in self._spec.plan if each.actor_name not in self._serving]
+        silent = [each.actor_name for each in self._spec.plan if each.actor_name not in self._registry.serving]
         what = f"{', '.join(silent)} did not start serving" if self._is_ray_up else "Ray did not start"
         return with_host_problems(f"{what} within {START_S_MAX:.0f} s", self._data_dir, self._directory.path)
 
@@ -168,7 +167,7 @@ class Supervisor:
         ):
             _, plan = await asyncio.gather(self._start_ray(), self._prepare_chain())
             for pid, process in find_descendants_by_name(os.getpid(), RAY_PROCESSES).items():
-                if _is_alive(pid):  # skip zombies of an earlier attempt
+                if is_alive(pid):  # skip zombies of an earlier attempt
                     self._start_watcher(self._watch_ray(process, pid))
             self._start_watcher(self._recreate_killed_actors())
             self._start_watcher(self._poll_memory_kills())
@@ -179,7 +178,7 @@ class Supervisor:
             await asyncio.gather(first_batch, await self._create_actors(plan[first:]))
         if self._forked is not None:
             self._forked.mark_started()
-        self._rollout = LocalRollout(self._directory, self._cluster, self._forked, self._in_ray_thread, self._restarts)
+        self._rollout = LocalRollout(self._directory, self._cluster, self._forked, self._in_ray_thread, self._registry)
         await self._request_server.start()
         self._progress.emit("ready")
 
@@ -222,11 +221,11 @@ class Supervisor:
 
     async def _remove_actors(self, plan: Sequence[ComponentPlan]) -> None:
         names = [each.actor_name for each in plan]
-        pids = [self._pids.pop(name) for name in names if name in self._pids]
+        pids = [self._registry.pids[name] for name in names if name in self._registry.pids]
+        self._registry.set_plan(self._spec.plan)
         for name in names:
             self._actor_watchers.pop(name).cancel()
             self._without_process.discard(name)
-            self._restarts.forget(name)
         self._write_endpoints()
         if names:
             await self._cluster.stop_components(STOP_COMPONENTS_S_MAX, names)
@@ -262,7 +261,7 @@ class Supervisor:
                 for pid in spawned:
                     with suppress(ProcessLookupError):
                         os.kill(pid, signal.SIGKILL)
-                while any(map(_is_alive, spawned)):  # noqa: ASYNC110
+                while any(map(is_alive, spawned)):  # noqa: ASYNC110
                     await asyncio.sleep(EXIT_POLL_S)
                 if self._forked is not None:
                     self._forked.stop()
@@ -303,10 +302,11 @@ class Supervisor:
         """Track one actor's pid across restarts: wait for the process to exit, then for a new pid file."""
         name = plan.actor_name
         pid_file = self._directory.pid_dir / plan.pid_file_name
-        while True:
+        killed_for_memory: list[int] = []
+        for tries in itertools.count(1):
             pid = await self._wait_for_new_pid(plan, must_start=not serving.is_set())
             self._without_process.discard(name)
-            self._pids[name] = pid
+            self._registry.record(name, pid, killed_for_memory=killed_for_memory)
             self._write_endpoints()
             up = asyncio.create_task(self._report_when_serving(name, pid_file, pid, serving))
             try:
@@ -315,10 +315,10 @@ class Supervisor:
                 up.cancel()
             self._without_process.add(name)
             self._actor_exited.set()
-            out_of_memory = self._memory_kills.explains_exit()
-            tries = self._restarts.record(name, out_of_memory=out_of_memory).restarts
+            self._registry.record(name, pid)  # `endpoints.json` keeps the pid until there is another
+            killed_for_memory = [pid] if self._memory_kills.explains_exit() else []
             reason = "" if serving.is_set() else _read_or_empty(start_error_path(pid_file))
-            reason = OUT_OF_MEMORY if out_of_memory else reason
+            reason = OUT_OF_MEMORY if killed_for_memory else reason
             self._progress.emit("component-ended", component=name, pid=pid, restarts=tries, why=reason)
             if reason and not serving.is_set() and tries >= START_TRIES_MAX:
                 raise RuntimeError(f"{name} cannot start: {reason}")
@@ -348,7 +348,7 @@ class Supervisor:
     async def _wait_for_new_pid(self, plan: ComponentPlan, *, must_start: bool) -> int:
         """Wait until the actor's pid file holds a new pid, and return it."""
         pid_file = self._directory.pid_dir / plan.pid_file_name
-        last = self._pids.get(plan.actor_name)
+        last = self._registry.pids.get(plan.actor_name)
         while (found := read_pid_file(pid_file)) is None or found[0] == last:
             if must_start and last is None and start_error_path(pid_file).exists():
                 raise RuntimeError(f"{plan.actor_name} cannot start: {start_error_path(pid_file).read_text()}")
@@ -359,7 +359,7 @@ class Supervisor:
         while read_pid_file(pid_file) != (pid, True):  # noqa: ASYNC110
             await asyncio.sleep(PID_FILE_POLL_S)
         serving.set()
-        self._serving.add(name)
+        self._registry.record(name, pid, serving=True)
         self._progress.emit("component-up", component=name, pid=pid)
 
     async def _watch_ray(self, process: str, pid: int) -> None:
@@ -397,13 +397,13 @@ class Supervisor:
         """Rewrite ``endpoints.json`` once every actor has a pid. On a full disk, retry until there is space."""
         if self._endpoints_retry is not None:
             self._endpoints_retry.cancel()
-        if len(self._pids) < len(self._spec.plan):
+        if not self._registry.all_reported:
             return
         found = describe_endpoints(
             self._spec.options,
             self._spec.plan,
-            pids=self._pids,
-            restarts=self._restarts.counts,
+            pids=self._registry.pids,
+            restarts=self._registry.restarts,
             data_dir=self._data_dir,
             chain=self._chain,
         )
@@ -456,35 +456,6 @@ def _read_or_empty(path: Path) -> str:
         return path.read_text()
     except OSError:
         return ""
-
-
-async def wait_for_exit(pid: int) -> None:
-    """Wait until process *pid* has exited, using a pidfd if available and polling otherwise."""
-    try:
-        descriptor = os.pidfd_open(pid)
-    except ProcessLookupError:
-        return
-    except (AttributeError, OSError):  # Python built for older kernels (such as conda-forge's), or a kernel before 5.3
-        while _is_alive(pid):  # noqa: ASYNC110
-            await asyncio.sleep(EXIT_POLL_S)
-        return
-    loop = asyncio.get_running_loop()
-    ended = asyncio.Event()
-    loop.add_reader(descriptor, ended.set)
-    try:
-        await ended.wait()
-    finally:
-        loop.remove_reader(descriptor)
-        os.close(descriptor)
-
-
-def _is_alive(pid: int) -> bool:
-    """Return whether the process exists and is not a zombie."""
-    try:
-        with open(f"/proc/{pid}/stat", "rb") as file:
-            return file.read().rpartition(b")")[2].split()[0] not in (b"Z", b"X")
-    except OSError:
-        return False
 
 
 def main(arguments: list[str]) -> int:

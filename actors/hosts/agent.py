@@ -28,15 +28,16 @@ from flashblocks.actors.cluster.host_requests import HostPaths, handle_host_requ
 from flashblocks.actors.cluster.plan import GENESIS_FILE, JWT_FILE, LOG_DIRECTORY
 from flashblocks.actors.cluster.ports import can_listen
 from flashblocks.actors.cluster.preparation import read_preparations
+from flashblocks.actors.cluster.process_registry import KILLS_MAX, MemoryKills
 from flashblocks.actors.cluster.ray_actor import read_pid_file
 from flashblocks.actors.cluster.reaper import remove_path
 from flashblocks.actors.cluster.requests import respond
-from flashblocks.actors.cluster.restarts import KILLS_MAX, MemoryKills
 from flashblocks.actors.cluster.run_directory import ENDPOINTS_FILE, PID_FILES_DIRECTORY, STATE_FILE, RunState
 from flashblocks.actors.cluster.size import SIZE_FILE, encode_settings, encode_size
 from flashblocks.actors.cluster.stored_secrets import SECRET_NAMES, read_secrets, without_secrets, write_secrets
 from flashblocks.actors.component.address_updates import SETTINGS_FILE
 from flashblocks.actors.component.chain_files import CHAIN_FILE
+from flashblocks.actors.component.processes import is_alive
 from flashblocks.actors.hosts.registry import HostReport
 from flashblocks.actors.hosts.spec import DATA_FILES, FORK_FILES, SPEC_FILE, ClusterSpec, newest_spec
 from flashblocks.wire.durable import make_directory, write_file
@@ -268,12 +269,3 @@ def report_digest(report: HostReport) -> str:
 def delivered_file_name(marker: str) -> str:
     """Return the name of the file that marks delivery as complete. A host's actors wait for it."""
     return DELIVERED_PREFIX + marker
-
-
-def is_alive(pid: int) -> bool:
-    """Return whether process *pid* exists and is not a zombie."""
-    try:
-        with open(f"/proc/{pid}/stat", "rb") as file:
-            return file.read().rpartition(b")")[2].split()[0] not in (b"Z", b"X")
-    except OSError:
-        return False

@@ -38,7 +38,7 @@ from flashblocks.actors.component.chain_files import CHAIN_FILE
 from flashblocks.actors.component.options import DataDir, Group, LogLevel, Name
 from flashblocks.actors.hosts.endpoints import describe_hosts, listen_addresses
 from flashblocks.actors.hosts.lease import OperationLease
-from flashblocks.actors.hosts.registry import HostReport, ProcessRegistry, ProgressEvent
+from flashblocks.actors.hosts.registry import HostRegistry, HostReport, ProgressEvent
 from flashblocks.actors.hosts.spec import (
     CONTROLLER_NAME,
     DATA_FILES,
@@ -118,7 +118,7 @@ class Controller:
         self._files: dict[str, bytes] = {}
         self._chain: dict[str, Any] = {}
         self._plan: list[ComponentPlan] = []
-        self._registry = ProcessRegistry([])
+        self._registry = HostRegistry([])
         self._endpoints = b""
         self._sent_endpoints: dict[str, bytes] = {}  # by host address
         self._changed = asyncio.Event()
@@ -214,7 +214,7 @@ class Controller:
 
     async def _inventory(self) -> Any:
         await self._current_endpoints()  # raises until the hosts have reported
-        processes = {name: (pid, name in self._registry.serving) for name, pid in self._registry.pids.items()}
+        processes = self._registry.processes()
         return take_inventory(self._plan, self._spec.installations, processes, is_settled=not self._is_ending)
 
     async def _restart(self, names: list[str], python: str) -> None:
@@ -222,7 +222,7 @@ class Controller:
         async with self._recreating:
             if python:
                 await self._store_installations(self._spec.installations.with_moved(names, python))
-            self._registry.restarts.expect(names)
+            self._registry.expect_restart(names)
             handles = {name: self._handles[name] for name in names}
             await asyncio.to_thread(self._ray.call_all, handles, "stop", timeout_s=STOP_S_MAX)
             plan = [each for each in self._plan if each.actor_name in names]
@@ -324,7 +324,7 @@ class Controller:
         if is_first_start:
             await self._check_hosts(files_by_host)
         self._plan = self._spec.plan()
-        self._registry = ProcessRegistry(self._plan)
+        self._registry = HostRegistry(self._plan)
         self._emit("keeper-up", components=len(self._plan), address=self._address)
         files: list[Mapping[str, bytes]] = list(files_by_host.values())
         if not any(GENESIS_FILE in each for each in files):
@@ -492,7 +492,7 @@ class Controller:
                 self._spec,
                 self._plan,
                 pids=self._registry.pids,
-                restarts=self._registry.restarts.counts,
+                restarts=self._registry.restarts,
                 chain=self._chain,
                 alive=self._registry.reachable,
             )

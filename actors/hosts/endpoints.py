@@ -12,7 +12,7 @@ from flashblocks.actors.cluster.endpoints import Endpoints, HostEntry, Listener,
 from flashblocks.actors.cluster.placement import EDGE, LOOPBACK, SEQUENCER
 from flashblocks.actors.cluster.plan import ComponentPlan
 from flashblocks.actors.cluster.ports import CONTROLLER_PORT
-from flashblocks.actors.cluster.restarts import Restarts
+from flashblocks.actors.cluster.process_registry import Restarts
 from flashblocks.actors.hosts.spec import CONTROLLER_NAME, ClusterSpec
 
 # The clients of each (component, server). A firewall must allow these servers unless they are on loopback.

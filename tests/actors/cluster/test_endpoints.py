@@ -7,7 +7,7 @@ from typing import Any
 from flashblocks.actors.cluster.endpoints import checksum_address, describe_endpoints
 from flashblocks.actors.cluster.plan import ClusterOptions, build_plan
 from flashblocks.actors.cluster.ports import cluster_ports
-from flashblocks.actors.cluster.restarts import Restarts
+from flashblocks.actors.cluster.process_registry import Restarts
 
 
 def default_endpoints() -> dict[str, Any]:

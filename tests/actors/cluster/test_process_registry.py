@@ -2,18 +2,20 @@
 
 import pytest
 
-from flashblocks.actors.cluster import restarts
-from flashblocks.actors.cluster.restarts import MemoryKills, RestartCounter, Restarts
+from flashblocks.actors.cluster import process_registry
+from flashblocks.actors.cluster.process_registry import MemoryKills, ProcessRegistry, Restarts
 from flashblocks.actors.component import host_health
 
 
 def test_only_the_expected_restart_is_planned():
-    counter = RestartCounter()
-    counter.expect(["a"])
-    assert counter.record("b") == Restarts(1, 0, 0)
-    assert counter.record("a") == Restarts(1, 1, 0)
-    assert counter.record("a") == Restarts(2, 1, 0)
-    assert counter.record("a", out_of_memory=True) == Restarts(3, 1, 1)
+    registry = ProcessRegistry([])
+    registry.record("a", 1)
+    registry.expect_restart(["a"])
+    counts = []
+    for pid in (2, 0, 2, 3, 4):
+        registry.record("a", pid, killed_for_memory=[3])
+        counts.append(registry.restarts["a"])
+    assert counts == [*[Restarts(1, 1, 0)] * 3, Restarts(2, 1, 0), Restarts(3, 1, 1)]
 
 
 @pytest.fixture
@@ -36,7 +38,7 @@ def test_old_kill_explains_no_exit(set_kills, monkeypatch):
     kills = MemoryKills()
     set_kills(1)
     kills.poll()
-    monkeypatch.setattr(restarts, "EXIT_AFTER_KILL_S_MAX", -1)
+    monkeypatch.setattr(process_registry, "EXIT_AFTER_KILL_S_MAX", -1)
     assert not kills.explains_exit()
 
 

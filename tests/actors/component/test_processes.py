@@ -6,7 +6,7 @@ import subprocess
 
 import pytest
 
-from flashblocks.actors.cluster.supervisor import wait_for_exit
+from flashblocks.actors.component.processes import wait_for_exit
 
 
 def raise_enosys(_: int) -> int:

@@ -3,8 +3,8 @@
 import msgspec
 
 from flashblocks.actors.cluster.plan import Addresses, ComponentPlan
-from flashblocks.actors.cluster.restarts import Restarts
-from flashblocks.actors.hosts.registry import HostReport, ProcessRegistry
+from flashblocks.actors.cluster.process_registry import Restarts
+from flashblocks.actors.hosts.registry import HostRegistry, HostReport
 
 
 def component(name: str, host: str) -> ComponentPlan:
@@ -18,8 +18,8 @@ def report(**actors: tuple[int, bool]) -> HostReport:
     return HostReport(agent_pid=1, delivered=True, actors={f"g.{name}": found for name, found in actors.items()})
 
 
-def serving_registry() -> ProcessRegistry:
-    registry = ProcessRegistry(PLAN)
+def serving_registry() -> HostRegistry:
+    registry = HostRegistry(PLAN)
     registry.on_report("a", report(conductor=(10, True), builder=(11, True)))
     registry.on_report("b", report(ingress=(12, True)))
     return registry
@@ -30,7 +30,7 @@ def summarize(emitted: list) -> list[str]:  # type: ignore[type-arg]
 
 
 def test_start_emits_one_event_per_component() -> None:
-    registry = ProcessRegistry(PLAN)
+    registry = HostRegistry(PLAN)
     assert summarize(registry.on_report("a", report(conductor=(10, False)))) == ["host-answers a"]
     assert summarize(registry.on_report("a", report(conductor=(10, True), builder=(11, True)))) == [
         "component-up g/conductor",
@@ -43,7 +43,7 @@ def test_start_emits_one_event_per_component() -> None:
     ]
     assert registry.all_reported
     assert registry.all_serving
-    assert registry.restarts.counts == {}
+    assert registry.restarts == {}
 
 
 def test_unchanged_report_emits_nothing() -> None:
@@ -57,7 +57,7 @@ def test_restart_is_counted_when_component_returns() -> None:
     assert not registry.all_serving
     assert registry.on_report("b", report(ingress=(13, False))) == []
     assert summarize(registry.on_report("b", report(ingress=(13, True)))) == ["component-up g/ingress"]
-    assert registry.restarts.counts["g/ingress"].restarts == 1
+    assert registry.restarts["g/ingress"].restarts == 1
 
 
 def test_detects_restart_between_two_reports() -> None:
@@ -66,15 +66,15 @@ def test_detects_restart_between_two_reports() -> None:
         "component-ended g/ingress",
         "component-up g/ingress",
     ]
-    assert registry.restarts.counts["g/ingress"].restarts == 1
+    assert registry.restarts["g/ingress"].restarts == 1
 
 
 def test_restarts_are_counted_by_cause() -> None:
     registry = serving_registry()
-    registry.restarts.expect(["g/ingress"])
+    registry.expect_restart(["g/ingress"])
     registry.on_report("b", report(ingress=(13, True)))
     registry.on_report("b", msgspec.structs.replace(report(ingress=(14, True)), killed_for_memory=[13]))
-    assert registry.restarts.counts == {"g/ingress": Restarts(2, planned_restarts=1, out_of_memory_kills=1)}
+    assert registry.restarts == {"g/ingress": Restarts(2, planned_restarts=1, out_of_memory_kills=1)}
 
 
 def test_unreachable_host_is_reported_once_and_its_pids_cleared() -> None:
@@ -90,4 +90,4 @@ def test_same_pid_after_partition_is_not_a_restart() -> None:
     registry.on_unreachable("a", "cut off")
     emitted = registry.on_report("a", report(conductor=(10, True), builder=(20, True)))
     assert summarize(emitted) == ["host-answers a", "component-up g/conductor", "component-up g/builder"]
-    assert registry.restarts.counts == {"g/builder": Restarts(1)}
+    assert registry.restarts == {"g/builder": Restarts(1)}
