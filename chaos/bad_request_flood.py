@@ -16,6 +16,7 @@ from flashblocks.chaos.faults import Fault, Victim
 from flashblocks.chaos.history import HistoryEvent
 from flashblocks.chaos.target import DrillError, DrillTarget
 from flashblocks.execution.primitives.signing import sign_transaction
+from flashblocks.wire.jsonrpc import request_object
 
 SENDERS = 12
 PAUSE_S = 0.02
@@ -130,4 +131,4 @@ def bad_request_factories(chain_id: int, rng: random.Random) -> list[Callable[[]
 
 def encode_request(method: str, params: list[Any]) -> bytes:
     """Encode a JSON-RPC request."""
-    return orjson.dumps({"jsonrpc": "2.0", "id": 1, "method": method, "params": params})
+    return orjson.dumps(request_object(method, *params))

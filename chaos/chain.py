@@ -27,6 +27,7 @@ from flashblocks.chaos.history import DrillAborted, DrillStarted, WindowClosed, 
 from flashblocks.chaos.recording import Recording
 from flashblocks.chaos.report import Report
 from flashblocks.chaos.target import DrillError, DrillTarget, remote_hosts_skip_reason
+from flashblocks.wire.jsonrpc import request_object
 
 CALL_S_MAX = 60.0
 LEADER_S_MAX = 60.0
@@ -150,7 +151,7 @@ class Chain:
 
     def call(self, method: str, *params: Any) -> Any:
         """Make a JSON-RPC call and return its result. Raise RuntimeError with the node's message on error."""
-        body = json.dumps({"jsonrpc": "2.0", "id": 1, "method": method, "params": params}).encode()
+        body = json.dumps(request_object(method, *params)).encode()
         request = urllib.request.Request(self.url, body, {"content-type": "application/json"})
         direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))  # ignores HTTP_PROXY
         with direct.open(request, timeout=CALL_S_MAX) as response:

@@ -11,7 +11,7 @@ import contextlib
 import itertools
 import random
 from collections.abc import Awaitable, Callable
-from typing import Any, NamedTuple
+from typing import NamedTuple
 from urllib.parse import urlsplit
 
 import orjson
@@ -21,6 +21,7 @@ from flashblocks.chaos.faults import Fault, Victim
 from flashblocks.chaos.history import HistoryEvent
 from flashblocks.chaos.target import DrillError, DrillTarget
 from flashblocks.execution.primitives.signing import sign_transaction
+from flashblocks.wire.jsonrpc import request_object
 
 FLOOD_SOURCE_ADDRESS = "127.0.0.66"
 FLOOD_CLIENTS = 12
@@ -114,10 +115,6 @@ class FloodClient:
         return "0x" + raw.hex()
 
 
-def _call(method: str, *params: Any, number: int = 1) -> dict[str, Any]:
-    return {"jsonrpc": "2.0", "id": number, "method": method, "params": params}
-
-
 async def open_idle_connections(client: FloodClient) -> bool:
     """Open CONCURRENT_CONNECTIONS connections at once and send nothing on them."""
     address = client.rng.choice(client.targets.streams + client.targets.rpc)
@@ -142,7 +139,7 @@ async def send_partial_request(client: FloodClient) -> bool:
 
 async def send_large_batch(client: FloodClient) -> bool:
     """Request 200 full blocks in one batch."""
-    calls = [_call("eth_getBlockByNumber", "latest", True, number=number) for number in range(BATCH_CALLS)]
+    calls = [request_object("eth_getBlockByNumber", "latest", True, identifier=number) for number in range(BATCH_CALLS)]
     return await client.send_rpc(client.rng.choice(client.targets.rpc), orjson.dumps(calls))
 
 
@@ -150,20 +147,22 @@ async def read_slowly(client: FloodClient) -> bool:
     """Request a large batch, or a stream replay from block 1, and do not read the response."""
     if client.rng.random() < 0.5:
         return await client.subscribe_without_reading(client.rng.choice(client.targets.streams), "from=1.0")
-    calls = [_call("eth_getBlockByNumber", "latest", True, number=number) for number in range(BATCH_CALLS)]
+    calls = [request_object("eth_getBlockByNumber", "latest", True, identifier=number) for number in range(BATCH_CALLS)]
     return await client.send_rpc(client.rng.choice(client.targets.rpc), orjson.dumps(calls), reads=False)
 
 
 async def send_heavy_call(client: FloodClient) -> bool:
     """Send an eth_call that runs an infinite loop with the maximum gas."""
     to = "0x" + client.rng.randbytes(20).hex()
-    call = _call("eth_call", {"to": to, "gas": "0xffffffffffffffff"}, "latest", {to: {"code": INFINITE_LOOP_CODE}})
+    call = request_object(
+        "eth_call", {"to": to, "gas": "0xffffffffffffffff"}, "latest", {to: {"code": INFINITE_LOOP_CODE}}
+    )
     return await client.send_rpc(client.rng.choice(client.targets.rpc), orjson.dumps(call))
 
 
 async def send_future_transaction(client: FloodClient) -> bool:
     """Send a transaction of nearly 128 KiB that is queued behind a nonce gap."""
-    call = _call("eth_sendRawTransaction", client.large_future_transaction())
+    call = request_object("eth_sendRawTransaction", client.large_future_transaction())
     return await client.send_rpc(client.rng.choice(client.targets.transaction_endpoints), orjson.dumps(call))
 
 

@@ -17,6 +17,7 @@ from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.chaos.faults import HANG_S, TRANSFER_S_MAX, Fault, KeepDown, select_victims, wait_until_restored
 from flashblocks.chaos.history import HistoryEvent
 from flashblocks.chaos.target import DrillError, DrillTarget
+from flashblocks.wire.jsonrpc import request_object
 from flashblocks.wire.jwt import bearer_header
 
 HALTED_S_MAX = 10.0
@@ -48,7 +49,7 @@ class ReversibleCalls(Fault):
 
     def register_undo(self, url: str, method: str, *params: Any) -> None:
         """Register the call that undoes the call about to be made."""
-        self._undo.append((url, encode_request(method, *params)))
+        self._undo.append((url, orjson.dumps(request_object(method, *params))))
 
     async def recovered(self, run: int) -> list[HistoryEvent]:
         """Wait until the affected groups are in sync."""
@@ -110,16 +111,13 @@ class StandaloneOverride(KeepDown):
         """Allow the killed conductors to restart, and clear the override."""
         super().abandon()
         if self._standalone_url:
-            post_best_effort(self._target, self._standalone_url, encode_request("conductor_overrideLeader", False))
+            post_best_effort(
+                self._target, self._standalone_url, orjson.dumps(request_object("conductor_overrideLeader", False))
+            )
 
 
 def _position(status: Status) -> tuple[int, int, int]:
     return status.epoch, status.number or 0, -1 if status.index is None else status.index
-
-
-def encode_request(method: str, *params: Any) -> bytes:
-    """Encode a JSON-RPC request."""
-    return orjson.dumps({"jsonrpc": "2.0", "id": 1, "method": method, "params": params})
 
 
 def post_best_effort(target: DrillTarget, url: str, body: bytes) -> bool:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from flashblocks.actors.cluster.endpoints import Process
-from flashblocks.actors.cluster.restarts import OUT_OF_MEMORY
+from flashblocks.actors.cluster.process_registry import OUT_OF_MEMORY
 from flashblocks.actors.cluster.status import Status
 from flashblocks.cli.snapshot import DEGRADED, GOOD, Snapshot, health, health_grade
 from flashblocks.conductor.health import UnhealthyReason

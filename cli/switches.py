@@ -7,6 +7,7 @@ from typing import Any
 
 from flashblocks.actors.cluster.status import NO_STATUS
 from flashblocks.cli.snapshot import Snapshot
+from flashblocks.wire.jsonrpc import request_object
 
 
 def describe_switches(snapshot: Snapshot) -> list[str]:
@@ -56,5 +57,5 @@ def describe_unused_builder(snapshot: Snapshot) -> list[str]:
 
 
 def _curl_command(urls: list[str], method: str, *params: Any) -> str:
-    request = json.dumps({"jsonrpc": "2.0", "id": 1, "method": method, "params": params}, separators=(",", ":"))
+    request = json.dumps(request_object(method, *params), separators=(",", ":"))
     return f"  curl -s -H 'Content-Type: application/json' -d '{request}' {' '.join(urls)}"

@@ -26,6 +26,7 @@ from flashblocks.chaos.drill_cluster import KEEP_BLOCKS, PRUNED_CHAIN_AGE_S
 from flashblocks.chaos.operations.shell import Interruption, Outcome, Shell, Violation
 from flashblocks.chaos.sync_drills import wait_until_pruned
 from flashblocks.chaos.target import DrillError, DrillTarget
+from flashblocks.wire.jsonrpc import request_object
 from flashblocks.wire.suffrage import VOTER
 
 FIRST_BLOCKS = 160
@@ -147,7 +148,7 @@ class OperatedCluster:
 
     async def call(self, url: str, method: str, *params: object) -> Outcome:
         """Make a call that changes the cluster, and return it as if it were a command."""
-        request = json.dumps({"jsonrpc": "2.0", "id": 1, "method": method, "params": params})
+        request = json.dumps(request_object(method, *params))
         self.shell.transcript.append(shlex.join(["curl", "--json", request, url]))
         try:
             result = await self.target.client(url).call(method, *params, timeout_s=CALL_S_MAX)

@@ -61,6 +61,11 @@ def read_request(obj: Any) -> Request:
     return Request(obj["method"], params, identifier, "id" not in obj)
 
 
+def request_object(method: str, *params: Any, identifier: int = 1) -> dict[str, Any]:
+    """Return a request."""
+    return {"jsonrpc": "2.0", "id": identifier, "method": method, "params": params}
+
+
 def result_response(identifier: Any, result: Any) -> dict[str, Any]:
     """Return a response that carries a result."""
     return {"jsonrpc": "2.0", "id": identifier, "result": result}
