@@ -48,12 +48,6 @@ def merge(parts: Iterable[tuple[Mapping[str, str], str]], *, openmetrics: bool =
     return "\n".join(lines) + "\n" + (OPENMETRICS_END if openmetrics else "")
 
 
-def sample_names(text: str) -> set[str]:
-    """Return the names of all samples in an exposition."""
-    found = (_SAMPLE.fullmatch(line) for line in text.splitlines() if not line.startswith("#"))
-    return {each.group(1) for each in found if each is not None}
-
-
 def _family_name(name: str, heads: Mapping[str, object]) -> str:
     if name not in heads:
         for suffix in SUFFIXES:

@@ -131,12 +131,6 @@ class LiveChain:
         self._create_metrics(registry)
         self._cross_checker = CrossChecker(chain, registry, log, enabled=cross_check and not platform.simulated)
 
-    @property
-    def max_da_size(self) -> tuple[int, int]:
-        """The limits set by miner_setMaxDASize, per transaction and per block, in bytes."""
-        current = self.miner.switches.current
-        return current.max_tx_da_bytes, current.max_block_da_bytes
-
     def close(self) -> None:
         """Stop the threads and close the store. Idempotent."""
         self._cross_checker.close()

@@ -160,11 +160,6 @@ class SequencerDriver:
         """The step that is next or in flight."""
         return self._phase
 
-    @property
-    def building_payload_id(self) -> bytes | None:
-        """The payload id of the build in progress, if any."""
-        return self._payload_id
-
     def next_step(self, now: float) -> SequencerStep | None:
         """Return the step that is due at `now` and mark it as in flight, or return None."""
         if not self.active or self._step_in_flight or now < self._due or self.head is None:

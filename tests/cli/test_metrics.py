@@ -9,7 +9,6 @@ from prometheus_client.openmetrics.parser import text_string_to_metric_families
 
 from flashblocks.actors.links.jsonrpc.server import RpcServer
 from flashblocks.cli.metrics import collect, discovery_targets, scrape_addresses
-from flashblocks.tracing.exposition import sample_names
 from tests.endpoints import make_endpoints
 from tests.ports import CLOSED_ADDRESS, CLOSED_PORT
 
@@ -43,7 +42,6 @@ async def test_merges_metrics_and_flags_unreachable_components() -> None:
     assert 'things_total{component="conductor",name="sequencer-0"} 3.0' in text.splitlines()
     assert text.count("# TYPE things_total counter") == 1
     assert 'flashblocks_scrape_up{component="websocket-proxy",name="proxy-0"} 0' in text.splitlines()
-    assert {"things_total", "flashblocks_scrape_up"} <= sample_names(text)
     assert {family.name for family in families} == {"things", "flashblocks_scrape_up"}
 
 

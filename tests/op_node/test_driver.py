@@ -77,7 +77,6 @@ def test_a_block_goes_through_its_five_steps() -> None:
     build = advance_to_build(driver, NOW)
     assert build.head == GENESIS and build.attributes.timestamp == GENESIS_TIME + 2
     driver.on_build_started(NOW + 0.01, build.job, b"\4" * 8)
-    assert driver.building_payload_id == b"\4" * 8
     assert driver.wake_at == pytest.approx(NOW + 1.95)
     assert driver.next_step(NOW + 1.9) is None
     seal = expect(driver, NOW + 1.95, SealBlockAction)
@@ -207,7 +206,6 @@ def test_failed_seal_restarts_the_block() -> None:
     driver.on_build_started(NOW, build.job, b"\4" * 8)
     seal = expect(driver, NOW + 2, SealBlockAction)
     driver.on_failed(NOW + 2, seal.job)
-    assert driver.building_payload_id is None
     expect(driver, NOW + 3, QueryOpenBlockAction)
 
 

@@ -20,7 +20,6 @@ from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTrace
 from flashblocks.actors.component.chain_files import read_cluster_run_id
 from flashblocks.tracing import names
 from flashblocks.tracing.context import set_run_name, transaction_root
-from flashblocks.tracing.exposition import sample_names
 from flashblocks.tracing.reader import Span, orphan_spans, root_span
 from tests.tracing import jaeger
 
@@ -305,7 +304,10 @@ def stage_names(spans: list[Span]) -> set[str]:
 
 
 def test_dashboard_and_alerts_query_only_exported_metrics(cluster: Cluster) -> None:
-    exported = sample_names(cluster.run("metrics")) | {"up"}  # Prometheus adds it for every target
+    exported = {
+        *re.findall(r"^[\w:]+", cluster.run("metrics"), re.MULTILINE),
+        "up",
+    }  # Prometheus adds it for every target
     dashboard = json.loads((GRAFANA / "dashboard.json").read_text())
     expressions = [target["expr"] for panel in dashboard["panels"] for target in panel["targets"]]
     expressions += re.findall(r"^ +expr: (.+)$", (GRAFANA / "alerts.yml").read_text(), re.MULTILINE)

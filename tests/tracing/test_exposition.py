@@ -3,7 +3,7 @@
 import pytest
 from prometheus_client import CollectorRegistry, Counter
 
-from flashblocks.tracing.exposition import encoder_for, merge, sample_names
+from flashblocks.tracing.exposition import encoder_for, merge
 
 EXPOSITION = """# HELP a_total Things
 # TYPE a_total counter
@@ -59,7 +59,6 @@ def test_exemplars_are_kept_only_for_openmetrics():
 
 def test_invalid_lines_are_dropped():
     assert merge([({"name": "n0"}, "<html>\nnot found\n</html>")]) == "\n"
-    assert sample_names(EXPOSITION) == {"a_total", "took_sum", "took_count", "plain"}
 
 
 @pytest.mark.parametrize("version", ["x", "1..0", "1.0.0.\udcff", "9" * 5_000])

@@ -289,8 +289,9 @@ async def test_methods_are_routed_to_the_right_clients(tmp_path: Path) -> None:
                 await harness.rpc.call(unknown)
             assert rejected.value.code == -32601
         await harness.rpc.call("miner_setMaxDASize", "0x100", "0x1000")
-        assert harness.el.client.live.max_da_size == (256, 4096)
-        await until(lambda: harness.builder.client.live.max_da_size == (256, 4096), "the builder has the new limit too")
+        el, builder = (each.client.live.miner.switches for each in (harness.el, harness.builder))
+        assert (el.current.max_tx_da_bytes, el.current.max_block_da_bytes) == (256, 4096)
+        await until(lambda: builder.current == el.current, "the builder has the new limit too")
         raw = await harness.send(0, 0)
         await until(
             lambda: all(len(each.client.live.pool) == 1 for each in (harness.builder, harness.el)),
