@@ -195,7 +195,7 @@ def _report_command(options: argparse.Namespace, print_progress: ProgressPrinter
     found = load_results(options.path)
     directory = options.path if options.path.is_dir() else options.path.parent
     output = options.output or directory / REPORT_FILE
-    output.write_text(render_report(found))
+    output.write_text(render_report(found, CATALOGUE))
     results = [result for _, _, result in found]
     print(pretty_json(results).decode() if options.json else results_table(results))
     print_progress(f"report: {output}")
@@ -267,7 +267,7 @@ def _report_directory(options: argparse.Namespace) -> Path:
 def _leader_drill_command(options: argparse.Namespace, print_progress: ProgressPrinter) -> int:
     name = TRANSFER if options.kind == TRANSFER else f"{options.kind}-{options.actor}"
     (result,) = _run_drills([CATALOGUE[name]], options, print_progress, options.history)
-    print(pretty_json(result).decode() if options.json else format_result(result))
+    print(pretty_json(result).decode() if options.json else _format_with_bound(result))
     return _exit_status([result])
 
 
@@ -305,11 +305,11 @@ def _run_drills(
                 print_progress(f"{drill.name}: {drill.title}")
                 found.append(_run_and_evaluate(drill, options, chain, store, print_progress, history_path))
                 if len(drills) > 1:
-                    print_progress(format_result(found[-1][2]))
+                    print_progress(_format_with_bound(found[-1][2]))
         finally:
             if store.directory.exists():
                 store.save_logs(logs)
-                (store.directory / REPORT_FILE).write_text(render_report(found))
+                (store.directory / REPORT_FILE).write_text(render_report(found, CATALOGUE))
                 (store.directory / SUMMARY_FILE).write_bytes(pretty_json([result for _, _, result in found]))
                 print_progress(f"results saved in {store.directory}; report: {store.directory / REPORT_FILE}")
             for text in skipped:
@@ -344,3 +344,8 @@ def _run_and_evaluate(
         if options.report is not None or not report.passed:
             print_progress(f"history: {store.save(drill.name, report.history, report.result)}")
     return drill.name, report.history, report.result
+
+
+def _format_with_bound(result: DrillResult) -> str:
+    drill = CATALOGUE.get(result.drill)
+    return format_result(result, None if drill is None else drill.bound)

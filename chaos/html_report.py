@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from html import escape
 from importlib.resources import files
 
-from flashblocks.chaos.catalogue import CATALOGUE
+from flashblocks.chaos.drill import DrillEntry
 from flashblocks.chaos.evaluation import DrillResult, FaultRun, guarantees_held
 from flashblocks.chaos.history import DrillStarted, HistoryEvent
 from flashblocks.chaos.summary import format_bound
@@ -37,8 +37,8 @@ LEGEND = (
 DrillOutcome = tuple[str, Sequence[HistoryEvent], DrillResult]
 
 
-def render_report(outcomes: Sequence[DrillOutcome]) -> str:
-    """Return the HTML report for the given drill outcomes."""
+def render_report(outcomes: Sequence[DrillOutcome], catalogue: Mapping[str, DrillEntry]) -> str:
+    """Return the HTML report for the given drill outcomes. `catalogue` has the bounds of built-in drills."""
     style = files("flashblocks.chaos").joinpath("report.css").read_text()
     failed = sum(result.verdict == "fail" for _, _, result in outcomes)
     title = "Drills: all guarantees held" if not failed else f"Drills: {failed} of {len(outcomes)} failed"
@@ -53,17 +53,17 @@ def render_report(outcomes: Sequence[DrillOutcome]) -> str:
         f"<h1>{escape(title)}</h1>",
         f'<p class="sub">{len(outcomes)} drills, started {when}. Evaluated from the recorded histories alone: '
         "the observations of subscribers to every proxy and conductor, and of rpc-node clients.</p>",
-        _overview_table(outcomes),
-        *(_drill_section(*outcome) for outcome in outcomes),
+        _overview_table(outcomes, catalogue),
+        *(_drill_section(*outcome, catalogue.get(outcome[2].drill)) for outcome in outcomes),
         "</body></html>",
     ]
     return "\n".join(parts)
 
 
-def _overview_table(outcomes: Sequence[DrillOutcome]) -> str:
+def _overview_table(outcomes: Sequence[DrillOutcome], catalogue: Mapping[str, DrillEntry]) -> str:
     rows = []
     for name, _, result in outcomes:
-        drill = CATALOGUE.get(result.drill)
+        drill = catalogue.get(result.drill)
         rows.append(
             f'<tr><td><a href="#{escape(name)}">{escape(name)}</a></td><td>{_badge(result.verdict)}</td>'
             f'<td class="number">{result.kills}</td><td class="number">{result.gap_ms_p50:.0f}</td>'
@@ -80,8 +80,7 @@ def _overview_table(outcomes: Sequence[DrillOutcome]) -> str:
     return f'<div class="table"><table><tr><th>drill</th><th>verdict</th>{header}</tr>{"".join(rows)}</table></div>'
 
 
-def _drill_section(name: str, history: Sequence[HistoryEvent], result: DrillResult) -> str:
-    drill = CATALOGUE.get(result.drill)
+def _drill_section(name: str, history: Sequence[HistoryEvent], result: DrillResult, drill: DrillEntry | None) -> str:
     chart = TimelineChart(history)
     runs = sorted(result.runs, key=lambda run: -run.gap_ms)[:CLOSE_UPS_MAX]
     limits = (drill.bound.p50_ms, drill.bound.p99_ms) if drill is not None and drill.bound is not None else None

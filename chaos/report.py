@@ -64,7 +64,7 @@ class Report:
         store = ResultStore(Path(directory))
         store.save(self.result.drill, self.history, self.result)
         path = store.directory / REPORT_FILE
-        path.write_text(render_report([(self.result.drill, self.history, self.result)]))
+        path.write_text(render_report([(self.result.drill, self.history, self.result)], {}))
         return path
 
     def __repr__(self) -> str:

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from flashblocks.chaos.catalogue import CATALOGUE
 from flashblocks.chaos.drill import DrillEntry
 from flashblocks.chaos.evaluation import DrillResult
 from flashblocks.chaos.expectation import RecoveryBound
@@ -62,7 +61,7 @@ def results_table(results: Sequence[DrillResult]) -> str:
     return "\n".join(lines)
 
 
-def format_result(result: DrillResult) -> str:
+def format_result(result: DrillResult, bound: RecoveryBound | None = None) -> str:
     """Format one drill's result as text."""
     faults = "1 fault" if result.kills == 1 else f"{result.kills} faults"
     lines = [
@@ -75,7 +74,7 @@ def format_result(result: DrillResult) -> str:
     if result.runs:
         lines.append(
             f"next flashblock after the fault: p50 {result.gap_ms_p50:.0f} ms, p99 {result.gap_ms_p99:.0f} ms"
-            + _bound_suffix(result)
+            + _bound_suffix(result, bound)
         )
     if result.gap_ms_max > max((run.gap_ms for run in result.runs), default=0.0):
         lines.append(f"longest time without a flashblock: {result.gap_ms_max:.0f} ms")
@@ -85,8 +84,7 @@ def format_result(result: DrillResult) -> str:
     return "\n".join(lines)
 
 
-def _bound_suffix(result: DrillResult) -> str:
-    drill = CATALOGUE.get(result.drill)
-    if drill is None or drill.bound is None or result.within_bound is None:
+def _bound_suffix(result: DrillResult, bound: RecoveryBound | None) -> str:
+    if bound is None or result.within_bound is None:
         return ""
-    return f" (bound {format_bound(drill.bound)}: {'met' if result.within_bound else 'missed'})"
+    return f" (bound {format_bound(bound)}: {'met' if result.within_bound else 'missed'})"

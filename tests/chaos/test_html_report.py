@@ -7,6 +7,7 @@ from xml.etree import ElementTree
 
 import pytest
 
+from flashblocks.chaos.catalogue import CATALOGUE
 from flashblocks.chaos.cli import EXIT_CANNOT_RUN, EXIT_FAILED, app
 from flashblocks.chaos.evaluation import evaluate
 from flashblocks.chaos.expectation import StreamExpectation
@@ -43,7 +44,7 @@ def outcome(history):
 
 
 def test_report_is_well_formed_and_self_contained():
-    text = render_report([outcome(failover())])
+    text = render_report([outcome(failover())], CATALOGUE)
     nesting = NestingChecker()
     nesting.feed(text)
     assert nesting.open == []
@@ -54,8 +55,8 @@ def test_report_is_well_formed_and_self_contained():
 
 def test_report_lists_violations():
     good, bad = failover(), [*failover(), seen(109.0, 2, 1, "proxy-0 text", 0)]
-    assert "all guarantees held" in render_report([outcome(good)])
-    text = render_report([outcome(good), outcome(bad)])
+    assert "all guarantees held" in render_report([outcome(good)], CATALOGUE)
+    text = render_report([outcome(good), outcome(bad)], CATALOGUE)
     assert "1 of 2 failed" in text
     assert "duplicate: proxy-0 text saw 2/1 twice" in text
     assert "✗ 5" in text
