@@ -25,8 +25,8 @@ from typing import Any
 from archive import append_block
 from helpers import cpu_s
 
-from flashblocks.actors.cluster.data_directory import CustomGenesis, prepare_data_directory
 from flashblocks.actors.cluster.plan import ClusterOptions
+from flashblocks.actors.cluster.storage.data_directory import CustomGenesis, prepare_data_directory
 from flashblocks.actors.component.log_levels import parse_log_level
 from flashblocks.actors.execution.genesis_import import load_genesis_file
 from flashblocks.actors.fallback_el.actor import FallbackEl, Settings

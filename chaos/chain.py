@@ -14,10 +14,10 @@ from functools import cached_property
 from types import TracebackType
 from typing import Any, Literal, NamedTuple, Self
 
-from flashblocks.actors.cluster import ray_access
 from flashblocks.actors.cluster.endpoints import AccountEntry
 from flashblocks.actors.cluster.endpoints import Group as GroupEntry
 from flashblocks.actors.cluster.run_directory import RunDirectory
+from flashblocks.actors.local import ray_access
 from flashblocks.chaos import network
 from flashblocks.chaos.background_loop import BackgroundLoop
 from flashblocks.chaos.expectation import RecoveryBound, StreamExpectation

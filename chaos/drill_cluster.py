@@ -14,13 +14,13 @@ from types import FrameType
 
 import msgspec
 
-from flashblocks.actors.cluster.data_directory import prepare_data_directory
 from flashblocks.actors.cluster.plan import ClusterOptions
 from flashblocks.actors.cluster.run_directory import RunDirectory, running_clusters
-from flashblocks.actors.cluster.start import start
+from flashblocks.actors.cluster.storage.data_directory import prepare_data_directory
 from flashblocks.actors.component.fault_points import FAULT_POINTS_VARIABLE
 from flashblocks.actors.component.host_health import with_host_problems
 from flashblocks.actors.hosts.signalling import connect_to_hosts
+from flashblocks.actors.local.start import start
 from flashblocks.chaos.chain import START_S_MAX, Chain
 from flashblocks.chaos.full_disk import mount_group_disks
 from flashblocks.chaos.sync_drills import wait_until_pruned

@@ -18,9 +18,9 @@ from typing import Any
 import msgspec
 
 from flashblocks.actors.cluster.endpoints import Endpoints
-from flashblocks.actors.cluster.stream_reader import stream_messages
 from flashblocks.actors.links.backoff import Backoff
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
+from flashblocks.actors.links.websocket.stream_reader import stream_messages
 from flashblocks.chaos import erc20
 from flashblocks.chaos.history import (
     HistoryEvent,

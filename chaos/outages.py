@@ -11,11 +11,11 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from flashblocks.actors.cluster import ray_access
 from flashblocks.actors.cluster.endpoints import Group
 from flashblocks.actors.cluster.reaper import marked_processes
 from flashblocks.actors.cluster.run_directory import MARKER_VARIABLE, RunDirectory
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
+from flashblocks.actors.local import ray_access
 from flashblocks.chaos.faults import (
     HANG,
     TRANSFER_S_MAX,

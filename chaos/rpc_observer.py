@@ -9,10 +9,10 @@ from typing import Any
 import orjson
 from websockets.exceptions import ConnectionClosed, InvalidHandshake
 
-from flashblocks.actors.cluster.stream_reader import RETRY_S
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import call_batch
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
+from flashblocks.actors.links.websocket.stream_reader import RETRY_S
 from flashblocks.chaos.history import ConnectionChanged, PendingRead, PreconfirmationInvalidated
 from flashblocks.chaos.subscribers import EventRecorder
 

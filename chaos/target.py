@@ -11,7 +11,7 @@ from flashblocks.actors.cluster.catch_up import CatchUpDeadline
 from flashblocks.actors.cluster.client import POLL_S, ClusterClient, ClusterError
 from flashblocks.actors.cluster.endpoints import Group
 from flashblocks.actors.cluster.status import NO_STATUS
-from flashblocks.actors.hosts.signals import is_remote_pid
+from flashblocks.actors.hosts.remote_signals import is_remote_pid
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.chaos.history import SealedBlock, parse_sealed_block
 

@@ -11,8 +11,8 @@ from typing import Any
 
 import orjson
 
-from flashblocks.actors.cluster.data_directory import schedule_upgrades
 from flashblocks.actors.cluster.endpoints import Group
+from flashblocks.actors.cluster.storage.data_directory import schedule_upgrades
 from flashblocks.actors.hosts.signalling import send_signal
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.chaos.fault_point_faults import uses_external_binary

@@ -8,10 +8,10 @@ from pathlib import Path
 
 from flashblocks.actors.cluster.endpoints import read_endpoints
 from flashblocks.actors.cluster.run_directory import RunDirectory, all_runs
-from flashblocks.actors.cluster.start import stop
 from flashblocks.actors.component.switches import SWITCHES_FILE_SUFFIX
 from flashblocks.actors.hosts.ray_watchdog import watched_addresses
 from flashblocks.actors.hosts.start import MissingRayToken, TeardownResult, tear_down
+from flashblocks.actors.local.start import stop
 from flashblocks.cli.discovery import DEFAULT_NAME
 from flashblocks.cli.output import CommandError, print_line, print_notice
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 import shlex
 
-from flashblocks.actors.cluster.ray_access import RayAccessError, request_access
+from flashblocks.actors.local.ray_access import RayAccessError, request_access
 from flashblocks.cli.discovery import add_name_option, find_cluster, load_endpoints
 from flashblocks.cli.output import CommandError, print_json, print_line, print_notice
 

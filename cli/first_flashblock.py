@@ -15,10 +15,10 @@ from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.actors.cluster.plan import ClusterOptions, ComponentPlan
 from flashblocks.actors.cluster.preparation import PREPARING_EVENT, extend_deadline
 from flashblocks.actors.cluster.run_directory import RunDirectory
-from flashblocks.actors.cluster.start import LaunchSpec, LocalClusterHandle
 from flashblocks.actors.component.host_health import with_host_problems
 from flashblocks.actors.hosts.spec import SPEC_FILE, ClusterSpec
 from flashblocks.actors.hosts.start import MultiHostClusterHandle
+from flashblocks.actors.local.start import LaunchSpec, LocalClusterHandle
 from flashblocks.cli.output import CommandError, print_notice
 from flashblocks.cli.start_progress import FirstFlashblockDetector, StartProgress, progress_events
 

@@ -40,7 +40,7 @@ class ForkSetup(NamedTuple):
 
     def install(self, data_dir: Path) -> None:
         """Write the fork or its new endpoints into *data_dir*. Raise OSError or `ChainMismatch` on failure."""
-        from flashblocks.actors.cluster.forked_chain import install_fork, set_fork_endpoints
+        from flashblocks.actors.cluster.storage.forked_chain import install_fork, set_fork_endpoints
 
         if self.forked is not None:
             install_fork(data_dir, self.forked, self.accounts)
@@ -98,7 +98,7 @@ def prepare_fork(options: argparse.Namespace) -> ForkSetup | None:
             raise CommandError("--fork-block requires --fork URL")
         return None
     _check_conflicting_options(options)
-    from flashblocks.actors.cluster.forked_chain import generate_accounts, read_existing_genesis
+    from flashblocks.actors.cluster.storage.forked_chain import generate_accounts, read_existing_genesis
     from flashblocks.actors.fork.bootstrap import ForkOptions, prepare_fork
     from flashblocks.actors.fork.endpoints import ForkFetchError, display_names
     from flashblocks.actors.fork.store import default_directory

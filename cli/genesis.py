@@ -5,8 +5,8 @@ from __future__ import annotations
 import argparse
 import time
 
-from flashblocks.actors.cluster.data_directory import build_rollup_config
 from flashblocks.actors.cluster.plan import ClusterOptions
+from flashblocks.actors.cluster.storage.data_directory import build_rollup_config
 from flashblocks.cli.output import CommandError, print_json
 
 

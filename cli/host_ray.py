@@ -301,7 +301,7 @@ def _stop_watchdog(files: WatchdogFiles) -> None:
 
 
 def _create_token(options: argparse.Namespace) -> int:
-    from flashblocks.actors.cluster.data_directory import write_secret
+    from flashblocks.actors.cluster.storage.data_directory import write_secret
 
     path = token_path()
     if not path.parent.is_dir():

@@ -52,7 +52,7 @@ LIBRARIES = (
             "websockets/streams.py": "buffer",
         },
     ),
-    Library(  # actors/cluster/ray_cluster.py; without the names of the fast start, unmodified Ray is started instead
+    Library(  # actors/local/ray_cluster.py; without the names of the fast start, unmodified Ray is started instead
         "ray",
         "2.57",
         "2.62",

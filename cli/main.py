@@ -141,7 +141,7 @@ def _expand_option_files(words: Sequence[str], depth: int = OPTION_FILE_DEPTH_MA
 
 def _run(command: str, arguments: list[str]) -> int:
     if "RAY_AUTH_TOKEN_PATH" in os.environ:  # possibly from `flashblocks env`
-        from flashblocks.actors.cluster.ray_access import forget_local_access
+        from flashblocks.actors.local.ray_access import forget_local_access
 
         forget_local_access(os.environ)
     module_name, summary = COMMANDS[command]

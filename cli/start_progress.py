@@ -7,10 +7,10 @@ from collections.abc import AsyncIterator, Callable, Mapping
 from typing import Any
 
 from flashblocks.actors.cluster.preparation import PREPARING_EVENT
-from flashblocks.actors.cluster.start import LocalClusterHandle
-from flashblocks.actors.cluster.stored_cluster import NOTE_EVENT
+from flashblocks.actors.cluster.storage.stored_cluster import NOTE_EVENT
 from flashblocks.actors.component.host_health import with_host_problems
 from flashblocks.actors.hosts.start import MultiHostClusterHandle
+from flashblocks.actors.local.start import LocalClusterHandle
 from flashblocks.cli.output import CommandError
 
 PROGRESS_POLL_S = 0.05

@@ -12,7 +12,7 @@ from flashblocks.actors.cluster.endpoints import Endpoints
 from flashblocks.actors.cluster.plan import OptionsError
 from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.actors.cluster.size import read_stored_size
-from flashblocks.actors.cluster.stored_secrets import SECRET_NAMES, SUFFIXES
+from flashblocks.actors.cluster.storage.stored_secrets import SECRET_NAMES, SUFFIXES
 from flashblocks.wire.durable import write_file
 
 

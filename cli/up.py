@@ -16,15 +16,14 @@ from typing import Any
 
 import msgspec
 
-from flashblocks.actors.cluster.data_directory import ChainMismatch, CustomGenesis, read_custom_genesis
 from flashblocks.actors.cluster.endpoints import Endpoints, Process, read_endpoints
 from flashblocks.actors.cluster.jaeger import JAEGER, JaegerError, find_jaeger
 from flashblocks.actors.cluster.plan import GENESIS_FILE, ClusterOptions, OptionsError, parse_block_time
 from flashblocks.actors.cluster.ports import INSTANCE_STEP, RPC_PORT, NoFreePorts
-from flashblocks.actors.cluster.preflight import DirectoryInUse
 from flashblocks.actors.cluster.run_directory import AlreadyRunning
-from flashblocks.actors.cluster.start import LocalClusterHandle, start
-from flashblocks.actors.cluster.stored_cluster import undo_first_start
+from flashblocks.actors.cluster.storage.data_directory import ChainMismatch, CustomGenesis, read_custom_genesis
+from flashblocks.actors.cluster.storage.preflight import DirectoryInUse
+from flashblocks.actors.cluster.storage.stored_cluster import undo_first_start
 from flashblocks.actors.component.aliases import RAFT_ALWAYS_SYNCS, parse_duration_s
 from flashblocks.actors.component.chain_files import CHAIN_FILE, parse_chain_id, read_chain_id
 from flashblocks.actors.component.host_health import with_host_problems
@@ -32,6 +31,7 @@ from flashblocks.actors.component.log_levels import LOG_LEVELS, parse_log_level
 from flashblocks.actors.component.startup_progress import ProgressReporter
 from flashblocks.actors.hosts import start as multi_host
 from flashblocks.actors.hosts.start import MissingRayToken, MultiHostClusterHandle
+from flashblocks.actors.local.start import LocalClusterHandle, start
 from flashblocks.cli import access_options, fork_options
 from flashblocks.cli.first_flashblock import StartFailed, read_launched, wait_for_first_flashblock
 from flashblocks.cli.init_process import limit_shutdown_time

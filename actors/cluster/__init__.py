@@ -1,1 +1,1 @@
-"""Single-machine clusters: the component plan, ports, files, supervisor and local Ray instance."""
+"""What clusters on one machine and on many share: the plan, ports, endpoints, run directory and component actor."""

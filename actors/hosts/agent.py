@@ -23,7 +23,6 @@ from typing import Any
 
 import msgspec
 
-from flashblocks.actors.cluster.data_directory import PRIVATE_DIRECTORY_MODE, describe_needed_restore
 from flashblocks.actors.cluster.host_requests import HostPaths, handle_host_request
 from flashblocks.actors.cluster.plan import GENESIS_FILE, JWT_FILE, LOG_DIRECTORY
 from flashblocks.actors.cluster.ports import can_listen
@@ -34,7 +33,8 @@ from flashblocks.actors.cluster.reaper import remove_path
 from flashblocks.actors.cluster.requests import respond
 from flashblocks.actors.cluster.run_directory import ENDPOINTS_FILE, PID_FILES_DIRECTORY, STATE_FILE, RunState
 from flashblocks.actors.cluster.size import SIZE_FILE, encode_settings, encode_size
-from flashblocks.actors.cluster.stored_secrets import SECRET_NAMES, read_secrets, without_secrets, write_secrets
+from flashblocks.actors.cluster.storage.data_directory import PRIVATE_DIRECTORY_MODE, describe_needed_restore
+from flashblocks.actors.cluster.storage.stored_secrets import SECRET_NAMES, read_secrets, without_secrets, write_secrets
 from flashblocks.actors.component.address_updates import SETTINGS_FILE
 from flashblocks.actors.component.chain_files import CHAIN_FILE
 from flashblocks.actors.component.processes import is_alive

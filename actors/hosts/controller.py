@@ -23,9 +23,8 @@ import msgspec
 from aiohttp import web
 from msgspec import Meta
 
-from flashblocks.actors.cluster import data_directory
 from flashblocks.actors.cluster.errors import ClusterError
-from flashblocks.actors.cluster.installations import Installations, take_inventory
+from flashblocks.actors.cluster.inventory import Installations, take_inventory
 from flashblocks.actors.cluster.placement import read_hosts
 from flashblocks.actors.cluster.plan import GENESIS_FILE, JWT_FILE, RAFT_PASSWORD_FILE, ComponentPlan
 from flashblocks.actors.cluster.ports import CONTROLLER_PORT
@@ -33,7 +32,13 @@ from flashblocks.actors.cluster.ray_actor import STOP_S_MAX
 from flashblocks.actors.cluster.requests import Handler
 from flashblocks.actors.cluster.run_directory import STATE_FILE
 from flashblocks.actors.cluster.size import ClusterSize, describe_resize, instances_of, not_in
-from flashblocks.actors.cluster.stored_secrets import SECRET_NAMES, external_jwt_readers, merge_secrets, without_secrets
+from flashblocks.actors.cluster.storage import data_directory
+from flashblocks.actors.cluster.storage.stored_secrets import (
+    SECRET_NAMES,
+    external_jwt_readers,
+    merge_secrets,
+    without_secrets,
+)
 from flashblocks.actors.component.chain_files import CHAIN_FILE
 from flashblocks.actors.component.options import DataDir, Group, LogLevel, Name
 from flashblocks.actors.hosts.endpoints import describe_hosts, listen_addresses

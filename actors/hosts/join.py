@@ -27,7 +27,7 @@ from flashblocks.actors.cluster.plan import JWT_FILE, OptionsError
 from flashblocks.actors.cluster.progress import ProgressWriter
 from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.actors.cluster.size import StoredSize
-from flashblocks.actors.cluster.stored_cluster import NOTE_EVENT, StoredCluster, merge_hosts, reconcile
+from flashblocks.actors.cluster.storage.stored_cluster import NOTE_EVENT, StoredCluster, merge_hosts, reconcile
 from flashblocks.actors.hosts import ray_cluster
 from flashblocks.actors.hosts.spec import REQUEST_FILE, SEED_FILES_DIRECTORY, SPEC_FILE, ClusterSpec, JoinRequest
 from flashblocks.wire.durable import write_file

@@ -23,16 +23,16 @@ from ray.util.scheduling_strategies import PlacementGroupSchedulingStrategy
 
 from flashblocks.actors.cluster.endpoints import GROUP_COMPONENTS
 from flashblocks.actors.cluster.errors import ClusterError
-from flashblocks.actors.cluster.installations import runtime_env_for
+from flashblocks.actors.cluster.inventory import runtime_env_for
 from flashblocks.actors.cluster.placement import NODE_PREFIX, SEQUENCER
 from flashblocks.actors.cluster.plan import LOG_DIRECTORY, ComponentPlan
 from flashblocks.actors.cluster.ray_actor import actor_class
-from flashblocks.actors.cluster.ray_cluster import component_job_config
 from flashblocks.actors.cluster.ray_environment import NAMESPACE, namespace_of
 from flashblocks.actors.cluster.run_directory import PID_FILES_DIRECTORY
-from flashblocks.actors.cluster.stored_cluster import StoredCluster, read_stored_cluster
+from flashblocks.actors.cluster.storage.stored_cluster import StoredCluster, read_stored_cluster
 from flashblocks.actors.hosts.agent import HostAgent, delivered_file_name
 from flashblocks.actors.hosts.spec import CONTROLLER_NAME, ClusterSpec
+from flashblocks.actors.local.ray_cluster import component_job_config
 from flashblocks.tracing.cluster_variables import cluster_variables
 
 PIN_AMOUNT = 0.001  # resource amount that pins an actor to a node, small enough never to run out

@@ -26,10 +26,10 @@ from typing import Any
 
 import msgspec
 
-from flashblocks.actors.cluster.data_directory import PRIVATE_DIRECTORY_MODE
 from flashblocks.actors.cluster.ray_environment import RAY_PROCESSES
 from flashblocks.actors.cluster.reaper import PR_SET_CHILD_SUBREAPER, find_descendants_by_name, kill_descendants
 from flashblocks.actors.cluster.run_directory import is_locked
+from flashblocks.actors.cluster.storage.data_directory import PRIVATE_DIRECTORY_MODE
 from flashblocks.actors.component.open_files import raise_open_files_limit
 from flashblocks.actors.hosts.ray_options import redact_command
 from flashblocks.wire.durable import PRIVATE_MODE, make_directory, write_file

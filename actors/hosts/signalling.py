@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 from flashblocks.actors.cluster.client import ClusterError
 from flashblocks.actors.cluster.run_directory import RunDirectory
-from flashblocks.actors.hosts.signals import RemoteHosts, is_remote_pid
+from flashblocks.actors.hosts.remote_signals import RemoteHosts, is_remote_pid
 from flashblocks.actors.hosts.start import MissingRayToken
 
 _remote_hosts: list[RemoteHosts] = []  # connection to the target cluster's remote hosts, if it has any

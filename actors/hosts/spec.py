@@ -15,7 +15,7 @@ import msgspec
 
 from flashblocks.actors.cluster.endpoints import ACCOUNTS_FILE
 from flashblocks.actors.cluster.errors import ClusterError
-from flashblocks.actors.cluster.installations import Installations
+from flashblocks.actors.cluster.inventory import Installations
 from flashblocks.actors.cluster.placement import Host, Placement, PlacementError, resize_placement
 from flashblocks.actors.cluster.plan import (
     GENESIS_FILE,

@@ -1,6 +1,6 @@
 """Starts and stops a multi-host cluster from the CLI, without importing Ray into the CLI process.
 
-The interface matches `actors/cluster/start.py`, so ``flashblocks up`` handles both kinds of cluster alike. The Ray
+The interface matches `actors/local/start.py`, so ``flashblocks up`` handles both kinds of cluster alike. The Ray
 calls run in two subprocesses, `actors/hosts/join.py` and `actors/hosts/teardown.py`.
 """
 

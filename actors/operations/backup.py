@@ -16,12 +16,12 @@ from typing import Any, NamedTuple
 import msgspec
 
 from flashblocks.actors.cluster.client import EXECUTION_CLIENTS, POLL_S
-from flashblocks.actors.cluster.data_directory import BACKUP_MANIFEST_FILE
 from flashblocks.actors.cluster.endpoints import ACCOUNTS_FILE, Group
 from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.actors.cluster.plan import GENESIS_FILE, JWT_FILE, RAFT_PASSWORD_FILE
 from flashblocks.actors.cluster.size import SIZE_FILE
 from flashblocks.actors.cluster.status import NO_STATUS
+from flashblocks.actors.cluster.storage.data_directory import BACKUP_MANIFEST_FILE
 from flashblocks.actors.component.chain_files import CHAIN_FILE, FORK_FILE
 from flashblocks.actors.component.restored_data import EXECUTION_DATA, RESTORED_DIRECTORY
 from flashblocks.actors.component.startup_progress import ProgressReporter

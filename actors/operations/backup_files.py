@@ -18,12 +18,12 @@ from secrets import token_hex
 
 import msgspec
 
-from flashblocks.actors.cluster.data_directory import (
+from flashblocks.actors.cluster.errors import ClusterError
+from flashblocks.actors.cluster.storage.data_directory import (
     BACKUP_MANIFEST_FILE,
     INCOMPLETE_FILE,
     PRIVATE_DIRECTORY_MODE,
 )
-from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.execution.chain.store import sync_path
 from flashblocks.wire.durable import PRIVATE_MODE
 

@@ -18,7 +18,7 @@ import msgspec
 
 from flashblocks.actors.cluster.client import TRANSFER_S_MAX, ClusterError
 from flashblocks.actors.cluster.endpoints import Group
-from flashblocks.actors.cluster.installations import ComponentProcess, Inventory
+from flashblocks.actors.cluster.inventory import ComponentProcess, Inventory
 from flashblocks.actors.cluster.size import ClusterSize
 from flashblocks.actors.cluster.status import NO_STATUS, Status
 from flashblocks.actors.component.version import Version

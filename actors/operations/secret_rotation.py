@@ -12,10 +12,10 @@ from collections.abc import Collection
 from functools import partial
 from typing import Any
 
-from flashblocks.actors.cluster.data_directory import SECRET_BYTES
 from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.actors.cluster.plan import JWT_FILE, RAFT_PASSWORD_FILE
-from flashblocks.actors.cluster.stored_secrets import Files, Phase, StoredSecret, without_secrets
+from flashblocks.actors.cluster.storage.data_directory import SECRET_BYTES
+from flashblocks.actors.cluster.storage.stored_secrets import Files, Phase, StoredSecret, without_secrets
 from flashblocks.actors.operations.cluster import ManagedCluster
 from flashblocks.actors.operations.health import check_quorum, read_voters, wait_until
 from flashblocks.wire.durable import write_file

@@ -6,8 +6,8 @@ import asyncio
 import time
 from contextlib import aclosing
 
-from flashblocks.actors.cluster.stream_reader import stream_messages
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
+from flashblocks.actors.links.websocket.stream_reader import stream_messages
 from flashblocks.chaos.audit.auditor import Audit
 from flashblocks.chaos.history import parse_sealed_block
 from flashblocks.chaos.subscribers import to_seen_event

@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import NamedTuple
 
 from flashblocks.actors.cluster.catch_up import CatchUpDeadline
-from flashblocks.actors.cluster.data_directory import prepare_data_directory
 from flashblocks.actors.cluster.endpoints import Group
 from flashblocks.actors.cluster.plan import (
     JWT_FILE,
@@ -21,6 +20,7 @@ from flashblocks.actors.cluster.plan import (
     ClusterOptions,
 )
 from flashblocks.actors.cluster.run_directory import RunDirectory
+from flashblocks.actors.cluster.storage.data_directory import prepare_data_directory
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.chaos.drill_cluster import KEEP_BLOCKS, PRUNED_CHAIN_AGE_S
 from flashblocks.chaos.operations.shell import Interruption, Outcome, Shell, Violation

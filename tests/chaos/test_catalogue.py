@@ -7,7 +7,7 @@ import re
 import msgspec
 import pytest
 
-from flashblocks.actors.hosts.signals import remote_pid
+from flashblocks.actors.hosts.remote_signals import remote_pid
 from flashblocks.chaos.catalogue import ALL, CATALOGUE, DRILLS, select_drills
 from flashblocks.chaos.cli import EXIT_CANNOT_RUN, app
 from flashblocks.chaos.drill import FaultContext

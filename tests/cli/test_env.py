@@ -10,10 +10,10 @@ import msgspec
 import pytest
 
 from flashblocks.actors.cluster import ray_environment
-from flashblocks.actors.cluster.ray_access import LOCAL_VARIABLES
 from flashblocks.actors.cluster.ray_actor import WAKE_PIPE, create_wake_pipe
 from flashblocks.actors.cluster.run_directory import ROOT_VARIABLE, RunDirectory, claim_name
-from flashblocks.actors.cluster.start import write_state
+from flashblocks.actors.local.ray_access import LOCAL_VARIABLES
+from flashblocks.actors.local.start import write_state
 from flashblocks.cli.main import main
 from tests.endpoints import write_endpoints
 

@@ -11,7 +11,7 @@ import orjson
 import pytest
 
 from flashblocks.actors.cluster.run_directory import ROOT_VARIABLE, RunDirectory, claim_name
-from flashblocks.actors.cluster.start import LocalClusterHandle
+from flashblocks.actors.local.start import LocalClusterHandle
 from flashblocks.cli.output import CommandError
 from flashblocks.cli.start_progress import FirstFlashblockDetector, StartProgress, progress_events
 

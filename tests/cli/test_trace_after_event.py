@@ -11,8 +11,8 @@ import pytest_asyncio
 import structlog
 
 from flashblocks.actors.cluster.run_directory import ROOT_VARIABLE, claim_name
-from flashblocks.actors.cluster.start import write_state
 from flashblocks.actors.links.jsonrpc.server import RpcServer
+from flashblocks.actors.local.start import write_state
 from flashblocks.cli import last_failover, trace
 from flashblocks.cli.main import main
 from flashblocks.tracing import names

@@ -10,10 +10,10 @@ from typing import Any
 
 import structlog
 
-from flashblocks.actors.cluster.data_directory import prepare_data_directory
 from flashblocks.actors.cluster.endpoints import describe_endpoints
 from flashblocks.actors.cluster.plan import ClusterOptions, build_plan
 from flashblocks.actors.cluster.ports import ClusterPorts, cluster_ports
+from flashblocks.actors.cluster.storage.data_directory import prepare_data_directory
 from flashblocks.actors.component.chain_files import read_chain_id
 from flashblocks.actors.component.process import create_component
 from flashblocks.actors.links.jsonrpc.client import RpcClient

@@ -11,8 +11,8 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from flashblocks.actors.cluster.forked_chain import install_fork
 from flashblocks.actors.cluster.plan import SINGLE_FLASHBLOCK_BLOCK_TIME_S
+from flashblocks.actors.cluster.storage.forked_chain import install_fork
 from flashblocks.actors.execution.pre_fork_proxy import ROUTES
 from flashblocks.actors.fork.bootstrap import ForkOptions, prepare_fork
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected

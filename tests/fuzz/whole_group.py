@@ -20,9 +20,9 @@ from pathlib import Path
 import msgspec
 from aiohttp import web
 
-from flashblocks.actors.cluster import data_directory
 from flashblocks.actors.cluster.plan import GENESIS_FILE, ClusterOptions, build_plan
 from flashblocks.actors.cluster.ports import ClusterPorts, GroupPorts
+from flashblocks.actors.cluster.storage import data_directory
 from flashblocks.actors.component.process import create_component, run_until_stopped
 from flashblocks.actors.hosts.controller import endpoints_server
 from flashblocks.actors.links.jsonrpc.server import Method, RpcServer

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from flashblocks.chaos.drill import FaultContext
-from tests.actors.cluster import ray_user
+from tests.actors.local import ray_user
 from tests.clients.first_transaction import first_transactions
 from tests.hosts.deployment import EDGE, HEAD, NAME, RAY_S_MAX, SEQUENCERS, Deployment
 from tests.hosts.drills import run_drill

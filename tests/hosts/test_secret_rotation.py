@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from flashblocks.actors.cluster.stored_secrets import SECRET_NAMES, read_secrets, write_secrets
+from flashblocks.actors.cluster.storage.stored_secrets import SECRET_NAMES, read_secrets, write_secrets
 from tests.hosts.deployment import DATA_DIRECTORY, HEAD, NAME, RUN_DIRECTORY, SEQUENCERS, Deployment
 
 pytestmark = [pytest.mark.hosts, pytest.mark.timeout(900)]

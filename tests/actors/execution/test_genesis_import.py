@@ -7,10 +7,10 @@ from unittest.mock import patch
 import pytest
 import structlog
 
-from flashblocks.actors.cluster.data_directory import ChainMismatch, CustomGenesis, prepare_data_directory
 from flashblocks.actors.cluster.plan import ClusterOptions
 from flashblocks.actors.cluster.preparation import watching_preparations
 from flashblocks.actors.cluster.progress import ProgressReader, ProgressWriter
+from flashblocks.actors.cluster.storage.data_directory import ChainMismatch, CustomGenesis, prepare_data_directory
 from flashblocks.actors.component import startup_progress
 from flashblocks.actors.execution import genesis_import
 from flashblocks.actors.execution.chain_loader import open_chain

@@ -13,10 +13,10 @@ from pathlib import Path
 import pytest
 import structlog
 
-from flashblocks.actors.cluster.data_directory import prepare_data_directory
 from flashblocks.actors.cluster.placement import LOOPBACK
 from flashblocks.actors.cluster.plan import ClusterOptions, build_plan
 from flashblocks.actors.cluster.ports import can_listen, choose_ports
+from flashblocks.actors.cluster.storage.data_directory import prepare_data_directory
 from flashblocks.actors.component.process import create_component
 from tests.ports import free_ports
 

@@ -8,9 +8,9 @@ import pytest
 
 from flashblocks.actors.cluster.plan import ClusterOptions, ComponentPlan, OptionsError, build_plan
 from flashblocks.actors.cluster.ports import cluster_ports
-from flashblocks.actors.cluster.start import start
 from flashblocks.actors.external.gossip import node_key, peer_id
 from flashblocks.actors.external.programs import KNOWN_PROGRAMS, executable_in_spec, program_for, spec_for_group
+from flashblocks.actors.local.start import start
 
 
 def plan_with(**binaries: str) -> dict[str, ComponentPlan]:

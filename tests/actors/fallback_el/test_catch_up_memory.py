@@ -10,8 +10,8 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from flashblocks.actors.cluster.data_directory import prepare_data_directory
 from flashblocks.actors.cluster.plan import ClusterOptions
+from flashblocks.actors.cluster.storage.data_directory import prepare_data_directory
 from flashblocks.actors.execution.chain_loader import open_chain
 from flashblocks.actors.op_node.actor import load_chain
 from flashblocks.actors.op_node.settings import Settings

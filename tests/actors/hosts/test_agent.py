@@ -13,7 +13,7 @@ import pytest
 
 from flashblocks.actors.cluster.ray_actor import format_pid_file
 from flashblocks.actors.cluster.run_directory import RunState
-from flashblocks.actors.cluster.stored_secrets import read_secrets
+from flashblocks.actors.cluster.storage.stored_secrets import read_secrets
 from flashblocks.actors.hosts.agent import HostAgent, delivered_file_name
 from flashblocks.actors.hosts.registry import HostReport
 from flashblocks.actors.hosts.spec import ClusterSpec

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from flashblocks.actors.cluster.data_directory import ChainMismatch
-from flashblocks.actors.cluster.forked_chain import generate_accounts, install_fork
+from flashblocks.actors.cluster.storage.data_directory import ChainMismatch
+from flashblocks.actors.cluster.storage.forked_chain import generate_accounts, install_fork
 from flashblocks.actors.fork.bootstrap import ForkOptions, prepare_fork
 from flashblocks.actors.hosts.controller import complete_files
 from flashblocks.actors.hosts.spec import DATA_FILES, FORK_FILES

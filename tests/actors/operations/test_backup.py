@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from flashblocks.actors.cluster.data_directory import INCOMPLETE_FILE, ChainMismatch, check_chain
 from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.actors.cluster.host_requests import HostPaths, handle_host_request
 from flashblocks.actors.cluster.plan import ClusterOptions
 from flashblocks.actors.cluster.status import Status
+from flashblocks.actors.cluster.storage.data_directory import INCOMPLETE_FILE, ChainMismatch, check_chain
 from flashblocks.actors.component.restored_data import read_restore_rewind
 from flashblocks.actors.operations import backup_source
 from flashblocks.actors.operations.backup import STORE_DIRECTORY, back_up

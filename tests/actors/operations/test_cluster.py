@@ -9,9 +9,9 @@ import pytest
 
 from flashblocks.actors.cluster.client import ClusterError
 from flashblocks.actors.cluster.host_requests import HOST_HANDLERS
-from flashblocks.actors.cluster.request_server import RequestServer
 from flashblocks.actors.cluster.run_directory import ROOT_VARIABLE, RunDirectory
 from flashblocks.actors.hosts.lease import LEASE_S, OperationLease
+from flashblocks.actors.local.request_server import RequestServer
 from flashblocks.actors.operations.cluster import open_cluster
 from tests.virtual_clock import on_virtual_clock
 

@@ -9,7 +9,7 @@ import pytest
 
 from flashblocks.actors.cluster.client import ClusterError
 from flashblocks.actors.cluster.endpoints import describe_endpoints
-from flashblocks.actors.cluster.installations import Installations, take_inventory
+from flashblocks.actors.cluster.inventory import Installations, take_inventory
 from flashblocks.actors.cluster.plan import ClusterOptions, build_plan
 from flashblocks.actors.cluster.ports import choose_ports
 from flashblocks.actors.cluster.run_directory import RunDirectory

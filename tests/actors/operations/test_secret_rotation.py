@@ -8,7 +8,7 @@ import pytest
 
 from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.actors.cluster.status import parse_status
-from flashblocks.actors.cluster.stored_secrets import SECRET_NAMES, LocalSecrets, read_secrets, write_secrets
+from flashblocks.actors.cluster.storage.stored_secrets import SECRET_NAMES, LocalSecrets, read_secrets, write_secrets
 from flashblocks.actors.component.secret_files import REFRESH_S
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse
 from flashblocks.actors.links.websocket.connections import REVOCATION_CHECK_S

@@ -6,8 +6,12 @@ from typing import Any
 
 import pytest
 
-from flashblocks.actors.cluster.data_directory import build_rollup_config, prepare_data_directory, read_custom_genesis
 from flashblocks.actors.cluster.plan import ClusterOptions
+from flashblocks.actors.cluster.storage.data_directory import (
+    build_rollup_config,
+    prepare_data_directory,
+    read_custom_genesis,
+)
 from flashblocks.actors.component.chain_files import read_block_time_s, read_chain_id
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
 from flashblocks.execution.block.genesis_files import GENESIS_FORMAT, check_genesis, read_alloc, read_genesis

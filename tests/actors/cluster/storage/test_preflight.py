@@ -7,11 +7,16 @@ from types import SimpleNamespace
 
 import pytest
 
-from flashblocks.actors.cluster.data_directory import ChainMismatch, prepare_data_directory, read_custom_genesis
 from flashblocks.actors.cluster.plan import ClusterOptions, OptionsError
-from flashblocks.actors.cluster.preflight import DirectoryInUse, check_disk_space, check_host, lock_data_directory
 from flashblocks.actors.cluster.run_directory import ROOT_VARIABLE, claim_name
-from flashblocks.actors.cluster.start import start, write_state
+from flashblocks.actors.cluster.storage.data_directory import ChainMismatch, prepare_data_directory, read_custom_genesis
+from flashblocks.actors.cluster.storage.preflight import (
+    DirectoryInUse,
+    check_disk_space,
+    check_host,
+    lock_data_directory,
+)
+from flashblocks.actors.local.start import start, write_state
 from flashblocks.execution.block.genesis import default_genesis
 from tests.wire.test_files import to_plain_json
 

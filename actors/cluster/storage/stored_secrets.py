@@ -13,11 +13,11 @@ from enum import IntEnum
 from pathlib import Path
 from typing import NamedTuple
 
-from flashblocks.actors.cluster.data_directory import ChainMismatch
 from flashblocks.actors.cluster.endpoints import GROUP_COMPONENTS
 from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.actors.cluster.plan import JWT_FILE, RAFT_PASSWORD_FILE, ComponentPlan
 from flashblocks.actors.cluster.requests import Handler
+from flashblocks.actors.cluster.storage.data_directory import ChainMismatch
 from flashblocks.actors.component.registry import PROGRAM_KEY
 from flashblocks.actors.component.secret_files import NEXT_SUFFIX, PREVIOUS_SUFFIX
 from flashblocks.wire.durable import sync_directory, write_file

@@ -1,6 +1,6 @@
 """The supervisor process of a single-machine cluster: starts, monitors and stops Ray and the actors.
 
-    python -m flashblocks.actors.cluster.supervisor NAME LOCK_FD ALIVE_FD
+    python -m flashblocks.actors.local.supervisor NAME LOCK_FD ALIVE_FD
 
 `start` launches it through `reaper`. In the run directory it writes ``progress.jsonl`` (one event per line, for the
 CLI) and ``endpoints.json`` (all addresses and pids, replaced atomically whenever a pid changes). It exits on SIGTERM,
@@ -25,13 +25,9 @@ from typing import Any
 
 import msgspec
 
-from flashblocks.actors.cluster import data_directory
 from flashblocks.actors.cluster.endpoints import LocalRay, describe_endpoints
 from flashblocks.actors.cluster.errors import ClusterError
-from flashblocks.actors.cluster.fork_workers import ForkedWorkers
 from flashblocks.actors.cluster.host_requests import HostPaths
-from flashblocks.actors.cluster.local_rollout import LocalRollout
-from flashblocks.actors.cluster.local_scaling import resized_spec, store_spec
 from flashblocks.actors.cluster.operator_config import OPERATOR_CONFIG_FILE, operator_config
 from flashblocks.actors.cluster.plan import ComponentPlan, count_needed_for_first_block
 from flashblocks.actors.cluster.preparation import watching_preparations
@@ -40,14 +36,18 @@ from flashblocks.actors.cluster.progress import ProgressWriter
 from flashblocks.actors.cluster.ray_actor import create_wake_pipe, read_pid_file, start_error_path
 from flashblocks.actors.cluster.ray_environment import GCS, RAY_PROCESSES
 from flashblocks.actors.cluster.reaper import descendants, find_descendants_by_name
-from flashblocks.actors.cluster.request_server import RequestServer
 from flashblocks.actors.cluster.requests import Handler
 from flashblocks.actors.cluster.run_directory import ENDPOINTS_FILE, RunDirectory, clean_after_crash
 from flashblocks.actors.cluster.size import ClusterSize, describe_resize, instances_of, not_in, remove_instances
-from flashblocks.actors.cluster.start import DETACH_MESSAGE, LaunchSpec
-from flashblocks.actors.cluster.stored_secrets import LocalSecrets
+from flashblocks.actors.cluster.storage import data_directory
+from flashblocks.actors.cluster.storage.stored_secrets import LocalSecrets
 from flashblocks.actors.component.host_health import describe_host_problems, with_host_problems
 from flashblocks.actors.component.processes import EXIT_POLL_S, is_alive, wait_for_exit
+from flashblocks.actors.local.fast_start.preloaded_workers import PreloadedWorkers
+from flashblocks.actors.local.request_server import RequestServer
+from flashblocks.actors.local.rollout import LocalRollout
+from flashblocks.actors.local.scaling import resized_spec, store_spec
+from flashblocks.actors.local.start import DETACH_MESSAGE, LaunchSpec
 from flashblocks.wire.durable import write_file
 
 STOP_COMPONENTS_S_MAX = 4.0
@@ -83,7 +83,7 @@ class Supervisor:
         # Ray's processes die with the thread that started them, so a single long-lived thread makes all Ray calls.
         self._ray_thread = ThreadPoolExecutor(1, thread_name_prefix="ray")
         self._cluster: Any = None
-        self._forked: ForkedWorkers | None = None
+        self._preloaded: PreloadedWorkers | None = None
         self._chain: dict[str, Any] = {}
         self._registry = ProcessRegistry(spec.plan)
         self._memory_kills = MemoryKills()
@@ -176,9 +176,11 @@ class Supervisor:
             self._progress.emit("actors-created", actors=len(plan))
             await asyncio.wait([first_batch], timeout=FIRST_BATCH_S_MAX)
             await asyncio.gather(first_batch, await self._create_actors(plan[first:]))
-        if self._forked is not None:
-            self._forked.mark_started()
-        self._rollout = LocalRollout(self._directory, self._cluster, self._forked, self._in_ray_thread, self._registry)
+        if self._preloaded is not None:
+            self._preloaded.mark_started()
+        self._rollout = LocalRollout(
+            self._directory, self._cluster, self._preloaded, self._in_ray_thread, self._registry
+        )
         await self._request_server.start()
         self._progress.emit("ready")
 
@@ -247,7 +249,7 @@ class Supervisor:
         for attempt in range(1, RAY_TRIES_MAX + 1):
             before = set(descendants(os.getpid()))
             if fast:
-                self._forked = ForkedWorkers(self._directory.path, self._spec.plan)
+                self._preloaded = PreloadedWorkers(self._directory.path, self._spec.plan)
             try:
                 await self._in_ray_thread(self._start_ray_once)
                 break
@@ -263,22 +265,22 @@ class Supervisor:
                         os.kill(pid, signal.SIGKILL)
                 while any(map(is_alive, spawned)):  # noqa: ASYNC110
                     await asyncio.sleep(EXIT_POLL_S)
-                if self._forked is not None:
-                    self._forked.stop()
-                    self._forked = None
+                if self._preloaded is not None:
+                    self._preloaded.stop()
+                    self._preloaded = None
         self._is_ray_up = True
         self._progress.emit("ray-up")
 
     def _start_ray_once(self) -> None:
-        from flashblocks.actors.cluster.ray_cluster import LocalRayCluster
+        from flashblocks.actors.local.ray_cluster import LocalRayCluster
 
         options = self._spec.options
         self._cluster = LocalRayCluster(self._directory.ray, self._directory.pid_dir, self._data_dir, options.log_level)
         workers = count_needed_for_first_block(self._spec.plan)
-        if self._forked is None:
+        if self._preloaded is None:
             self._cluster.start(workers, dashboard=options.dashboard, standard_port=options.is_default)
             return
-        with self._forked.as_interpreter():
+        with self._preloaded.as_interpreter():
             self._cluster.start_fast(workers)
 
     async def _prepare_chain(self) -> list[ComponentPlan]:
@@ -425,8 +427,8 @@ class Supervisor:
         if self._cluster is not None:
             await self._run_shutdown_step(self._cluster.stop_components(STOP_COMPONENTS_S_MAX))
             await self._run_shutdown_step(self._in_ray_thread(self._cluster.shutdown))
-        if self._forked is not None:
-            self._forked.stop()
+        if self._preloaded is not None:
+            self._preloaded.stop()
         if self._rollout is not None:
             self._rollout.stop()
         self._progress.emit("ended")

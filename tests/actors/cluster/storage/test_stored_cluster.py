@@ -9,9 +9,9 @@ import pytest
 from msgspec.structs import replace
 
 from flashblocks.actors.cluster.plan import ClusterOptions, OptionsError
-from flashblocks.actors.cluster.preflight import lock_data_directory
 from flashblocks.actors.cluster.size import SIZE_FILE, ClusterSize, encode_size, resized_options
-from flashblocks.actors.cluster.stored_cluster import (
+from flashblocks.actors.cluster.storage.preflight import lock_data_directory
+from flashblocks.actors.cluster.storage.stored_cluster import (
     REJOINING_MARKER,
     merge_hosts,
     read_stored_cluster,

@@ -1,4 +1,4 @@
-"""Sets up forking of Ray's workers: starts the fork server and writes the interpreter launcher script."""
+"""Starts the worker server, and writes the script that Ray runs in place of the Python interpreter."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ import sys
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from flashblocks.actors.cluster import fork_client
 from flashblocks.actors.cluster.plan import ComponentPlan
 from flashblocks.actors.component.registry import EXTERNAL_COMPONENT, PROGRAM_KEY, locate_component
+from flashblocks.actors.local.fast_start import worker_launcher
 
 SOCKET_FILE = "f"
 LAUNCHER_FILE = "python"
@@ -20,13 +20,15 @@ STARTED_FILE = "started"
 RESTART_DELAY_S = 0.3
 """Delay before a restarted worker starts, by which time another group has become the leader."""
 EVM_COMPONENTS = frozenset({"builder", "fallback-el", "rpc-node"})
+SERVER_MODULE = "flashblocks.actors.cluster.fork_server"
+"""The name under which every release has the worker server. A rollout may start that of an earlier one."""
 WARM_UP = "flashblocks.actors.execution.warm_up:warm_up_process"
 OTLP_EXPORTER = "flashblocks.tracing.exporter_config:import_exporter"
 OTLP_VARIABLES = frozenset({"OTEL_EXPORTER_OTLP_ENDPOINT", "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT"})
 
 
-class ForkedWorkers:
-    """A cluster's fork server and the launcher script that sends requests to it, for the installation *python*."""
+class PreloadedWorkers:
+    """A cluster's worker server and the launcher script that sends requests to it, for the installation *python*."""
 
     def __init__(self, directory: Path, plan: Sequence[ComponentPlan], python: str = "") -> None:
         python = python or sys.executable
@@ -35,8 +37,8 @@ class ForkedWorkers:
         self._started = directory / STARTED_FILE
         self.launcher.write_text(
             f"#!/bin/sh\n[ -e {shlex.quote(str(self._started))} ] && sleep {RESTART_DELAY_S}\n"
-            f"export {fork_client.SOCKET_VARIABLE}={shlex.quote(str(self._socket))}\n"
-            f'exec {shlex.join([python, "-I", "-S", fork_client.__file__, python])} "$@"\n'
+            f"export {worker_launcher.SOCKET_VARIABLE}={shlex.quote(str(self._socket))}\n"
+            f'exec {shlex.join([python, "-I", "-S", worker_launcher.__file__, python])} "$@"\n'
         )
         self.launcher.chmod(0o700)
         if not os.access(self.launcher, os.X_OK):  # on a file system mounted noexec, workers start without forking
@@ -51,11 +53,18 @@ class ForkedWorkers:
             modules.append(WARM_UP)
         if OTLP_VARIABLES & os.environ.keys():
             modules.append(OTLP_EXPORTER)
-        self._command = [python, "-P", "-m", "flashblocks.actors.cluster.fork_server", str(self._socket), *modules]
+        self._command = [
+            python,
+            "-P",
+            "-m",
+            SERVER_MODULE,
+            str(self._socket),
+            *modules,
+        ]
         self._process = subprocess.Popen(self._command, stdin=subprocess.DEVNULL)
 
     def reload(self) -> None:
-        """Restart the fork server, so that new workers run the code that is installed now."""
+        """Restart the worker server, so that new workers run the code that is installed now."""
         self.stop()
         self._process = subprocess.Popen(self._command, stdin=subprocess.DEVNULL)
 
@@ -77,7 +86,7 @@ class ForkedWorkers:
         self._started.touch()
 
     def stop(self) -> None:
-        """Stop the fork server. Running workers are not affected."""
+        """Stop the worker server. Running workers are not affected."""
         self._process.kill()
         self._process.wait()
         self._socket.unlink(missing_ok=True)

@@ -4,9 +4,9 @@ from itertools import pairwise, permutations
 
 import pytest
 
-from flashblocks.actors.cluster import stored_secrets
-from flashblocks.actors.cluster.data_directory import ChainMismatch
-from flashblocks.actors.cluster.stored_secrets import StoredSecret, merge_secrets, read_secrets, write_secrets
+from flashblocks.actors.cluster.storage import stored_secrets
+from flashblocks.actors.cluster.storage.data_directory import ChainMismatch
+from flashblocks.actors.cluster.storage.stored_secrets import StoredSecret, merge_secrets, read_secrets, write_secrets
 from flashblocks.wire import durable
 
 NAME = "jwt.hex"

@@ -23,8 +23,8 @@ from flashblocks.actors.cluster.run_directory import (
     claim_name,
     ports_of_running_clusters,
 )
-from flashblocks.actors.cluster.start import LaunchSpec, LocalClusterHandle, launch, stop, write_state
-from tests.actors.cluster import ray_user
+from flashblocks.actors.local.start import LaunchSpec, LocalClusterHandle, launch, stop, write_state
+from tests.actors.local import ray_user
 from tests.ports import free_ports
 from tests.waiting import wait_until
 
@@ -32,7 +32,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.timeout(400)]
 WAIT_S_MAX = 100.0
 RAY_WITHOUT_A_PATCHED_FUNCTION = """
 import sys
-if "flashblocks.actors.cluster.supervisor" in sys.orig_argv:
+if "flashblocks.actors.local.supervisor" in sys.orig_argv:
     from ray._private.node import Node
     start_monitor = Node.start_monitor
     del Node.start_monitor
@@ -132,10 +132,10 @@ def assert_nothing_is_left(directory: RunDirectory, marker: str) -> None:
 
 def kill_fork_server(directory: RunDirectory) -> None:
     for pid in reaper.descendants(supervisor_pid(directory)):
-        if b"flashblocks.actors.cluster.fork_server" in Path(f"/proc/{pid}/cmdline").read_bytes():
+        if b"flashblocks.actors.local.fast_start.worker_server" in Path(f"/proc/{pid}/cmdline").read_bytes():
             os.kill(pid, signal.SIGKILL)
             return
-    raise AssertionError("no fork server")
+    raise AssertionError("no worker server")
 
 
 def run_ray_user(directory: RunDirectory, access: str, *no_restart: str) -> None:
@@ -283,7 +283,7 @@ def test_nothing_is_left_after_infrastructure_process_is_killed(victim: str) -> 
 
 STARTER = """
 import sys, time
-from tests.actors.cluster.test_ray_cluster import start_tiny_cluster
+from tests.actors.local.test_ray_cluster import start_tiny_cluster
 started = start_tiny_cluster("orphan", 1)
 print("launched", flush=True)
 time.sleep(600)

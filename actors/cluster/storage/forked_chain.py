@@ -9,9 +9,9 @@ from typing import Any, Final
 import msgspec
 import orjson
 
-from flashblocks.actors.cluster.data_directory import ChainMismatch
 from flashblocks.actors.cluster.endpoints import ACCOUNTS_FILE
 from flashblocks.actors.cluster.plan import GENESIS_FILE
+from flashblocks.actors.cluster.storage.data_directory import ChainMismatch
 from flashblocks.actors.component.chain_files import FORK_FILE
 from flashblocks.actors.fork.bootstrap import PreparedFork
 from flashblocks.actors.fork.reader import ForkFile

@@ -18,8 +18,8 @@ import msgspec
 
 from flashblocks.actors.cluster.operator_config import OPERATOR_CONFIG_FILE
 from flashblocks.actors.cluster.plan import GENESIS_FILE, LOG_DIRECTORY, ClusterOptions, OptionsError
-from flashblocks.actors.cluster.preflight import DirectoryInUse, lock_data_directory
 from flashblocks.actors.cluster.size import ClusterSize, StoredSize, read_stored_size, with_stored_size
+from flashblocks.actors.cluster.storage.preflight import DirectoryInUse, lock_data_directory
 from flashblocks.actors.component.chain_files import read_block_time_s, read_chain_id, read_genesis_number
 from flashblocks.actors.component.dev_chain import is_dev_genesis
 from flashblocks.actors.component.restored_data import RESTORED_DIRECTORY

@@ -21,7 +21,6 @@ from pathlib import Path
 import msgspec
 
 from flashblocks.actors.cluster import reaper
-from flashblocks.actors.cluster.data_directory import CustomGenesis, check_chain, prepare_data_directory, write_secret
 from flashblocks.actors.cluster.jaeger import JAEGER, choose_jaeger_ports
 from flashblocks.actors.cluster.placement import LOOPBACK
 from flashblocks.actors.cluster.plan import ClusterOptions, ComponentPlan, OptionsError, build_plan
@@ -32,12 +31,6 @@ from flashblocks.actors.cluster.ports import (
     choose_ports,
     cluster_ports,
     standard_ports,
-)
-from flashblocks.actors.cluster.preflight import (
-    check_disk_space,
-    check_external_binaries,
-    check_host,
-    lock_data_directory,
 )
 from flashblocks.actors.cluster.progress import ProgressReader, ProgressWriter
 from flashblocks.actors.cluster.ray_environment import TOKEN_FILE, local_ray_environment, missing_dashboard_extra
@@ -53,7 +46,19 @@ from flashblocks.actors.cluster.run_directory import (
     run_root,
 )
 from flashblocks.actors.cluster.size import SIZE_FILE, encode_size
-from flashblocks.actors.cluster.stored_cluster import (
+from flashblocks.actors.cluster.storage.data_directory import (
+    CustomGenesis,
+    check_chain,
+    prepare_data_directory,
+    write_secret,
+)
+from flashblocks.actors.cluster.storage.preflight import (
+    check_disk_space,
+    check_external_binaries,
+    check_host,
+    lock_data_directory,
+)
+from flashblocks.actors.cluster.storage.stored_cluster import (
     NOTE_EVENT,
     StoredCluster,
     read_stored_cluster,
@@ -274,7 +279,7 @@ def launch(
     command = [
         *(sys.executable, "-I", "-S", reaper.__file__, "--lock", str(claim.descriptor), "--alive", str(read_end)),
         *(part for path in removed for part in ("--remove", path)),
-        *("--", sys.executable, "-P", "-m", "flashblocks.actors.cluster.supervisor"),
+        *("--", sys.executable, "-P", "-m", "flashblocks.actors.local.supervisor"),
         *(directory.name, str(claim.descriptor), str(read_end)),
     ]
     with open(directory.supervisor_log, "ab") as log:

@@ -7,14 +7,14 @@ from pathlib import Path
 import orjson
 import pytest
 
-from flashblocks.actors.cluster.data_directory import (
+from flashblocks.actors.cluster.plan import ClusterOptions, OptionsError
+from flashblocks.actors.cluster.storage.data_directory import (
     ChainMismatch,
     CustomGenesis,
     prepare_data_directory,
     read_custom_genesis,
     write_secret,
 )
-from flashblocks.actors.cluster.plan import ClusterOptions, OptionsError
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
 from flashblocks.execution.block.genesis_files import read_genesis
 

@@ -11,8 +11,8 @@ from flashblocks.actors.cluster.plan import build_plan
 from flashblocks.actors.cluster.ports import ClusterPorts, cluster_ports
 from flashblocks.actors.cluster.run_directory import RunDirectory, ports_of_running_clusters
 from flashblocks.actors.cluster.size import SIZE_FILE, ClusterSize, encode_settings, encode_size, resized_options
-from flashblocks.actors.cluster.start import LaunchSpec, is_port_free, ports_lock
 from flashblocks.actors.component.address_updates import SETTINGS_FILE
+from flashblocks.actors.local.start import LaunchSpec, is_port_free, ports_lock
 from flashblocks.wire.durable import write_file
 
 

@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from flashblocks.actors.cluster import fork_client
-from flashblocks.actors.cluster.fork_server import RAY_MODULES
-from flashblocks.actors.cluster.fork_workers import LAUNCHER_FILE, RESTART_DELAY_S, ForkedWorkers
+from flashblocks.actors.local.fast_start import worker_launcher
+from flashblocks.actors.local.fast_start.preloaded_workers import LAUNCHER_FILE, RESTART_DELAY_S, PreloadedWorkers
+from flashblocks.actors.local.fast_start.worker_server import RAY_MODULES
 from tests.waiting import wait_until
 
 WORKER = """
@@ -25,7 +25,7 @@ os.write(1, (json.dumps({"pid": os.getpid(), "arguments": sys.argv, "directory":
 
 @pytest.fixture
 def program(tmp_path: Path) -> Path:
-    path = tmp_path / fork_client.WORKER_PROGRAM
+    path = tmp_path / worker_launcher.WORKER_PROGRAM
     path.write_text(WORKER)
     return path
 
@@ -37,7 +37,7 @@ def socket_path(tmp_path: Path) -> Iterator[Path]:
         tmp_path.joinpath(*name.split(".")).mkdir(parents=True, exist_ok=True)  # a fake Ray that imports quickly
     path = tmp_path / "s"
     environment = {**os.environ, "PYTHONPATH": str(tmp_path)}
-    command = [sys.executable, "-P", "-m", "flashblocks.actors.cluster.fork_server", str(path)]
+    command = [sys.executable, "-P", "-m", "flashblocks.actors.local.fast_start.worker_server", str(path)]
     command += ["warm_module:prepare"]
     with subprocess.Popen(command, env=environment) as server:
         deadline = time.monotonic() + 20
@@ -53,8 +53,8 @@ def run_worker(program: Path, socket_path: Path, **environment: str) -> dict[str
     """Start the worker program through the client, as Ray does, and return its JSON output."""
     import orjson
 
-    command = [sys.executable, "-I", "-S", fork_client.__file__, sys.executable, str(program), "--id", "7"]
-    variables = {**os.environ, fork_client.SOCKET_VARIABLE: str(socket_path), "SECRET": "s", **environment}
+    command = [sys.executable, "-I", "-S", worker_launcher.__file__, sys.executable, str(program), "--id", "7"]
+    variables = {**os.environ, worker_launcher.SOCKET_VARIABLE: str(socket_path), "SECRET": "s", **environment}
     done = subprocess.run(command, env=variables, stdout=subprocess.PIPE, check=True, cwd=program.parent)
     found: dict[str, object] = orjson.loads(done.stdout)
     return found
@@ -77,7 +77,7 @@ def test_different_ray_environment_falls_back_to_normal_start(program: Path, soc
 
 
 def test_restarted_worker_is_delayed_for_failover(tmp_path: Path) -> None:
-    workers = ForkedWorkers(tmp_path, [])
+    workers = PreloadedWorkers(tmp_path, [])
     workers.stop()
     command = ["/bin/sh", "-x", tmp_path / LAUNCHER_FILE, "-c", "print('runs')"]
     first = subprocess.run(command, capture_output=True, text=True, check=True)
@@ -99,7 +99,7 @@ def start_ray_agent(path: str, tmp_path: Path, node_option: str = "--node-id") -
     program.parent.mkdir(parents=True, exist_ok=True)
     program.write_text("print('runs')")
     options = [f"--session-dir={tmp_path}", f"{node_option}=ab12"]
-    command = [sys.executable, "-I", "-S", fork_client.__file__, sys.executable, "-u", str(program), *options]
+    command = [sys.executable, "-I", "-S", worker_launcher.__file__, sys.executable, "-u", str(program), *options]
     return subprocess.Popen(command, stdout=subprocess.PIPE)
 
 
@@ -127,7 +127,7 @@ def test_real_agent_runs_if_ray_renamed_its_options(tmp_path: Path) -> None:
 
 
 def test_agent_stub_exits_with_its_parent(tmp_path: Path) -> None:
-    agent = [sys.executable, "-I", "-S", fork_client.__file__, sys.executable, "/dashboard/agent.py"]
+    agent = [sys.executable, "-I", "-S", worker_launcher.__file__, sys.executable, "/dashboard/agent.py"]
     agent += [f"--session-dir={tmp_path}", "--node-id=ab12"]
     start = f"import subprocess, sys; print(subprocess.Popen({agent}, stdout=2).pid, flush=True); sys.stdin.read()"
     with subprocess.Popen([sys.executable, "-c", start], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as parent:

@@ -36,8 +36,8 @@ def main() -> None:
     parser.add_argument("--connect", metavar="CLUSTER", help="connect in process, without `flashblocks env`")
     options = parser.parse_args()
     if options.connect:
-        from flashblocks.actors.cluster.ray_access import connect
         from flashblocks.actors.cluster.run_directory import RunDirectory
+        from flashblocks.actors.local.ray_access import connect
 
         connect(RunDirectory(options.connect))
     else:

@@ -97,7 +97,7 @@ def connect(directory: RunDirectory) -> None:
     Raises:
         RayAccessError: If the cluster is not running, or this process called `ray.init` for another Ray instance.
     """
-    from flashblocks.actors.cluster import ray_cluster
+    from flashblocks.actors.local import ray_cluster
 
     variables = request_access(directory)
     address = str(variables[ADDRESS_VARIABLE])
@@ -128,7 +128,7 @@ def get_actor(directory: RunDirectory, name: str, timeout_s: float = ACTOR_WAIT_
     Raises:
         RayAccessError: If `connect` fails, or there is no such actor within *timeout_s*.
     """
-    from flashblocks.actors.cluster import ray_cluster
+    from flashblocks.actors.local import ray_cluster
 
     connect(directory)
     namespace = namespace_of(directory.name) if directory.is_multi_host() else NAMESPACE

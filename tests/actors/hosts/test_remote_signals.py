@@ -1,7 +1,7 @@
 """Each process on another host gets a unique number outside the local pid range."""
 
 from flashblocks.actors.hosts.endpoints import describe_hosts
-from flashblocks.actors.hosts.signals import is_remote_pid, remote_pid, with_remote_pids
+from flashblocks.actors.hosts.remote_signals import is_remote_pid, remote_pid, with_remote_pids
 from tests.actors.hosts.test_spec import cluster_spec
 
 PID_MAX = 4_194_304  # Linux's pid limit

@@ -1,0 +1,1 @@
+"""Single-machine clusters: the start, the supervisor and its private Ray instance."""

@@ -1,0 +1,1 @@
+"""Starts Ray's workers as copies of one preloaded interpreter."""
