@@ -28,7 +28,7 @@ from helpers import cpu_s
 from flashblocks.actors.cluster.plan import ClusterOptions
 from flashblocks.actors.cluster.storage.data_directory import CustomGenesis, prepare_data_directory
 from flashblocks.actors.component.log_levels import parse_log_level
-from flashblocks.actors.execution.genesis_import import load_genesis_file
+from flashblocks.actors.execution.store.genesis_import import load_genesis_file
 from flashblocks.actors.fallback_el.actor import FallbackEl, Settings
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.chain.block import ChainBlock

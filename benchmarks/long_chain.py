@@ -23,9 +23,9 @@ from typing import Any
 import msgspec
 from helpers import quantiles
 
-from flashblocks.actors.execution.reads import RpcReads
+from flashblocks.actors.execution.rpc.reads import RpcReads
+from flashblocks.actors.execution.rpc.view import ChainView
 from flashblocks.actors.execution.time_slicing import run_in_slices
-from flashblocks.actors.execution.view import ChainView
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
 from flashblocks.execution.block.open_block import OpenBlock
 from flashblocks.execution.chain.block import ChainBlock

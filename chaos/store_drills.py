@@ -12,8 +12,8 @@ import orjson
 
 from flashblocks.actors.cluster.client import EXECUTION_CLIENTS
 from flashblocks.actors.cluster.run_directory import RunDirectory
-from flashblocks.actors.execution.chain_loader import CHAIN_DIRECTORY
-from flashblocks.actors.execution.store_faults import DURING_MIGRATION, marker_path
+from flashblocks.actors.execution.store.chain_loader import CHAIN_DIRECTORY
+from flashblocks.actors.execution.store.fault_points import DURING_MIGRATION, marker_path
 from flashblocks.chaos.drill import Drill, FaultContext
 from flashblocks.chaos.fault_point_faults import TRIGGER_S_MAX, CrashAtFaultPoint, fault_points_skip_reason
 from flashblocks.chaos.faults import Fault, Victim, select_victims

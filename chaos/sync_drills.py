@@ -10,9 +10,9 @@ from pathlib import Path
 
 from flashblocks.actors.cluster.client import EXECUTION_CLIENTS
 from flashblocks.actors.cluster.endpoints import Group
-from flashblocks.actors.execution.state_sync import DURING_STATE_SYNC
-from flashblocks.actors.execution.store_faults import marker_path
-from flashblocks.actors.execution.sync_server import WHILE_SERVING_STATE
+from flashblocks.actors.execution.store.fault_points import marker_path
+from flashblocks.actors.execution.sync.state_sync import DURING_STATE_SYNC
+from flashblocks.actors.execution.sync.sync_server import WHILE_SERVING_STATE
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.chaos.drill import Drill, FaultContext
 from flashblocks.chaos.expectation import StreamExpectation

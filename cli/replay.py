@@ -33,7 +33,7 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Replay each file. Exit with 0 if all hashes match, or 1 after a mismatch or a failed replay."""
-    from flashblocks.actors.execution.engine_cache import load_engine
+    from flashblocks.actors.execution.evm.engine_cache import load_engine
     from flashblocks.actors.execution.garbage_collection import ManualCollector
     from flashblocks.execution.replay import ReplayResult
 

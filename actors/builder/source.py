@@ -13,8 +13,8 @@ import msgspec
 from flashblocks.actors.builder.candidates import CandidateBuilder, FlashblockFactory
 from flashblocks.actors.builder.metrics import record_block
 from flashblocks.actors.builder.publisher import FlashblockPublisher
+from flashblocks.actors.execution.engine_api.payload_source import UnknownPayload
 from flashblocks.actors.execution.live_chain import LiveChain
-from flashblocks.actors.execution.payload_source import UnknownPayload
 from flashblocks.builder.actions import (
     Action,
     BuildBaseFlashblockAction,

@@ -9,7 +9,7 @@ DIRECTORY:
 - ``<pid>.slow-disk`` holds seconds to add to every journal or store write.
 - ``<pid>.diverges`` makes a builder's state differ from that of other nodes while the file exists.
 
-The chain store's fault points are in `actors/execution/store_faults.py`.
+The chain store's fault points are in `actors/execution/store/fault_points.py`.
 """
 
 from __future__ import annotations

@@ -19,23 +19,23 @@ from flashblocks.actors.component.chain_files import read_jwt_secret
 from flashblocks.actors.component.settings import SettingsError
 from flashblocks.actors.component.switches import SwitchStore
 from flashblocks.actors.component.transaction_crashes import open_crash_guard
-from flashblocks.actors.execution.backfill import ChainBackfill
-from flashblocks.actors.execution.call_executor import CallExecutor
-from flashblocks.actors.execution.chain_loader import open_chain
-from flashblocks.actors.execution.engine_api import EngineApi
-from flashblocks.actors.execution.engine_cache import load_engine
-from flashblocks.actors.execution.engine_spans import traced_methods
-from flashblocks.actors.execution.eth_rpc import EthRpc
+from flashblocks.actors.execution.engine_api.handlers import EngineApi
+from flashblocks.actors.execution.engine_api.payload_source import PayloadSource
+from flashblocks.actors.execution.engine_api.spans import traced_methods
+from flashblocks.actors.execution.evm.engine_cache import load_engine
+from flashblocks.actors.execution.evm.native_libraries import load_native_libraries
 from flashblocks.actors.execution.garbage_collection import collect_between_blocks
-from flashblocks.actors.execution.genesis_import import load_genesis_file
 from flashblocks.actors.execution.live_chain import ChainCallbacks, LiveChain
 from flashblocks.actors.execution.miner import MinerSwitches
-from flashblocks.actors.execution.native_libraries import load_native_libraries
-from flashblocks.actors.execution.payload_source import PayloadSource
-from flashblocks.actors.execution.pool_admin import PoolAdmin
 from flashblocks.actors.execution.pool_intake import PoolIntake
+from flashblocks.actors.execution.rpc.call_executor import CallExecutor
+from flashblocks.actors.execution.rpc.eth_rpc import EthRpc
+from flashblocks.actors.execution.rpc.pool_admin import PoolAdmin
 from flashblocks.actors.execution.settings import ExecutionSettings
-from flashblocks.actors.execution.sync_server import SyncServer
+from flashblocks.actors.execution.store.chain_loader import open_chain
+from flashblocks.actors.execution.store.genesis_import import load_genesis_file
+from flashblocks.actors.execution.sync.backfill import ChainBackfill
+from flashblocks.actors.execution.sync.sync_server import SyncServer
 from flashblocks.actors.execution.warm_up import load_interpreter_when_idle
 from flashblocks.actors.fork.reader import open_reader
 from flashblocks.actors.links.jsonrpc.execution_peers import EXECUTION_RESULT_METHOD, OLDEST_STATE_METHOD

@@ -16,8 +16,8 @@ from typing import NamedTuple, TypeVar
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram
 
 from flashblocks.actors.component.switches import SwitchStore
-from flashblocks.actors.execution.cross_check import CrossChecker
-from flashblocks.actors.execution.fork_prefetch import ForkStatePrefetcher
+from flashblocks.actors.execution.evm.cross_check import CrossChecker
+from flashblocks.actors.execution.fork.prefetch import ForkStatePrefetcher
 from flashblocks.actors.execution.miner import Miner, MinerSwitches
 from flashblocks.actors.execution.time_slicing import Steps, run_in_slices
 from flashblocks.actors.fork.reader import ForkReader

@@ -9,8 +9,8 @@ import asyncio
 import time
 from contextlib import suppress
 
-from flashblocks.actors.execution.engine_cache import load_engine
-from flashblocks.actors.execution.native_libraries import load_native_libraries
+from flashblocks.actors.execution.evm.engine_cache import load_engine
+from flashblocks.actors.execution.evm.native_libraries import load_native_libraries
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis import default_genesis, load_genesis

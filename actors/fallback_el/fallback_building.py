@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
+from flashblocks.actors.execution.engine_api.payload_source import UnexpectedIndex
 from flashblocks.actors.execution.live_chain import LiveChain
-from flashblocks.actors.execution.payload_source import UnexpectedIndex
 from flashblocks.builder.budget import BlockLimits, flashblock_budget
 from flashblocks.builder.flashblock_builder import BuiltFlashblock, FlashblockBuilder
 from flashblocks.execution.block.open_block import OpenBlock

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
+from flashblocks.actors.execution.engine_api.payload_source import UnknownPayload
 from flashblocks.actors.execution.live_chain import LiveChain
-from flashblocks.actors.execution.payload_source import UnknownPayload
 from flashblocks.actors.fallback_el.fallback_building import (
     build_fallback_flashblock,
     create_flashblock_builder,

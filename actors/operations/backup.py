@@ -25,7 +25,7 @@ from flashblocks.actors.cluster.storage.data_directory import BACKUP_MANIFEST_FI
 from flashblocks.actors.component.chain_files import CHAIN_FILE, FORK_FILE
 from flashblocks.actors.component.restored_data import EXECUTION_DATA, RESTORED_DIRECTORY
 from flashblocks.actors.component.startup_progress import ProgressReporter
-from flashblocks.actors.execution.chain_loader import CHAIN_DIRECTORY
+from flashblocks.actors.execution.store.chain_loader import CHAIN_DIRECTORY
 from flashblocks.actors.external.programs import L1_CHAIN_FILE, ROLLUP_FILE
 from flashblocks.actors.l1.storage import TRANSACTIONS_FILE
 from flashblocks.actors.op_node.deposits import DEPOSITS_FILE, DROPPED_FILE

@@ -17,17 +17,17 @@ from prometheus_client import CollectorRegistry
 
 from flashblocks.actors.component.chain_files import read_jwt_secret
 from flashblocks.actors.component.trusted_proxies import trusted_proxies
-from flashblocks.actors.execution.call_executor import CallExecutor
-from flashblocks.actors.execution.calls import RpcCalls
-from flashblocks.actors.execution.debug_raw import RpcDebugRaw
-from flashblocks.actors.execution.debug_trace import RpcDebugTrace
-from flashblocks.actors.execution.engine_fallbacks import report_engine_fallbacks
-from flashblocks.actors.execution.fork_rpc import ForkStateLoader
+from flashblocks.actors.execution.evm.engine_fallbacks import report_engine_fallbacks
 from flashblocks.actors.execution.garbage_collection import collect_between_blocks
-from flashblocks.actors.execution.genesis_import import load_genesis_file
-from flashblocks.actors.execution.historical_states import HistoricalStateReader
-from flashblocks.actors.execution.pre_fork_proxy import PreForkProxy
-from flashblocks.actors.execution.reads import RpcReads
+from flashblocks.actors.execution.rpc.call_executor import CallExecutor
+from flashblocks.actors.execution.rpc.calls import RpcCalls
+from flashblocks.actors.execution.rpc.debug_raw import RpcDebugRaw
+from flashblocks.actors.execution.rpc.debug_trace import RpcDebugTrace
+from flashblocks.actors.execution.rpc.fork_state import ForkStateLoader
+from flashblocks.actors.execution.rpc.historical_states import HistoricalStateReader
+from flashblocks.actors.execution.rpc.pre_fork_proxy import PreForkProxy
+from flashblocks.actors.execution.rpc.reads import RpcReads
+from flashblocks.actors.execution.store.genesis_import import load_genesis_file
 from flashblocks.actors.fork.reader import open_reader
 from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected

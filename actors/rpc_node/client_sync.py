@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from flashblocks.actors.component.tasks import Tasks
-from flashblocks.actors.execution.state_sync import StateSync
+from flashblocks.actors.execution.sync.state_sync import StateSync
 from flashblocks.actors.links.jsonrpc.block_fetcher import BlockFetcher
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import (

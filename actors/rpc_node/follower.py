@@ -17,8 +17,8 @@ import msgspec
 from prometheus_client import CollectorRegistry
 
 from flashblocks.actors.component.tasks import Tasks
-from flashblocks.actors.execution.state_sync import StateSync
-from flashblocks.actors.execution.sync_status import SyncStatus
+from flashblocks.actors.execution.sync.state_sync import StateSync
+from flashblocks.actors.execution.sync.sync_status import SyncStatus
 from flashblocks.actors.links.jsonrpc.execution_peers import ExecutionPeers
 from flashblocks.actors.links.platform import Platform
 from flashblocks.actors.rpc_node.client_sync import ClientHeads, ClientSync

@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import TypeVar
 
-from flashblocks.actors.execution.chain_loader import Genesis, open_chain
+from flashblocks.actors.execution.store.chain_loader import Genesis, open_chain
 from flashblocks.actors.execution.warm_up import load_interpreter_when_idle, warm_up
 from flashblocks.actors.links.platform import Platform
 from flashblocks.execution.chain.chain import HeadChange, ImportResult, UnknownBlock

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from flashblocks.actors.execution.call_executor import CallExecutor
-from flashblocks.actors.execution.calls import run_with_timeout
-from flashblocks.actors.execution.view import ChainView
+from flashblocks.actors.execution.rpc.call_executor import CallExecutor
+from flashblocks.actors.execution.rpc.calls import run_with_timeout
+from flashblocks.actors.execution.rpc.view import ChainView
 from flashblocks.actors.links.jsonrpc.limits import CallLimits
 from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.rpc_node.simulate import infer_block_time_s, parse_simulation, simulate

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 import orjson
 from prometheus_client import CollectorRegistry, Gauge
 
-from flashblocks.actors.execution.reads import RpcReads
+from flashblocks.actors.execution.rpc.reads import RpcReads
 from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.links.jsonrpc.parsing import encode_bounded
 from flashblocks.actors.links.jsonrpc.server import Method

@@ -7,8 +7,8 @@ from typing import Any
 import msgspec
 import orjson
 
-from flashblocks.actors.execution.calls import RpcCalls
-from flashblocks.actors.execution.reads import RpcReads
+from flashblocks.actors.execution.rpc.calls import RpcCalls
+from flashblocks.actors.execution.rpc.reads import RpcReads
 from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.primitives.signing import sign_transaction

@@ -9,8 +9,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Container
 
-from flashblocks.actors.execution.historical_states import HistoricalStateReader
-from flashblocks.actors.execution.view import ChainView
+from flashblocks.actors.execution.rpc.historical_states import HistoricalStateReader
+from flashblocks.actors.execution.rpc.view import ChainView
 from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.rpc_node.follower import PreconfFollower
 from flashblocks.execution.primitives.header import Header

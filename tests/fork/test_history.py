@@ -7,7 +7,7 @@ import aiohttp
 import pytest
 
 from flashblocks.actors.cluster.plan import SINGLE_FLASHBLOCK_BLOCK_TIME_S
-from flashblocks.actors.execution.pre_fork_proxy import ROUTES, ByBlock, ByTransaction
+from flashblocks.actors.execution.rpc.pre_fork_proxy import ROUTES, ByBlock, ByTransaction
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.wire.hexadecimal import data

@@ -13,7 +13,7 @@ import pytest
 
 from flashblocks.actors.cluster.plan import SINGLE_FLASHBLOCK_BLOCK_TIME_S
 from flashblocks.actors.cluster.storage.forked_chain import install_fork
-from flashblocks.actors.execution.pre_fork_proxy import ROUTES
+from flashblocks.actors.execution.rpc.pre_fork_proxy import ROUTES
 from flashblocks.actors.fork.bootstrap import ForkOptions, prepare_fork
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
 from flashblocks.execution.accounts import TEST_ACCOUNTS

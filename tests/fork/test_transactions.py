@@ -7,7 +7,8 @@ from typing import Any
 import pytest
 
 from flashblocks.actors.cluster.plan import SINGLE_FLASHBLOCK_BLOCK_TIME_S
-from flashblocks.actors.execution import calls, fork_prefetch
+from flashblocks.actors.execution.fork import prefetch
+from flashblocks.actors.execution.rpc import calls
 from flashblocks.actors.fork.reader import ForkReader
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from flashblocks.actors.rpc_node import deposit_injector
@@ -103,7 +104,7 @@ async def test_slots_of_the_time_and_number_are_fetched_from_an_endpoint_slower_
 
 
 async def test_transactions_that_move_each_others_slots_all_succeed(tmp_path, monkeypatch):
-    monkeypatch.setattr(fork_prefetch, "FUTILE_PREFETCHES_MAX", 4)
+    monkeypatch.setattr(prefetch, "FUTILE_PREFETCHES_MAX", 4)
     live = live_exchange().live
     counter = deploy_writer(live, "counter", {slot: 100 + slot for slot in range(1, 20)})
     senders = [*(data(account.address) for account in TEST_ACCOUNTS), IMPERSONATED, data(b"\x67" * 20)]
@@ -181,7 +182,7 @@ async def test_sender_is_told_if_a_transaction_cannot_be_served(tmp_path):
 
 
 async def test_sender_is_told_if_its_slots_change_faster_than_they_are_fetched(tmp_path, monkeypatch):
-    monkeypatch.setattr(fork_prefetch, "FUTILE_PREFETCHES_MAX", 3)
+    monkeypatch.setattr(prefetch, "FUTILE_PREFETCHES_MAX", 3)
     monkeypatch.setattr(deposit_injector, "FORK_TRIES_MAX", 2)
     live = live_exchange().live
     contract = deploy_writer(live, "block_hash")

@@ -111,7 +111,7 @@ def prepare_data_directory(
     write_secret(data_dir / RAFT_PASSWORD_FILE)
     _write_json_files(data_dir, files)
     if imported is not None and is_large_file(data_dir / GENESIS_FILE):
-        from flashblocks.actors.execution.genesis_import import save_genesis_state
+        from flashblocks.actors.execution.store.genesis_import import save_genesis_state
 
         try:
             save_genesis_state(data_dir / GENESIS_FILE, *imported, progress)

@@ -9,7 +9,7 @@ from typing import Any, Protocol
 
 import msgspec
 
-from flashblocks.actors.execution.fork_discovery import UNPREDICTABLE_STATE
+from flashblocks.actors.execution.fork.discovery import UNPREDICTABLE_STATE
 from flashblocks.actors.links.client_list import ClientList
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
 from flashblocks.actors.links.jsonrpc.fan_out import ask_all

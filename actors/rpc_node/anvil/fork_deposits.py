@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
-from flashblocks.actors.execution.fork_discovery import UNPREDICTABLE_STATE, StateDiscovery
-from flashblocks.actors.execution.view import ChainView
+from flashblocks.actors.execution.fork.discovery import UNPREDICTABLE_STATE, StateDiscovery
+from flashblocks.actors.execution.rpc.view import ChainView
 from flashblocks.actors.fork.endpoints import ForkFetchError
 from flashblocks.actors.fork.reader import ForkReader
 from flashblocks.execution.errors import MissingState

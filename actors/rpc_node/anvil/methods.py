@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
-from flashblocks.actors.execution.call_executor import CallExecutor
-from flashblocks.actors.execution.calls import RpcCalls
-from flashblocks.actors.execution.reads import RpcReads
+from flashblocks.actors.execution.rpc.call_executor import CallExecutor
+from flashblocks.actors.execution.rpc.calls import RpcCalls
+from flashblocks.actors.execution.rpc.reads import RpcReads
 from flashblocks.actors.fork.reader import ForkReader
 from flashblocks.actors.links.jsonrpc.operator_methods import Operators, restrict_to_operators
 from flashblocks.actors.links.jsonrpc.server import Method

@@ -5,8 +5,8 @@ from __future__ import annotations
 from secrets import randbits
 from typing import Any
 
-from flashblocks.actors.execution.reads import RpcReads
-from flashblocks.actors.execution.view import ChainView
+from flashblocks.actors.execution.rpc.reads import RpcReads
+from flashblocks.actors.execution.rpc.view import ChainView
 from flashblocks.actors.fork.endpoints import display_names
 from flashblocks.actors.fork.reader import ForkFile
 from flashblocks.actors.links.jsonrpc.server import Method

@@ -5,8 +5,8 @@ from __future__ import annotations
 from itertools import product
 from typing import Any
 
-from flashblocks.actors.execution.calls import RpcCalls
-from flashblocks.actors.execution.reads import RpcReads
+from flashblocks.actors.execution.rpc.calls import RpcCalls
+from flashblocks.actors.execution.rpc.reads import RpcReads
 from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.actors.rpc_node.anvil.arguments import parse_quantity
 from flashblocks.actors.rpc_node.anvil.deposit_injector import DepositInjector

@@ -14,8 +14,8 @@ from functools import partial
 
 import orjson
 
-from flashblocks.actors.execution.call_executor import CallExecutor
-from flashblocks.actors.execution.view import ChainView
+from flashblocks.actors.execution.rpc.call_executor import CallExecutor
+from flashblocks.actors.execution.rpc.view import ChainView
 from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.actors.rpc_node.dev.miner import RpcMiner
 from flashblocks.execution.block.genesis_files import read_genesis

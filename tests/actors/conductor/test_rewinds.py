@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from flashblocks.actors.conductor import rewinds
-from flashblocks.actors.execution import state_sync
+from flashblocks.actors.execution.sync import state_sync
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import OLDEST_STATE_METHOD
 from flashblocks.chaos.simulation.real_execution import RealExecution

@@ -22,7 +22,7 @@ import pytest
 import structlog
 
 from flashblocks.actors.component.crash_report import CRASH_FILE, record_crashes
-from flashblocks.actors.execution.chain_loader import DAMAGED_DIRECTORY, open_chain
+from flashblocks.actors.execution.store.chain_loader import DAMAGED_DIRECTORY, open_chain
 from flashblocks.chaos.full_disk import fill_file_system, mount_group_disks
 from flashblocks.execution.chain.database import CODE, DATABASE_FILE, Database
 from flashblocks.execution.chain.persistence import DAMAGE_FILE, FAILED_CHECKPOINTS_MAX

@@ -12,7 +12,7 @@ import pytest
 
 from flashblocks.actors.cluster.plan import ClusterOptions
 from flashblocks.actors.cluster.storage.data_directory import prepare_data_directory
-from flashblocks.actors.execution.chain_loader import open_chain
+from flashblocks.actors.execution.store.chain_loader import open_chain
 from flashblocks.actors.op_node.actor import load_chain
 from flashblocks.actors.op_node.settings import Settings
 from flashblocks.execution.block.genesis import load_genesis

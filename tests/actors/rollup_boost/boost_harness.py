@@ -19,8 +19,8 @@ from websockets.asyncio.client import connect
 from flashblocks.actors.builder.actor import Builder
 from flashblocks.actors.builder.actor import Settings as BuilderSettings
 from flashblocks.actors.execution.client import ClientRole, ExecutionClient
+from flashblocks.actors.execution.engine_api.payload_source import UnknownPayload
 from flashblocks.actors.execution.live_chain import LiveChain
-from flashblocks.actors.execution.payload_source import UnknownPayload
 from flashblocks.actors.execution.settings import ExecutionSettings
 from flashblocks.actors.fallback_el.actor import FallbackEl
 from flashblocks.actors.fallback_el.actor import Settings as ElSettings

@@ -4,7 +4,7 @@ from functools import partial
 
 import pytest
 
-from flashblocks.actors.execution import state_sync
+from flashblocks.actors.execution.sync import state_sync
 from flashblocks.actors.rpc_node import client_sync
 from flashblocks.actors.websocket_proxy import actor as proxy
 from flashblocks.chaos.simulation import cluster as clusters

@@ -1,0 +1,1 @@
+"""The Engine API of an execution client."""

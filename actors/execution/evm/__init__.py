@@ -1,0 +1,1 @@
+"""Loads the EVM engine and the native libraries, and watches over them."""

@@ -1,0 +1,1 @@
+"""Finds and fetches the live chain's state that the transactions of a forked chain need."""

@@ -1,0 +1,470 @@
+"""The read-only `eth_*` methods for blocks, transactions, receipts, accounts, logs and fees.
+
+Execution clients and the rpc-node share these handlers. Their chain views decide what `pending` means.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Awaitable, Callable
+from typing import Any, TypeVar
+
+from flashblocks.actors.execution.rpc.view import ChainView
+from flashblocks.actors.execution.time_slicing import StepRunner, Steps, as_single_step
+from flashblocks.actors.links.jsonrpc.server import Method
+from flashblocks.execution.block.fees import next_base_fee
+from flashblocks.execution.primitives.keccak import keccak256
+from flashblocks.execution.primitives.transaction import Transaction
+from flashblocks.execution.rpc.arguments import (
+    PENDING,
+    BlockId,
+    LogFilter,
+    parse_address,
+    parse_block_id,
+    parse_log_filter,
+    parse_proof_keys,
+    parse_slot,
+    parse_slots,
+)
+from flashblocks.execution.rpc.chain_config import chain_config
+from flashblocks.execution.rpc.fee_history import (
+    FEE_HISTORY_BLOCKS_MAX,
+    fee_history,
+    read_percentiles,
+    suggested_tip,
+)
+from flashblocks.execution.rpc.proofs import STORAGE_KEYS_MAX, account_proof
+from flashblocks.execution.rpc.serialization import (
+    RpcBlock,
+    block_json,
+    header_json,
+    included_transaction_json,
+    logs_json,
+    receipt_json,
+    receipts_json,
+    transaction_json,
+)
+from flashblocks.wire.hexadecimal import data, quantity, to_bytes, to_int, to_object
+from flashblocks.wire.jsonrpc import INVALID_PARAMS, LIMIT_EXCEEDED, SERVER_ERROR, RpcError
+
+T = TypeVar("T")
+
+HASHED_BYTES_MAX = 128 * 1024
+INLINE_FORMAT_TRANSACTIONS_MAX = 32
+LOGS_MAX = 20_000
+LOGS_S_MAX = 5.0
+
+
+class RpcReads:
+    """The read-only RPC handlers on one chain view.
+
+    Args:
+        run: Runs long work, in slices on the event loop or in a worker thread.
+        pool_nonce: Given a sender and a nonce, returns the first nonce from there on that the pool does not have.
+        pooled_transaction: Returns a transaction that no block contains yet, by hash.
+        clock: A monotonic clock in seconds, which limits the duration of a log query.
+    """
+
+    def __init__(
+        self,
+        view: ChainView,
+        run: StepRunner,
+        pool_nonce: Callable[[bytes, int], Awaitable[int]],
+        pooled_transaction: Callable[[bytes], Awaitable[Transaction | None]],
+        clock: Callable[[], float] = time.monotonic,
+    ) -> None:
+        self._clock = clock
+        self._view = view
+        self._run = run
+        self._pool_nonce = pool_nonce
+        self._pooled_transaction = pooled_transaction
+        self._cached_tip = (b"", 0)
+
+    def methods(self) -> dict[str, Method]:
+        """Return the handlers by RPC method name."""
+        return {
+            "web3_sha3": self.sha3,
+            "net_version": self.net_version,
+            "net_listening": self.listening,
+            "net_peerCount": self.peer_count,
+            "eth_chainId": self.chain_id,
+            "eth_config": self.config,
+            "eth_accounts": self.accounts,
+            "eth_blockNumber": self.block_number,
+            "eth_capabilities": self.capabilities,
+            "eth_coinbase": self.coinbase,
+            "eth_gasPrice": self.gas_price,
+            "eth_baseFee": self.base_fee,
+            "eth_maxPriorityFeePerGas": self.max_priority_fee,
+            "eth_blobBaseFee": self.blob_base_fee,
+            "eth_feeHistory": self.fee_history,
+            "eth_getBlockByNumber": self.block_by_number,
+            "eth_getBlockByHash": self.block_by_hash,
+            "eth_getHeaderByNumber": self.header_by_number,
+            "eth_getHeaderByHash": self.header_by_hash,
+            "eth_getBlockTransactionCountByNumber": self.transaction_count_by_number,
+            "eth_getBlockTransactionCountByHash": self.transaction_count_by_hash,
+            "eth_getUncleCountByBlockNumber": self.uncle_count_by_number,
+            "eth_getUncleCountByBlockHash": self.uncle_count_by_hash,
+            "eth_getBlockReceipts": self.block_receipts,
+            "eth_getTransactionByHash": self.transaction_by_hash,
+            "eth_getRawTransactionByHash": self.raw_transaction_by_hash,
+            "eth_getTransactionByBlockNumberAndIndex": self.transaction_by_number_and_index,
+            "eth_getTransactionByBlockHashAndIndex": self.transaction_by_hash_and_index,
+            "eth_getRawTransactionByBlockNumberAndIndex": self.raw_transaction_by_number_and_index,
+            "eth_getRawTransactionByBlockHashAndIndex": self.raw_transaction_by_hash_and_index,
+            "eth_getTransactionReceipt": self.receipt,
+            "eth_getBalance": self.balance,
+            "eth_getTransactionCount": self.nonce,
+            "eth_getCode": self.code,
+            "eth_getStorageAt": self.storage,
+            "eth_getStorageValues": self.storage_values,
+            "eth_getAccountInfo": self.account_info,
+            "eth_getProof": self.proof,
+            "eth_getLogs": self.logs,
+        }
+
+    # Chain information
+
+    async def sha3(self, value: str) -> str:
+        """web3_sha3: return the Keccak-256 hash of the bytes."""
+        raw = to_bytes(value)
+        if len(raw) > HASHED_BYTES_MAX:
+            raise RpcError(INVALID_PARAMS, f"data too large: at most {HASHED_BYTES_MAX} bytes")
+        return data(keccak256(raw))
+
+    async def net_version(self) -> str:
+        """net_version: return the chain id in decimal."""
+        return str(self._view.spec.chain_id)
+
+    async def listening(self) -> bool:
+        """net_listening: always true. The node has no peer-to-peer network, but it is serving."""
+        return True
+
+    async def peer_count(self) -> str:
+        """net_peerCount: always zero, because blocks come from execution clients over RPC."""
+        return "0x0"
+
+    async def chain_id(self) -> str:
+        """eth_chainId (EIP-695)."""
+        return quantity(self._view.spec.chain_id)
+
+    async def config(self) -> dict[str, Any]:
+        """eth_config (EIP-7910): return the fork rules at the head and the scheduled ones."""
+        chain = self._view.chain
+        genesis = chain.by_number(chain.genesis_number)
+        assert genesis is not None, "every chain keeps its first block"
+        return chain_config(chain.spec, genesis.header, chain.head.header.timestamp)
+
+    async def accounts(self) -> list[str]:
+        """eth_accounts: always empty, because an execution client holds no keys."""
+        return []
+
+    async def block_number(self) -> str:
+        """eth_blockNumber: return the number of the `latest` block."""
+        return quantity((await self._view.latest()).number)
+
+    async def coinbase(self) -> str:
+        """eth_coinbase: return the fee recipient of the head block."""
+        return data(self._view.chain.head.header.fee_recipient)
+
+    async def capabilities(self) -> dict[str, Any]:
+        """eth_capabilities: return the oldest block for each kind of data."""
+        head, kept = await self._view.latest(), self._view.states_kept
+        chain = self._view.chain
+        oldest = 0 if chain.earliest_number == chain.genesis_number else chain.earliest_number
+        blocks: dict[str, Any] = {"disabled": False, "oldestBlock": quantity(oldest)}
+        if (oldest_state := chain.oldest_state_number()) > chain.genesis_number:
+            oldest = oldest_state  # after a state sync or a rewind, it is above the oldest block
+        states = {**blocks, "oldestBlock": quantity(oldest)}
+        if kept is not None:
+            window = {"type": "window", "retentionBlocks": quantity(kept)}
+            states = {**blocks, "oldestBlock": quantity(max(oldest, head.number - kept)), "deleteStrategy": window}
+        return {
+            "head": {"number": quantity(head.number), "hash": data(head.hash)},
+            **dict.fromkeys(("tx", "logs", "receipts", "blocks"), blocks),
+            **dict.fromkeys(("state", "stateproofs"), states),
+        }
+
+    # Fees
+
+    async def gas_price(self) -> str:
+        """eth_gasPrice: return the next block's base fee plus the suggested tip."""
+        return quantity(next_base_fee(self._view.spec, self._view.chain.head.header) + self._tip())
+
+    async def base_fee(self) -> str:
+        """eth_baseFee: return the next block's base fee."""
+        return quantity(next_base_fee(self._view.spec, self._view.chain.head.header))
+
+    async def max_priority_fee(self) -> str:
+        """eth_maxPriorityFeePerGas: return a tip that is likely to be included."""
+        return quantity(self._tip())
+
+    async def blob_base_fee(self) -> str:
+        """eth_blobBaseFee: always the minimum, because OP chains have no blob transactions."""
+        return "0x1"
+
+    def _tip(self) -> int:
+        """Return the suggested tip, computed once per block because a block may have thousands of transactions."""
+        head = self._view.chain.head
+        if self._cached_tip[0] != head.hash:
+            self._cached_tip = head.hash, suggested_tip(head)
+        return self._cached_tip[1]
+
+    async def fee_history(self, count: Any, newest: Any = "latest", percentiles: Any = None) -> dict[str, Any]:
+        """eth_feeHistory. If the last block is the open one, its gas usage so far is reported."""
+        wanted = count if isinstance(count, int) and not isinstance(count, bool) else to_int(count)
+        values = read_percentiles(percentiles)
+        found = await self._view.find_state_block(parse_block_id(newest))
+        if found is None:
+            raise RpcError(SERVER_ERROR, f"request beyond head block: requested {newest}, head {self._head_number()}")
+        if wanted == 0:
+            return {"oldestBlock": "0x0", "gasUsedRatio": None}
+        first = max(self._view.chain.earliest_number, found.number - min(max(wanted, 1), FEE_HISTORY_BLOCKS_MAX) + 1)
+        if first == found.number and found.transaction_count <= INLINE_FORMAT_TRANSACTIONS_MAX:
+            return fee_history(self._view.spec, [found], values)  # as clients ask before each transaction
+
+        def steps() -> Steps[dict[str, Any]]:
+            blocks: list[RpcBlock] = []
+            for number in range(first, found.number):
+                block = self._view.chain.by_number(number)
+                if block is not None:
+                    blocks.append(block)
+                yield None
+            return fee_history(self._view.spec, [*blocks, found], values)
+
+        result: dict[str, Any] = await self._run(steps())
+        return result
+
+    def _head_number(self) -> int:
+        return self._view.chain.head.number
+
+    # Blocks
+
+    async def block_by_number(self, number: Any, full: bool = False) -> dict[str, Any] | None:
+        """eth_getBlockByNumber; the pending block has a hash of zeros."""
+        found = await self._view.block(number)
+        return None if found is None else await self._format_block(found, lambda: block_json(found, full=full))
+
+    async def block_by_hash(self, block_hash: str, full: bool = False) -> dict[str, Any] | None:
+        """eth_getBlockByHash. The open block has no hash yet and is not found."""
+        found = self._view.chain.block(to_bytes(block_hash, 32))
+        return None if found is None else await self._format_block(found, lambda: block_json(found, full=full))
+
+    async def header_by_number(self, number: Any) -> dict[str, Any] | None:
+        """geth's eth_getHeaderByNumber."""
+        return _header(await self._view.block(number))
+
+    async def header_by_hash(self, block_hash: str) -> dict[str, Any] | None:
+        """geth's eth_getHeaderByHash."""
+        return _header(self._view.chain.block(to_bytes(block_hash, 32)))
+
+    async def transaction_count_by_number(self, number: Any) -> str | None:
+        """eth_getBlockTransactionCountByNumber."""
+        return _count(await self._view.block(number))
+
+    async def transaction_count_by_hash(self, block_hash: str) -> str | None:
+        """eth_getBlockTransactionCountByHash."""
+        return _count(self._view.chain.block(to_bytes(block_hash, 32)))
+
+    async def uncle_count_by_number(self, number: Any) -> str | None:
+        """eth_getUncleCountByBlockNumber: zero for every known block."""
+        return None if await self._view.block(number) is None else "0x0"
+
+    async def uncle_count_by_hash(self, block_hash: str) -> str | None:
+        """eth_getUncleCountByBlockHash: zero for every known block."""
+        return None if self._view.chain.block(to_bytes(block_hash, 32)) is None else "0x0"
+
+    async def block_receipts(self, number: Any) -> list[dict[str, Any]] | None:
+        """eth_getBlockReceipts, pending included."""
+        found = await self._view.block(number)
+        if found is not None and found.transactions:
+            self._view.find_transaction_for_caller(found.transactions[-1].hash)
+        return None if found is None else await self._format_block(found, lambda: receipts_json(found))
+
+    async def _format_block(self, block: RpcBlock, to_json: Callable[[], T]) -> T:
+        """Format a small block inline, and a large one through `run`, where it is scheduled fairly with other calls."""
+        if block.transaction_count <= INLINE_FORMAT_TRANSACTIONS_MAX:
+            return to_json()
+        result: T = await self._run(as_single_step(to_json))
+        return result
+
+    # Transactions
+
+    async def transaction_by_hash(self, tx_hash: str) -> dict[str, Any] | None:
+        """eth_getTransactionByHash: search sealed, then preconfirmed, then pooled transactions."""
+        wanted = to_bytes(tx_hash, 32)
+        location = self._view.find_transaction_for_caller(wanted)
+        if location is not None:
+            return included_transaction_json(*location)
+        pooled = await self._pooled_transaction(wanted)
+        # It may have been included while the ingress was queried.
+        location = self._view.find_transaction_for_caller(wanted)
+        if location is not None:
+            return included_transaction_json(*location)
+        return None if pooled is None else transaction_json(pooled)
+
+    async def raw_transaction_by_hash(self, tx_hash: str) -> str | None:
+        """eth_getRawTransactionByHash: return the encoded transaction."""
+        wanted = to_bytes(tx_hash, 32)
+        location = self._view.find_transaction(wanted)
+        found = await self._pooled_transaction(wanted) if location is None else location[0].transactions[location[1]]
+        return None if found is None else data(found.raw)
+
+    async def transaction_by_number_and_index(self, number: Any, index: str) -> dict[str, Any] | None:
+        """eth_getTransactionByBlockNumberAndIndex."""
+        return _transaction_at(await self._view.block(number), to_int(index))
+
+    async def transaction_by_hash_and_index(self, block_hash: str, index: str) -> dict[str, Any] | None:
+        """eth_getTransactionByBlockHashAndIndex."""
+        return _transaction_at(self._view.chain.block(to_bytes(block_hash, 32)), to_int(index))
+
+    async def raw_transaction_by_number_and_index(self, number: Any, index: str) -> str | None:
+        """geth's eth_getRawTransactionByBlockNumberAndIndex."""
+        return _raw_transaction_at(await self._view.block(number), to_int(index))
+
+    async def raw_transaction_by_hash_and_index(self, block_hash: str, index: str) -> str | None:
+        """geth's eth_getRawTransactionByBlockHashAndIndex."""
+        return _raw_transaction_at(self._view.chain.block(to_bytes(block_hash, 32)), to_int(index))
+
+    async def receipt(self, tx_hash: str) -> dict[str, Any] | None:
+        """eth_getTransactionReceipt: return the sealed receipt, or else the preconfirmed one."""
+        location = self._view.find_transaction_for_caller(to_bytes(tx_hash, 32))
+        return None if location is None else receipt_json(*location)
+
+    # Accounts
+
+    async def balance(self, account: str, block: Any = None) -> str:
+        """eth_getBalance in wei."""
+        _, state = await self._view.state(block)
+        return quantity(state.balance(parse_address(account)))
+
+    async def nonce(self, account: str, block: Any = None) -> str:
+        """eth_getTransactionCount. `pending` includes preconfirmed and pooled transactions."""
+        owner = parse_address(account)
+        _, state = await self._view.state(block)
+        nonce = state.nonce(owner)
+        if parse_block_id(block) == PENDING:
+            nonce = await self._pool_nonce(owner, nonce)
+        return quantity(nonce)
+
+    async def code(self, account: str, block: Any = None) -> str:
+        """eth_getCode."""
+        _, state = await self._view.state(block)
+        return data(state.code(parse_address(account)))
+
+    async def storage(self, account: str, position: str, block: Any = None) -> str:
+        """eth_getStorageAt: the 32-byte word."""
+        _, state = await self._view.state(block)
+        return data(state.storage(parse_address(account), parse_slot(position)).to_bytes(32, "big"))
+
+    async def storage_values(self, wanted: Any, block: Any = None) -> dict[str, list[str]]:
+        """eth_getStorageValues: return storage slots of several accounts at once."""
+        requested = {
+            owner: (parse_address(owner), parse_slots(keys)) for owner, keys in to_object(wanted, "requests").items()
+        }
+        count = sum(len(positions) for _, positions in requested.values())
+        if not count:
+            raise RpcError(INVALID_PARAMS, "empty request")
+        if count > STORAGE_KEYS_MAX:
+            raise RpcError(INVALID_PARAMS, f"too many slots: have {count}, at most {STORAGE_KEYS_MAX}")
+        _, state = await self._view.state(block)
+        return {
+            owner: [data(state.storage(account, position).to_bytes(32, "big")) for position in positions]
+            for owner, (account, positions) in requested.items()
+        }
+
+    async def account_info(self, account: str, block: Any = None) -> dict[str, str]:
+        """eth_getAccountInfo: return balance, nonce and code. Foundry uses it instead of three separate calls."""
+        owner = parse_address(account)
+        _, state = await self._view.state(block)
+        return {
+            "balance": quantity(state.balance(owner)),
+            "nonce": quantity(state.nonce(owner)),
+            "code": data(state.code(owner)),
+        }
+
+    async def proof(self, account: str, keys: Any, block: Any = None) -> dict[str, Any]:
+        """eth_getProof (EIP-1186): return the account and slots with their Merkle proofs, also for `pending`."""
+        owner = parse_address(account)
+        requested = parse_proof_keys(keys)
+        # Unlike other state reads, a proof must match the root of exactly this block.
+        found = await self._view.block(block)
+        if found is None:
+            raise RpcError(SERVER_ERROR, "header not found")
+        state = await self._view.state_after(found)
+        return dict(await self._run(as_single_step(lambda: account_proof(state, owner, requested))))
+
+    # Logs
+
+    async def logs(self, criteria: Any = None) -> list[dict[str, Any]]:
+        """eth_getLogs. A range that ends at `pending` returns the preconfirmed logs after the sealed ones.
+
+        A numeric start above a tag such as `latest` gives an empty list, because pollers continue from the block after
+        their last one.
+        """
+        wanted = parse_log_filter(criteria)
+        if wanted.block_hash is not None:
+            found = self._view.chain.block(wanted.block_hash)
+            if found is None:
+                raise RpcError(SERVER_ERROR, "unknown block")
+            return await self._format_block(found, lambda: logs_json(found, wanted))
+        first, last = await self._view.find_block(wanted.from_block), await self._view.find_block(wanted.to_block)
+        start = _height(first, wanted.from_block, self._head_number())
+        end = _height(last, wanted.to_block, self._head_number())
+        if start > end and wanted.from_block.number is not None and wanted.to_block.number is None:
+            return []
+        if start > end:
+            raise RpcError(INVALID_PARAMS, "invalid block range params")
+        if last is None:
+            text = f"block range extends beyond current head block: requested {end}, head {self._head_number()}"
+            raise RpcError(INVALID_PARAMS, text)
+        result: list[dict[str, Any]] = await self._run(self._collect_logs(wanted, start, last))
+        return result
+
+    def _collect_logs(self, wanted: LogFilter, start: int, last: RpcBlock) -> Steps[list[dict[str, Any]]]:
+        self._view.check_not_pruned(start, last.number)
+        began = self._clock()
+        collected = list[dict[str, Any]]()
+        for number in self._view.chain.heights_with_logs(wanted.addresses, start, last.number):
+            block = last if number == last.number else self._view.by_number(number)
+            if block is None:
+                raise RpcError(SERVER_ERROR, "unknown block")
+            collected += logs_json(block, wanted)
+            if len(collected) > LOGS_MAX:
+                text = f"query returned more than {LOGS_MAX} results"
+                raise RpcError(LIMIT_EXCEEDED, text + _suggested_range(start, number - 1))
+            if self._clock() - began > LOGS_S_MAX and number < last.number:
+                raise RpcError(LIMIT_EXCEEDED, "query timeout exceeded" + _suggested_range(start, number))
+            yield None
+        return collected
+
+
+def _suggested_range(first: int, last: int) -> str:
+    """Return the error suffix that indexers such as Ponder parse to retry with a smaller range."""
+    return f"; this block range should work: [{first:#x}, {last:#x}]" if last >= first else ""
+
+
+def _header(found: RpcBlock | None) -> dict[str, Any] | None:
+    return None if found is None else header_json(found.header, found.hash)
+
+
+def _count(found: RpcBlock | None) -> str | None:
+    return None if found is None else quantity(found.transaction_count)
+
+
+def _transaction_at(found: RpcBlock | None, position: int) -> dict[str, Any] | None:
+    return None if found is None or position >= found.transaction_count else included_transaction_json(found, position)
+
+
+def _raw_transaction_at(found: RpcBlock | None, position: int) -> str | None:
+    return None if found is None or position >= found.transaction_count else data(found.transactions[position].raw)
+
+
+def _height(found: RpcBlock | None, name: BlockId, head: int) -> int:
+    """Return the number of a found or future block. Raises RpcError for any other missing block."""
+    if found is not None:
+        return found.number
+    if name.number is not None and name.number > head:
+        return name.number
+    raise RpcError(SERVER_ERROR, "unknown block")

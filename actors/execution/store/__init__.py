@@ -1,0 +1,1 @@
+"""Opens a client's chain store and genesis."""

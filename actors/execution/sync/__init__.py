@@ -1,0 +1,1 @@
+"""Catching up with peers: backfill of blocks, and state sync."""

@@ -1,0 +1,167 @@
+"""`debug_trace…` on real blocks: re-execution gives the original results, in any block."""
+
+import asyncio
+import threading
+from collections.abc import AsyncIterator
+from dataclasses import replace
+from typing import Any
+
+import orjson
+import pytest
+
+from flashblocks.actors.execution.rpc.call_executor import CallExecutor
+from flashblocks.actors.execution.rpc.calls import RpcCalls
+from flashblocks.actors.execution.rpc.debug_trace import RpcDebugTrace
+from flashblocks.actors.execution.rpc.view import ChainView
+from flashblocks.actors.links.jsonrpc.limits import CallLimits
+from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
+from flashblocks.chaos import erc20
+from flashblocks.execution.accounts import TEST_ACCOUNTS
+from flashblocks.execution.chain.chain import Chain
+from flashblocks.execution.primitives.keccak import keccak256
+from flashblocks.execution.primitives.signing import sign_transaction
+from flashblocks.execution.rpc.serialization import receipt_json
+from flashblocks.wire.hexadecimal import data
+from flashblocks.wire.jsonrpc import RpcError
+from tests.execution.block_factory import BlockFactory
+from tests.waiting import WAIT_S_MAX, until
+
+FORGE = BlockFactory()
+ALICE = TEST_ACCOUNTS[0]
+BOB = TEST_ACCOUNTS[1]
+CALLS = {"tracer": "callTracer"}
+CHANGES = {"tracer": "prestateTracer", "tracerConfig": {"diffMode": True}}
+
+
+def signed(nonce: int, **fields: Any) -> bytes:
+    return sign_transaction(
+        ALICE.private_key, chain_id=901, nonce=nonce, max_fee_per_gas=10**10, max_priority_fee_per_gas=10**6, **fields
+    )
+
+
+class TraceHarness:
+    """The trace handlers on a chain where block 1 deploys a token and block 2 has two token and one ether transfer."""
+
+    def __init__(self, platform: Platform = REAL_PLATFORM, **limits: Any) -> None:
+        self.chain: Chain = FORGE.chain()
+        self.deploy = signed(0, data=erc20.deployment_code(), gas_limit=erc20.DEPLOY_GAS)
+        self.extend([self.deploy])
+        self.token = self.chain.head.receipts[-1].contract_address or b""
+        moves = [erc20.transfer_calldata(BOB.address, amount) for amount in (5, 7)]
+        gas = erc20.TRANSFER_GAS
+        self.sent = [signed(1 + at, to=self.token, data=move, gas_limit=gas) for at, move in enumerate(moves)]
+        self.sent.append(signed(3, to=BOB.address, value=9))
+        self.extend(self.sent)
+        self.executor, view = CallExecutor(platform=platform), ChainView(self.chain)
+        bounds = CallLimits(**limits)
+        self.methods = RpcDebugTrace(view, self.executor, bounds, RpcCalls(view, self.executor, bounds)).methods()
+
+    def extend(self, transactions: list[bytes]) -> None:
+        head = self.chain.head
+        assert head.state is not None
+        sealed = FORGE.seal(head.header, head.state, transactions)
+        assert self.chain.import_block(sealed.block).status == "VALID"
+        self.chain.set_head(sealed.header.hash)
+
+    async def call(self, method: str, *params: Any) -> Any:
+        return orjson.loads(orjson.dumps(await self.methods[method](*params)))
+
+
+@pytest.fixture
+async def harness() -> AsyncIterator[TraceHarness]:
+    created = TraceHarness()
+    yield created
+    created.executor.close()
+
+
+async def test_block_trace_matches_receipts(harness: TraceHarness) -> None:
+    """Every traced transaction, including the deposit, reports the gas and status of its receipt."""
+    head = harness.chain.head
+    by_number = await harness.call("debug_traceBlockByNumber", "latest", CALLS)
+    assert by_number == await harness.call("debug_traceBlockByHash", data(head.hash), CALLS)
+    assert [entry["txHash"] for entry in by_number] == [data(tx.hash) for tx in head.transactions]
+    for position, entry in enumerate(by_number):
+        receipt = receipt_json(head, position)
+        trace = entry["result"]
+        assert (trace["gasUsed"], trace["from"], trace["to"]) == (receipt["gasUsed"], receipt["from"], receipt["to"])
+        single = await harness.call("debug_traceTransaction", entry["txHash"], CALLS)
+        assert single == trace
+        steps = await harness.call("debug_traceTransaction", entry["txHash"])
+        assert (hex(steps["gas"]), steps["failed"]) == (receipt["gasUsed"], receipt["status"] == "0x0")
+    assert steps["structLogs"] == []  # the last one is a plain transfer
+
+
+async def test_prestate_diff_includes_preceding_transactions(harness: TraceHarness) -> None:
+    changes = await harness.call("debug_traceTransaction", data(keccak256(harness.sent[1])), CHANGES)
+    before, after = (changes[side][data(harness.token)]["storage"].values() for side in ("pre", "post"))
+    assert f"0x{5:064x}" in before, "the prestate includes the previous transfer"
+    assert f"0x{12:064x}" in after
+    assert changes["post"][data(ALICE.address)]["nonce"] == 3
+
+
+async def test_traces_contract_creation(harness: TraceHarness) -> None:
+    trace = await harness.call("debug_traceTransaction", data(keccak256(harness.deploy)), CALLS)
+    assert (trace["type"], trace["to"]) == ("CREATE", data(harness.token))
+    assert harness.chain.head.state is not None
+    code = data(harness.chain.head.state.code(harness.token))
+    assert trace["output"] == code
+    (flat,) = await harness.call("trace_transaction", data(keccak256(harness.deploy)))
+    assert (flat["type"], flat["blockNumber"], flat["transactionPosition"]) == ("create", 1, 1)
+    assert flat["result"] == {"address": data(harness.token), "code": code, "gasUsed": trace["gasUsed"]}
+
+
+async def test_trace_call_at_transaction_index(harness: TraceHarness) -> None:
+    message = {"to": data(harness.token), "data": data(erc20.balance_of_calldata(BOB.address))}
+    for index, balance in ((1, 0), (2, 5), (None, 12)):
+        trace = await harness.call("debug_traceCall", message, "latest", {**CALLS, "txIndex": index})
+        assert int(trace["output"], 16) == balance
+    with pytest.raises(RpcError, match="transaction index 4 out of range"):
+        await harness.call("debug_traceCall", message, "latest", {"txIndex": 4})
+
+
+async def test_timeout_and_not_found_errors(harness: TraceHarness) -> None:
+    loop = {"stateOverrides": {data(BOB.address): {"code": "0x5b5f56"}}, "tracer": "callTracer", "timeout": "100ms"}
+    with pytest.raises(RpcError, match=r"execution aborted \(timeout = 100ms\)"):
+        await harness.call("debug_traceCall", {"to": data(BOB.address), "gas": "0x2faf080"}, "latest", loop)
+    for params, text in (
+        (("debug_traceTransaction", "0x" + "77" * 32), "transaction not found"),
+        (("debug_traceBlockByNumber", "0x0"), "genesis is not traceable"),
+        (("debug_traceBlockByNumber", "0x99"), "block #153 not found"),
+    ):
+        with pytest.raises(RpcError, match=text) as rejected:
+            await harness.call(*params)
+        assert rejected.value.code == -32000
+
+
+async def test_oversized_trace_is_aborted() -> None:
+    harness = TraceHarness(answer_size_bytes_max=1_000)
+    with pytest.raises(RpcError, match="trace too large: more than 1000 bytes") as rejected:
+        await harness.call("debug_traceTransaction", data(keccak256(harness.sent[0])))
+    assert rejected.value.code == -32003
+    harness.executor.close()
+
+
+async def test_tracing_does_not_block_the_event_loop() -> None:
+    """The trace's clock stands still until the event loop has run while the trace is executing."""
+    reads = 0
+    now_s = 0.0
+
+    def clock() -> float:
+        nonlocal reads
+        assert threading.current_thread() is not threading.main_thread()
+        reads += 1
+        if reads == 10:
+            loop_ran.wait(WAIT_S_MAX)
+        return now_s
+
+    loop_ran = threading.Event()
+    harness = TraceHarness(replace(REAL_PLATFORM, monotonic=clock))
+    spinning = {"stateOverrides": {data(BOB.address): {"code": "0x5b5f56"}}, "tracer": "noopTracer", "timeout": "300ms"}
+    call = {"to": data(BOB.address), "gas": "0x2faf080"}
+    tracing = asyncio.ensure_future(harness.call("debug_traceCall", call, "latest", spinning))
+    await until(lambda: reads == 10, "the trace is executing")
+    now_s = 1.0
+    loop_ran.set()
+    with pytest.raises(RpcError, match="timeout = 300ms"):
+        await tracing
+    harness.executor.close()
