@@ -29,7 +29,7 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 from flashblocks.actors.cluster.run_directory import running_clusters
 from flashblocks.actors.external.programs import KNOWN_PROGRAMS
 from flashblocks.chaos import history
-from flashblocks.chaos.evaluation import percentile
+from flashblocks.chaos.checking.evaluation import percentile
 from flashblocks.chaos.history import FaultInjected, FlashblockSeen, HistoryEvent, SealedBlock, TransactionSent
 from flashblocks.chaos.target import DrillTarget
 

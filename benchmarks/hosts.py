@@ -28,10 +28,10 @@ from typing import Any
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient
-from flashblocks.chaos.drill import FaultContext
-from flashblocks.chaos.evaluation import DrillResult, percentile
-from flashblocks.chaos.faults import Fault
-from flashblocks.chaos.load import LoadGenerator, LoadOptions
+from flashblocks.chaos.checking.evaluation import DrillResult, percentile
+from flashblocks.chaos.clients.load import LoadGenerator, LoadOptions
+from flashblocks.chaos.drills.definition import FaultContext
+from flashblocks.chaos.faults.process import Fault
 from flashblocks.tracing import names
 from flashblocks.tracing.durations import METRIC
 from tests.hosts.deployment import EDGE, HEAD, SEQUENCERS, Deployment, deployed

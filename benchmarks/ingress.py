@@ -29,7 +29,7 @@ from flashblock_path import free_ports, run_one
 from helpers import quantiles
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
-from flashblocks.chaos.erc20 import TRANSFER_GAS, transfer_calldata
+from flashblocks.chaos.clients.erc20 import TRANSFER_GAS, transfer_calldata
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis import default_genesis
 from flashblocks.execution.primitives.signing import sign_transaction

@@ -9,7 +9,7 @@ from flashblocks.actors.cluster.client import ClusterError
 from flashblocks.chaos.chain import Account, ActiveFault, Chain, Group
 from flashblocks.chaos.custom_drills import drill
 from flashblocks.chaos.drill_cluster import drill_cluster
-from flashblocks.chaos.report import Report
+from flashblocks.chaos.reports.report import Report
 
 __all__ = ["Account", "ActiveFault", "Chain", "ClusterError", "Group", "Report", "connect", "drill"]
 

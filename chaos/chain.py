@@ -18,14 +18,14 @@ from flashblocks.actors.cluster.endpoints import AccountEntry
 from flashblocks.actors.cluster.endpoints import Group as GroupEntry
 from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.actors.local import ray_access
-from flashblocks.chaos import network
 from flashblocks.chaos.background_loop import BackgroundLoop
 from flashblocks.chaos.expectation import RecoveryBound, StreamExpectation
 from flashblocks.chaos.fault_lifecycle import FaultLifecycle
-from flashblocks.chaos.faults import ACTORS, HANG, KILL, Fault, LeadershipTransfer, SignalFault, select_victims
+from flashblocks.chaos.faults import network
+from flashblocks.chaos.faults.process import ACTORS, HANG, KILL, Fault, LeadershipTransfer, SignalFault, select_victims
 from flashblocks.chaos.history import DrillAborted, DrillStarted, WindowClosed, WindowOpened
-from flashblocks.chaos.recording import Recording
-from flashblocks.chaos.report import Report
+from flashblocks.chaos.recorder import Recording
+from flashblocks.chaos.reports.report import Report
 from flashblocks.chaos.target import DrillError, DrillTarget, remote_hosts_skip_reason
 from flashblocks.wire.jsonrpc import request_object
 

@@ -21,21 +21,21 @@ from flashblocks.actors.component.command_line import ArgumentParser, HelpFormat
 from flashblocks.actors.component.host_health import with_host_problems
 from flashblocks.chaos import history as histories
 from flashblocks.chaos import soak
-from flashblocks.chaos.catalogue import ALL, CATALOGUE, DRILLS, select_drills
 from flashblocks.chaos.chain import Chain
+from flashblocks.chaos.checking.evaluation import DrillResult
 from flashblocks.chaos.custom_drills import is_drill_file, load_drills
-from flashblocks.chaos.drill import Drill, Scenario
 from flashblocks.chaos.drill_cluster import drill_cluster, sigterm_as_sigint
-from flashblocks.chaos.evaluation import DrillResult
-from flashblocks.chaos.faults import ACTORS, HANG, KILL, TRANSFER, WHOLE_GROUP
+from flashblocks.chaos.drills.catalogue import ALL, CATALOGUE, DRILLS, select_drills
+from flashblocks.chaos.drills.definition import Drill, Scenario
+from flashblocks.chaos.drills.incidents import upgrade_day_drill
+from flashblocks.chaos.faults.process import ACTORS, HANG, KILL, TRANSFER, WHOLE_GROUP
 from flashblocks.chaos.history import HistoryEvent
-from flashblocks.chaos.html_report import render_report
-from flashblocks.chaos.incident_drills import upgrade_day_drill
 from flashblocks.chaos.operations.drill import OPERATIONS_DRILL, STEPS_DEFAULT, format_operations_result, run_operations
-from flashblocks.chaos.result_store import REPORT_FILE, SUMMARY_FILE, ResultStore, load_results, pretty_json
+from flashblocks.chaos.reports.html_report import render_report
+from flashblocks.chaos.reports.result_store import REPORT_FILE, SUMMARY_FILE, ResultStore, load_results, pretty_json
+from flashblocks.chaos.reports.summary import catalogue_json, catalogue_table, format_result, results_table
 from flashblocks.chaos.runner import DrillOptions, DrillRunner
 from flashblocks.chaos.simulation import cli as simulation
-from flashblocks.chaos.summary import catalogue_json, catalogue_table, format_result, results_table
 from flashblocks.chaos.target import DrillError
 from flashblocks.execution.block.genesis_files import UPGRADES
 

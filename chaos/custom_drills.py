@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import overload
 
 from flashblocks.chaos.chain import Chain, Expectation
-from flashblocks.chaos.drill import Drill, Scenario
+from flashblocks.chaos.drills.definition import Drill, Scenario
 from flashblocks.chaos.expectation import StreamExpectation
 from flashblocks.chaos.target import DrillError
 

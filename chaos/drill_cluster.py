@@ -22,8 +22,8 @@ from flashblocks.actors.component.host_health import with_host_problems
 from flashblocks.actors.hosts.signalling import connect_to_hosts
 from flashblocks.actors.local.start import start
 from flashblocks.chaos.chain import START_S_MAX, Chain
-from flashblocks.chaos.full_disk import mount_group_disks
-from flashblocks.chaos.sync_drills import wait_until_pruned
+from flashblocks.chaos.drills.state_sync import wait_until_pruned
+from flashblocks.chaos.faults.full_disk import mount_group_disks
 from flashblocks.chaos.target import DrillError, DrillTarget
 
 TEMPORARY_CLUSTER_NAME = "drill"

@@ -7,9 +7,9 @@ import math
 import time
 
 from flashblocks.chaos.expectation import MAY_PAUSE, StreamExpectation
-from flashblocks.chaos.faults import Fault, fault_events
+from flashblocks.chaos.faults.process import Fault, fault_events
 from flashblocks.chaos.history import FaultLifted, HistoryEvent, LeaderObserved, ObservationEnded
-from flashblocks.chaos.recording import STEADY_S_MAX, Recording
+from flashblocks.chaos.recorder import STEADY_S_MAX, Recording
 from flashblocks.chaos.target import DrillTarget
 
 OBSERVE_S = 2.0

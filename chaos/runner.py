@@ -9,12 +9,12 @@ from collections.abc import Callable
 import msgspec
 
 from flashblocks.chaos.chain import Chain, DrillDescription
-from flashblocks.chaos.drill import Drill, FaultContext, Scenario
-from flashblocks.chaos.evaluation import FaultRun, fault_runs
-from flashblocks.chaos.failover_causes import describe_failover, read_failovers
-from flashblocks.chaos.faults import Fault
+from flashblocks.chaos.checking.evaluation import FaultRun, fault_runs
+from flashblocks.chaos.checking.failover_causes import describe_failover, read_failovers
+from flashblocks.chaos.drills.definition import Drill, FaultContext, Scenario
+from flashblocks.chaos.faults.process import Fault
 from flashblocks.chaos.history import FailoverTraced
-from flashblocks.chaos.recording import STEADY_S_MAX
+from flashblocks.chaos.recorder import STEADY_S_MAX
 
 PAUSE_S_MIN = 0.5
 PAUSE_S_MAX = 2.5

@@ -17,10 +17,10 @@ from typing import Final
 import msgspec
 
 from flashblocks.chaos.chain import Chain
-from flashblocks.chaos.drill import Drill, FaultContext
+from flashblocks.chaos.checking.evaluation import DrillResult
 from flashblocks.chaos.drill_cluster import drill_cluster
-from flashblocks.chaos.evaluation import DrillResult
-from flashblocks.chaos.faults import (
+from flashblocks.chaos.drills.definition import Drill, FaultContext
+from flashblocks.chaos.faults.process import (
     ACTORS,
     HANG,
     KILL,
@@ -31,8 +31,8 @@ from flashblocks.chaos.faults import (
     SignalFault,
     select_victims,
 )
-from flashblocks.chaos.report import Report
-from flashblocks.chaos.result_store import ResultStore, pretty_json
+from flashblocks.chaos.reports.report import Report
+from flashblocks.chaos.reports.result_store import ResultStore, pretty_json
 from flashblocks.chaos.runner import DrillOptions, DrillRunner
 from flashblocks.chaos.soak_resources import ResourceGrowth, ResourceMonitor, growth_table
 

@@ -36,7 +36,7 @@ def run(options: argparse.Namespace) -> int:
     """Send the load and print the report. Exit with 0 if every accepted transaction was sealed."""
     import msgspec
 
-    from flashblocks.chaos.load import LoadError, LoadGenerator, LoadOptions
+    from flashblocks.chaos.clients.load import LoadError, LoadGenerator, LoadOptions
 
     tps, duration = _rate_and_duration(options)
     mix = tuple(part.strip() for part in (options.mix or "transfer").split(",") if part.strip())

@@ -3,7 +3,7 @@
 A helper process calls the hosts' agents through Ray, and the agents send the signals. Each remote process gets a number
 above the local pid range (`remote_pid`). These numbers appear in a mirror of the controller's ``endpoints.json``.
 
-    python -P -m flashblocks.actors.hosts.remote_signals NAME RAY      reads "ADDRESS PID SIGNAL" lines, prints "1" or "0"
+    python -P -m flashblocks.actors.hosts.remote_signals NAME RAY   reads "ADDRESS PID SIGNAL" lines, prints "1" or "0"
 """
 
 from __future__ import annotations

@@ -14,7 +14,7 @@ from typing import NamedTuple
 import msgspec
 
 from flashblocks.chaos.audit.stats import AuditStats, LatencyHistogram, Timeline
-from flashblocks.chaos.checker import (
+from flashblocks.chaos.checking.checker import (
     GAP,
     REORDERED,
     OrderChecker,

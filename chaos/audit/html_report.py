@@ -8,8 +8,16 @@ from importlib.resources import files
 
 from flashblocks.chaos.audit.auditor import CAME_LATER, UNREADABLE, Audit
 from flashblocks.chaos.audit.stats import AuditStats, Timeline
-from flashblocks.chaos.checker import DUPLICATE, EQUIVOCATION, FORK, GAP, LOST_FLASHBLOCK, LOST_TRANSACTION, REORDERED
-from flashblocks.chaos.timeline_svg import LABEL_PX, RIGHT_PX, WIDTH_PX, TimelineChart, stats_row
+from flashblocks.chaos.checking.checker import (
+    DUPLICATE,
+    EQUIVOCATION,
+    FORK,
+    GAP,
+    LOST_FLASHBLOCK,
+    LOST_TRANSACTION,
+    REORDERED,
+)
+from flashblocks.chaos.reports.timeline_svg import LABEL_PX, RIGHT_PX, WIDTH_PX, TimelineChart, stats_row
 
 RULE_DESCRIPTIONS = {
     GAP: "a flashblock index was missing or out of order",
@@ -31,7 +39,7 @@ def render_audit_report(audit: Audit, rpc: str, now: float) -> str:
     stats = audit.stats(now)
     found = sum(stats.found.values())
     title = f"{audit.source}: {_count_violations(found)}"
-    style = files("flashblocks.chaos").joinpath("report.css").read_text()
+    style = files("flashblocks.chaos.reports").joinpath("report.css").read_text()
     parts = [
         '<!doctype html><html lang="en"><head><meta charset="utf-8">',
         '<meta name="viewport" content="width=device-width, initial-scale=1">',

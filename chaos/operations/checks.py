@@ -9,9 +9,9 @@ from functools import partial
 
 from flashblocks.actors.cluster.client import EXECUTION_CLIENTS
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
+from flashblocks.chaos.clients.senders import Sender
 from flashblocks.chaos.operations.cluster import CALL_S_MAX, POLL_S, Block, OperatedCluster
 from flashblocks.chaos.operations.shell import Violation
-from flashblocks.chaos.senders import Sender
 from flashblocks.chaos.target import DrillError
 
 

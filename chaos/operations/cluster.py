@@ -23,8 +23,8 @@ from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.actors.cluster.storage.data_directory import prepare_data_directory
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.chaos.drill_cluster import KEEP_BLOCKS, PRUNED_CHAIN_AGE_S
+from flashblocks.chaos.drills.state_sync import wait_until_pruned
 from flashblocks.chaos.operations.shell import Interruption, Outcome, Shell, Violation
-from flashblocks.chaos.sync_drills import wait_until_pruned
 from flashblocks.chaos.target import DrillError, DrillTarget
 from flashblocks.wire.jsonrpc import request_object
 from flashblocks.wire.suffrage import VOTER

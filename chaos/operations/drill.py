@@ -15,14 +15,14 @@ import msgspec
 
 from flashblocks.actors.cluster.plan import LOG_DIRECTORY
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
-from flashblocks.chaos.drill import DrillEntry
-from flashblocks.chaos.load import LoadError, LoadGenerator, LoadOptions
-from flashblocks.chaos.operation_faults import PROGRAM
+from flashblocks.chaos.clients.load import LoadError, LoadGenerator, LoadOptions
+from flashblocks.chaos.drills.commands import PROGRAM
+from flashblocks.chaos.drills.definition import DrillEntry
 from flashblocks.chaos.operations.checks import ChainChecker
 from flashblocks.chaos.operations.cluster import ChainKind, OperatedCluster
 from flashblocks.chaos.operations.shell import Shell, Violation
 from flashblocks.chaos.operations.steps import Operator, Result
-from flashblocks.chaos.result_store import RESULT_SUFFIX, ResultStore, pretty_json
+from flashblocks.chaos.reports.result_store import RESULT_SUFFIX, ResultStore, pretty_json
 from flashblocks.chaos.runner import DrillOptions
 from flashblocks.chaos.target import DrillError
 

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 import orjson
 
-from flashblocks.chaos.operation_faults import OPERATION_S_MAX, PROGRAM
+from flashblocks.chaos.drills.commands import OPERATION_S_MAX, PROGRAM
 
 
 class Violation(Exception):

@@ -14,7 +14,7 @@ from typing import Any, Final
 import msgspec
 
 from flashblocks.builder.schedule import FlashblockTiming
-from flashblocks.chaos.checker import CheckReport, Violation
+from flashblocks.chaos.checking.checker import CheckReport, Violation
 from flashblocks.chaos.history import FlashblockSeen, HistoryEvent, SealedBlock
 from flashblocks.chaos.simulation import schedule as faults
 from flashblocks.chaos.simulation.blocks import transaction_hash

@@ -1,7 +1,7 @@
 """The simulated public side of a cluster: stream subscribers, an rpc-node and transaction senders.
 
 The rpc-node runs the production pending-state core. Everything that subscribers and clients observe is recorded as
-history events for `flashblocks.chaos.checker`.
+history events for `flashblocks.chaos.checking.checker`.
 """
 
 from __future__ import annotations

@@ -11,7 +11,7 @@ from typing import Final
 
 import msgspec
 
-from flashblocks.chaos.checker import CheckReport, Violation, check
+from flashblocks.chaos.checking.checker import CheckReport, Violation, check
 from flashblocks.chaos.history import ActorRestored, FaultInjected, FlashblockSeen, HistoryEvent, RewindAnnounced
 from flashblocks.chaos.simulation import schedule as faults
 

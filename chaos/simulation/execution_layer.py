@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple, Protocol
 
-from flashblocks.chaos.checker import Violation
+from flashblocks.chaos.checking.checker import Violation
 from flashblocks.chaos.simulation.components import GroupConfig
 from flashblocks.chaos.simulation.edge import EventRecorder
 from flashblocks.op_node.l1 import SimulatedL1

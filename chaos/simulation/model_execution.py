@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from flashblocks.builder.schedule import FlashblockTiming
-from flashblocks.chaos.checker import Violation
+from flashblocks.chaos.checking.checker import Violation
 from flashblocks.chaos.simulation.builder import SimulatedBuilder
 from flashblocks.chaos.simulation.components import GroupConfig
 from flashblocks.chaos.simulation.consensus import GENESIS_HASH

@@ -15,7 +15,7 @@ import msgspec
 from flashblocks.actors.conductor.actor import Conductor
 from flashblocks.actors.rollup_boost.actor import RollupBoost
 from flashblocks.actors.websocket_proxy.actor import WebsocketProxy
-from flashblocks.chaos.checker import (
+from flashblocks.chaos.checking.checker import (
     DUPLICATE,
     EQUIVOCATION,
     FORK,

@@ -22,7 +22,7 @@ from flashblocks.actors.links.platform import Platform
 from flashblocks.actors.rpc_node.actor import RpcNode
 from flashblocks.actors.rpc_node.settings import Settings as RpcNodeSettings
 from flashblocks.builder.schedule import FlashblockTiming
-from flashblocks.chaos.checker import Violation
+from flashblocks.chaos.checking.checker import Violation
 from flashblocks.chaos.simulation.blocks import with_wrong_root
 from flashblocks.chaos.simulation.components import NULL_LOGGER, RPC_PORT, STREAM_PORT, GroupConfig
 from flashblocks.chaos.simulation.data_directory import DataDirectory

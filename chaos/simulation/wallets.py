@@ -15,7 +15,7 @@ from typing import Final
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import call_batch
 from flashblocks.actors.links.platform import Platform
-from flashblocks.chaos.checker import Violation
+from flashblocks.chaos.checking.checker import Violation
 from flashblocks.chaos.history import (
     ConnectionChanged,
     PendingRead,

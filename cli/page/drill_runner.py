@@ -16,8 +16,8 @@ from typing import Any
 import orjson
 
 from flashblocks.actors.component.tasks import Tasks
-from flashblocks.chaos.result_store import HISTORY_SUFFIX
-from flashblocks.chaos.summary import catalogue_json
+from flashblocks.chaos.reports.result_store import HISTORY_SUFFIX
+from flashblocks.chaos.reports.summary import catalogue_json
 from flashblocks.chaos.target import DrillError, DrillTarget
 from flashblocks.page.events import DrillEvent
 
@@ -45,7 +45,7 @@ class DrillRunner:
 
     def available_drills(self) -> list[dict[str, Any]]:
         """Return the drills that can run on this cluster, as in `flashblocks drill list --json` plus their topic."""
-        from flashblocks.chaos.catalogue import DRILLS_BY_TOPIC
+        from flashblocks.chaos.drills.catalogue import DRILLS_BY_TOPIC
 
         found = []
         for topic, drills in DRILLS_BY_TOPIC.items():

@@ -11,8 +11,8 @@ from typing import Any
 
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.hosts.signalling import send_signal
-from flashblocks.chaos import network
-from flashblocks.chaos.faults import (
+from flashblocks.chaos.faults import network
+from flashblocks.chaos.faults.process import (
     HANG,
     HANG_S,
     KILL,

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.links.platform import Platform
-from flashblocks.chaos.rpc_observer import RpcObserver
+from flashblocks.chaos.clients.rpc_observer import RpcObserver
 from flashblocks.chaos.target import DrillError, DrillTarget
 from flashblocks.cli.page.guarantees import GuaranteeTracker
 from flashblocks.page.events import GuaranteeEvent

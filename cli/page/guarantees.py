@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import Iterator
 from typing import Final
 
-from flashblocks.chaos.checker import NOTHING_SEEN, RULES_BY_GUARANTEE, check
+from flashblocks.chaos.checking.checker import NOTHING_SEEN, RULES_BY_GUARANTEE, check
 from flashblocks.chaos.history import FlashblockSeen, HistoryEvent, PendingRead, SealedBlock
 from flashblocks.page.events import GuaranteeEvent
 

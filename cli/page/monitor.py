@@ -16,7 +16,7 @@ from flashblocks.actors.hosts.remote_signals import is_remote_pid
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse
 from flashblocks.actors.links.platform import Platform
 from flashblocks.actors.links.websocket.stream_reader import stream_messages
-from flashblocks.chaos.subscribers import to_seen_event
+from flashblocks.chaos.clients.subscribers import to_seen_event
 from flashblocks.chaos.target import DrillTarget
 from flashblocks.cli.page.guarantee_poller import GuaranteePoller
 from flashblocks.cli.page.guarantees import GuaranteeTracker

@@ -7,9 +7,9 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from flashblocks.chaos import history as histories
-from flashblocks.chaos.catalogue import CATALOGUE
-from flashblocks.chaos.evaluation import DrillResult, evaluate, first_sightings, guarantees_held
-from flashblocks.chaos.faults import ACTORS, HANG, KILL
+from flashblocks.chaos.checking.evaluation import DrillResult, evaluate, first_sightings, guarantees_held
+from flashblocks.chaos.drills.catalogue import CATALOGUE
+from flashblocks.chaos.faults.process import ACTORS, HANG, KILL
 from flashblocks.chaos.history import (
     ActorRestored,
     FaultInjected,
@@ -21,7 +21,7 @@ from flashblocks.chaos.history import (
     TransactionPreconfirmed,
     TransactionSent,
 )
-from flashblocks.chaos.timeline_svg import TimelineChart
+from flashblocks.chaos.reports.timeline_svg import TimelineChart
 from flashblocks.page.events import (
     ComponentStateEvent,
     Event,

@@ -2,7 +2,7 @@
 
 import pytest
 
-from flashblocks.chaos.faults import ACTORS
+from flashblocks.chaos.faults.process import ACTORS
 from flashblocks.chaos.target import DrillTarget
 from tests.endpoints import write_endpoints
 

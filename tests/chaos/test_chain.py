@@ -16,11 +16,12 @@ import pytest
 
 from flashblocks.actors.cluster.status import Status
 from flashblocks.actors.hosts import signalling
-from flashblocks.chaos import fault_lifecycle, recording, runner
+from flashblocks.chaos import fault_lifecycle, recorder, runner
 from flashblocks.chaos import target as target_module
 from flashblocks.chaos.api import Chain, ClusterError, drill
-from flashblocks.chaos.drill import Drill
-from flashblocks.chaos.faults import Fault
+from flashblocks.chaos.drills.definition import Drill
+from flashblocks.chaos.faults.operator_actions import post_best_effort
+from flashblocks.chaos.faults.process import Fault
 from flashblocks.chaos.history import (
     DrillAborted,
     FaultInjected,
@@ -31,8 +32,7 @@ from flashblocks.chaos.history import (
     SealedBlock,
     TransactionAcknowledged,
 )
-from flashblocks.chaos.operator_faults import post_best_effort
-from flashblocks.chaos.result_store import load_results
+from flashblocks.chaos.reports.result_store import load_results
 from flashblocks.chaos.runner import DrillOptions, DrillRunner
 from flashblocks.chaos.target import DrillTarget
 from tests.waiting import until
@@ -108,10 +108,10 @@ def chain(target, monkeypatch):
         self._sources.append("proxy")
         return [cluster.stream(self.history.append)]
 
-    monkeypatch.setattr(recording.Recording, "_create_observers", observers)
-    monkeypatch.setattr(recording, "drill_load", cluster.load)
+    monkeypatch.setattr(recorder.Recording, "_create_observers", observers)
+    monkeypatch.setattr(recorder, "drill_load", cluster.load)
     for module, names in {
-        recording: ("POLL_S", "LEADER_RETAINED_S"),
+        recorder: ("POLL_S", "LEADER_RETAINED_S"),
         fault_lifecycle: ("OBSERVE_S",),
         runner: ("PAUSE_S_MIN", "PAUSE_S_MAX"),
         target_module: ("HEALTHY_S_MIN", "HEALTH_POLL_S"),
@@ -182,14 +182,14 @@ def test_ctrl_c_during_an_injection_undoes_it(chain):
 
 
 def test_checked_raises_if_no_transaction_was_observed(chain, monkeypatch):
-    monkeypatch.setattr(recording, "LOAD_S_MAX", 0)
+    monkeypatch.setattr(recorder, "LOAD_S_MAX", 0)
     chain.target.accepts_load = False
     with pytest.raises(ClusterError, match="nothing was tested"), chain.checked():
         pytest.fail("the block ran")
 
 
 def test_checked_raises_if_no_flashblock_was_observed(chain, monkeypatch):
-    monkeypatch.setattr(recording, "STEADY_S_MAX", 0)
+    monkeypatch.setattr(recorder, "STEADY_S_MAX", 0)
     monkeypatch.setattr(chain.target, "stream", lambda record: asyncio.Event().wait())
     check = chain.checked()
     with pytest.raises(ClusterError, match="not steady"), check:

@@ -15,7 +15,7 @@ from websockets.asyncio.server import ServerConnection, serve
 from flashblocks.actors.websocket_proxy.actor import WebsocketProxy
 from flashblocks.actors.websocket_proxy.settings import Settings
 from flashblocks.chaos.audit.auditor import UNREADABLE
-from flashblocks.chaos.checker import DUPLICATE, GAP, LOST_FLASHBLOCK, LOST_TRANSACTION
+from flashblocks.chaos.checking.checker import DUPLICATE, GAP, LOST_FLASHBLOCK, LOST_TRANSACTION
 from flashblocks.wire.dialects import Dialect
 from tests.actors.op_node.single_sequencer import LOG, SingleSequencer
 from tests.ports import CLOSED_ADDRESS

@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from flashblocks.chaos.upgrade_day import UPGRADE_PROBE_CODE, UPGRADE_PROBE_GAS
+from flashblocks.chaos.faults.upgrade_day import UPGRADE_PROBE_CODE, UPGRADE_PROBE_GAS
 from flashblocks.execution.block import fees
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
 from flashblocks.execution.block.import_block import execute_block

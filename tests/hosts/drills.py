@@ -10,12 +10,12 @@ from functools import partial
 from pathlib import Path
 
 from flashblocks.chaos.chain import Chain
-from flashblocks.chaos.drill import Drill, FaultContext
-from flashblocks.chaos.evaluation import DrillResult, evaluate
+from flashblocks.chaos.checking.evaluation import DrillResult, evaluate
+from flashblocks.chaos.drills.definition import Drill, FaultContext
 from flashblocks.chaos.expectation import StreamExpectation
-from flashblocks.chaos.faults import Fault
+from flashblocks.chaos.faults.process import Fault
 from flashblocks.chaos.history import HistoryEvent
-from flashblocks.chaos.result_store import ResultStore
+from flashblocks.chaos.reports.result_store import ResultStore
 from flashblocks.chaos.runner import DrillOptions, DrillRunner
 from tests.hosts.deployment import MEASUREMENTS, Deployment
 from tests.hosts.machines import KEEP_LOGS_VARIABLE

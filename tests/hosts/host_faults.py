@@ -7,8 +7,8 @@ import time
 from collections.abc import Collection
 
 from flashblocks.actors.cluster.endpoints import Group
-from flashblocks.chaos.drill import FaultContext
-from flashblocks.chaos.faults import ACTORS, Fault, Victim, select_victims, wait_until_restored
+from flashblocks.chaos.drills.definition import FaultContext
+from flashblocks.chaos.faults.process import ACTORS, Fault, Victim, select_victims, wait_until_restored
 from flashblocks.chaos.history import ActorRestored, HistoryEvent
 from flashblocks.chaos.target import DrillError
 from tests.hosts.deployment import HEAD, Deployment

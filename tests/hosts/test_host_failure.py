@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from flashblocks.chaos.drill import FaultContext
+from flashblocks.chaos.drills.definition import FaultContext
 from tests.actors.local import ray_user
 from tests.clients.first_transaction import first_transactions
 from tests.hosts.deployment import EDGE, HEAD, NAME, RAY_S_MAX, SEQUENCERS, Deployment

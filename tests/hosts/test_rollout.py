@@ -6,9 +6,9 @@ import sys
 import pytest
 
 from flashblocks.actors.component.version import VERSION, Version
-from flashblocks.chaos.drill import FaultContext
+from flashblocks.chaos.drills.commands import OperationFault
+from flashblocks.chaos.drills.definition import FaultContext
 from flashblocks.chaos.expectation import StreamExpectation
-from flashblocks.chaos.operation_faults import OperationFault
 from flashblocks.wire.protocol import PROTOCOL, VersionRange
 from tests.endpoints import make_snapshot
 from tests.hosts.deployment import HEAD, NAME, SEQUENCERS, Deployment

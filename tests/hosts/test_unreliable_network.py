@@ -2,7 +2,7 @@
 
 import pytest
 
-from flashblocks.chaos.drill import FaultContext
+from flashblocks.chaos.drills.definition import FaultContext
 from flashblocks.chaos.expectation import StreamExpectation
 from tests.hosts.deployment import Deployment
 from tests.hosts.drills import run_drill

@@ -4,7 +4,13 @@ from typing import Any
 
 import pytest
 
-from flashblocks.chaos.erc20 import SUPPLY, balance_of_calldata, deployment_code, runtime_code, transfer_calldata
+from flashblocks.chaos.clients.erc20 import (
+    SUPPLY,
+    balance_of_calldata,
+    deployment_code,
+    runtime_code,
+    transfer_calldata,
+)
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
 from flashblocks.execution.evm.assembler import assemble

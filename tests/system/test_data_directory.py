@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from flashblocks.actors.cluster.run_directory import run_root
-from flashblocks.chaos.full_disk import fill_file_system
+from flashblocks.chaos.faults.full_disk import fill_file_system
 from tests.system.command_line import flashblocks
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]

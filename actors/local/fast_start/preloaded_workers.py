@@ -41,7 +41,7 @@ class PreloadedWorkers:
             f'exec {shlex.join([python, "-I", "-S", worker_launcher.__file__, python])} "$@"\n'
         )
         self.launcher.chmod(0o700)
-        if not os.access(self.launcher, os.X_OK):  # on a file system mounted noexec, workers start without forking
+        if not os.access(self.launcher, os.X_OK):  # on a file system mounted noexec, workers start the ordinary way
             self.launcher = Path(python)
         modules = sorted(
             {

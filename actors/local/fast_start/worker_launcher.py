@@ -1,6 +1,6 @@
 """Replacement for the Python interpreter with which Ray starts its workers and agents.
 
-For a worker, this program requests a fork from `worker_server.py` and exits. If no fork arrives in time, it starts the
+For a worker, this program requests a process from `worker_server.py` and exits. If none starts in time, it starts the
 worker normally.
 
 Ray's two agents are unused on one machine and cost 2 s of CPU time each, but Ray shuts down without them. This program
@@ -33,7 +33,7 @@ STARTED = b"f"
 
 
 def main(python: str, arguments: list[str]) -> None:
-    """Run *arguments* in a fork of the worker server, as an agent stub, or else with the interpreter *python*."""
+    """Run *arguments* in a child of the worker server, as an agent stub, or else with the interpreter *python*."""
     path = os.environ.get(SOCKET_VARIABLE)
     is_worker = bool(arguments) and os.path.basename(arguments[0]) in (WORKER_PROGRAM, SETUP_PROGRAM)
     if path and is_worker and _request_worker(path, arguments):
@@ -92,7 +92,7 @@ def _report_port(name: str, port: str, options: dict[str, str]) -> None:
 
 
 def _request_worker(path: str, arguments: list[str]) -> bool:
-    """Request a forked worker from the server at *path* and return whether it was forked.
+    """Request a worker from the server at *path* and return whether it was started.
 
     The request is a length prefix, then the working directory, argument count, arguments and environment, separated by
     NUL.

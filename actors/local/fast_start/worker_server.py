@@ -125,12 +125,12 @@ def _receive_request(client: socket.socket) -> tuple[WorkerRequest, list[int]]:
             descriptors.frombytes(content)
     length = int.from_bytes(head, "big")
     if len(head) != LENGTH_BYTES or len(descriptors) != DESCRIPTORS or length > REQUEST_BYTES_MAX:
-        raise ValueError("malformed fork request")
+        raise ValueError("malformed worker request")
     content = b""
     while len(content) < length:
         part = client.recv(length - len(content))
         if not part:
-            raise ValueError("truncated fork request")
+            raise ValueError("truncated worker request")
         content += part
     return _parse_request(content), list(descriptors)
 
@@ -205,7 +205,7 @@ def _fill_heap_gaps() -> None:
 
 
 def main(arguments: Sequence[str]) -> None:
-    """Preload modules, serve fork requests, and run the worker program in each child."""
+    """Preload modules, serve worker requests, and run the worker program in each child."""
     path = Path(arguments[0])
     modules = arguments[1:]
     skip_unneeded_imports()

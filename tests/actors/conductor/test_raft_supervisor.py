@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 import structlog
 
-from flashblocks.chaos.full_disk import fill_file_system
+from flashblocks.chaos.faults.full_disk import fill_file_system
 from flashblocks.raft.node import LeadershipTransferred
 from flashblocks.replicated_state.commands import ENTRY_SIZE_BYTES_MAX, Append
 from tests.actors.group_under_test import Cluster, Group, StreamObserver, cluster

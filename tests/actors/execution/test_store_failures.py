@@ -23,7 +23,7 @@ import structlog
 
 from flashblocks.actors.component.crash_report import CRASH_FILE, record_crashes
 from flashblocks.actors.execution.store.chain_loader import DAMAGED_DIRECTORY, open_chain
-from flashblocks.chaos.full_disk import fill_file_system, mount_group_disks
+from flashblocks.chaos.faults.full_disk import fill_file_system, mount_group_disks
 from flashblocks.execution.chain.database import CODE, DATABASE_FILE, Database
 from flashblocks.execution.chain.persistence import DAMAGE_FILE, FAILED_CHECKPOINTS_MAX
 from flashblocks.execution.chain.store import StoreCorrupt, StoreError, StoreFull
@@ -165,7 +165,7 @@ def test_sigkill_at_every_disk_call_of_an_opening_loses_no_block(tmp_path: Path,
 
 @pytest.fixture
 def small_disk(tmp_path: Path, monkeypatch):
-    monkeypatch.setattr("flashblocks.chaos.full_disk.DISK_SIZE_MIB", 4)
+    monkeypatch.setattr("flashblocks.chaos.faults.full_disk.DISK_SIZE_MIB", 4)
     with mount_group_disks(tmp_path, 1):
         if not os.path.ismount(tmp_path / "sequencer-0"):
             pytest.skip("needs permission to mount")

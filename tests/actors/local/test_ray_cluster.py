@@ -130,7 +130,7 @@ def assert_nothing_is_left(directory: RunDirectory, marker: str) -> None:
     wait_until(lambda: not directory.path.exists() and not reaper.marked_processes(marker))
 
 
-def kill_fork_server(directory: RunDirectory) -> None:
+def kill_worker_server(directory: RunDirectory) -> None:
     for pid in reaper.descendants(supervisor_pid(directory)):
         if b"flashblocks.actors.local.fast_start.worker_server" in Path(f"/proc/{pid}/cmdline").read_bytes():
             os.kill(pid, signal.SIGKILL)
@@ -172,7 +172,7 @@ def test_cluster_starts_restarts_actors_and_stops() -> None:
     query_pid(second, b"BUG")  # a bug crashes the process, which restarts too
     wait_until(lambda: entries(directory)[1]["restarts"] == 1)
     wait_until(lambda: query_pid(second) == entries(directory)[1]["pid"])
-    kill_fork_server(directory)  # workers then start normally, but more slowly
+    kill_worker_server(directory)  # workers then start normally, but more slowly
     third = entries(directory)[0]
     os.kill(third["pid"], signal.SIGKILL)
     wait_until(lambda: entries(directory)[0]["restarts"] == 2)

@@ -10,7 +10,7 @@ import pytest
 from jsonschema import Draft202012Validator
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
-from flashblocks.chaos import erc20
+from flashblocks.chaos.clients import erc20
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.wire.hexadecimal import data

@@ -10,7 +10,7 @@ import pytest
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import call_batch
 from flashblocks.actors.rpc_node.actor import RpcNode
-from flashblocks.chaos.erc20 import DEPLOY_GAS, deployment_code, transfer_calldata
+from flashblocks.chaos.clients.erc20 import DEPLOY_GAS, deployment_code, transfer_calldata
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.wire.frames import RewindFrame

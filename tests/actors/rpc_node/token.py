@@ -1,6 +1,6 @@
 """Signed transactions for a test token whose transfers emit logs."""
 
-from flashblocks.chaos.erc20 import DEPLOY_GAS, deployment_code, transfer_calldata
+from flashblocks.chaos.clients.erc20 import DEPLOY_GAS, deployment_code, transfer_calldata
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.wire.hexadecimal import data

@@ -16,7 +16,15 @@ from flashblocks.chaos.audit.auditor import (
     Finding,
 )
 from flashblocks.chaos.audit.html_report import RULE_DESCRIPTIONS, render_audit_report
-from flashblocks.chaos.checker import DUPLICATE, EQUIVOCATION, FORK, GAP, LOST_FLASHBLOCK, LOST_TRANSACTION, REORDERED
+from flashblocks.chaos.checking.checker import (
+    DUPLICATE,
+    EQUIVOCATION,
+    FORK,
+    GAP,
+    LOST_FLASHBLOCK,
+    LOST_TRANSACTION,
+    REORDERED,
+)
 from flashblocks.chaos.history import FlashblockSeen, SealedBlock
 
 BLOCKS = range(10, 16)

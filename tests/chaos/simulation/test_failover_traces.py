@@ -5,7 +5,7 @@ import re
 
 import pytest
 
-from flashblocks.chaos.evaluation import first_sightings
+from flashblocks.chaos.checking.evaluation import first_sightings
 from flashblocks.chaos.simulation import schedule as faults
 from flashblocks.chaos.simulation.cluster import ClusterParts, ClusterShape, SimulatedCluster, SimulationOptions
 from flashblocks.chaos.simulation.schedule import LEADER, FaultPlan

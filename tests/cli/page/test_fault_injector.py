@@ -9,7 +9,8 @@ from typing import Any
 
 import pytest
 
-from flashblocks.chaos import faults, network
+from flashblocks.chaos.faults import network
+from flashblocks.chaos.faults import process as faults
 from flashblocks.chaos.target import DrillError, DrillTarget
 from flashblocks.cli.page.fault_injector import FaultInjector
 from flashblocks.cli.page.monitor import DOWN, HEALTHY, HUNG, process_state

@@ -8,8 +8,8 @@ import pytest
 import structlog
 
 from flashblocks.actors.links.jsonrpc.server import RpcServer
-from flashblocks.chaos.drill import Drill
-from flashblocks.chaos.faults import ACTORS
+from flashblocks.chaos.drills.definition import Drill
+from flashblocks.chaos.faults.process import ACTORS
 from flashblocks.cli.page.actor import Page, Settings
 from flashblocks.page.events import ComponentStateEvent, FailoverCauseEvent, FlashblockEvent, LeaderEvent
 from tests.cli.page.test_actor import ENDPOINTS

@@ -15,7 +15,7 @@ from flashblocks.actors.execution.rpc.debug_trace import RpcDebugTrace
 from flashblocks.actors.execution.rpc.view import ChainView
 from flashblocks.actors.links.jsonrpc.limits import CallLimits
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
-from flashblocks.chaos import erc20
+from flashblocks.chaos.clients import erc20
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.chain.chain import Chain
 from flashblocks.execution.primitives.keccak import keccak256

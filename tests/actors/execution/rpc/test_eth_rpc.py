@@ -12,7 +12,7 @@ from web3 import Web3
 
 from flashblocks.actors.fallback_el.actor import FallbackEl
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
-from flashblocks.chaos import erc20
+from flashblocks.chaos.clients import erc20
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.evm.assembler import assemble
 from flashblocks.execution.primitives.header import Block, Header

@@ -89,7 +89,7 @@ def test_restarted_worker_is_delayed_for_failover(tmp_path: Path) -> None:
     assert first.stdout == later.stdout == "runs\n"
 
 
-def test_workers_start_normally_without_fork_server(program: Path, tmp_path: Path) -> None:
+def test_workers_start_normally_without_worker_server(program: Path, tmp_path: Path) -> None:
     assert run_worker(program, tmp_path / "no-server")["warm"] is False
 
 

@@ -1,0 +1,396 @@
+"""Check a recorded history against the system's guarantees. This module never contacts the cluster.
+
+Each rule covers a guarantee in docs/architecture.md (see `RULES_BY_GUARANTEE`):
+
+1. Each (block, index) has one body.
+2. Streamed transactions are in the sealed block, in the same order.
+3. Every node has the same sealed block at each height.
+4. No flashblock of an older leader epoch follows one of a newer epoch.
+5. Every subscriber receives indices 0, 1, 2 … exactly once.
+6. `pending` is never null, never behind `latest`, and never silently stale.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Mapping, Sequence, Set
+
+import msgspec
+
+from flashblocks.chaos.checking.rewinds import RewindIndex
+from flashblocks.chaos.history import (
+    ConnectionChanged,
+    FlashblockSeen,
+    GapAnnounced,
+    HistoryEvent,
+    PendingRead,
+    PreconfirmationInvalidated,
+    RewindAnnounced,
+    SealedBlock,
+    TransactionPreconfirmed,
+)
+
+EQUIVOCATION = "equivocation"
+LOST_FLASHBLOCK = "lost flashblock"
+LOST_TRANSACTION = "lost transaction"
+REORDERED = "reordered"
+FORK = "fork"
+DUPLICATE = "duplicate"
+GAP = "gap"
+STALE_EPOCH = "stale epoch"
+NULL_PENDING = "null pending"
+STALE_PENDING = "stale pending"
+PENDING_DIVERGES = "pending diverges"
+WITHDRAWN = "withdrawn"
+NOTHING_SEEN = "nothing seen"
+
+RULES_BY_GUARANTEE = {
+    1: (EQUIVOCATION,),
+    2: (LOST_FLASHBLOCK, LOST_TRANSACTION, REORDERED, WITHDRAWN),
+    3: (FORK,),
+    4: (STALE_EPOCH,),
+    5: (GAP, DUPLICATE),
+    6: (NULL_PENDING, STALE_PENDING, PENDING_DIVERGES),
+}
+"""The rules that check each numbered guarantee. NOTHING_SEEN belongs to none; it means that nothing was tested."""
+
+Position = tuple[int, int]
+"""(block number, flashblock index), or (block number, transaction count) for reads of `pending`."""
+
+
+class Violation(msgspec.Struct, frozen=True):
+    """A violated guarantee: the name of the rule and a description of the violation."""
+
+    rule: str
+    text: str
+
+
+class CheckReport(msgspec.Struct, frozen=True):
+    """The checker's result for one history."""
+
+    violations: tuple[Violation, ...]
+    flashblocks: int
+    blocks: int
+    transactions: int
+
+    @property
+    def passed(self) -> bool:
+        """Whether the history has no violations."""
+        return not self.violations
+
+    def violated_guarantees(self) -> tuple[int, ...]:
+        """Return the numbers of the violated guarantees."""
+        return tuple(number for number, rules in RULES_BY_GUARANTEE.items() if self.count(*rules))
+
+    def count(self, *rules: str) -> int:
+        """Return the number of violations of the given rules."""
+        return sum(violation.rule in rules for violation in self.violations)
+
+
+def check(history: Iterable[HistoryEvent]) -> CheckReport:
+    """Check a history against every rule."""
+    events = list(history)
+    seen = [event for event in events if isinstance(event, FlashblockSeen)]
+    sealed = [event for event in events if isinstance(event, SealedBlock)]
+    chain, forks = check_single_chain(sealed)
+    rewinds = RewindIndex(events)
+    not_rewound = rewinds.not_rewound(seen)
+    violations = [*forks, *check_no_equivocation(not_rewound), *_check_no_stale_publisher(not_rewound)]
+    for source in sorted({event.source for event in seen if event.edge}):
+        stream = rewinds.stream_of(source)
+        announced = {
+            (event.number, index)
+            for event in events
+            if isinstance(event, GapAnnounced) and event.source == source
+            for index in range(event.index_from, event.index_to + 1)
+        }
+        order = OrderChecker(source)
+        violations += [each for event in stream for each in order.check_next(event, announced, chain)]
+        violations += _check_epochs_monotonic(source, stream)
+    # A flashblock that a conductor published but no proxy forwarded was never preconfirmed to a client.
+    violations += check_nothing_lost([event for event in not_rewound if event.edge], chain)
+    rpc_events = [
+        event
+        for event in events
+        if isinstance(event, TransactionPreconfirmed | PreconfirmationInvalidated)
+        and not rewinds.was_block_rewound(event.number, event.at)
+    ]
+    violations += _check_receipts([event for event in rpc_events if isinstance(event, TransactionPreconfirmed)], chain)
+    violations += _check_no_invalidations(
+        [event for event in rpc_events if isinstance(event, PreconfirmationInvalidated)]
+    )
+    violations += _check_pending_reads(events, chain, rewinds)
+    if not seen:
+        violations.append(Violation(NOTHING_SEEN, "no subscriber received any flashblock, so nothing was tested"))
+    positions = {(event.number, event.index) for event in seen}
+    transactions = {transaction for event in seen for transaction in event.transactions}
+    return CheckReport(tuple(violations), len(positions), len(chain), len(transactions))
+
+
+def check_single_chain(sealed: Sequence[SealedBlock]) -> tuple[dict[int, SealedBlock], list[Violation]]:
+    """Return the sealed blocks by number, and a fork violation for each pair of conflicting blocks."""
+    chain: dict[int, SealedBlock] = {}
+    violations = []
+    for block in sealed:
+        known = chain.setdefault(block.number, block)
+        if (known.block_hash, known.transactions) != (block.block_hash, block.transactions):
+            text = f"block {block.number}: {known.source} has {known.block_hash}, {block.source} has {block.block_hash}"
+            violations.append(Violation(FORK, text))
+    for number, block in chain.items():
+        parent = chain.get(number - 1)
+        if parent is not None and parent.block_hash != block.parent_hash:
+            violations.append(Violation(FORK, f"the parent hash of block {number} does not match block {number - 1}"))
+    return chain, violations
+
+
+def check_no_equivocation(seen: Sequence[FlashblockSeen]) -> list[Violation]:
+    """Check that all sources received the same body for each (block, index)."""
+    bodies: dict[tuple[int, int], FlashblockSeen] = {}
+    violations = []
+    for event in seen:
+        known = bodies.setdefault((event.number, event.index), event)
+        hashes = (event.block_hash, known.block_hash)
+        same = hashes[0] == hashes[1] or "" in hashes  # some streams carry no block hashes
+        if not same or (event.payload_id, event.transactions) != (known.payload_id, known.transactions):
+            text = f"{event.number}/{event.index}: {known.source} and {event.source} received different contents"
+            violations.append(Violation(EQUIVOCATION, text))
+    return violations
+
+
+class OrderChecker:
+    """Incremental check that one subscriber receives every flashblock index exactly once and in order.
+
+    A position may repeat only after a rewind that was announced to that subscriber.
+    """
+
+    def __init__(self, source: str) -> None:
+        self._source = source
+        self._seen: dict[Position, FlashblockSeen] = {}
+        self._last: FlashblockSeen | None = None
+        self._last_transaction = ""  # last streamed transaction of the latest block
+
+    def has_seen(self, event: FlashblockSeen) -> bool:
+        """Return whether the subscriber already received a flashblock at this event's position."""
+        return (event.number, event.index) in self._seen
+
+    def check_next(
+        self, event: FlashblockSeen | RewindAnnounced, announced: Set[Position], chain: Mapping[int, SealedBlock]
+    ) -> list[Violation]:
+        """Check the subscriber's next event and return its violations.
+
+        Args:
+            event: The next flashblock or rewind announcement.
+            announced: Positions that the proxy announced as gaps.
+            chain: Sealed blocks by number; should include the block of the previous event.
+        """
+        if isinstance(event, RewindAnnounced):
+            self._seen = {position: each for position, each in self._seen.items() if each.number <= event.number}
+            remaining = [each for _, each in sorted(self._seen.items())]
+            self._last = remaining[-1] if remaining else None
+            self._last_transaction = next(
+                (each.transactions[-1] for each in reversed(remaining) if each.transactions), ""
+            )
+            return []
+        if self.has_seen(event):
+            return [Violation(DUPLICATE, f"{self._source} saw {event.number}/{event.index} twice")]
+        self._seen[event.number, event.index] = event
+        last = self._last
+        last_transaction = self._last_transaction
+        if last is None or (event.number, event.index) > (last.number, last.index):
+            last_streamed = event.transactions[-1] if event.transactions else last_transaction
+            self._last = event
+            self._last_transaction = event.post_exec or last_streamed
+        texts = [] if last is None else _describe_gaps(last, last_transaction, event, announced, chain)
+        return [Violation(GAP, f"{self._source}: {text}") for text in texts]
+
+    def on_reconnect(self) -> None:
+        """Reset the position after a reconnect, so that flashblocks missed while disconnected are not gaps."""
+        self._last = None
+
+    def prune_below(self, number: int) -> None:
+        """Drop positions below block `number`. Duplicates in those blocks are no longer detected."""
+        self._seen = {position: each for position, each in self._seen.items() if position[0] >= number}
+
+
+def _describe_gaps(
+    last: FlashblockSeen,
+    last_transaction: str,
+    event: FlashblockSeen,
+    announced: Set[Position],
+    chain: Mapping[int, SealedBlock],
+) -> list[str]:
+    """Describe the flashblocks between two consecutive events of a subscriber that were neither seen nor announced."""
+    if event.number == last.number:
+        if event.index < last.index:
+            return [f"{event.number}/{event.index} came after {last.number}/{last.index}"]
+        skipped = [index for index in range(last.index + 1, event.index) if (event.number, index) not in announced]
+        return [f"{event.number}/{index} is missing" for index in skipped]
+    if event.number < last.number:
+        return [f"{event.number}/{event.index} came after {last.number}/{last.index}"]
+    missing = [
+        f"{event.number}/{index} is missing" for index in range(event.index) if (event.number, index) not in announced
+    ]
+    # If the number of missing flashblocks is unknown (entire blocks, or a block's tail), only the first is announced.
+    unstreamed = [chain.get(number) for number in range(last.number + 1, event.number)]
+    deposit_only = [block for block in unstreamed if block is not None and block.deposits_only]
+    # A later rewind may have replaced the skipped blocks. The originals are then unknown and cannot be checked.
+    parent = unstreamed[-1] if unstreamed else None
+    replaced = parent is not None and event.parent_hash not in (None, parent.block_hash)
+    is_tail_announced = (last.number, last.index + 1) in announced  # as when a resumed stream starts late
+    is_announced = is_tail_announced or (last.number + 1, 0) in announced
+    if len(deposit_only) < len(unstreamed) and not replaced and not is_announced:
+        missing.append(f"no flashblock of blocks {last.number + 1} to {event.number - 1} was streamed")
+    adjacent = len(deposit_only) == len(unstreamed) and not replaced and not is_tail_announced
+    parent_hash = deposit_only[0].parent_hash if deposit_only else event.parent_hash
+    if adjacent and _has_unseen_tail(last, last_transaction, parent_hash, chain.get(last.number)):
+        missing.append(f"block {last.number} had flashblocks after {last.number}/{last.index} that were not received")
+    return missing
+
+
+def _has_unseen_tail(
+    last: FlashblockSeen, last_transaction: str, parent_hash: str | None, block: SealedBlock | None
+) -> bool:
+    """Return whether a block had more flashblocks than `last`, according to its child's parent hash and its content.
+
+    If the stream carries no block hashes, only the content counts: the block has transactions after the last one seen.
+    """
+    if last.block_hash:
+        follows = parent_hash in (None, last.block_hash)
+        return not follows and (block is None or block.block_hash != last.block_hash)
+    return block is not None and last_transaction in block.transactions[:-1]
+
+
+def _check_no_stale_publisher(seen: Sequence[FlashblockSeen]) -> list[Violation]:
+    """Check that no deposed leader published: a new position must not come from an epoch older than one already seen.
+
+    The exception is a flashblock that was committed before the new leader's claim and was still in flight. A new leader
+    republishes the last sealed block and the open block on its own stream, so such a flashblock is either among the
+    republished ones or precedes them all.
+    """
+    repeated = {(event.number, event.index, event.block_hash, event.epoch) for event in seen if not event.edge}
+    repeated_from: dict[int, tuple[int, int]] = {}
+    for number, index, _, epoch in repeated:
+        repeated_from[epoch] = min((number, index), repeated_from.get(epoch, (number, index)))
+    violations = []
+    positions: set[tuple[int, int]] = set()
+    newest = 0
+    for event in seen:
+        if not event.epoch:
+            continue
+        position = (event.number, event.index)
+        before_claim = position < repeated_from.get(newest, position)
+        in_flight = before_claim or (*position, event.block_hash, newest) in repeated
+        if position not in positions and event.epoch < newest and not in_flight:
+            text = f"{event.source} published {event.number}/{event.index} in epoch {event.epoch} after epoch {newest}"
+            violations.append(Violation(STALE_EPOCH, text))
+        positions.add(position)
+        newest = max(newest, event.epoch)
+    return violations
+
+
+def _check_epochs_monotonic(source: str, stream: Sequence[FlashblockSeen | RewindAnnounced]) -> list[Violation]:
+    violations = []
+    newest = 0
+    for event in stream:
+        if isinstance(event, RewindAnnounced):
+            continue
+        if event.epoch and event.epoch < newest:
+            text = f"{source} received {event.number}/{event.index} of epoch {event.epoch} after epoch {newest}"
+            violations.append(Violation(STALE_EPOCH, text))
+        newest = max(newest, event.epoch)
+    return violations
+
+
+def check_nothing_lost(seen: Sequence[FlashblockSeen], chain: Mapping[int, SealedBlock]) -> list[Violation]:
+    """Check that every streamed transaction is in its sealed block, in the streamed order."""
+    by_block: dict[int, dict[int, FlashblockSeen]] = defaultdict(dict)
+    for event in seen:
+        by_block[event.number].setdefault(event.index, event)
+    violations = []
+    head = max(chain, default=-1)
+    for number, flashblocks in sorted(by_block.items()):
+        if number > head:
+            continue  # the block was still open when the drill read the chain
+        block = chain.get(number)
+        if block is None:
+            text = f"block {number} is not in the chain, but {len(flashblocks)} of its flashblocks were streamed"
+            violations.append(Violation(LOST_FLASHBLOCK, text))
+            continue
+        violations += _check_block_contents(block, flashblocks)
+    return violations
+
+
+def _check_block_contents(block: SealedBlock, flashblocks: dict[int, FlashblockSeen]) -> list[Violation]:
+    violations = []
+    positions = {transaction: position for position, transaction in enumerate(block.transactions)}
+    last_position = -1
+    for index, event in sorted(flashblocks.items()):
+        lost = [transaction for transaction in event.transactions if transaction not in positions]
+        violations += [
+            Violation(LOST_TRANSACTION, f"{block.number}/{index}: {transaction} is not in the sealed block")
+            for transaction in lost
+        ]
+        if lost:
+            violations.append(
+                Violation(LOST_FLASHBLOCK, f"{block.number}/{index} was streamed but is not in the sealed block")
+            )
+        for position, transaction in [(positions[each], each) for each in event.transactions if each in positions]:
+            if position <= last_position:
+                violations.append(
+                    Violation(REORDERED, f"{block.number}/{index}: {transaction} was sealed out of order")
+                )
+            last_position = max(last_position, position)
+    return violations
+
+
+def _check_receipts(preconfirmed: Sequence[TransactionPreconfirmed], chain: dict[int, SealedBlock]) -> list[Violation]:
+    head = max(chain, default=-1)
+    violations = []
+    for event in preconfirmed:
+        block = chain.get(event.number)
+        if event.number > head or (block is not None and event.transaction in block.transactions):
+            continue
+        if block is None and chain and event.number < min(chain):
+            continue  # the block is older than the range that the drill read
+        text = f"{event.transaction} had a receipt in block {event.number} but is not in the sealed block"
+        violations.append(Violation(LOST_TRANSACTION, text))
+    return violations
+
+
+def _check_no_invalidations(invalidated: Sequence[PreconfirmationInvalidated]) -> list[Violation]:
+    return [
+        Violation(WITHDRAWN, f"{event.source} invalidated {transaction} of block {event.number}")
+        for event in invalidated
+        for transaction in event.transactions
+    ]
+
+
+def _check_pending_reads(
+    events: Sequence[HistoryEvent], chain: dict[int, SealedBlock], rewinds: RewindIndex
+) -> list[Violation]:
+    violations = []
+    shown: dict[str, Position] = {}  # the latest pending position that each node returned
+    for event in events:
+        if isinstance(event, RewindAnnounced):
+            shown.clear()
+        elif isinstance(event, ConnectionChanged) and not event.up:
+            shown.pop(event.source, None)  # the node may have restarted
+        elif isinstance(event, PendingRead) and not rewinds.was_block_rewound(event.number or event.latest, event.at):
+            violations += _check_pending_read(event, shown.get(event.source, (-1, 0)), chain)
+            shown[event.source] = event.number or -1, len(event.transactions)
+    return violations
+
+
+def _check_pending_read(read: PendingRead, before: Position, chain: dict[int, SealedBlock]) -> list[Violation]:
+    if read.number is None:
+        return [Violation(NULL_PENDING, f"{read.source} returned null for pending when latest was {read.latest}")]
+    if read.number < read.latest:
+        return [Violation(STALE_PENDING, f"{read.source}: pending {read.number} is behind latest {read.latest}")]
+    if (read.number, len(read.transactions)) < before:
+        text = f"{read.source}: pending regressed from {before[1]} transactions of block {before[0]} to"
+        return [Violation(STALE_PENDING, f"{text} {len(read.transactions)} of block {read.number}")]
+    block = chain.get(read.number)
+    if block is not None and block.transactions[: len(read.transactions)] != read.transactions:
+        text = f"{read.source}: the pending transactions of block {read.number} are not a prefix of the sealed block"
+        return [Violation(PENDING_DIVERGES, text)]
+    return []

@@ -1,0 +1,398 @@
+"""Evaluate a drill's history: the timing of each fault, the leaders before and after it, and the verdict.
+
+Evaluation is a pure function, so a saved history gives the same result later and on any machine.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from itertools import pairwise
+
+import msgspec
+
+from flashblocks.chaos.checking.checker import (
+    DUPLICATE,
+    GAP,
+    LOST_FLASHBLOCK,
+    LOST_TRANSACTION,
+    RULES_BY_GUARANTEE,
+    CheckReport,
+    check,
+)
+from flashblocks.chaos.checking.failover_causes import check_failovers
+from flashblocks.chaos.expectation import MAY_PAUSE, RecoveryBound, StreamExpectation
+from flashblocks.chaos.history import (
+    ActorRestored,
+    DrillAborted,
+    DrillStarted,
+    FaultInjected,
+    FaultLifted,
+    FlashblockSeen,
+    HistoryEvent,
+    LeaderObserved,
+    ObservationEnded,
+    ProcessReplaced,
+    SealedBlock,
+    TransactionAcknowledged,
+    TransactionIncluded,
+    TransactionPreconfirmed,
+    TransactionSent,
+    WindowClosed,
+    WindowOpened,
+)
+
+UNAFFECTED_SILENCE_S_MAX = 2.0
+"""Longest stream silence allowed in a drill that clients must not notice. The margin allows for a slow machine."""
+INTERRUPTION_S = 0.45
+"""A pause between flashblocks longer than this (over two 200 ms periods) counts as a stream interruption."""
+SERVING_INTERVAL_P99_MS_MAX = 1000.0
+"""Limit on the p99 interval between flashblocks in a drill that must keep serving users."""
+INCLUSION_DEADLINE_S = 10.0
+"""An accepted transaction must be in a block within this time; otherwise the ingress failed to resend it."""
+HALT_GRACE_S = 2.0
+"""How long in-flight flashblocks may still arrive after the quorum is lost."""
+
+
+class FaultRun(msgspec.Struct, frozen=True, kw_only=True):
+    """Measurements of one injected fault: the leaders before and after it, and recovery times in milliseconds.
+
+    `gap_ms` runs from the fault to the next new flashblock. If the stream must halt, it runs from the time the fault
+    was lifted; if the stream continued for a while, from the time it stopped. `silence_ms` is the longest time without
+    a new flashblock between the fault and full recovery.
+    """
+
+    run: int
+    fault: str
+    actor: str
+    group: str
+    pid: int
+    leader: str
+    new_leader: str
+    epoch: int
+    gap_ms: float
+    silence_ms: float
+    restored_ms: float
+
+
+class DrillResult(msgspec.Struct, frozen=True, kw_only=True):
+    """A drill's result as printed by `flashblocks drill … --json`. `kills` counts faults of every kind."""
+
+    drill: str
+    verdict: str
+    kills: int
+    lost: int
+    duplicates: int
+    gaps: int
+    gap_ms_p50: float
+    gap_ms_p99: float
+    gap_ms_max: float
+    within_bound: bool | None
+    broken_promises: list[int]
+    transactions: int
+    sent: int
+    acknowledged: int
+    preconfirmed: int
+    included: int
+    flashblocks: int
+    blocks: int
+    seed: int
+    runs: list[FaultRun]
+    violations: list[str]
+    other_restarts: list[str] = []
+    """The actor of each restart that no fault in `runs` explains, such as one after `ray.kill`. `kills` counts them."""
+
+
+class FirstSighting(msgspec.Struct, frozen=True):
+    """The first time any subscriber saw a flashblock on the public stream. `epoch` is 0 if no stream carried it."""
+
+    at: float
+    number: int
+    index: int
+    epoch: int
+
+
+def evaluate(history: Sequence[HistoryEvent]) -> DrillResult:
+    """Evaluate one drill's history. A history without a header is checked against the guarantees only."""
+    started = next((event for event in history if isinstance(event, DrillStarted)), None)
+    expect = started.expect if started is not None else StreamExpectation.CONTINUES
+    report = check(history)
+    runs = list(fault_runs(history, expect))
+    violations = [f"{violation.rule}: {violation.text}" for violation in report.violations]
+    silence_ms = window_silence_ms(history)
+    if silence_ms is None or expect in MAY_PAUSE:
+        violations += check_expectation(history, runs, expect)
+    else:
+        violations += _check_window_expectation(silence_ms, expect)
+    violations += check_accepted_included(history)
+    violations += [f"given up: {event.reason}" for event in history if isinstance(event, DrillAborted)]
+    if started is not None:
+        violations += _check_drill_completed(history, started, runs)
+        violations += check_failovers(history, started)
+    silences = [] if silence_ms is None else [silence_ms]
+    gaps = sorted(run.gap_ms for run in runs) or silences
+    restarts = _other_restarts(history)
+    return DrillResult(
+        drill=started.drill if started is not None else "",
+        verdict="fail" if violations else "pass",
+        kills=len(runs) + len(restarts),
+        lost=report.count(LOST_FLASHBLOCK, LOST_TRANSACTION),
+        duplicates=report.count(DUPLICATE),
+        gaps=report.count(GAP),
+        gap_ms_p50=percentile(gaps, 50),
+        gap_ms_p99=percentile(gaps, 99),
+        gap_ms_max=max([0.0, *gaps, *silences]),
+        within_bound=is_within_bound(started.bound, gaps) if started is not None and runs else None,
+        broken_promises=list(report.violated_guarantees()),
+        seed=started.seed if started is not None else 0,
+        runs=runs,
+        violations=violations,
+        other_restarts=restarts,
+        **_counts(history, report),
+    )
+
+
+def _other_restarts(history: Sequence[HistoryEvent]) -> list[str]:
+    """Return the actor of each replaced process, except those that an injected fault ended."""
+    victims = {(event.run, event.pid) for event in history if isinstance(event, FaultInjected)}
+    survivors = {(event.run, event.pid) for event in history if isinstance(event, ActorRestored)}
+    ended = {pid for _, pid in victims - survivors}
+    return [event.name for event in history if isinstance(event, ProcessReplaced) and event.pid not in ended]
+
+
+def fault_runs(
+    history: Sequence[HistoryEvent], expect: StreamExpectation = StreamExpectation.CONTINUES
+) -> Iterator[FaultRun]:
+    """Yield the measurements of each fault whose observation completed, in order."""
+    sightings = first_sightings(history)
+    numbers = sorted({event.run for event in history if isinstance(event, FaultInjected)})
+    for number in numbers:
+        faults = [event for event in history if isinstance(event, FaultInjected) and event.run == number]
+        ends = [event.at for event in history if isinstance(event, ObservationEnded) and event.run == number]
+        if not ends:
+            continue
+        lifted = min(
+            (event.at for event in history if isinstance(event, FaultLifted) and event.run == number), default=0.0
+        )
+        restored = [event.at for event in history if isinstance(event, ActorRestored) and event.run == number]
+        leaders = {event.after: event for event in history if isinstance(event, LeaderObserved) and event.run == number}
+        before = leaders.get(False)
+        after = leaders.get(True)
+        injected_at = faults[0].at
+        since = max(injected_at, lifted) if expect is StreamExpectation.HALTS else injected_at
+        yield FaultRun(
+            run=number,
+            fault=faults[0].kind,
+            actor=_join_distinct([fault.actor for fault in faults]),
+            group=_join_distinct([fault.group for fault in faults]),
+            pid=faults[0].pid,
+            leader=before.group if before is not None else "",
+            new_leader=after.group if after is not None else "",
+            epoch=after.epoch if after is not None else 0,
+            gap_ms=_resume_ms(sightings, since, ends[0], expect),
+            silence_ms=longest_silence_ms(sightings, injected_at, max([ends[0], *restored])),
+            restored_ms=round((max([ends[0], *restored]) - injected_at) * 1000, 1),
+        )
+
+
+def first_sightings(history: Sequence[HistoryEvent]) -> list[FirstSighting]:
+    """Return the first sighting of each flashblock at any proxy, omitting those that arrived after a newer one."""
+    epochs: dict[tuple[int, int], int] = {}
+    for event in history:  # the JSON stream carries no epoch, so take it from the same flashblock's binary frame
+        if isinstance(event, FlashblockSeen) and event.edge and event.epoch:
+            epochs.setdefault((event.number, event.index), event.epoch)
+    sightings: list[FirstSighting] = []
+    newest = (-1, -1)
+    for event in history:
+        if isinstance(event, FlashblockSeen) and event.edge and (event.number, event.index) > newest:
+            newest = (event.number, event.index)
+            sightings.append(FirstSighting(event.at, event.number, event.index, epochs.get(newest, 0)))
+    return sightings
+
+
+def longest_silence_ms(sightings: Sequence[FirstSighting], since: float, until: float) -> float:
+    """Return the longest interval without a new flashblock that overlaps `since`..`until`, in milliseconds."""
+    longest = 0.0
+    last = since
+    for event in sightings:
+        if event.at > since and last < until:
+            longest = max(longest, event.at - last)
+        if event.at <= until or last < until:
+            last = event.at
+    return round(max(longest, until - last) * 1000, 1)
+
+
+def window_silence_ms(history: Sequence[HistoryEvent]) -> float | None:
+    """Return the longest time without a new flashblock during a user's code and the recovery from it.
+
+    A pause that never ended counts until the drill was aborted. Return None if the history has no such window.
+    """
+    since = next((event.at for event in history if isinstance(event, WindowOpened)), None)
+    if since is None:
+        return None
+    until = next((event.at for event in history if isinstance(event, WindowClosed | DrillAborted)), None)
+    sightings: list[FirstSighting] = []
+    newest = (-1, -1, -1)
+    for event in history:  # the epoch comes first, so that the blocks built after a rewind count as new
+        if isinstance(event, FlashblockSeen) and event.edge and (event.epoch, event.number, event.index) > newest:
+            newest = (event.epoch, event.number, event.index)
+            sightings.append(FirstSighting(event.at, event.number, event.index, event.epoch))
+    return longest_silence_ms(sightings, since, until or max([since, *(each.at for each in sightings)]))
+
+
+def _check_window_expectation(silence_ms: float, expect: StreamExpectation) -> list[str]:
+    """Check the expectation over a whole window, whose faults may overlap or be missing from the history."""
+    if expect is StreamExpectation.UNAFFECTED and silence_ms > UNAFFECTED_SILENCE_S_MAX * 1000:
+        return [f"noticed: no flashblock for {silence_ms:.0f} ms"]
+    if expect is StreamExpectation.HALTS and silence_ms < HALT_GRACE_S * 1000:
+        return [f"did not halt: the longest time without a flashblock was {silence_ms:.0f} ms"]
+    return []
+
+
+def _resume_ms(sightings: Sequence[FirstSighting], since: float, until: float, expect: StreamExpectation) -> float:
+    """Return the milliseconds until the stream resumed, ignoring the dead leader's in-flight flashblocks.
+
+    The stream resumes with a new leader's first flashblock or the first one after an interruption, and otherwise with
+    the next flashblock. If the leader survived the fault for a while, the time runs from its last flashblock.
+    """
+    before = max((event.epoch for event in sightings if event.at <= since), default=0)
+    after = [event for event in sightings if since < event.at <= until]
+    if expect in MAY_PAUSE:
+        last = since
+        for event in after:
+            if event.epoch > before or event.at - last > INTERRUPTION_S:
+                stopped = last if last - since > INTERRUPTION_S else since
+                return round((event.at - stopped) * 1000, 1)
+            last = event.at
+    return round(((after[0].at if after else until) - since) * 1000, 1)
+
+
+def check_expectation(
+    history: Sequence[HistoryEvent], runs: Sequence[FaultRun], expect: StreamExpectation
+) -> list[str]:
+    """Return a violation message for each way in which the stream departed from the drill's expectation."""
+    if expect is StreamExpectation.UNAFFECTED:
+        return [
+            f"noticed: fault {run.run}: no flashblock for {run.silence_ms:.0f} ms"
+            for run in runs
+            if run.silence_ms > UNAFFECTED_SILENCE_S_MAX * 1000
+        ]
+    if expect is StreamExpectation.SERVES:
+        return _check_users_served(history)
+    if expect is not StreamExpectation.HALTS:
+        return []
+    texts = []
+    sightings = first_sightings(history)
+    for run in runs:
+        injected_at = min(event.at for event in history if isinstance(event, FaultInjected) and event.run == run.run)
+        lifted = min(
+            (event.at for event in history if isinstance(event, FaultLifted) and event.run == run.run), default=0.0
+        )
+        late = [event for event in sightings if injected_at + HALT_GRACE_S < event.at < lifted]
+        if late:
+            text = f"did not halt: fault {run.run}: {len(late)} flashblocks were published without a quorum"
+            texts.append(f"{text}, the first is {late[0].number}/{late[0].index}")
+    return texts
+
+
+def _check_users_served(history: Sequence[HistoryEvent]) -> list[str]:
+    """Return violation messages if the stream's cadence or users' preconfirmations suffered during the drill."""
+    texts = []
+    sightings = first_sightings(history)
+    gaps_ms = sorted((after.at - before.at) * 1000 for before, after in pairwise(sightings))
+    if percentile(gaps_ms, 99) > SERVING_INTERVAL_P99_MS_MAX:
+        texts.append(f"not served: p99 between two flashblocks {percentile(gaps_ms, 99):.0f} ms")
+    shown = {
+        each for event in history if isinstance(event, FlashblockSeen) and event.edge for each in event.transactions
+    }
+    end = sightings[-1].at - INCLUSION_DEADLINE_S if sightings else 0.0
+    sent = {event.transaction for event in history if isinstance(event, TransactionSent) and event.at < end}
+    if missing := sent - shown:
+        texts.append(f"not served: {len(missing)} of {len(sent)} transactions were not preconfirmed")
+    return texts
+
+
+def check_accepted_included(history: Sequence[HistoryEvent]) -> list[str]:
+    """Report accepted transactions that are in no sealed block. This is a guarantee of the RPC, not of the stream."""
+    sealed = {transaction for event in history if isinstance(event, SealedBlock) for transaction in event.transactions}
+    if not sealed:
+        return []
+    # The stream runs on while the drill waits for the nodes, but later blocks are not read.
+    head = max(event.number for event in history if isinstance(event, SealedBlock))
+    end = max(
+        (event.at for event in history if isinstance(event, FlashblockSeen) and event.edge and event.number <= head),
+        default=0.0,
+    )
+    lost = [
+        event.transaction
+        for event in history
+        if isinstance(event, TransactionAcknowledged)
+        and event.at < end - INCLUSION_DEADLINE_S
+        and event.transaction not in sealed
+    ]
+    return [f"forgotten: {len(lost)} accepted transactions are in no block, the first is {lost[0]}"] if lost else []
+
+
+def _check_drill_completed(
+    history: Sequence[HistoryEvent], started: DrillStarted, runs: Sequence[FaultRun]
+) -> list[str]:
+    texts = []
+    if len(runs) < started.count:
+        texts.append(f"unfinished: only {len(runs)} of {started.count} faults were completed")
+    elif not any(isinstance(event, SealedBlock) for event in history):
+        texts.append("unfinished: the sealed chain was not read, so losses could not be checked")
+    return texts + check_load_observed(history)
+
+
+def check_load_observed(history: Sequence[HistoryEvent]) -> list[str]:
+    """Return a violation message if the drill was to send load, but none of it was accepted and streamed."""
+    if not any(isinstance(event, DrillStarted) and event.tps for event in history):
+        return []
+    accepted = {event.transaction for event in history if isinstance(event, TransactionAcknowledged)}
+    if not accepted:
+        return ["no transaction was accepted, so nothing was tested"]
+    if all(accepted.isdisjoint(event.transactions) for event in history if isinstance(event, FlashblockSeen)):
+        return ["no accepted transaction was in a flashblock, so nothing was tested"]
+    return []
+
+
+def is_within_bound(bound: RecoveryBound | None, gaps: Sequence[float]) -> bool | None:
+    """Return whether the sorted gaps (milliseconds) meet the bound, or None if there is no bound."""
+    if bound is None:
+        return None
+    return percentile(gaps, 50) <= bound.p50_ms and percentile(gaps, 99) <= bound.p99_ms
+
+
+def _counts(history: Sequence[HistoryEvent], report: CheckReport) -> dict[str, int]:
+    def distinct(
+        kind: type[TransactionSent | TransactionAcknowledged | TransactionPreconfirmed | TransactionIncluded],
+    ) -> int:
+        return len({event.transaction for event in history if isinstance(event, kind)})
+
+    return {
+        "transactions": report.transactions,
+        "sent": distinct(TransactionSent),
+        "acknowledged": distinct(TransactionAcknowledged),
+        "preconfirmed": distinct(TransactionPreconfirmed),
+        "included": distinct(TransactionIncluded),
+        "flashblocks": report.flashblocks,
+        "blocks": report.blocks,
+    }
+
+
+def guarantees_held(result: DrillResult) -> dict[int, bool]:
+    """Map each guarantee's number to whether it held in this drill."""
+    return {number: number not in result.broken_promises for number in RULES_BY_GUARANTEE}
+
+
+def percentile(values: Sequence[float], percent: float) -> float:
+    """Return the nearest-rank percentile of sorted values, or 0.0 if there are none."""
+    if not values:
+        return 0.0
+    rank = max(1, -(-len(values) * percent // 100))
+    return values[int(rank) - 1]
+
+
+def _join_distinct(names: Sequence[str]) -> str:
+    """Join the distinct names with "+", in order of first appearance."""
+    distinct = list(dict.fromkeys(names))
+    return distinct[0] if len(distinct) == 1 else "+".join(distinct)

@@ -1,0 +1,1 @@
+"""The clients of a drill, which send its load and observe the cluster."""

@@ -1,0 +1,423 @@
+"""Open-loop load generator: send transactions at a fixed rate and record when each is preconfirmed and sealed.
+
+Latency is measured from the time a transaction was *due*, so a stall affects every transaction that was due during it.
+Preconfirmations are read from the public stream, and sealed blocks from the RPC endpoint.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+import time
+from collections import Counter
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
+from typing import Any
+
+import msgspec
+
+from flashblocks.actors.cluster.endpoints import Endpoints
+from flashblocks.actors.links.backoff import Backoff
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
+from flashblocks.actors.links.websocket.stream_reader import stream_messages
+from flashblocks.chaos.clients import erc20
+from flashblocks.chaos.clients.senders import Sender, SenderPool
+from flashblocks.chaos.clients.subscribers import transactions_of
+from flashblocks.chaos.history import (
+    HistoryEvent,
+    TransactionAcknowledged,
+    TransactionIncluded,
+    TransactionPreconfirmed,
+    TransactionSent,
+)
+from flashblocks.wire.external_stream import ExternalFlashblock
+from flashblocks.wire.frames import FlashblockFrame
+from flashblocks.wire.keccak import keccak256
+
+TRANSFER = "transfer"
+ERC20 = "erc20"
+MIXES = (TRANSFER, ERC20)
+CONCURRENT_SENDS_MAX = 4_096
+OVERDUE_SENDS_MAX = 64  # started at once, before responses are read again
+CONNECTIONS_MAX = 900
+"""Concurrent connections, as if each transaction came from its own wallet. A node allows 1,024 per address."""
+SEND_S_MAX = 5.0
+RPC_ATTEMPTS_MAX = 40
+RETRY_S = 0.25
+RETRY_S_MAX = 2.0
+SEALED_POLL_S = 0.2
+SETTLE_S_MAX = 15.0
+DEPLOY_S_MAX = 30.0
+POLL_RECEIPT_S = 0.05
+CONCURRENT_RECEIPT_POLLS_MAX = 32
+"""Limit on transactions whose receipt is polled at once, so that polling does not overload a lagging node."""
+NEVER_SEEN_LISTED_MAX = 100
+ALREADY_KNOWN_ERRORS = ("already known", "already imported")
+NONCE_USED_ERROR = "nonce too low"
+REPORTED_ERROR_NAMES = {
+    "RpcRejected": "RpcRefused",
+    "RpcNoResponse": "RpcUnknown",
+    "RpcResponseTooLarge": "RpcAnswerTooLarge",
+}
+"""The released name of each exception class in the keys of a report's `errors`, which `--json` prints."""
+
+
+class LoadError(RuntimeError):
+    """The load cannot be generated; the message gives the reason."""
+
+
+class LoadOptions(msgspec.Struct, frozen=True, kw_only=True):
+    """Rate, duration and transaction mix of the load. A `duration_s` of 0 runs until cancelled."""
+
+    tps: float
+    duration_s: float = 0.0
+    mix: tuple[str, ...] = (TRANSFER,)
+
+
+class TransactionTiming(msgspec.Struct):
+    """One transaction, and the Unix timestamps of its stages; 0 for a stage that it has not reached."""
+
+    sender: Sender
+    nonce: int
+    due: float
+    sent: float = 0.0
+    seen: float = 0.0
+    sealed: float = 0.0
+    number: int = 0
+
+
+class NeverSeen(msgspec.Struct, frozen=True):
+    """An accepted transaction that appeared in no flashblock and no sealed block."""
+
+    hash: str
+    sender: str
+    nonce: int
+    reason: str
+
+
+class LoadReport(msgspec.Struct, frozen=True, kw_only=True):
+    """Results of a load run. Latencies are in milliseconds from the time a transaction was due."""
+
+    due: int
+    sent: int
+    refused: int
+    unknown: int
+    not_sent_in_time: int
+    preconfirmed: int
+    sealed: int
+    tps_wanted: float
+    tps_sealed: float
+    accepted_ms: dict[str, float]
+    preconfirmed_ms: dict[str, float]
+    sealed_ms: dict[str, float]
+    errors: dict[str, int]
+    never_seen: int = 0
+    never_seen_transactions: tuple[NeverSeen, ...] = ()
+    """The first NEVER_SEEN_LISTED_MAX of them."""
+
+
+class LoadGenerator:
+    """One load run against a cluster. `record`, if given, receives history events for the drill checker."""
+
+    def __init__(
+        self, endpoints: Endpoints, options: LoadOptions, record: Callable[[HistoryEvent], None] | None = None
+    ) -> None:
+        if endpoints.rpc is None:
+            raise LoadError("the cluster has no rpc-node to send to")
+        unknown = set(options.mix) - set(MIXES)
+        if unknown or not options.mix:
+            raise LoadError(f"--mix: choose from {', '.join(MIXES)}")
+        if options.tps <= 0:
+            raise LoadError("--tps must be greater than 0")
+        self._options = options
+        self._record = record
+        self._streams: Sequence[str] = endpoints.stream
+        connections_max = CONNECTIONS_MAX + CONCURRENT_RECEIPT_POLLS_MAX + 1
+        self._rpc = RpcClient(endpoints.rpc.http, timeout_s=SEND_S_MAX, connections_max=connections_max)
+        self._connection_slots = asyncio.Semaphore(CONNECTIONS_MAX)
+        self._senders = SenderPool(endpoints.chain_id, endpoints.accounts)
+        self._timings: dict[bytes, TransactionTiming] = {}
+        self._rejected: dict[tuple[Sender, int], bytes] = {}  # raw transactions by sender and released nonce
+        self._counts: Counter[str] = Counter()
+        self._errors: Counter[str] = Counter()
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._token: bytes | None = None
+        self._sealed_up_to = self._receipts_awaited = 0
+        self._stopped = False
+
+    async def run(self) -> LoadReport:
+        """Send for the configured duration, wait for outstanding transactions, and return the report."""
+        watchers = []
+        try:
+            await self._prepare()
+            watchers = [asyncio.create_task(self._watch_stream(url)) for url in self._streams]
+            watchers.append(asyncio.create_task(self._watch_sealed()))
+            duration_s = await self._send_all()
+            await self._wait_until_sealed()
+            return await self._report(duration_s)
+        finally:
+            self._stopped = True
+            for task in (*watchers, *self._tasks):
+                task.cancel()
+            await asyncio.gather(*watchers, *self._tasks, return_exceptions=True)
+            await self._rpc.close()
+
+    async def _prepare(self) -> None:
+        """Fetch the account nonces. For ERC-20 load, also deploy the token and fund every account."""
+        self._sealed_up_to = int(await self._call_with_retries(lambda: self._rpc.call("eth_blockNumber")), 16)
+        for sender in self._senders.all:
+            request = partial(self._rpc.call, "eth_getTransactionCount", sender.address, "pending")
+            sender.nonce = int(await self._call_with_retries(request), 16)
+        if ERC20 in self._options.mix:
+            self._token = await self._deploy_token()
+
+    async def _call_with_retries(self, call: Callable[[], Awaitable[Any]]) -> Any:
+        """Retry a call until it succeeds, because a drill may start its load during a fault.
+
+        Raises LoadError at the limit.
+        """
+        for _ in range(RPC_ATTEMPTS_MAX):
+            with contextlib.suppress(RpcNoResponse, RpcRejected):
+                return await call()
+            await asyncio.sleep(RETRY_S)
+        raise LoadError(f"the RPC endpoint at {self._rpc.url} is not responding")
+
+    async def _deploy_token(self) -> bytes:
+        first = self._senders.all[0]
+        raw, _ = first.sign(to=None, data=erc20.deployment_code(), gas_limit=erc20.DEPLOY_GAS)
+        receipt = await self._send_and_wait(raw)
+        token = bytes.fromhex(receipt["contractAddress"][2:])
+        share = erc20.SUPPLY // len(self._senders.all)
+        for other in self._senders.all[1:]:
+            data = erc20.transfer_calldata(bytes.fromhex(other.address[2:]), share)
+            raw, _ = first.sign(to=token, data=data, gas_limit=erc20.TRANSFER_GAS)
+            await self._send_and_wait(raw)
+        return token
+
+    async def _send_and_wait(self, raw: bytes) -> dict[str, Any]:
+        await self._call_with_retries(lambda: self._submit(raw, is_resend=True))
+        deadline = time.monotonic() + DEPLOY_S_MAX
+        while time.monotonic() < deadline:
+            receipt = await self._call_with_retries(
+                lambda: self._rpc.call("eth_getTransactionReceipt", _hex(keccak256(raw)))
+            )
+            if receipt is not None:
+                if int(receipt["status"], 16) != 1:
+                    raise LoadError("preparing the ERC-20 token failed: its transaction was reverted")
+                return dict(receipt)
+            await asyncio.sleep(POLL_RECEIPT_S)
+        raise LoadError(f"no receipt within {DEPLOY_S_MAX:.0f} s while preparing the ERC-20 token")
+
+    async def _submit(self, raw: bytes, *, is_resend: bool) -> None:
+        """Submit a transaction once. It counts as accepted if the node has it, or an earlier attempt used its nonce."""
+        try:
+            await self._rpc.call("eth_sendRawTransaction", _hex(raw))
+        except RpcRejected as error:
+            is_included = is_resend and NONCE_USED_ERROR in str(error)
+            if not is_included and not any(text in str(error) for text in ALREADY_KNOWN_ERRORS):
+                raise
+
+    async def _send_all(self) -> float:
+        """Start each send at its due time without waiting for responses. Return the elapsed seconds."""
+        started_at = time.time()
+        count = round(self._options.tps * self._options.duration_s) if self._options.duration_s else None
+        number = 0
+        while count is None or number < count:
+            due = started_at + number / self._options.tps
+            if (early_s := due - time.time()) > 0 or number % OVERDUE_SENDS_MAX == 0:
+                await asyncio.sleep(early_s)
+            self._start_sending(number, due)
+            number += 1
+        return time.time() - started_at
+
+    def _start_sending(self, number: int, due: float) -> None:
+        self._counts["due"] += 1
+        if len(self._tasks) >= CONCURRENT_SENDS_MAX:
+            self._counts["not_sent_in_time"] += 1
+            return
+        task = asyncio.create_task(self._send(number, due))
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    async def _send(self, number: int, due: float) -> None:
+        # Wait for a connection first. Otherwise queued calls would all time out, or follow a nonce rejected meanwhile.
+        async with self._connection_slots:
+            await self._sign_and_submit(number, due)
+
+    def _sign(self, number: int, sender: Sender, recipient: bytes) -> tuple[bytes, int]:
+        """Return the sender's next transaction and its nonce. A rejected one is reused, because signing is costly."""
+        if sender.lowest_released_nonce is not None:
+            nonce = sender.take_nonce()
+            return self._rejected.pop((sender, nonce)), nonce
+        if self._token is not None and self._options.mix[number % len(self._options.mix)] == ERC20:
+            return sender.sign(to=self._token, data=erc20.transfer_calldata(recipient, 1), gas_limit=erc20.TRANSFER_GAS)
+        return sender.sign(to=recipient, value=1)
+
+    async def _sign_and_submit(self, number: int, due: float) -> None:
+        sender, other = self._senders.sender_and_recipient(number)
+        raw, nonce = self._sign(number, sender, bytes.fromhex(other.address[2:]))
+        transaction = keccak256(raw)
+        timing = self._timings[transaction] = TransactionTiming(sender, nonce, due)
+        self._record_event(TransactionSent(time.time(), _hex(transaction)))
+        backoff = Backoff(RETRY_S, RETRY_S_MAX)
+        is_resend = False
+        while not self._stopped:  # the HTTP client loses a cancellation that coincides with a timeout
+            try:
+                await self._submit(raw, is_resend=is_resend)
+            # Outcome unknown: resend the same bytes, or the account's later nonces would be blocked.
+            except RpcNoResponse as error:
+                self._errors[_error_summary(error)] += 1
+                is_resend = True
+                await asyncio.sleep(backoff.next_delay_s(0.0))
+                continue
+            except RpcRejected as error:
+                self._counts["refused"] += 1
+                self._errors[_error_summary(error)] += 1
+                if NONCE_USED_ERROR not in str(error):
+                    sender.release_nonce(nonce)
+                    self._rejected[sender, nonce] = raw
+                return
+            timing.sent = time.time()
+            self._counts["sent"] += 1
+            self._record_event(TransactionAcknowledged(timing.sent, _hex(transaction)))
+            return
+
+    def _record_event(self, event: HistoryEvent) -> None:
+        if self._record is not None:
+            self._record(event)
+
+    async def _watch_stream(self, url: str) -> None:
+        async for message in stream_messages([url]):
+            if isinstance(message, FlashblockFrame | ExternalFlashblock):
+                self._on_flashblock(message, time.time())
+
+    def _on_flashblock(self, flashblock: FlashblockFrame | ExternalFlashblock, at: float) -> None:
+        for raw in transactions_of(flashblock):
+            transaction = keccak256(raw)
+            timing = self._timings.get(transaction)
+            if timing is not None and not timing.seen:
+                timing.seen = at
+                if self._record is not None:
+                    task = asyncio.create_task(self._poll_receipt(transaction, flashblock.number))
+                    self._tasks.add(task)
+                    task.add_done_callback(self._tasks.discard)
+
+    async def _poll_receipt(self, transaction: bytes, number: int) -> None:
+        """Poll for the receipt as a wallet would, and record it if it arrives before the block is sealed."""
+        if self._receipts_awaited >= CONCURRENT_RECEIPT_POLLS_MAX:
+            return
+        self._receipts_awaited += 1
+        try:
+            while self._sealed_up_to < number:
+                with contextlib.suppress(RpcNoResponse, RpcRejected):
+                    if await self._rpc.call("eth_getTransactionReceipt", _hex(transaction)) is not None:
+                        self._record_event(TransactionPreconfirmed(time.time(), _hex(transaction), number))
+                        return
+                await asyncio.sleep(POLL_RECEIPT_S)
+        finally:
+            self._receipts_awaited -= 1
+
+    async def _watch_sealed(self) -> None:
+        while True:
+            with contextlib.suppress(RpcNoResponse, RpcRejected):
+                head = int(await self._rpc.call("eth_blockNumber"), 16)
+                while self._sealed_up_to < head:  # above the head, the rpc-node would return the open block
+                    block = await self._rpc.call("eth_getBlockByNumber", hex(self._sealed_up_to + 1), False)
+                    if block is None:
+                        break
+                    self._on_sealed(block, time.time())
+            await asyncio.sleep(SEALED_POLL_S)
+
+    def _on_sealed(self, block: Mapping[str, Any], at: float) -> None:
+        self._sealed_up_to = int(block["number"], 16)
+        for text in block["transactions"]:
+            timing = self._timings.get(bytes.fromhex(text[2:]))
+            if timing is not None:
+                self._counts["sealed"] += 1
+                timing.sealed = at
+                timing.number = self._sealed_up_to
+                self._record_event(TransactionIncluded(at, text, self._sealed_up_to))
+
+    async def _wait_until_sealed(self) -> None:
+        """Wait until all sent transactions are sealed, or until none has been sealed for SETTLE_S_MAX."""
+        sealed = self._counts["sealed"]
+        deadline = time.monotonic() + SETTLE_S_MAX
+        while time.monotonic() < deadline:
+            if not self._tasks and all(timing.sealed for timing in self._timings.values() if timing.sent):
+                return
+            if self._counts["sealed"] > sealed:
+                sealed = self._counts["sealed"]
+                deadline = time.monotonic() + SETTLE_S_MAX
+            await asyncio.sleep(SEALED_POLL_S)
+
+    async def _explain(self, transaction: bytes) -> NeverSeen:
+        """Find out why an accepted transaction was never seen."""
+        timing = self._timings[transaction]
+        missing = timing.sender.lowest_released_nonce
+        if missing is not None and missing < timing.nonce:
+            reason = f"waits for nonce {missing}, which was rejected"
+        else:
+            reason = await self._ask_node_about(transaction)
+        return NeverSeen(_hex(transaction), timing.sender.address, timing.nonce, reason)
+
+    async def _ask_node_about(self, transaction: bytes) -> str:
+        try:
+            found = await self._rpc.call("eth_getTransactionByHash", _hex(transaction))
+        except (RpcNoResponse, RpcRejected) as error:
+            return f"the lookup failed: {error}"
+        if found is None:
+            return "unknown to the node: dropped or replaced"
+        number = found.get("blockNumber")
+        return "still queued" if number is None else f"in block {int(number, 16)}, outside this run"
+
+    async def _report(self, duration_s: float) -> LoadReport:
+        never_seen = [key for key, each in self._timings.items() if each.sent and not each.seen and not each.sealed]
+        timings = list(self._timings.values())
+        sealed = [timing for timing in timings if timing.sealed]
+        seen = [timing for timing in timings if timing.seen]
+        return LoadReport(
+            due=self._counts["due"],
+            sent=self._counts["sent"],
+            refused=self._counts["refused"],
+            unknown=self._counts["due"]
+            - sum(self._counts[outcome] for outcome in ("sent", "refused", "not_sent_in_time")),
+            not_sent_in_time=self._counts["not_sent_in_time"],
+            preconfirmed=len(seen),
+            sealed=len(sealed),
+            tps_wanted=self._options.tps,
+            tps_sealed=round(len(sealed) / duration_s, 2) if duration_s else 0.0,
+            accepted_ms=quantiles([(timing.sent - timing.due) * 1000 for timing in timings if timing.sent]),
+            preconfirmed_ms=quantiles([(timing.seen - timing.due) * 1000 for timing in seen]),
+            sealed_ms=quantiles([(timing.sealed - timing.due) * 1000 for timing in sealed]),
+            errors=dict(self._errors.most_common(10)),
+            never_seen=len(never_seen),
+            never_seen_transactions=tuple(
+                await asyncio.gather(*map(self._explain, never_seen[:NEVER_SEEN_LISTED_MAX]))
+            ),
+        )
+
+
+def quantiles(values: Sequence[float]) -> dict[str, float]:
+    """Return the nearest-rank p50, p90, p99 and maximum, rounded to one decimal; empty if there are no values."""
+    if not values:
+        return {}
+    ordered = sorted(values)
+    ranks = {"p50": 0.5, "p90": 0.9, "p99": 0.99, "max": 1.0}
+    return {name: round(ordered[math.ceil(len(ordered) * rank) - 1], 1) for name, rank in ranks.items()}
+
+
+def _hex(value: bytes) -> str:
+    return "0x" + value.hex()
+
+
+def _error_summary(error: Exception) -> str:
+    name = type(error).__name__
+    return f"{REPORTED_ERROR_NAMES.get(name, name)}: {error}"[:120]
+
+
+async def drill_load(endpoints: Endpoints, tps: float, record: Callable[[HistoryEvent], None]) -> None:
+    """Send transfers at *tps* until cancelled, passing every event to *record*. At 0 tps nothing is sent."""
+    if tps == 0:
+        await asyncio.Event().wait()
+    await LoadGenerator(endpoints, LoadOptions(tps=tps), record).run()

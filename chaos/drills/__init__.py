@@ -1,0 +1,1 @@
+"""The built-in drills: which fault each injects, and what it expects."""

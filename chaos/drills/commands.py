@@ -1,0 +1,119 @@
+"""Runs an operation's own command as a fault, optionally killing the leader halfway, and the drills of rollouts."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import signal
+import subprocess
+import sys
+from collections.abc import Sequence
+
+from flashblocks.chaos.drills.definition import Drill, FaultContext
+from flashblocks.chaos.expectation import StreamExpectation
+from flashblocks.chaos.faults.process import KILL, RESTORED_S_MAX, Fault, SignalFault, select_victims
+from flashblocks.chaos.history import HistoryEvent
+from flashblocks.chaos.target import DrillError, DrillTarget
+
+OPERATION_S_MAX = 900.0
+LEADER_S_MAX = 30.0
+ERROR_LINES_MAX = 3
+PROGRAM = (sys.executable, "-P", "-m", "flashblocks.cli.main")
+
+
+class OperationFault(Fault):
+    """Run ``flashblocks ARGUMENTS`` on the cluster. The fault ends when the command does, which must succeed.
+
+    Args:
+        kill_leader_at: If set, SIGKILL the leader's conductor at the first progress line that contains this text.
+        program: The command line that runs `flashblocks`, for example on another host.
+    """
+
+    def __init__(
+        self, target: DrillTarget, arguments: Sequence[str], kill_leader_at: str = "", program: Sequence[str] = PROGRAM
+    ) -> None:
+        self.kind = arguments[0]
+        self.victims = []
+        self.output = b""
+        """What the command printed to stdout."""
+        self._target = target
+        self._command = (*program, *arguments)
+        self._kill_leader_at = kill_leader_at
+        self._process: asyncio.subprocess.Process | None = None
+        self._following: asyncio.Task[None] | None = None
+
+    async def inject(self) -> None:
+        """Start the command."""
+        self._process = await asyncio.create_subprocess_exec(
+            *self._command,
+            *("--name", self._target.endpoints().name),
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+        )
+        self._following = asyncio.create_task(self._follow(self._process))
+
+    async def lift(self) -> None:
+        """Wait for the command. Raises DrillError if it fails."""
+        assert self._following is not None
+        try:
+            await asyncio.wait_for(self._following, OPERATION_S_MAX)
+        except TimeoutError:
+            raise DrillError(f"`flashblocks {self.kind}` did not finish within {OPERATION_S_MAX:.0f} s") from None
+
+    async def recovered(self, run: int) -> list[HistoryEvent]:
+        """Wait until the whole cluster is healthy."""
+        await self._target.wait_until_healthy(RESTORED_S_MAX)
+        return await super().recovered(run)
+
+    def abandon(self) -> None:
+        """Interrupt the command if it is still running."""
+        if self._process is not None and self._process.returncode is None:
+            with contextlib.suppress(ProcessLookupError):
+                self._process.send_signal(signal.SIGTERM)
+
+    async def _follow(self, process: asyncio.subprocess.Process) -> None:
+        assert process.stdout is not None
+        self.output, lines = await asyncio.gather(process.stdout.read(), self._read_progress(process))
+        if await process.wait():
+            raise DrillError(f"the operation failed: {' '.join(lines[-ERROR_LINES_MAX:])}")
+        if self._kill_leader_at:
+            raise DrillError(
+                f"the leader was not killed: `flashblocks {self.kind}` never printed {self._kill_leader_at!r}"
+            )
+
+    async def _read_progress(self, process: asyncio.subprocess.Process) -> list[str]:
+        assert process.stderr is not None
+        lines = []
+        async for line in process.stderr:
+            lines.append(line.decode().strip())
+            if self._kill_leader_at and self._kill_leader_at in lines[-1]:
+                self._kill_leader_at = ""
+                leader, _ = await self._target.wait_for_leader(LEADER_S_MAX)
+                await SignalFault(self._target, KILL, select_victims([leader], ["conductor"])).inject()
+        return lines
+
+
+def _rollout_with_leader_killed(context: FaultContext) -> Fault:
+    return OperationFault(context.target, ["rollout"], kill_leader_at=f"[{len(context.followers) // 2 + 1}/")
+
+
+def rollout_drills() -> list[Drill]:
+    """Return the drills of `flashblocks rollout`."""
+    return [
+        Drill(
+            name="rollout",
+            title="restart every component with `flashblocks rollout`",
+            row="operation: rollout",
+            fault=lambda context: OperationFault(context.target, ["rollout"]),
+            expect=StreamExpectation.UNAFFECTED,
+        ),
+        Drill(
+            name="rollout-leader-killed",
+            title="SIGKILL the leader's conductor halfway through a rollout, which must still finish",
+            row="operation: rollout",
+            fault=_rollout_with_leader_killed,
+            expect=StreamExpectation.UNAFFECTED,
+            groups_min=5,  # the quorum must survive the loss of two conductors
+        ),
+    ]

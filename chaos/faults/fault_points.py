@@ -1,0 +1,119 @@
+"""Faults triggered at a process's built-in fault points: a crash during a commit, and diverging builder state."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from pathlib import Path
+
+from flashblocks.actors.cluster.endpoints import Group
+from flashblocks.actors.component.fault_points import DIVERGES, FAULT_POINTS, FAULT_POINTS_VARIABLE, arm
+from flashblocks.actors.component.processes import wait_for_exit
+from flashblocks.chaos.faults.process import HANG_S, Fault, Victim, select_victims, wait_until_restored
+from flashblocks.chaos.history import HistoryEvent
+from flashblocks.chaos.target import DrillError, DrillTarget
+
+TRIGGER_S_MAX = 20.0
+
+
+class CrashAtFaultPoint(Fault):
+    """Crash a process when it next reaches a fault point. The fault is timed from the crash."""
+
+    def __init__(self, target: DrillTarget, victim: Victim, fault_point: str) -> None:
+        self.kind = fault_point
+        self.victims = [victim]
+        self._target = target
+        self._armed: Path | None = None
+
+    async def prepare(self) -> None:
+        """Arm the fault point and wait for the crash. Raises DrillError if the process never reaches it."""
+        (victim,) = self.victims
+        self._armed = self._arm(victim)
+        try:
+            async with asyncio.timeout(TRIGGER_S_MAX):
+                await wait_for_exit(victim.pid)
+        except TimeoutError:
+            raise DrillError(f"{victim.group}/{victim.actor} did not reach the fault point {self.kind}") from None
+
+    def _arm(self, victim: Victim) -> Path:
+        directory = fault_point_directory(victim.pid)
+        if directory is None:
+            raise DrillError(f"{victim.group}/{victim.actor} has no fault points")
+        return arm(directory, victim.pid, self.kind)
+
+    async def recovered(self, run: int) -> list[HistoryEvent]:
+        """Wait until the process has restarted and its group is in sync."""
+        return await wait_until_restored(self._target, {victim: victim.pid for victim in self.victims}, run)
+
+    def abandon(self) -> None:
+        """Disarm the fault point."""
+        if self._armed is not None:
+            self._armed.unlink(missing_ok=True)
+
+
+class BuilderDivergence(Fault):
+    """Corrupt a builder's state for `hold_s`. Flashblocks built on that state must never be published."""
+
+    kind = "diverges"
+
+    def __init__(self, target: DrillTarget, group: Group) -> None:
+        self.victims = select_victims([group], ["builder"])
+        self.hold_s = HANG_S
+        self._target = target
+        self._armed: Path | None = None
+
+    async def inject(self) -> None:
+        """Start the divergence. Raises DrillError if the builder has no fault points."""
+        directory = fault_point_directory(self.victims[0].pid)
+        if directory is None:
+            raise DrillError(f"{self.victims[0].group}/builder has no fault points")
+        self._armed = arm(directory, self.victims[0].pid, DIVERGES)
+
+    async def recovered(self, run: int) -> list[HistoryEvent]:
+        """Wait until the group is in sync."""
+        return await wait_until_restored(self._target, dict.fromkeys(self.victims, 0), run)
+
+    def abandon(self) -> None:
+        """Disarm the fault point, so that the builder uses the correct state again."""
+        if self._armed is not None:
+            self._armed.unlink(missing_ok=True)
+
+
+def crash_at(target: DrillTarget, group: Group, fault_point: str) -> CrashAtFaultPoint:
+    """Return a fault that crashes the actor owning `fault_point` in `group`, an entry of endpoints.json."""
+    (victim,) = select_victims([group], [FAULT_POINTS[fault_point]])
+    return CrashAtFaultPoint(target, victim, fault_point)
+
+
+def fault_point_directory(pid: int) -> Path | None:
+    """Return the directory in which a process's fault points are armed, or None if it was started without one."""
+    try:
+        environment = Path(f"/proc/{pid}/environ").read_bytes().split(b"\0")
+    except OSError:
+        return None
+    prefix = f"{FAULT_POINTS_VARIABLE}=".encode()
+    return next((Path(os.fsdecode(one.removeprefix(prefix))) for one in environment if one.startswith(prefix)), None)
+
+
+def fault_points_skip_reason(target: DrillTarget, actor: str = "conductor") -> str | None:
+    """Return why fault points cannot be armed in this actor of the cluster, or None if they can."""
+    if uses_external_binary(target, actor):
+        return f"a group runs an external binary as its {actor}, which has no fault points"
+    if fault_point_directory(target.groups()[0].actors[actor].pid) is None:
+        return (
+            "the cluster has no fault points; let the drill start its own cluster, or start one with "
+            f"{FAULT_POINTS_VARIABLE}=DIRECTORY"
+        )
+    return None
+
+
+def uses_external_binary(target: DrillTarget, actor: str) -> bool:
+    """Return whether any group runs an external binary as this actor."""
+    return any(_is_external_binary(group.actors[actor].pid) for group in target.groups())
+
+
+def _is_external_binary(pid: int) -> bool:
+    try:
+        return "python" not in os.readlink(f"/proc/{pid}/exe")
+    except OSError:
+        return False

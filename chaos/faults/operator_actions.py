@@ -1,0 +1,210 @@
+"""Faults caused by ill-timed operator actions: pausing conductors, disabling a builder, overriding, rewinding."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+import urllib.error
+import urllib.request
+from collections.abc import Sequence
+from typing import Any
+
+import orjson
+
+from flashblocks.actors.cluster.endpoints import Group
+from flashblocks.actors.cluster.status import NO_STATUS, Status
+from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
+from flashblocks.chaos.faults.process import (
+    HANG_S,
+    TRANSFER_S_MAX,
+    Fault,
+    KeepDown,
+    select_victims,
+    wait_until_restored,
+)
+from flashblocks.chaos.history import HistoryEvent
+from flashblocks.chaos.target import DrillError, DrillTarget
+from flashblocks.wire.jsonrpc import request_object
+from flashblocks.wire.jwt import bearer_header
+
+HALTED_S_MAX = 10.0
+HALTED_POLL_S = 0.02
+UNDO_S_MAX = 2.0
+UNDO_RETRY_S = 0.25
+UNDO_RESTART_S_MAX = 15.0
+"""How long the undo calls of one fault wait for processes that are restarting."""
+
+
+async def operator_call(target: DrillTarget, group: Group, actor: str, url: str, method: str, *params: Any) -> Any:
+    """Make an operator RPC call and return its result. Raises DrillError on rejection or timeout."""
+    try:
+        return await target.client(url).call(method, *params, timeout_s=TRANSFER_S_MAX)
+    except (RpcRejected, RpcNoResponse) as error:
+        raise DrillError(f"{group.name}/{actor} failed {method}: {error}") from None
+
+
+class ReversibleCalls(Fault):
+    """Base class of faults made of RPC calls that other calls undo, even if the drill is aborted."""
+
+    def __init__(self, target: DrillTarget, groups: Sequence[Group], actor: str, hold_s: float) -> None:
+        self.victims = select_victims(groups, [actor])
+        self.hold_s = hold_s
+        self._target = target
+        self._groups = groups
+        self._actor = actor
+        self._undo: list[tuple[str, bytes]] = []
+
+    def register_undo(self, url: str, method: str, *params: Any) -> None:
+        """Register the call that undoes the call about to be made."""
+        self._undo.append((url, orjson.dumps(request_object(method, *params))))
+
+    async def recovered(self, run: int) -> list[HistoryEvent]:
+        """Wait until the affected groups are in sync."""
+        return await wait_until_restored(self._target, dict.fromkeys(self.victims, 0), run)
+
+    def abandon(self) -> None:
+        """Send the undo calls. The settings survive a restart, so a process that is down is waited for."""
+        deadline = time.monotonic() + UNDO_RESTART_S_MAX
+        while self._undo:
+            url, body = self._undo.pop()
+            while not post_best_effort(self._target, url, body) and time.monotonic() < deadline:
+                time.sleep(UNDO_RETRY_S)
+
+
+class StandaloneOverride(KeepDown):
+    """Kill a majority of conductors, then make a survivor lead standalone with conductor_overrideLeader."""
+
+    kind = "override"
+
+    def __init__(
+        self,
+        target: DrillTarget,
+        groups: Sequence[Group],
+        survivors: Sequence[Group],
+        hold_s: float,
+    ) -> None:
+        super().__init__(target, select_victims(groups, ["conductor"]), hold_s)
+        self._survivors = {group.conductor.rpc: group for group in survivors}
+        self._standalone_url = ""
+
+    async def prepare(self) -> None:
+        """Kill the conductors and select the most advanced survivor. Raises DrillError if a leader remains."""
+        await super().inject()
+        deadline = time.monotonic() + HALTED_S_MAX
+        while time.monotonic() < deadline:
+            statuses = [(await self._target.status(url), url) for url in self._survivors]
+            if all(status is not None and status.leader is None for status, _ in statuses):
+                _, self._standalone_url = max(statuses, key=lambda one: _position(one[0] or NO_STATUS))
+                return
+            await asyncio.sleep(HALTED_POLL_S)
+        raise DrillError("a majority of conductors is down, but a survivor still reports a leader or does not respond")
+
+    async def inject(self) -> None:
+        """Call conductor_overrideLeader on the selected survivor."""
+        group = self._survivors[self._standalone_url]
+        await operator_call(self._target, group, "conductor", self._standalone_url, "conductor_overrideLeader", True)
+
+    async def recovered(self, run: int) -> list[HistoryEvent]:
+        """Wait until the killed conductors are back. Raises DrillError if the override did not end automatically."""
+        found = await super().recovered(run)
+        status = await self._target.status(self._standalone_url)
+        if status is None or status.role == "overridden":
+            raise DrillError(
+                f"{self._survivors[self._standalone_url].name} still leads standalone after the quorum returned"
+            )
+        return found
+
+    def abandon(self) -> None:
+        """Allow the killed conductors to restart, and clear the override."""
+        super().abandon()
+        if self._standalone_url:
+            post_best_effort(
+                self._target, self._standalone_url, orjson.dumps(request_object("conductor_overrideLeader", False))
+            )
+
+
+def _position(status: Status) -> tuple[int, int, int]:
+    return status.epoch, status.number or 0, -1 if status.index is None else status.index
+
+
+def post_best_effort(target: DrillTarget, url: str, body: bytes) -> bool:
+    """Send a request synchronously and return whether it got a response. Works without a running event loop."""
+    headers = {"Content-Type": "application/json", **bearer_header(target.secret(), time.time())}
+    request = urllib.request.Request(url, body, headers)
+    try:
+        urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=UNDO_S_MAX).close()
+    except OSError as error:
+        return isinstance(error, urllib.error.HTTPError)
+    return True
+
+
+class OperatorRewind(Fault):
+    """Rewind the newest sealed blocks and the open block with conductor_rewind, as if they were not executable."""
+
+    kind = "rewind"
+
+    def __init__(self, target: DrillTarget, leader: Group, blocks: int) -> None:
+        self._target = target
+        self._leader = leader
+        self._blocks = blocks
+        self.victims = []
+
+    async def inject(self) -> None:
+        """Call conductor_rewind on the leader."""
+        url = self._leader.conductor.rpc
+        status = await self._target.status(url)
+        if status is None:
+            raise DrillError(f"{self._leader.name}/conductor is not responding")
+        block = max(0, (status.sealed or 0) - self._blocks)
+        await operator_call(
+            self._target, self._leader, "conductor", url, "conductor_rewind", hex(block), None, "a drill"
+        )
+
+
+class PauseConductors(ReversibleCalls):
+    """Call conductor_pause on some groups before the fault, and conductor_resume `hold_s` after it."""
+
+    kind = "paused"
+
+    def __init__(self, target: DrillTarget, groups: Sequence[Group]) -> None:
+        super().__init__(target, groups, "conductor", HANG_S)
+
+    async def prepare(self) -> None:
+        """Pause the conductors. Each one is paused once its call returns."""
+        for group in self._groups:
+            url = group.conductor.rpc
+            self.register_undo(url, "conductor_resume")
+            await operator_call(self._target, group, "conductor", url, "conductor_pause")
+
+
+class TransferToPaused(PauseConductors):
+    """Transfer leadership to a paused conductor, which may not sequence and must pass leadership on."""
+
+    kind = "handed to who is paused"
+
+    def __init__(self, target: DrillTarget, leader: Group, successor: Group) -> None:
+        super().__init__(target, [successor])
+        self._leader = leader
+        self._successor = successor
+
+    async def inject(self) -> None:
+        """Transfer leadership to the paused conductor."""
+        await self._target.transfer_leadership(self._leader, self._successor.name)
+
+
+class DisableBuilder(ReversibleCalls):
+    """Disable the leader's builder with debug_setExecutionMode, the remedy for a builder with valid but bad blocks."""
+
+    kind = "builder switched off"
+
+    def __init__(self, target: DrillTarget, leader: Group) -> None:
+        super().__init__(target, [leader], "rollup-boost", HANG_S)
+
+    async def inject(self) -> None:
+        """Set rollup-boost's execution mode to disabled."""
+        (group,) = self._groups
+        url = group.actors[self._actor].debug
+        self.register_undo(url, "debug_setExecutionMode", {"execution_mode": "enabled"})
+        await operator_call(
+            self._target, group, self._actor, url, "debug_setExecutionMode", {"execution_mode": "disabled"}
+        )

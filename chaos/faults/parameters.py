@@ -1,0 +1,53 @@
+"""Faults that temporarily change a parameter in all processes of a group: wall clock offset or disk latency."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from flashblocks.actors.cluster.endpoints import Group
+from flashblocks.actors.component.fault_points import CLOCK, SLOW_DISK
+from flashblocks.chaos.faults.fault_points import fault_point_directory
+from flashblocks.chaos.faults.process import ACTORS, HANG_S, Fault, select_victims, wait_until_restored
+from flashblocks.chaos.history import HistoryEvent
+from flashblocks.chaos.target import DrillError, DrillTarget
+
+
+def clock_jump(target: DrillTarget, groups: Sequence[Group], offset_s: float) -> ParameterFault:
+    """Return a fault that offsets `time.time` in every actor of `groups`. Monotonic clocks are unaffected."""
+    return ParameterFault(target, groups, f"clock {offset_s:+.0f} s", CLOCK, offset_s)
+
+
+def slow_disk(target: DrillTarget, groups: Sequence[Group], delay_s: float) -> ParameterFault:
+    """Return a fault that adds `delay_s` to every journal and chain store write in `groups`."""
+    return ParameterFault(target, groups, f"slow disk +{delay_s * 1000:.0f} ms", SLOW_DISK, delay_s)
+
+
+class ParameterFault(Fault):
+    """Set one fault parameter in all actors of some groups for `hold_s`, then clear it."""
+
+    def __init__(self, target: DrillTarget, groups: Sequence[Group], kind: str, parameter: str, value: float) -> None:
+        self.kind = kind
+        self.hold_s = HANG_S
+        self.victims = select_victims(groups, ACTORS)
+        self._target = target
+        self._parameter = parameter
+        self._value = value
+
+    async def inject(self) -> None:
+        """Set the parameter. Raises DrillError if a process was started without fault points."""
+        for victim in self.victims:
+            directory = fault_point_directory(victim.pid)
+            if directory is None:
+                raise DrillError(f"cannot set {self._parameter}: {victim.group}/{victim.actor} has no fault points")
+            (directory / f"{victim.pid}.{self._parameter}").write_text(str(self._value))
+
+    def abandon(self) -> None:
+        """Clear the parameter."""
+        for victim in self.victims:
+            directory = fault_point_directory(victim.pid)
+            if directory is not None:
+                (directory / f"{victim.pid}.{self._parameter}").unlink(missing_ok=True)
+
+    async def recovered(self, run: int) -> list[HistoryEvent]:
+        """Wait until all affected groups are in sync."""
+        return await wait_until_restored(self._target, dict.fromkeys(self.victims, 0), run)

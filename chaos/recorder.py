@@ -1,0 +1,236 @@
+"""The recording of a history: the load generator, the observers, and the waits that depend on what they see.
+
+`flashblocks.chaos.checking.evaluation` derives the result from that history alone.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Coroutine, Sequence
+from typing import Any
+
+import msgspec
+
+from flashblocks.actors.cluster.endpoints import AccountEntry
+from flashblocks.chaos.checking.evaluation import INCLUSION_DEADLINE_S, check_load_observed
+from flashblocks.chaos.clients.load import LoadError, drill_load
+from flashblocks.chaos.clients.rpc_observer import RpcObserver
+from flashblocks.chaos.clients.subscribers import Subscriber
+from flashblocks.chaos.history import (
+    DrillStarted,
+    FlashblockSeen,
+    HistoryEvent,
+    ProcessReplaced,
+    RewindAnnounced,
+    TransactionAcknowledged,
+    TransactionIncluded,
+)
+from flashblocks.chaos.target import DrillError, DrillTarget
+
+STEADY_FLASHBLOCKS = 8
+STEADY_S_MAX = 90.0
+NEXT_FLASHBLOCK_S_MAX = 60.0
+LEADER_RETAINED_S = 3.0
+"""A leader that still leads this long after a fault has survived it.
+
+This exceeds the block time, because a component that flashblocks do not need may only be missed when the block is
+sealed.
+"""
+LOAD_S_MAX = 60.0
+SETTLE_S_MAX = 60.0
+POLL_S = 0.01
+BACKLOG_POLL_S = 0.5
+
+
+class StreamProgress:
+    """Tracks the newest flashblock and epoch seen at any proxy by reading a growing history incrementally."""
+
+    def __init__(self, history: list[HistoryEvent]) -> None:
+        self._history = history
+        self._position = 0
+        self._newest = (-1, -1)
+        self.epoch = 0
+        self.newest_seen_at = 0.0
+        """Unix time at which the newest flashblock was first seen."""
+        self.epoch_at = 0.0
+        """Unix time at which the newest epoch was first seen."""
+        self.counts: dict[str, int] = {}
+
+    def update(self) -> None:
+        """Process the events appended to the history since the last update."""
+        events = self._history[self._position :]
+        self._position = len(self._history)
+        for event in events:
+            if not isinstance(event, FlashblockSeen) or not event.edge:
+                continue
+            self.counts[event.source] = self.counts.get(event.source, 0) + 1
+            if (event.number, event.index) > self._newest:
+                self._newest = (event.number, event.index)
+                self.newest_seen_at = event.at
+            if event.epoch > self.epoch:
+                self.epoch = event.epoch
+                self.epoch_at = event.at
+
+
+async def wait_for_backlog(history: Sequence[HistoryEvent], stall_s: float = INCLUSION_DEADLINE_S) -> None:
+    """Wait while the transactions that an outage has delayed are being streamed. A slow machine needs longer for them.
+
+    The wait ends when none is late, or when none of the late ones has been streamed for `stall_s`.
+    """
+    late: set[str] = set()
+    deadline = time.monotonic() + SETTLE_S_MAX
+    progressed_at = time.monotonic()
+    while time.monotonic() < min(deadline, progressed_at + stall_s):
+        streamed = {each for event in history if isinstance(event, FlashblockSeen) for each in event.transactions}
+        if late & streamed:
+            progressed_at = time.monotonic()
+        since = time.time() - INCLUSION_DEADLINE_S / 2
+        late = {each.transaction for each in history if isinstance(each, TransactionAcknowledged) and each.at < since}
+        late -= streamed | {each.transaction for each in history if isinstance(each, TransactionIncluded)}
+        if not late:
+            return
+        await asyncio.sleep(BACKLOG_POLL_S)
+
+
+class Recording:
+    """Sends load to a cluster and records in `history` what independent observers see."""
+
+    def __init__(self, target: DrillTarget, header: DrillStarted) -> None:
+        self.header = header
+        self.history: list[HistoryEvent] = [header]
+        self._target = target
+        self._stream = StreamProgress(self.history)
+        self._background: list[asyncio.Task[Any]] = []
+        self._sources: list[str] = []
+
+    async def start(self, accounts: Sequence[AccountEntry]) -> None:
+        """Start the observers, and the load from `accounts`."""
+        if self.header.tps and not accounts:
+            raise DrillError("there is no funded account to send the load from; pass `accounts`, or set tps to 0")
+        endpoints = msgspec.structs.replace(self._target.endpoints(), accounts=list(accounts))
+        self._background = [asyncio.create_task(observer) for observer in self._create_observers()]
+        self._background.append(asyncio.create_task(drill_load(endpoints, self.header.tps, self.history.append)))
+        if not self.header.count:
+            self._background.append(asyncio.create_task(self._record_replaced_processes()))
+
+    async def stop(self) -> None:
+        """Stop the load and the observers."""
+        for task in self._background:
+            task.cancel()
+        await asyncio.gather(*self._background, return_exceptions=True)
+
+    async def finish(self) -> None:
+        """Wait until everything streamed is sealed, stop, and record every node's chain."""
+        await wait_for_backlog(self.history)
+        first, last = await self._wait_until_sealed()
+        await self.stop()
+        for source, url in self._nodes():
+            self.history.extend(await self._target.read_blocks(source, url, first, last))
+
+    def epoch(self) -> int:
+        """Return the newest epoch seen at any proxy."""
+        self._stream.update()
+        return self._stream.epoch
+
+    def _create_observers(self) -> list[Coroutine[Any, Any, None]]:
+        """Create observers for every proxy (JSON and binary frames), every conductor's stream and every rpc-node."""
+        endpoints = self._target.endpoints()
+        record = self.history.append
+        observers: list[Coroutine[Any, Any, None]] = []
+        for number, url in enumerate(endpoints.stream):
+            for kind in ("text", "frames"):
+                name = f"proxy-{number} {kind}"
+                self._sources.append(name)
+                observers.append(Subscriber(name, f"{url}?announce=true", record, frames=kind == "frames").run())
+        for group in endpoints.groups:
+            url = group.conductor.ws
+            observers.append(Subscriber(f"{group.name}/conductor", url, record, frames=True, edge=False).run())
+        for node in endpoints.rpc_nodes:
+            observers.append(RpcObserver(node.name, node.http, node.ws, record).run())
+        return observers
+
+    async def _record_replaced_processes(self) -> None:
+        """Record every restart, because a user's code can kill actors by its own means, such as `ray.kill`."""
+        known: dict[str, int] = {}
+        while True:
+            for name, pid in self._target.endpoints().pids().items():
+                if known.get(name, pid) != pid:
+                    self.history.append(ProcessReplaced(time.time(), name, known[name]))
+                known[name] = pid
+            await asyncio.sleep(5 * POLL_S)
+
+    async def wait_for_next_flashblock(self, since: float, epoch_before: int) -> None:
+        """Wait until the stream resumes after `since`, either in a new epoch or lastingly in the old one."""
+        stream = self._stream
+        deadline = time.monotonic() + NEXT_FLASHBLOCK_S_MAX
+        first = 0.0
+        while time.monotonic() < deadline:
+            stream.update()
+            if stream.epoch > epoch_before and stream.epoch_at > since:
+                return
+            if stream.newest_seen_at > since:
+                first = first or stream.newest_seen_at
+            if first and time.time() - since > LEADER_RETAINED_S and await self._target.active_leader() is not None:
+                return
+            await asyncio.sleep(POLL_S)
+        raise DrillError(f"no flashblock within {NEXT_FLASHBLOCK_S_MAX:.0f} s")
+
+    async def wait_until_steady(self) -> None:
+        """Wait until every proxy subscriber has received new flashblocks."""
+        stream = self._stream
+        deadline = time.monotonic() + STEADY_S_MAX
+        stream.update()
+        stream.counts = dict.fromkeys(self._sources, 0)
+        while True:
+            self._raise_background_error()
+            stream.update()
+            if min(stream.counts.values()) >= STEADY_FLASHBLOCKS:
+                break
+            if time.monotonic() > deadline:
+                raise DrillError(
+                    f"the stream is not steady; flashblocks per subscriber in {STEADY_S_MAX:.0f} s: {stream.counts}"
+                )
+            await asyncio.sleep(5 * POLL_S)
+
+    async def wait_for_load(self) -> None:
+        """Wait until a transaction of the load has been streamed, so that the history cannot pass without any."""
+        deadline = time.monotonic() + LOAD_S_MAX
+        while untested := check_load_observed(self.history):
+            self._raise_background_error()
+            if time.monotonic() > deadline:
+                raise DrillError(f"{untested[0]}; check that the load's accounts are funded and not otherwise in use")
+            await asyncio.sleep(10 * POLL_S)
+
+    def _raise_background_error(self) -> None:
+        """Raise the exception of a crashed observer or load generator, which ends the drill."""
+        for task in self._background:
+            if task.done():
+                try:
+                    task.result()
+                except LoadError as error:
+                    raise DrillError(str(error)) from None
+
+    async def _wait_until_sealed(self) -> tuple[int, int]:
+        """Wait until every node has sealed the last streamed block, and return the range of blocks to read."""
+        numbers = [event.number for event in self.history if isinstance(event, FlashblockSeen) and event.edge]
+        rebuilt = [event.number + 1 for event in self.history if isinstance(event, RewindAnnounced)]
+        first = min(numbers + rebuilt)
+        last = max(numbers)
+        deadline = time.monotonic() + SETTLE_S_MAX
+        heads: dict[str, int | None] = {}
+        while time.monotonic() < deadline:
+            heads = {source: await self._target.head(url) for source, url in self._nodes()}
+            if all(head is not None and head >= last for head in heads.values()):
+                return first, last
+            await asyncio.sleep(10 * POLL_S)
+        raise DrillError(f"not every node has block {last} after {SETTLE_S_MAX:.0f} s; heads: {heads}")
+
+    def _nodes(self) -> list[tuple[str, str]]:
+        endpoints = self._target.endpoints()
+        nodes = [
+            (f"{group.name}/{actor}", group.actors[actor].rpc)
+            for group in endpoints.groups
+            for actor in ("fallback-el", "builder")
+        ]
+        return nodes + [(node.name, node.http) for node in endpoints.rpc_nodes]

@@ -1,0 +1,1 @@
+"""Stores a drill's results, and presents them as text and HTML."""

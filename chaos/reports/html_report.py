@@ -1,0 +1,171 @@
+"""Render drill results as a self-contained HTML page with verdicts, timings and timeline charts."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping, Sequence
+from html import escape
+from importlib.resources import files
+
+from flashblocks.chaos.checking.evaluation import DrillResult, FaultRun, guarantees_held
+from flashblocks.chaos.drills.definition import DrillEntry
+from flashblocks.chaos.history import DrillStarted, HistoryEvent
+from flashblocks.chaos.reports.summary import format_bound
+from flashblocks.chaos.reports.timeline_svg import TimelineChart, gap_bars, stats_row
+
+CLOSE_UPS_MAX = 12
+VIOLATIONS_MAX = 50
+GUARANTEE_LABELS = {
+    1: "no equivocation",
+    2: "no preconfirmation lost",
+    3: "one block per height",
+    4: "no stale leader publishes",
+    5: "every index once, in order",
+    6: "pending never null or stale",
+}
+LEGEND = (
+    ("var(--g0)", "leader (epoch)"),
+    ("var(--faulty)", "faulty until back in sync"),
+    ("var(--first)", "index 0"),
+    ("var(--tick)", "flashblock"),
+    ("var(--silence)", "no flashblock"),
+    ("var(--fault)", "fault"),
+    ("var(--lifted)", "undone"),
+    ("var(--upgraded)", "network upgrade"),
+)
+
+DrillOutcome = tuple[str, Sequence[HistoryEvent], DrillResult]
+
+
+def render_report(outcomes: Sequence[DrillOutcome], catalogue: Mapping[str, DrillEntry]) -> str:
+    """Return the HTML report for the given drill outcomes. `catalogue` has the bounds of built-in drills."""
+    style = files("flashblocks.chaos.reports").joinpath("report.css").read_text()
+    failed = sum(result.verdict == "fail" for _, _, result in outcomes)
+    title = "Drills: all guarantees held" if not failed else f"Drills: {failed} of {len(outcomes)} failed"
+    started_at = min(
+        (event.at for _, history, _ in outcomes for event in history[:1] if isinstance(event, DrillStarted)), default=0
+    )
+    when = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(started_at)) if started_at else "at an unknown time"
+    parts = [
+        '<!doctype html><html lang="en"><head><meta charset="utf-8">',
+        '<meta name="viewport" content="width=device-width, initial-scale=1">',
+        f"<title>{escape(title)}</title><style>{style}</style></head><body>",
+        f"<h1>{escape(title)}</h1>",
+        f'<p class="sub">{len(outcomes)} drills, started {when}. Evaluated from the recorded histories alone: '
+        "the observations of subscribers to every proxy and conductor, and of rpc-node clients.</p>",
+        _overview_table(outcomes, catalogue),
+        *(_drill_section(*outcome, catalogue.get(outcome[2].drill)) for outcome in outcomes),
+        "</body></html>",
+    ]
+    return "\n".join(parts)
+
+
+def _overview_table(outcomes: Sequence[DrillOutcome], catalogue: Mapping[str, DrillEntry]) -> str:
+    rows = []
+    for name, _, result in outcomes:
+        drill = catalogue.get(result.drill)
+        rows.append(
+            f'<tr><td><a href="#{escape(name)}">{escape(name)}</a></td><td>{_badge(result.verdict)}</td>'
+            f'<td class="number">{result.kills}</td><td class="number">{result.gap_ms_p50:.0f}</td>'
+            f'<td class="number">{result.gap_ms_p99:.0f}</td><td class="number">{result.gap_ms_max:.0f}</td>'
+            f"<td>{escape(format_bound(drill.bound if drill else None))}{_bound_mark(result.within_bound)}</td>"
+            f'<td class="number">{result.lost}</td><td class="number">{result.duplicates}</td>'
+            f'<td class="number">{result.gaps}</td><td class="number">{result.flashblocks}</td>'
+            f'<td class="number">{result.acknowledged}</td><td class="number">{result.included}</td></tr>'
+        )
+    heads = ("faults", "p50 ms", "p99 ms", "worst ms")
+    more = ("lost", "duplicates", "gaps", "flashblocks", "tx accepted", "tx sealed")
+    header = "".join(f'<th class="number">{head}</th>' for head in heads) + "<th>bound p50 / p99</th>"
+    header += "".join(f'<th class="number">{head}</th>' for head in more)
+    return f'<div class="table"><table><tr><th>drill</th><th>verdict</th>{header}</tr>{"".join(rows)}</table></div>'
+
+
+def _drill_section(name: str, history: Sequence[HistoryEvent], result: DrillResult, drill: DrillEntry | None) -> str:
+    chart = TimelineChart(history)
+    runs = sorted(result.runs, key=lambda run: -run.gap_ms)[:CLOSE_UPS_MAX]
+    limits = (drill.bound.p50_ms, drill.bound.p99_ms) if drill is not None and drill.bound is not None else None
+    parts = [f'<section id="{escape(name)}"><div class="head"><h2>{escape(name)}</h2>{_badge(result.verdict)}</div>']
+    header = next((event for event in history if isinstance(event, DrillStarted)), None)
+    if header is not None and (title := header.title or (drill.title if drill is not None else "")):
+        parts.append(f'<p class="sub">Fault: {escape(title)}. Expected stream behaviour: {header.expect}.</p>')
+    parts += [_stats_row(result), _guarantee_badges(result), _violation_list(result)]
+    if result.runs or chart.sightings:
+        parts += ["<h3>Timeline</h3>", f'<div class="picture">{chart.overview()}</div>', _legend()]
+    if len(result.runs) > 1:
+        parts.append("<h3>Time to the next flashblock, milliseconds</h3>")
+        parts.append(f'<div class="picture">{gap_bars(result.runs, limits)}</div>')
+    if result.runs:
+        parts.append(_close_ups(chart, runs))
+        parts.append(_runs_table(result.runs))
+    return "".join(parts) + "</section>"
+
+
+def _stats_row(result: DrillResult) -> str:
+    entries = (
+        (f"{result.kills}", "faults"),
+        (f"{result.gap_ms_p50:.0f} ms", "next flashblock, p50"),
+        (f"{result.gap_ms_max:.0f} ms", "worst"),
+        (f"{result.flashblocks}", "flashblocks"),
+        (f"{result.blocks}", "blocks"),
+        (f"{result.acknowledged}", "transactions accepted"),
+        (f"{result.preconfirmed}", "preconfirmed"),
+        (f"{result.included}", "sealed"),
+        (f"{result.seed}", "seed"),
+    )
+    return stats_row(entries)
+
+
+def _guarantee_badges(result: DrillResult) -> str:
+    chips = [
+        f'<span class="badge {"pass" if held else "fail"}">'
+        f"{'✓' if held else '✗'} {number} {GUARANTEE_LABELS[number]}</span>"
+        for number, held in guarantees_held(result).items()
+    ]
+    return f'<div class="guarantees">{"".join(chips)}</div>'
+
+
+def _violation_list(result: DrillResult) -> str:
+    if not result.violations:
+        return ""
+    items = "".join(f"<li>{escape(text)}</li>" for text in result.violations[:VIOLATIONS_MAX])
+    more = len(result.violations) - VIOLATIONS_MAX
+    return f'<ul class="broken">{items}</ul>' + (f'<p class="broken">… and {more} more</p>' if more > 0 else "")
+
+
+def _legend() -> str:
+    items = "".join(f'<i style="background:{colour}"></i>{text}' for colour, text in LEGEND)
+    return f'<p class="legend">{items} – small ticks in a group\'s lane are flashblocks from its conductor</p>'
+
+
+def _close_ups(chart: TimelineChart, runs: Sequence[FaultRun]) -> str:
+    parts = []
+    for position, run in enumerate(runs):
+        title = f"fault {run.run}: {run.fault} {run.group}/{run.actor}, next flashblock after {run.gap_ms:.0f} ms"
+        opened = " open" if position == 0 else ""
+        drawn = chart.close_up(run)
+        parts.append(f'<details{opened}><summary>{escape(title)}</summary><div class="picture">{drawn}</div></details>')
+    return f"<h3>Fault details, slowest recovery first</h3>{''.join(parts)}"
+
+
+def _runs_table(runs: Sequence[FaultRun]) -> str:
+    rows = "".join(
+        f'<tr><td class="number">{run.run}</td><td>{escape(run.fault)}</td><td>{escape(run.group)}</td>'
+        f"<td>{escape(run.actor)}</td><td>{escape(run.leader)} → {escape(run.new_leader)}</td>"
+        f'<td class="number">{run.epoch}</td><td class="number">{run.gap_ms:.0f}</td>'
+        f'<td class="number">{run.silence_ms:.0f}</td><td class="number">{run.restored_ms / 1000:.1f}</td></tr>'
+        for run in runs
+    )
+    header = (
+        '<tr><th class="number">fault</th><th>kind</th><th>group</th><th>actor</th><th>leader</th>'
+        '<th class="number">epoch</th><th class="number">next flashblock, ms</th>'
+        '<th class="number">longest silence, ms</th><th class="number">back in sync, s</th></tr>'
+    )
+    return f"<details><summary>All faults</summary><table>{header}{rows}</table></details>"
+
+
+def _badge(verdict: str) -> str:
+    return f'<span class="badge {escape(verdict)}">{escape(verdict)}</span>'
+
+
+def _bound_mark(within: bool | None) -> str:
+    return "" if within is None else (" ✓" if within else " ✗")

@@ -1,0 +1,71 @@
+"""The report that `Chain.checked` yields."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from flashblocks.chaos.checking.evaluation import DrillResult, evaluate
+from flashblocks.chaos.history import HistoryEvent
+from flashblocks.chaos.reports.html_report import render_report
+from flashblocks.chaos.reports.result_store import REPORT_FILE, ResultStore
+from flashblocks.chaos.reports.summary import format_result
+
+
+class Report:
+    """The checker's findings. Reading one before the `checked` block has ended raises RuntimeError."""
+
+    def __init__(self, history: list[HistoryEvent]) -> None:
+        self.history = history
+        self._result: DrillResult | None = None
+
+    def conclude(self) -> None:
+        """Evaluate the history, which must be complete."""
+        self._result = evaluate(self.history)
+
+    @property
+    def result(self) -> DrillResult:
+        """Every figure, as `flashblocks drill run --json` prints it."""
+        if self._result is None:
+            raise RuntimeError("the report is not ready; read it after the `with` block")
+        return self._result
+
+    @property
+    def passed(self) -> bool:
+        """Whether every guarantee held and the stream behaved as expected."""
+        return self.result.verdict == "pass"
+
+    @property
+    def violations(self) -> list[str]:
+        """A description of each violation."""
+        return self.result.violations
+
+    @property
+    def lost(self) -> int:
+        """The number of preconfirmed flashblocks and transactions that are missing from the sealed chain."""
+        return self.result.lost
+
+    @property
+    def duplicates(self) -> int:
+        """The number of times that a subscriber received a flashblock again."""
+        return self.result.duplicates
+
+    @property
+    def gaps(self) -> int:
+        """The number of times that a subscriber missed flashblocks without an announcement."""
+        return self.result.gaps
+
+    @property
+    def gap_ms_max(self) -> float:
+        """The longest time without a new flashblock, from the start of the block until the cluster had recovered."""
+        return self.result.gap_ms_max
+
+    def save(self, directory: str | Path) -> Path:
+        """Save the history, the result and the HTML report in `directory`, and return the path of the report."""
+        store = ResultStore(Path(directory))
+        store.save(self.result.drill, self.history, self.result)
+        path = store.directory / REPORT_FILE
+        path.write_text(render_report([(self.result.drill, self.history, self.result)], {}))
+        return path
+
+    def __repr__(self) -> str:
+        return "<Report, still recording>" if self._result is None else format_result(self._result)

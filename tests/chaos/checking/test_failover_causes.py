@@ -1,0 +1,45 @@
+"""Tests for the drills' check of each failover's trace."""
+
+import pytest
+
+from flashblocks.chaos.checking.evaluation import evaluate
+from flashblocks.chaos.checking.failover_causes import expected_causes
+from flashblocks.chaos.drills.catalogue import DRILLS
+from flashblocks.chaos.expectation import StreamExpectation
+from flashblocks.chaos.history import DrillStarted, FailoverTraced
+
+BUILDER = ("unhealthy", "builder", "connection lost")
+PLANNED = ("transfer", "", "requested by an operator")
+
+
+def test_every_drill_that_may_change_the_leader_expects_a_cause():
+    assert [drill.name for drill in DRILLS if expected_causes(drill.name) is None] == []
+    without_cause = {drill.name for drill in DRILLS if not expected_causes(drill.name)}
+    unnoticed = {drill.name for drill in DRILLS if drill.expect is StreamExpectation.UNAFFECTED}
+    clocks = {drill.name for drill in DRILLS if drill.name.startswith("clock-")}
+    transferring = {"rollout", "scale"}
+    unnoticed = {name for name in unnoticed if not name.endswith("-leader-killed")} - transferring
+    assert without_cause == unnoticed | clocks | {"rewind"}
+
+
+@pytest.mark.parametrize(
+    ("drill", "failovers", "expected"),
+    [
+        ("kill-builder", [(*BUILDER, 100.0, 100.0)], []),
+        ("kill-builder", [(*PLANNED, 100.0, 100.0), (*BUILDER, 100.0, 90.0)], []),
+        ("kill-builder", [(*BUILDER, 100.0, 89.0)], ["the stages cover 89 of 100 ms"]),
+        (
+            "kill-op-node",
+            [(*BUILDER, 9.0, 9.0)],
+            ["expected unhealthy: op-node; got unhealthy: builder: connection lost"],
+        ),
+        ("hang-conductor", [(*PLANNED, 9.0, 9.0)], ["expected leader lost: conductor; got transfer: " + PLANNED[2]]),
+        ("transfer", [("", "", "", 0.0, 0.0)], ["the leader changed, but no failover was traced"]),
+        ("kill-follower-builder", [(*PLANNED, 9.0, 9.0)], []),
+    ],
+)
+def test_verdict_checks_cause_and_coverage(drill, failovers, expected):
+    header = DrillStarted(at=0.0, drill=drill, count=1, seed=1, tps=0.0, expect=StreamExpectation.CONTINUES, bound=None)
+    violations = evaluate([header, *(FailoverTraced(1.0, 1, *each) for each in failovers)]).violations
+    prefix = "wrong trace: fault 1: "
+    assert [text.removeprefix(prefix) for text in violations if text.startswith(prefix)] == expected

@@ -1,0 +1,221 @@
+"""Unit tests of the load generator's statistics, validation and retries. Cluster tests are in tests/system."""
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator
+from typing import Any
+
+import msgspec
+import pytest
+import structlog
+
+from flashblocks.actors.links.jsonrpc.server import RpcServer
+from flashblocks.chaos.clients import load
+from flashblocks.chaos.clients.load import LoadError, LoadGenerator, LoadOptions, quantiles
+from flashblocks.cli.load import _print_report
+from flashblocks.execution.primitives.transaction import decode_transaction
+from flashblocks.wire.hexadecimal import data, to_bytes, to_int
+from flashblocks.wire.jsonrpc import RpcError
+from flashblocks.wire.keccak import keccak256
+from tests.endpoints import make_endpoints
+from tests.idle_clock import IdleClock
+from tests.ports import CLOSED_ADDRESS
+
+ENDPOINTS: dict[str, Any] = {
+    "chain_id": 901,
+    "accounts": [],
+    "stream": [],
+    "rpc": {"http": f"http://{CLOSED_ADDRESS}", "ws": f"ws://{CLOSED_ADDRESS}"},
+}
+
+
+@pytest.mark.parametrize(
+    ("values", "expected"),
+    [
+        ([], {}),
+        ([7.0], {"p50": 7.0, "p90": 7.0, "p99": 7.0, "max": 7.0}),
+        ([float(n) for n in range(100, 0, -1)], {"p50": 50.0, "p90": 90.0, "p99": 99.0, "max": 100.0}),
+        ([1.0, 2.0, 3.0, 1000.0], {"p50": 2.0, "p90": 1000.0, "p99": 1000.0, "max": 1000.0}),
+    ],
+)
+def test_quantiles_are_the_nearest_rank(values: list[float], expected: dict[str, float]) -> None:
+    assert quantiles(values) == expected
+
+
+@pytest.mark.parametrize(
+    ("endpoints", "options", "text"),
+    [
+        ({**ENDPOINTS, "rpc": None}, LoadOptions(tps=1), "no rpc-node"),
+        (ENDPOINTS, LoadOptions(tps=0), "--tps"),
+        (ENDPOINTS, LoadOptions(tps=1, mix=("transfer", "erc721")), "--mix: choose from transfer, erc20"),
+        (ENDPOINTS, LoadOptions(tps=1, mix=()), "--mix"),
+    ],
+)
+def test_rejects_invalid_load_options(endpoints: dict[str, Any], options: LoadOptions, text: str) -> None:
+    with pytest.raises(LoadError, match=text):
+        LoadGenerator(make_endpoints(**endpoints), options)
+
+
+class FakeNode:
+    """A fake node that ignores the first `silent` transactions, rejects the next `rejected`, and seals the rest."""
+
+    def __init__(self, silent: int = 0, rejected: int = 0) -> None:
+        self.silent = silent
+        self.rejected = rejected
+        self.rejection = "txpool is full"
+        self.released = asyncio.Event()
+        self.hashes: list[str] = []
+        self.sealed: list[list[str]] = []
+
+    async def transaction(self, raw: Any) -> str:
+        if self.silent:
+            self.silent -= 1
+            await self.released.wait()
+        if self.rejected:
+            self.rejected -= 1
+            raise RpcError(-32000, self.rejection)
+        name = data(keccak256(to_bytes(raw)))
+        if name in self.hashes:
+            raise RpcError(-32000, "already known")
+        self.hashes.append(name)
+        return name
+
+    def open(self) -> list[str]:
+        return self.hashes[sum(map(len, self.sealed)) :]
+
+    async def number(self) -> str:
+        if self.open():
+            self.sealed.append(self.open())
+        return hex(len(self.sealed))
+
+    async def block(self, number: Any, _full: Any) -> dict[str, Any]:
+        """Return a sealed block, or the open block with the transactions received so far, as an rpc-node does."""
+        return {"number": number, "transactions": [*self.sealed, self.open()][to_int(number) - 1]}
+
+    async def find(self, _hash: str) -> dict[str, Any] | None:
+        return None
+
+
+@contextlib.asynccontextmanager
+async def serving(node: FakeNode) -> AsyncIterator[dict[str, Any]]:
+    async def nothing(*_: Any) -> str:
+        return "0x0"
+
+    methods = {
+        "eth_blockNumber": node.number,
+        "eth_getTransactionCount": nothing,
+        "eth_sendRawTransaction": node.transaction,
+        "eth_getBlockByNumber": node.block,
+        "eth_getTransactionByHash": node.find,
+    }
+    server = RpcServer("127.0.0.1", 0, methods, name="node", log=structlog.get_logger())
+    await server.start()
+    account = {"address": "0x7e5f4552091a69125d5dfcb7b8c2659029395bdf", "private_key": "0x" + "01".rjust(64, "0")}
+    try:
+        yield make_endpoints(accounts=[account], rpc={"http": server.url, "ws": ""})
+    finally:
+        node.released.set()
+        await server.close()
+
+
+@pytest.fixture
+def short_timeouts(idle_clock: IdleClock, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(load, "SEND_S_MAX", 0.5)
+    monkeypatch.setattr(load, "RETRY_S", 0.01)
+    monkeypatch.setattr(load, "SEALED_POLL_S", 0.01)
+
+
+@pytest.mark.usefixtures("short_timeouts")
+async def test_unanswered_transaction_is_resent_until_answered() -> None:
+    """A single missing nonce would prevent all later transactions of the account from being sealed."""
+    node = FakeNode(silent=40)
+    async with serving(node) as endpoints:
+        report = await LoadGenerator(endpoints, LoadOptions(tps=50, duration_s=0.4)).run()
+    assert (report.due, report.sent, report.sealed, report.unknown, report.refused) == (20, 20, 20, 0, 0)
+    assert sum(report.errors.values()) == 40
+
+
+@pytest.mark.usefixtures("short_timeouts")
+async def test_never_answered_transaction_is_reported_as_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(load, "SETTLE_S_MAX", 0.5)
+    async with serving(FakeNode(silent=10**6)) as endpoints:
+        report = await LoadGenerator(endpoints, LoadOptions(tps=50, duration_s=0.1)).run()
+    assert (report.due, report.sent, report.sealed, report.unknown) == (5, 0, 0, 5)
+
+
+@pytest.mark.usefixtures("short_timeouts")
+async def test_rejected_nonce_is_reused() -> None:
+    node = FakeNode(rejected=3)
+    async with serving(node) as endpoints:
+        report = await LoadGenerator(endpoints, LoadOptions(tps=50, duration_s=0.2)).run()
+    assert (report.due, report.sent, report.sealed, report.unknown, report.refused) == (10, 7, 7, 0, 3)
+
+
+@pytest.mark.usefixtures("short_timeouts")
+async def test_nonce_used_by_another_transaction_is_a_rejection() -> None:
+    node = FakeNode(rejected=3)
+    node.rejection = "nonce too low: next nonce 3, tx nonce 0"
+    async with serving(node) as endpoints:
+        report = await LoadGenerator(endpoints, LoadOptions(tps=50, duration_s=0.1)).run()
+    assert (report.due, report.sent, report.sealed, report.refused, report.never_seen) == (5, 2, 2, 3, 0)
+
+
+class StuckNode(FakeNode):
+    """A fake node that seals nothing, and rejects nonce 3 once all five transactions have arrived."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.nonces: dict[str, int] = {}
+
+    async def transaction(self, raw: Any) -> str:
+        transaction = decode_transaction(to_bytes(raw))
+        self.nonces[data(transaction.hash)] = transaction.nonce
+        if len(self.nonces) == 5:
+            self.released.set()
+        if transaction.nonce == 3:
+            await self.released.wait()
+            raise RpcError(-32000, self.rejection)
+        return data(transaction.hash)
+
+    async def find(self, tx_hash: str) -> dict[str, Any] | None:
+        return [{"blockNumber": "0x10"}, None, {"blockNumber": None}][self.nonces[tx_hash]]
+
+
+@pytest.mark.usefixtures("short_timeouts")
+async def test_accepted_transactions_that_are_never_seen_are_explained(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(load, "SETTLE_S_MAX", 0.2)
+    node = StuckNode()
+    async with serving(node) as endpoints:
+        report = await LoadGenerator(endpoints, LoadOptions(tps=50, duration_s=0.1)).run()
+    assert (report.sent, report.refused, report.never_seen) == (4, 1, 4)
+    assert {node.nonces[each.hash]: each.reason for each in report.never_seen_transactions} == {
+        0: "in block 16, outside this run",
+        1: "unknown to the node: dropped or replaced",
+        2: "still queued",
+        4: "waits for nonce 3, which was rejected",
+    }
+    _print_report(msgspec.to_builtins(report))
+    printed = capsys.readouterr().out
+    assert "accepted but never seen: 4" in printed
+    assert all(tx_hash in printed for tx_hash, nonce in node.nonces.items() if nonce != 3)
+
+
+class SlowNode(FakeNode):
+    """A fake node that delays its response to every transaction."""
+
+    async def transaction(self, raw: Any) -> str:
+        await asyncio.sleep(0.15)
+        return await super().transaction(raw)
+
+
+@pytest.mark.usefixtures("short_timeouts")
+async def test_waiting_for_connection_does_not_count_towards_timeout(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(load, "SEND_S_MAX", 1.5)
+    monkeypatch.setattr(load, "CONNECTIONS_MAX", 1)
+    async with serving(SlowNode()) as endpoints:
+        report = await LoadGenerator(endpoints, LoadOptions(tps=1000, duration_s=0.015)).run()
+    assert (report.due, report.sent, report.errors) == (15, 15, {})

@@ -1,0 +1,34 @@
+"""Tests that the recording tracks a growing history."""
+
+import asyncio
+
+import msgspec
+
+from flashblocks.chaos.history import TransactionAcknowledged
+from flashblocks.chaos.recorder import StreamProgress, wait_for_backlog
+from tests.chaos.histories import seen
+
+
+def test_stream_progress_tracks_newest_flashblock_and_epoch():
+    history = []
+    stream = StreamProgress(history)
+    stream.update()
+    assert (stream.newest_seen_at, stream.epoch) == (0.0, 0)
+    history += [seen(1.0, 1, 0, "text", 0), seen(1.1, 1, 0, "frames", 3), seen(1.2, 9, 9, "conductor", 7, edge=False)]
+    stream.update()
+    assert (stream.newest_seen_at, stream.epoch, stream.epoch_at) == (1.0, 3, 1.1)
+    history += [seen(2.0, 1, 1, "frames", 4), seen(2.1, 1, 0, "late", 3)]
+    stream.update()
+    stream.update()
+    assert (stream.newest_seen_at, stream.epoch, stream.epoch_at) == (2.0, 4, 2.0)
+    assert stream.counts == {"text": 1, "frames": 2, "late": 1}
+
+
+async def test_recording_waits_for_a_backlog_until_it_is_streamed_or_stalls():
+    history = [TransactionAcknowledged(at=1.0, transaction="0x01")]
+    await wait_for_backlog(history, stall_s=0.01)
+    waiting = asyncio.create_task(wait_for_backlog(history, stall_s=600))
+    await asyncio.sleep(0)
+    assert not waiting.done()
+    history.append(msgspec.structs.replace(seen(2.0, 1, 0, "text", 0), transactions=("0x01",)))
+    await waiting
