@@ -16,7 +16,7 @@ from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
 from flashblocks.execution.block.open_block import OpenBlock
 from flashblocks.execution.chain.chain import Chain
-from flashblocks.execution.chain.follower import run_to_completion
+from flashblocks.execution.chain.flashblock_executor import run_to_completion
 from flashblocks.execution.chain.persistence import ChainPersistence
 from flashblocks.execution.chain.store import ChainStore
 from flashblocks.execution.primitives.signing import sign_transaction

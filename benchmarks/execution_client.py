@@ -22,7 +22,7 @@ from flashblocks.execution.block.import_block import execute_block
 from flashblocks.execution.block.open_block import OpenBlock
 from flashblocks.execution.block.payloads import block_from_envelope
 from flashblocks.execution.chain.chain import Chain
-from flashblocks.execution.chain.follower import PayloadFollower, build_flashblock
+from flashblocks.execution.chain.flashblock_executor import FlashblockExecutor, build_flashblock
 from flashblocks.execution.chain.persistence import ChainPersistence
 from flashblocks.execution.chain.store import ChainStore
 from flashblocks.execution.primitives.header import Block, Header
@@ -78,7 +78,7 @@ def measure(directory: Path, accounts: int, transactions: int, blocks: int) -> N
     genesis = default_genesis(funded=funded)
     persistence = ChainPersistence(ChainStore(directory), checkpoint_every_blocks=1)
     chain = persistence.open(*load_genesis(genesis))
-    follower = PayloadFollower(chain)
+    follower = FlashblockExecutor(chain)
     wallets = Wallets(accounts)
     validation_s: list[float] = []
     import_s: list[float] = []
@@ -132,7 +132,7 @@ def with_senders(raws: Sequence[bytes]) -> tuple[Transaction, ...]:
     return decoded
 
 
-def time_validation(follower: PayloadFollower, flashblock: Flashblock) -> float:
+def time_validation(follower: FlashblockExecutor, flashblock: Flashblock) -> float:
     decoded = with_senders(flashblock.diff.transactions)
     started_at = time.process_time()
     assert follower.apply(flashblock, decoded=decoded).status == "VALID"

@@ -30,7 +30,7 @@ from flashblocks.actors.cluster.run_directory import running_clusters
 from flashblocks.actors.external.programs import KNOWN_PROGRAMS
 from flashblocks.chaos import history
 from flashblocks.chaos.checking.evaluation import percentile
-from flashblocks.chaos.history import FaultInjected, FlashblockSeen, HistoryEvent, SealedBlock, TransactionSent
+from flashblocks.chaos.history import FaultInjected, FlashblockSeen, HistoryEvent, ObservedBlock, TransactionSent
 from flashblocks.chaos.target import DrillTarget
 
 NAME = "race"
@@ -117,7 +117,7 @@ def count_preconfirmations(events: list[HistoryEvent], published: list[Flashbloc
     For reordering within a block, only the smallest set of transactions that explains it counts as moved.
     """
     ours = {event.transaction for event in events if isinstance(event, TransactionSent)}
-    chain = {event.number: event.transactions for event in events if isinstance(event, SealedBlock)}
+    chain = {event.number: event.transactions for event in events if isinstance(event, ObservedBlock)}
     first: dict[str, int] = {}
     for event in published:
         if event.number in chain:

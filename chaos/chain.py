@@ -24,7 +24,7 @@ from flashblocks.chaos.fault_lifecycle import FaultLifecycle
 from flashblocks.chaos.faults import network
 from flashblocks.chaos.faults.process import ACTORS, HANG, KILL, Fault, LeadershipTransfer, SignalFault, select_victims
 from flashblocks.chaos.history import DrillAborted, DrillStarted, WindowClosed, WindowOpened
-from flashblocks.chaos.recorder import Recording
+from flashblocks.chaos.recorder import Recorder
 from flashblocks.chaos.reports.report import Report
 from flashblocks.chaos.target import DrillError, DrillTarget, remote_hosts_skip_reason
 from flashblocks.wire.jsonrpc import request_object
@@ -132,7 +132,7 @@ class Chain:
         """The asynchronous client that faults use. It belongs to `loop`."""
         self._faults: list[FaultLifecycle] = []
         self._fault_numbers = itertools.count(1)
-        self._recording: Recording | None = None
+        self._recorder: Recorder | None = None
         self._on_close = contextlib.ExitStack()
 
     @cached_property
@@ -225,7 +225,7 @@ class Chain:
         _validate_seconds(seconds)
 
         async def start() -> FaultLifecycle:
-            lifecycle = FaultLifecycle(self.target, fault, next(self._fault_numbers), self._recording)
+            lifecycle = FaultLifecycle(self.target, fault, next(self._fault_numbers), self._recorder)
             await lifecycle.start(alone=not self._faults_in_effect())
             self._faults.append(lifecycle)
             if seconds is not None:
@@ -250,9 +250,9 @@ class Chain:
 
     def wait_until_steady(self) -> None:
         """Wait until every subscriber of the enclosing `checked` block has received several new flashblocks."""
-        if self._recording is None:
+        if self._recorder is None:
             raise RuntimeError("wait_until_steady works only inside a `checked` block")
-        self.loop.run(self._recording.wait_until_steady())
+        self.loop.run(self._recorder.wait_until_steady())
 
     @contextlib.contextmanager
     def fault_scope(self) -> Iterator[None]:
@@ -299,49 +299,49 @@ class Chain:
             expect=StreamExpectation(expect),
             bound=drill.bound,
         )
-        recording = Recording(self.target, header)
-        report = Report(recording.history)
-        return Check(report, self._check(recording, report, senders))
+        recorder = Recorder(self.target, header)
+        report = Report(recorder.history)
+        return Check(report, self._check(recorder, report, senders))
 
     @contextlib.contextmanager
-    def _check(self, recording: Recording, report: Report, senders: Sequence[Account]) -> Iterator[None]:
-        if self._recording is not None:
+    def _check(self, recorder: Recorder, report: Report, senders: Sequence[Account]) -> Iterator[None]:
+        if self._recorder is not None:
             raise RuntimeError("`checked` blocks cannot be nested")
         try:
             with self.fault_scope():
-                self._start_recording(recording, senders)
+                self._start_recording(recorder, senders)
                 yield
-                self._finish_recording(recording)
+                self._finish_recording(recorder)
         except BaseException as error:
-            recording.history.append(DrillAborted(time.time(), _abort_reason(error)))
+            recorder.history.append(DrillAborted(time.time(), _abort_reason(error)))
             raise
         finally:
-            self._recording = None
-            self.loop.run(recording.stop())
+            self._recorder = None
+            self.loop.run(recorder.stop())
             report.conclude()
 
-    def _start_recording(self, recording: Recording, senders: Sequence[Account]) -> None:
-        if recording.header.count:  # a built-in drill also runs where an operator has degraded a group
+    def _start_recording(self, recorder: Recorder, senders: Sequence[Account]) -> None:
+        if recorder.header.count:  # a built-in drill also runs where an operator has degraded a group
             self.leader(START_S_MAX)
             self.loop.run(self.target.wait_for_groups(HEALTHY_S_MAX))
         else:
             self.wait_until_healthy(START_S_MAX)
-        self._recording = recording
+        self._recorder = recorder
         self._fault_numbers = itertools.count(1)
-        self.loop.run(recording.start([AccountEntry(*sender) for sender in senders]))
+        self.loop.run(recorder.start([AccountEntry(*sender) for sender in senders]))
         self.wait_until_steady()
-        self.loop.run(recording.wait_for_load())
-        if not recording.header.count:
-            recording.history.append(WindowOpened(time.time()))
+        self.loop.run(recorder.wait_for_load())
+        if not recorder.header.count:
+            recorder.history.append(WindowOpened(time.time()))
 
-    def _finish_recording(self, recording: Recording) -> None:
-        if recording.header.count:
+    def _finish_recording(self, recorder: Recorder) -> None:
+        if recorder.header.count:
             self.wait_until_steady()
         else:
             self.recover()
             self.wait_until_steady()
-            recording.history.append(WindowClosed(time.time()))
-        self.loop.run(recording.finish())
+            recorder.history.append(WindowClosed(time.time()))
+        self.loop.run(recorder.finish())
 
     def _signal(
         self, kind: str, group: Group | str, components: Sequence[Component], seconds: float | None

@@ -9,24 +9,24 @@ import time
 from flashblocks.chaos.expectation import MAY_PAUSE, StreamExpectation
 from flashblocks.chaos.faults.process import Fault, fault_events
 from flashblocks.chaos.history import FaultLifted, HistoryEvent, LeaderObserved, ObservationEnded
-from flashblocks.chaos.recorder import STEADY_S_MAX, Recording
+from flashblocks.chaos.recorder import STEADY_S_MAX, Recorder
 from flashblocks.chaos.target import DrillTarget
 
 OBSERVE_S = 2.0
 
 
 class FaultLifecycle:
-    """Runs fault number `number` in the background. With a recording, it also measures the effect on the stream.
+    """Runs fault number `number` in the background. With a recorder, it also measures the effect on the stream.
 
     The fault is lifted once it has been observed and its `hold_s` has passed, or earlier with `lift_at`.
     """
 
-    def __init__(self, target: DrillTarget, fault: Fault, number: int, recording: Recording | None) -> None:
+    def __init__(self, target: DrillTarget, fault: Fault, number: int, recorder: Recorder | None) -> None:
         self.fault = fault
         self._target = target
         self._number = number
-        self._recording = recording
-        self._history: list[HistoryEvent] = [] if recording is None else recording.history
+        self._recorder = recorder
+        self._history: list[HistoryEvent] = [] if recorder is None else recorder.history
         self._lift_due = asyncio.Event()
         self._lift_timer: asyncio.TimerHandle | None = None
         self._lift_time = math.inf
@@ -39,9 +39,9 @@ class FaultLifecycle:
         The leader is recorded only if the fault is `alone`, because asking a hung conductor would delay the injection.
         """
         try:
-            if self._recording is not None and alone:
+            if self._recorder is not None and alone:
                 await self._record_leader(after=False)
-            epoch_before = 0 if self._recording is None else self._recording.epoch()
+            epoch_before = 0 if self._recorder is None else self._recorder.epoch()
             await self.fault.prepare()
             injected_at = time.time()
             self._history.extend(fault_events(self.fault, self._number, injected_at))
@@ -92,8 +92,8 @@ class FaultLifecycle:
 
     async def _follow(self, injected_at: float, epoch_before: int) -> None:
         try:
-            if self._recording is not None:
-                await self._observe(self._recording, injected_at, epoch_before)
+            if self._recorder is not None:
+                await self._observe(self._recorder, injected_at, epoch_before)
             self.lift_at(injected_at + self.fault.hold_s)
             await self._lifting
             self._history.extend(await self.fault.recovered(self._number))
@@ -101,15 +101,15 @@ class FaultLifecycle:
             self._lifting.cancel()
             self.fault.abandon()
 
-    async def _observe(self, recording: Recording, injected_at: float, epoch_before: int) -> None:
-        expect = recording.header.expect
+    async def _observe(self, recorder: Recorder, injected_at: float, epoch_before: int) -> None:
+        expect = recorder.header.expect
         if expect in MAY_PAUSE:
-            await recording.wait_for_next_flashblock(injected_at, epoch_before)
+            await recorder.wait_for_next_flashblock(injected_at, epoch_before)
         else:
             self.lift_at(injected_at + max(self.fault.hold_s, OBSERVE_S))
             lifted_at = await self._lifting
             if expect is StreamExpectation.HALTS:
-                await recording.wait_for_next_flashblock(lifted_at, epoch_before)
+                await recorder.wait_for_next_flashblock(lifted_at, epoch_before)
             else:
                 await asyncio.sleep(lifted_at + OBSERVE_S - time.time())
         await self._record_leader(after=True)

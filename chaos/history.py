@@ -220,7 +220,7 @@ class UpgradeActivated(msgspec.Struct, frozen=True, tag="upgraded"):
     number: int
 
 
-class SealedBlock(msgspec.Struct, frozen=True, tag="block"):
+class ObservedBlock(msgspec.Struct, frozen=True, tag="block"):
     """A sealed block as one node returned it after the drill.
 
     `deposits_only` means that the block has no user transactions, like a fork's activation block. Such a block is not
@@ -235,7 +235,7 @@ class SealedBlock(msgspec.Struct, frozen=True, tag="block"):
     deposits_only: bool = False
 
 
-def parse_sealed_block(source: str, response: Any) -> SealedBlock:
+def parse_sealed_block(source: str, response: Any) -> ObservedBlock:
     """Parse an `eth_getBlockByNumber` result that lists transaction hashes. Raises WireError if it is malformed.
 
     Since Jovian (extra data version 1), `blobGasUsed` accounts for all user data, so zero means deposits only.
@@ -249,7 +249,7 @@ def parse_sealed_block(source: str, response: Any) -> SealedBlock:
         raise WireError(f"not a block: {error!r}") from None
     jovian = str(response.get("extraData")).startswith("0x01")
     deposits_only = jovian and response.get("blobGasUsed") == "0x0" and "timestampMs" not in response
-    return SealedBlock(source, number, block_hash, parent_hash, hashes, deposits_only)
+    return ObservedBlock(source, number, block_hash, parent_hash, hashes, deposits_only)
 
 
 HistoryEvent = (
@@ -275,7 +275,7 @@ HistoryEvent = (
     | ActorRestored
     | ProcessReplaced
     | UpgradeActivated
-    | SealedBlock
+    | ObservedBlock
 )
 
 

@@ -1,4 +1,4 @@
-"""The recording of a history: the load generator, the observers, and the waits that depend on what they see.
+"""Records a history: the load generator, the observers, and the waits that depend on what they see.
 
 `flashblocks.chaos.checking.evaluation` derives the result from that history alone.
 """
@@ -93,7 +93,7 @@ async def wait_for_backlog(history: Sequence[HistoryEvent], stall_s: float = INC
         await asyncio.sleep(BACKLOG_POLL_S)
 
 
-class Recording:
+class Recorder:
     """Sends load to a cluster and records in `history` what independent observers see."""
 
     def __init__(self, target: DrillTarget, header: DrillStarted) -> None:

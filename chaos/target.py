@@ -13,7 +13,7 @@ from flashblocks.actors.cluster.endpoints import Group
 from flashblocks.actors.cluster.status import NO_STATUS
 from flashblocks.actors.hosts.remote_signals import is_remote_pid
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
-from flashblocks.chaos.history import SealedBlock, parse_sealed_block
+from flashblocks.chaos.history import ObservedBlock, parse_sealed_block
 
 CONCURRENT_BLOCK_READS = 8
 HEALTHY_S_MIN = 1.0
@@ -96,9 +96,9 @@ class DrillTarget(ClusterClient):
                     problems.append(f"{entry.name} is not responding")
         return problems
 
-    async def read_blocks(self, source: str, url: str, first: int, last: int) -> list[SealedBlock]:
+    async def read_blocks(self, source: str, url: str, first: int, last: int) -> list[ObservedBlock]:
         """Read blocks `first` to `last`, inclusive, from one node. Raises DrillError if a block is unavailable."""
-        blocks: list[SealedBlock] = []
+        blocks: list[ObservedBlock] = []
         for start in range(first, last + 1, CONCURRENT_BLOCK_READS):
             numbers = range(start, min(start + CONCURRENT_BLOCK_READS, last + 1))
             try:

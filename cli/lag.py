@@ -54,7 +54,7 @@ def behind_clock_s(snapshot: Snapshot) -> int | None:
 
 
 def describe_lag(snapshot: Snapshot) -> list[str]:
-    """Return a line if the chain is behind the clock, and one per group that is behind the chain at any block time."""
+    """Return a line if the chain is behind the clock, and one for each group that is behind the chain."""
     behind_s = behind_clock_s(snapshot) or 0
     lines = [f"the chain is {format_duration(behind_s)} behind the clock"] if behind_s >= BEHIND_CLOCK_S_MIN else []
     return lines + [

@@ -132,7 +132,7 @@ def read_story(lines: Iterable[bytes | str]) -> tuple[Any, list[Step], float]:
     if header.get("version") == VERSION:
         decoder = _Decoder()
     elif header.get("version") == 1:
-        decoder = _V1Decoder()
+        decoder = _Version1FileDecoder()
     else:
         raise ValueError(f"not a story file of version 1 to {VERSION}")
     core = decoder.decode(header["core"])
@@ -310,7 +310,7 @@ class _Decoder:
         return instance
 
 
-class _V1Decoder(_Decoder):
+class _Version1FileDecoder(_Decoder):
     """Decode a version 1 file, translating its names. Types that only a core's private state used become None."""
 
     def __init__(self) -> None:

@@ -38,7 +38,7 @@ from flashblocks.builder.schedule import (
     FlashblockTiming,
 )
 from flashblocks.execution.chain.chain import HeadChange
-from flashblocks.execution.chain.follower import ValidationResult
+from flashblocks.execution.chain.flashblock_executor import ValidationResult
 from flashblocks.tracing.logs import Logger
 from flashblocks.tracing.upstream_metrics import version_info
 from flashblocks.wire.flashblock import Flashblock

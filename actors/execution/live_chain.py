@@ -28,7 +28,7 @@ from flashblocks.builder.crash_guard import CrashGuard
 from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.execution.chain.chain import Chain, HeadChange, ImportResult
 from flashblocks.execution.chain.execution_result import EMPTY_RESULT, ExecutionResult
-from flashblocks.execution.chain.follower import FollowedBlock, PayloadFollower, ValidationResult
+from flashblocks.execution.chain.flashblock_executor import FlashblockExecutor, FollowedBlock, ValidationResult
 from flashblocks.execution.chain.persistence import ChainPersistence
 from flashblocks.execution.chain.stagger import ExecutionStagger
 from flashblocks.execution.chain.store import StoreError
@@ -102,7 +102,7 @@ class LiveChain:
         self.stages = stages
         self.log = log
         self.build_trace = BuildTrace(stages, chain.spec.chain_id)
-        self.follower = PayloadFollower(chain)
+        self.follower = FlashblockExecutor(chain)
         self.follower.on_bad_shared_result = self._on_bad_shared_result
         self.pool = TransactionPool(self.spec, self._pool_head(), pool)
         self.pool.pending_state = self._pending_state

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Generic, TypeVar
 
-from flashblocks.execution.chain.follower import Steps
+from flashblocks.execution.chain.flashblock_executor import Steps
 from flashblocks.execution.pool.pool import LONG_RUNNING_GAS_MIN
 
 __all__ = ["StepRunner", "Steps", "as_single_step", "run_in_slices"]

@@ -17,7 +17,7 @@ from flashblocks.builder.flashblock_builder import (
     build_base_flashblock,
     execute_forced,
 )
-from flashblocks.execution.block.open_block import OpenBlock, SealedBlock
+from flashblocks.execution.block.open_block import BuiltBlock, OpenBlock
 from flashblocks.execution.block.payloads import envelope_from_block
 from flashblocks.execution.primitives.header import Header
 from flashblocks.wire.engine import Envelope, PayloadAttributes
@@ -106,7 +106,7 @@ class BlockBuild:
         self._flashblock_builder = builder
         return builder
 
-    def sealed(self) -> SealedBlock:
+    def sealed(self) -> BuiltBlock:
         """Return the block so far, sealed."""
         self.flashblocks()  # seals the latest transactions in a way that attributes a crash to them
         return self.block.seal()
@@ -166,7 +166,7 @@ class SingleFlashblockBuild:
         builder.run(until_s, until_s + FINAL_FILL_S)  # a transaction started in time may finish
         self._built = builder.seal()
 
-    def sealed(self) -> SealedBlock:
+    def sealed(self) -> BuiltBlock:
         """Return the sealed block."""
         assert self._built is not None, "final_fill was called first"
         return self._built.sealed

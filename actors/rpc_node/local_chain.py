@@ -13,7 +13,7 @@ from flashblocks.actors.execution.warm_up import load_interpreter_when_idle, war
 from flashblocks.actors.links.platform import Platform
 from flashblocks.execution.chain.chain import HeadChange, ImportResult, UnknownBlock
 from flashblocks.execution.chain.execution_result import ExecutionResult
-from flashblocks.execution.chain.follower import PayloadFollower, ValidationResult, run_to_completion
+from flashblocks.execution.chain.flashblock_executor import FlashblockExecutor, ValidationResult, run_to_completion
 from flashblocks.execution.chain.persistence import REWOUND_BELOW_OLDEST_STATE
 from flashblocks.execution.errors import InvalidTransaction, MissingState
 from flashblocks.execution.pool.pool import LONG_RUNNING_GAS_MIN
@@ -61,7 +61,7 @@ class LocalChain:
         self.chain.decoded_transactions_max = CACHED_TRANSACTIONS_MAX
         self.historical_states = None if self.persistence is None else self.persistence.historical_states
         self._known_transaction = known_transaction
-        self._payloads = PayloadFollower(self.chain, hashes_optional=True)
+        self._payloads = FlashblockExecutor(self.chain, hashes_optional=True)
         self._safe = self._stored_label(self.chain.safe_hash)
         self._finalized = self._stored_label(self.chain.finalized_hash)
         self._evm_thread = ThreadPoolExecutor(1, thread_name_prefix="evm")

@@ -24,7 +24,7 @@ from flashblocks.chaos.checking.checker import (
     check_nothing_lost,
     check_single_chain,
 )
-from flashblocks.chaos.history import ConnectionChanged, FlashblockSeen, HistoryEvent, SealedBlock
+from flashblocks.chaos.history import ConnectionChanged, FlashblockSeen, HistoryEvent, ObservedBlock
 
 UNREADABLE = "unreadable"
 CAME_LATER = "came later"
@@ -86,7 +86,7 @@ class Audit:
         self._recent: deque[HistoryEvent] = deque()
         self._pending: deque[_PendingFlashblock] = deque()
         self._order = OrderChecker(source)
-        self._chain: dict[int, SealedBlock] = {}
+        self._chain: dict[int, ObservedBlock] = {}
         self._sealed_at: dict[int, float] = {}
         self._lost: dict[str, int] = {}
         self._unreported: list[Finding | CheckedBlock] = []
@@ -149,7 +149,7 @@ class Audit:
         self._counts["unanswered"] += 1
         self._rpc_error = error
 
-    def on_sealed_block(self, at: float, block: SealedBlock, *, fresh: bool = True) -> None:
+    def on_sealed_block(self, at: float, block: ObservedBlock, *, fresh: bool = True) -> None:
         """Record a sealed block. Pass `fresh=False` for a backfilled block, whose seal time is unknown."""
         known = [self._chain[number] for number in (block.number - 1, block.number) if number in self._chain]
         self._record_findings(at, check_single_chain([*known, block])[1])
@@ -217,7 +217,7 @@ class Audit:
         next_block_seen = any(pending.event.number > number for pending in reversed(self._pending))
         return next_block_seen or now - self._sealed_at.get(number, self.started_at) > LATE_FLASHBLOCK_GRACE_S
 
-    def _check_block(self, now: float, block: SealedBlock, flashblocks: Sequence[_PendingFlashblock]) -> None:
+    def _check_block(self, now: float, block: ObservedBlock, flashblocks: Sequence[_PendingFlashblock]) -> None:
         order_violations: list[Violation] = []
         new: list[_PendingFlashblock] = []
         for pending in flashblocks:
@@ -252,7 +252,7 @@ class Audit:
             del self._lost[next(iter(self._lost))]
         self._order.prune_below(block.number - BLOCKS_KEPT)
 
-    def _report_late_inclusions(self, at: float, block: SealedBlock) -> None:
+    def _report_late_inclusions(self, at: float, block: ObservedBlock) -> None:
         """Report transactions in `block` that were preconfirmed in an earlier block but missing from it."""
         for transaction in [each for each in block.transactions if self._lost.get(each, block.number) < block.number]:
             text = (

@@ -23,10 +23,10 @@ from flashblocks.chaos.history import (
     FlashblockSeen,
     GapAnnounced,
     HistoryEvent,
+    ObservedBlock,
     PendingRead,
     PreconfirmationInvalidated,
     RewindAnnounced,
-    SealedBlock,
     TransactionPreconfirmed,
 )
 
@@ -91,7 +91,7 @@ def check(history: Iterable[HistoryEvent]) -> CheckReport:
     """Check a history against every rule."""
     events = list(history)
     seen = [event for event in events if isinstance(event, FlashblockSeen)]
-    sealed = [event for event in events if isinstance(event, SealedBlock)]
+    sealed = [event for event in events if isinstance(event, ObservedBlock)]
     chain, forks = check_single_chain(sealed)
     rewinds = RewindIndex(events)
     not_rewound = rewinds.not_rewound(seen)
@@ -127,9 +127,9 @@ def check(history: Iterable[HistoryEvent]) -> CheckReport:
     return CheckReport(tuple(violations), len(positions), len(chain), len(transactions))
 
 
-def check_single_chain(sealed: Sequence[SealedBlock]) -> tuple[dict[int, SealedBlock], list[Violation]]:
+def check_single_chain(sealed: Sequence[ObservedBlock]) -> tuple[dict[int, ObservedBlock], list[Violation]]:
     """Return the sealed blocks by number, and a fork violation for each pair of conflicting blocks."""
-    chain: dict[int, SealedBlock] = {}
+    chain: dict[int, ObservedBlock] = {}
     violations = []
     for block in sealed:
         known = chain.setdefault(block.number, block)
@@ -174,7 +174,7 @@ class OrderChecker:
         return (event.number, event.index) in self._seen
 
     def check_next(
-        self, event: FlashblockSeen | RewindAnnounced, announced: Set[Position], chain: Mapping[int, SealedBlock]
+        self, event: FlashblockSeen | RewindAnnounced, announced: Set[Position], chain: Mapping[int, ObservedBlock]
     ) -> list[Violation]:
         """Check the subscriber's next event and return its violations.
 
@@ -217,7 +217,7 @@ def _describe_gaps(
     last_transaction: str,
     event: FlashblockSeen,
     announced: Set[Position],
-    chain: Mapping[int, SealedBlock],
+    chain: Mapping[int, ObservedBlock],
 ) -> list[str]:
     """Describe the flashblocks between two consecutive events of a subscriber that were neither seen nor announced."""
     if event.number == last.number:
@@ -248,7 +248,7 @@ def _describe_gaps(
 
 
 def _has_unseen_tail(
-    last: FlashblockSeen, last_transaction: str, parent_hash: str | None, block: SealedBlock | None
+    last: FlashblockSeen, last_transaction: str, parent_hash: str | None, block: ObservedBlock | None
 ) -> bool:
     """Return whether a block had more flashblocks than `last`, according to its child's parent hash and its content.
 
@@ -301,7 +301,7 @@ def _check_epochs_monotonic(source: str, stream: Sequence[FlashblockSeen | Rewin
     return violations
 
 
-def check_nothing_lost(seen: Sequence[FlashblockSeen], chain: Mapping[int, SealedBlock]) -> list[Violation]:
+def check_nothing_lost(seen: Sequence[FlashblockSeen], chain: Mapping[int, ObservedBlock]) -> list[Violation]:
     """Check that every streamed transaction is in its sealed block, in the streamed order."""
     by_block: dict[int, dict[int, FlashblockSeen]] = defaultdict(dict)
     for event in seen:
@@ -320,7 +320,7 @@ def check_nothing_lost(seen: Sequence[FlashblockSeen], chain: Mapping[int, Seale
     return violations
 
 
-def _check_block_contents(block: SealedBlock, flashblocks: dict[int, FlashblockSeen]) -> list[Violation]:
+def _check_block_contents(block: ObservedBlock, flashblocks: dict[int, FlashblockSeen]) -> list[Violation]:
     violations = []
     positions = {transaction: position for position, transaction in enumerate(block.transactions)}
     last_position = -1
@@ -343,7 +343,9 @@ def _check_block_contents(block: SealedBlock, flashblocks: dict[int, FlashblockS
     return violations
 
 
-def _check_receipts(preconfirmed: Sequence[TransactionPreconfirmed], chain: dict[int, SealedBlock]) -> list[Violation]:
+def _check_receipts(
+    preconfirmed: Sequence[TransactionPreconfirmed], chain: dict[int, ObservedBlock]
+) -> list[Violation]:
     head = max(chain, default=-1)
     violations = []
     for event in preconfirmed:
@@ -366,7 +368,7 @@ def _check_no_invalidations(invalidated: Sequence[PreconfirmationInvalidated]) -
 
 
 def _check_pending_reads(
-    events: Sequence[HistoryEvent], chain: dict[int, SealedBlock], rewinds: RewindIndex
+    events: Sequence[HistoryEvent], chain: dict[int, ObservedBlock], rewinds: RewindIndex
 ) -> list[Violation]:
     violations = []
     shown: dict[str, Position] = {}  # the latest pending position that each node returned
@@ -381,7 +383,7 @@ def _check_pending_reads(
     return violations
 
 
-def _check_pending_read(read: PendingRead, before: Position, chain: dict[int, SealedBlock]) -> list[Violation]:
+def _check_pending_read(read: PendingRead, before: Position, chain: dict[int, ObservedBlock]) -> list[Violation]:
     if read.number is None:
         return [Violation(NULL_PENDING, f"{read.source} returned null for pending when latest was {read.latest}")]
     if read.number < read.latest:

@@ -31,8 +31,8 @@ from flashblocks.chaos.history import (
     HistoryEvent,
     LeaderObserved,
     ObservationEnded,
+    ObservedBlock,
     ProcessReplaced,
-    SealedBlock,
     TransactionAcknowledged,
     TransactionIncluded,
     TransactionPreconfirmed,
@@ -313,11 +313,13 @@ def _check_users_served(history: Sequence[HistoryEvent]) -> list[str]:
 
 def check_accepted_included(history: Sequence[HistoryEvent]) -> list[str]:
     """Report accepted transactions that are in no sealed block. This is a guarantee of the RPC, not of the stream."""
-    sealed = {transaction for event in history if isinstance(event, SealedBlock) for transaction in event.transactions}
+    sealed = {
+        transaction for event in history if isinstance(event, ObservedBlock) for transaction in event.transactions
+    }
     if not sealed:
         return []
     # The stream runs on while the drill waits for the nodes, but later blocks are not read.
-    head = max(event.number for event in history if isinstance(event, SealedBlock))
+    head = max(event.number for event in history if isinstance(event, ObservedBlock))
     end = max(
         (event.at for event in history if isinstance(event, FlashblockSeen) and event.edge and event.number <= head),
         default=0.0,
@@ -338,7 +340,7 @@ def _check_drill_completed(
     texts = []
     if len(runs) < started.count:
         texts.append(f"unfinished: only {len(runs)} of {started.count} faults were completed")
-    elif not any(isinstance(event, SealedBlock) for event in history):
+    elif not any(isinstance(event, ObservedBlock) for event in history):
         texts.append("unfinished: the sealed chain was not read, so losses could not be checked")
     return texts + check_load_observed(history)
 

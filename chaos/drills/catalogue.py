@@ -1,6 +1,6 @@
 """The drill catalogue: each drill's fault, the guarantees it tests, and the expected behaviour of the stream.
 
-`flashblocks drill list` prints this table. `chaos/runner.py` runs a drill and `chaos/checking/evaluation.py` evaluates it.
+`flashblocks drill list` prints this table. `chaos/runner.py` runs a drill and `chaos/checking/` evaluates it.
 """
 
 from __future__ import annotations

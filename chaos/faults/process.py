@@ -151,7 +151,7 @@ class KeepDown(Fault):
         self._hold_task: asyncio.Task[None] | None = None
 
     async def inject(self) -> None:
-        """Kill the victims and start stopping their replacements."""
+        """Kill the victims, and from then on suspend each process that Ray starts in their place."""
         for victim in self.victims:
             send_signal(victim.pid, signal.SIGKILL)
         self._hold_task = asyncio.create_task(self._stop_replacements())

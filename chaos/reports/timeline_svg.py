@@ -18,7 +18,7 @@ from flashblocks.chaos.history import (
     FlashblockSeen,
     GapAnnounced,
     HistoryEvent,
-    SealedBlock,
+    ObservedBlock,
     TransactionAcknowledged,
     TransactionIncluded,
     TransactionPreconfirmed,
@@ -72,7 +72,7 @@ class TimelineChart:
                 self._by_source[event.source].append(event)
                 if not event.edge:
                     self._conductor_sources.add(event.source)
-        self._history = [event for event in history if not isinstance(event, FlashblockSeen | SealedBlock)]
+        self._history = [event for event in history if not isinstance(event, FlashblockSeen | ObservedBlock)]
         times = [event.at for event in self._history] + [event.at for event in self.sightings]
         self.full_window = TimeWindow(min(times, default=0.0), max(times, default=1.0))
         self.leader_spans = _leader_spans(self._by_source, self._conductor_sources, self.full_window.end)

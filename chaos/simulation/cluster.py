@@ -15,7 +15,7 @@ import msgspec
 
 from flashblocks.builder.schedule import FlashblockTiming
 from flashblocks.chaos.checking.checker import CheckReport, Violation
-from flashblocks.chaos.history import FlashblockSeen, HistoryEvent, SealedBlock
+from flashblocks.chaos.history import FlashblockSeen, HistoryEvent, ObservedBlock
 from flashblocks.chaos.simulation import schedule as faults
 from flashblocks.chaos.simulation.blocks import transaction_hash
 from flashblocks.chaos.simulation.builder import SimulatedBuilder
@@ -315,7 +315,7 @@ class SimulatedCluster:
                 single_flashblock = read_millis_part(block.transactions) is not None
                 deposits_only = has_only_deposits(block.transactions) and not single_flashblock
                 self.history.append(
-                    SealedBlock(name, number, data(block.hash), data(block.parent_hash), hashes, deposits_only)
+                    ObservedBlock(name, number, data(block.hash), data(block.parent_hash), hashes, deposits_only)
                 )
 
     def _describe(self, target: int, behind: dict[str, int]) -> str:

@@ -229,7 +229,7 @@ class SimulatedExecutionClient:
     # Flashblock following, with the same validation results as the real execution client
 
     def apply(self, flashblock: Flashblock, *, committed: bool) -> ValidationResult:
-        """Execute and validate a flashblock like `PayloadFollower.apply`.
+        """Execute and validate a flashblock like `FlashblockExecutor.apply`.
 
         A committed one replaces an uncommitted one.
         """

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from flashblocks.chaos.checking.checker import NOTHING_SEEN, RULES_BY_GUARANTEE, check
-from flashblocks.chaos.history import FlashblockSeen, HistoryEvent, PendingRead, SealedBlock
+from flashblocks.chaos.history import FlashblockSeen, HistoryEvent, ObservedBlock, PendingRead
 from flashblocks.page.events import GuaranteeEvent
 
 WINDOW_S: Final = 30.0
@@ -36,7 +36,7 @@ class GuaranteeTracker:
     def record(self, event: HistoryEvent) -> None:
         """Record one observation."""
         self._events.append(event)
-        if isinstance(event, SealedBlock):
+        if isinstance(event, ObservedBlock):
             self.read_up_to[event.source] = event.number
         if isinstance(event, FlashblockSeen):
             self.first = self.first or event.number
@@ -75,14 +75,14 @@ class GuaranteeTracker:
 
     def _prune(self) -> None:
         """Drop old observations block by block, keeping a block's flashblocks, sealed form and RPC reads together."""
-        sealed = {event.number for event in self._events if isinstance(event, SealedBlock)}
+        sealed = {event.number for event in self._events if isinstance(event, ObservedBlock)}
         oldest = max(sealed, default=0)
         while oldest - 1 in sealed:  # blocks before one that could not be fetched cannot be checked
             oldest -= 1
         oldest = max(oldest, self.first_block_within(WINDOW_S))
 
         def number(event: HistoryEvent) -> int:
-            if isinstance(event, FlashblockSeen | SealedBlock):
+            if isinstance(event, FlashblockSeen | ObservedBlock):
                 return event.number
             return event.latest if isinstance(event, PendingRead) else self.newest
 

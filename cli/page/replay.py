@@ -16,7 +16,7 @@ from flashblocks.chaos.history import (
     FaultLifted,
     FlashblockSeen,
     GapAnnounced,
-    SealedBlock,
+    ObservedBlock,
     TransactionIncluded,
     TransactionPreconfirmed,
     TransactionSent,
@@ -41,7 +41,7 @@ def replay(history: Sequence[histories.HistoryEvent]) -> dict[str, Any]:
     result = evaluate(history)
     picture = TimelineChart(history)
     nodes = {
-        event.source.partition("/")[0] for event in history if isinstance(event, SealedBlock) and "/" in event.source
+        event.source.partition("/")[0] for event in history if isinstance(event, ObservedBlock) and "/" in event.source
     }
     groups = sorted({*picture.groups, *nodes})
     events = sorted(_events(history, picture, result, groups), key=lambda event: event.at)

@@ -19,7 +19,7 @@ from flashblocks.builder.crash_guard import CrashGuard
 from flashblocks.builder.packing import Executed, TransactionPacker, Unexecutable
 from flashblocks.builder.prefetch import NullPrefetcher, Prefetcher
 from flashblocks.execution.block.claimed_results import build_flashblock
-from flashblocks.execution.block.open_block import BlockCheckpoint, OpenBlock, SealedBlock
+from flashblocks.execution.block.open_block import BlockCheckpoint, BuiltBlock, OpenBlock
 from flashblocks.execution.errors import InvalidAttributes, InvalidTransaction, OutOfTime, StateNotFetched
 from flashblocks.execution.pool.pool import TransactionPool
 from flashblocks.execution.primitives.receipt import Receipt
@@ -45,7 +45,7 @@ class BuiltFlashblock:
     """
 
     flashblock: Flashblock
-    sealed: SealedBlock
+    sealed: BuiltBlock
     working: OpenBlock | None
     transactions: tuple[Transaction, ...]
     counts: Counter[str] = field(default_factory=Counter)

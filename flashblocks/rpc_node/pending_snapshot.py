@@ -1,7 +1,7 @@
 """Immutable snapshot of the pending block at one flashblock index, from which reads of `pending` are served."""
 
 from flashblocks.execution.chain.block import BlockSummary
-from flashblocks.execution.chain.follower import FollowedBlock
+from flashblocks.execution.chain.flashblock_executor import FollowedBlock
 from flashblocks.execution.primitives.header import ZERO_HASH, Header
 from flashblocks.execution.primitives.receipt import Receipt
 from flashblocks.execution.primitives.transaction import Transaction

@@ -10,7 +10,7 @@ from flashblocks.execution.block.genesis import default_genesis, load_genesis
 from flashblocks.execution.block.open_block import OpenBlock
 from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.execution.chain.chain import Chain
-from flashblocks.execution.chain.follower import PayloadFollower
+from flashblocks.execution.chain.flashblock_executor import FlashblockExecutor
 from flashblocks.execution.pool.pool import TransactionPool
 from flashblocks.execution.pool.validation import PoolHead
 from flashblocks.execution.primitives.signing import sign_transaction
@@ -68,9 +68,9 @@ def open_block(genesis: SimpleNamespace, attributes: PayloadAttributes) -> OpenB
 
 
 @pytest.fixture
-def validator(genesis: SimpleNamespace) -> PayloadFollower:
+def validator(genesis: SimpleNamespace) -> FlashblockExecutor:
     """The fallback EL's flashblock validator, on the same genesis."""
-    return PayloadFollower(Chain(genesis.spec, ChainBlock(genesis.header, (), (), genesis.state)))
+    return FlashblockExecutor(Chain(genesis.spec, ChainBlock(genesis.header, (), (), genesis.state)))
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ from flashblocks.builder.bundles import Bundle, BundlePool
 from flashblocks.builder.flashblock_builder import BuiltFlashblock, FlashblockBuilder, build_base_flashblock
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.open_block import OpenBlock
-from flashblocks.execution.chain.follower import PayloadFollower
+from flashblocks.execution.chain.flashblock_executor import FlashblockExecutor
 from flashblocks.execution.errors import InvalidAttributes, InvalidTransaction
 from flashblocks.execution.pool.pool import LONG_RUNNING_GAS_MIN, TransactionPool
 from flashblocks.execution.primitives.signing import sign_transaction
@@ -84,7 +84,7 @@ def fill_and_seal(builder: FlashblockBuilder) -> BuiltFlashblock:
 
 
 def test_base_flashblock_contains_forced_transactions_and_is_valid(
-    base: BuiltFlashblock, validator: PayloadFollower, deposit: bytes
+    base: BuiltFlashblock, validator: FlashblockExecutor, deposit: bytes
 ) -> None:
     assert base.flashblock.index == 0
     assert base.flashblock.base is not None
@@ -108,7 +108,7 @@ def test_undecodable_forced_transaction_raises_invalid_attributes(
 
 
 def test_every_flashblock_prefix_passes_validation(
-    base: BuiltFlashblock, pool: TransactionPool, validator: PayloadFollower, sign: Sign
+    base: BuiltFlashblock, pool: TransactionPool, validator: FlashblockExecutor, sign: Sign
 ) -> None:
     built = [base]
     for index in range(1, 5):
@@ -125,7 +125,7 @@ def test_every_flashblock_prefix_passes_validation(
 
 
 def test_an_empty_pool_gives_an_empty_flashblock(
-    base: BuiltFlashblock, pool: TransactionPool, validator: PayloadFollower
+    base: BuiltFlashblock, pool: TransactionPool, validator: FlashblockExecutor
 ) -> None:
     built = fill_and_seal(new_builder(base, pool))
     assert built.flashblock.diff.transactions == ()
@@ -161,7 +161,7 @@ def test_gas_of_the_deposits_counts_against_the_first_share(
 
 
 def test_reverting_transactions_are_included_and_reverting_bundles_dropped(
-    base: BuiltFlashblock, pool: TransactionPool, sign: Sign, validator: PayloadFollower
+    base: BuiltFlashblock, pool: TransactionPool, sign: Sign, validator: FlashblockExecutor
 ) -> None:
     pool.add(sign(0, 0, to=REVERTS, gas=60_000), now=0)
     bundles = BundlePool()
@@ -193,7 +193,7 @@ def test_transaction_running_past_the_deadline_is_rolled_back(
 
 
 def test_long_running_transaction_times_out_once_then_runs_without_deadline(
-    base: BuiltFlashblock, pool: TransactionPool, sign: Sign, validator: PayloadFollower
+    base: BuiltFlashblock, pool: TransactionPool, sign: Sign, validator: FlashblockExecutor
 ) -> None:
     long = sign(0, 0, to=SPINS, gas=LONG_RUNNING_GAS_MIN, tip=9)
     pool.add(long, now=0)
@@ -323,7 +323,7 @@ def tips(built: BuiltFlashblock) -> list[int]:
 
 
 def test_candidate_is_reordered_when_a_higher_tip_arrives(
-    base: BuiltFlashblock, pool: TransactionPool, sign: Sign, validator: PayloadFollower
+    base: BuiltFlashblock, pool: TransactionPool, sign: Sign, validator: FlashblockExecutor
 ) -> None:
     builder = new_builder(base, pool)
     for account, tip in ((0, 10), (1, 30)):
@@ -362,7 +362,7 @@ def test_transaction_dropped_by_operator_leaves_the_candidate(
 
 
 def test_freeze_excludes_transactions_executed_after_the_last_seal(
-    base: BuiltFlashblock, pool: TransactionPool, sign: Sign, validator: PayloadFollower
+    base: BuiltFlashblock, pool: TransactionPool, sign: Sign, validator: FlashblockExecutor
 ) -> None:
     builder = new_builder(base, pool)
     pool.add(sign(0, 0), now=0)

@@ -11,7 +11,7 @@ from flashblocks.chaos.history import (
     HistoryEvent,
     LeaderObserved,
     ObservationEnded,
-    SealedBlock,
+    ObservedBlock,
     TransactionAcknowledged,
     TransactionIncluded,
     TransactionPreconfirmed,
@@ -63,9 +63,9 @@ def stream(
     return events
 
 
-def chain(blocks: range) -> list[SealedBlock]:
+def chain(blocks: range) -> list[ObservedBlock]:
     return [
-        SealedBlock(
+        ObservedBlock(
             "sequencer-0/builder",
             number,
             f"h{number}.{INDICES - 1}",

@@ -28,8 +28,8 @@ from flashblocks.chaos.history import (
     FaultLifted,
     FlashblockSeen,
     ObservationEnded,
+    ObservedBlock,
     ProcessReplaced,
-    SealedBlock,
     TransactionAcknowledged,
 )
 from flashblocks.chaos.reports.result_store import load_results
@@ -61,7 +61,7 @@ class ScriptedCluster(DrillTarget):
         return 2**60
 
     async def read_blocks(self, source, url, first, last):
-        return [SealedBlock(source, n, f"h{n}", f"h{n - 1}", (f"t{n}",)) for n in range(first, last + 1)]
+        return [ObservedBlock(source, n, f"h{n}", f"h{n - 1}", (f"t{n}",)) for n in range(first, last + 1)]
 
     async def pause(self, seconds):
         self.silent_until = time.time() + seconds
@@ -108,7 +108,7 @@ def chain(target, monkeypatch):
         self._sources.append("proxy")
         return [cluster.stream(self.history.append)]
 
-    monkeypatch.setattr(recorder.Recording, "_create_observers", observers)
+    monkeypatch.setattr(recorder.Recorder, "_create_observers", observers)
     monkeypatch.setattr(recorder, "drill_load", cluster.load)
     for module, names in {
         recorder: ("POLL_S", "LEADER_RETAINED_S"),

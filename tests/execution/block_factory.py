@@ -5,10 +5,10 @@ from typing import Any
 
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
-from flashblocks.execution.block.open_block import OpenBlock, SealedBlock
+from flashblocks.execution.block.open_block import BuiltBlock, OpenBlock
 from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.execution.chain.chain import Chain
-from flashblocks.execution.chain.follower import build_flashblock
+from flashblocks.execution.chain.flashblock_executor import build_flashblock
 from flashblocks.execution.evm.assembler import assemble
 from flashblocks.execution.primitives.header import Block, Header
 from flashblocks.execution.primitives.signing import sign_transaction
@@ -102,7 +102,7 @@ class BlockFactory:
         *,
         seconds: int = 2,
         randao: int = 7,
-    ) -> SealedBlock:
+    ) -> BuiltBlock:
         """Build the child of `parent` with its deposit and these transactions."""
         attributes = self.attributes(parent, seconds=seconds, randao=randao)
         working = OpenBlock.start(self.spec, parent, state, attributes)

@@ -11,7 +11,7 @@ import pytest
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.fees import SEQUENCER_FEE_VAULT
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
-from flashblocks.execution.block.open_block import OpenBlock, SealedBlock
+from flashblocks.execution.block.open_block import BuiltBlock, OpenBlock
 from flashblocks.execution.chain_spec import ChainSpec
 from flashblocks.execution.evm import backend
 from flashblocks.execution.primitives.header import Header
@@ -96,7 +96,7 @@ class Chain:
         arguments: dict[str, Any] = {"chain_id": self.spec.chain_id, **defaults, **fields}
         return sign_transaction(key, nonce=nonce, to=to, **arguments)
 
-    def advance(self, sealed: SealedBlock) -> None:
+    def advance(self, sealed: BuiltBlock) -> None:
         self.head = sealed.header
         self.state = sealed.state
 

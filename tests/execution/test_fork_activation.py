@@ -13,7 +13,7 @@ from flashblocks.chaos.faults.upgrade_day import UPGRADE_PROBE_CODE, UPGRADE_PRO
 from flashblocks.execution.block import fees
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
 from flashblocks.execution.block.import_block import execute_block
-from flashblocks.execution.block.open_block import OpenBlock, SealedBlock
+from flashblocks.execution.block.open_block import BuiltBlock, OpenBlock
 from flashblocks.execution.block.system_calls import HISTORY_CODE
 from flashblocks.execution.errors import InvalidAttributes, InvalidBlock
 from flashblocks.execution.evm.assembler import assemble
@@ -85,7 +85,7 @@ def min_base_fee_at(chain: Any, timestamp: int) -> int | None:
     return MIN_BASE_FEE_WEI if chain.spec.is_jovian(timestamp) else None
 
 
-def build_block(chain: Any, raws: list[bytes], pieces: int) -> tuple[SealedBlock, list[SealedBlock]]:
+def build_block(chain: Any, raws: list[bytes], pieces: int) -> tuple[BuiltBlock, list[BuiltBlock]]:
     """Build a block of `raws` in `pieces` steps. Return the final seal and all seals."""
     attributes = chain.attributes(min_base_fee=min_base_fee_at(chain, chain.head.timestamp + BLOCK_S))
     block = OpenBlock.start(chain.spec, chain.head, chain.state, attributes)
@@ -100,7 +100,7 @@ def build_block(chain: Any, raws: list[bytes], pieces: int) -> tuple[SealedBlock
     return seals[-1], seals
 
 
-def assert_engines_agree(chain: Any, raws: list[bytes], sealed: SealedBlock) -> None:
+def assert_engines_agree(chain: Any, raws: list[bytes], sealed: BuiltBlock) -> None:
     """Check that building in ten pieces, importing each piece, and stock py-evm all give the same block."""
     final, pieces = build_block(chain, raws, 10)
     assert final.header == sealed.header

@@ -10,10 +10,10 @@ from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.fees import BASE_FEE_VAULT, L1_FEE_VAULT, OPERATOR_FEE_VAULT, SEQUENCER_FEE_VAULT
 from flashblocks.execution.block.genesis import default_genesis
 from flashblocks.execution.block.import_block import execute_block
-from flashblocks.execution.block.open_block import OpenBlock, SealedBlock
+from flashblocks.execution.block.open_block import BuiltBlock, OpenBlock
 from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.execution.chain.chain import Chain
-from flashblocks.execution.chain.follower import PayloadFollower, build_flashblock
+from flashblocks.execution.chain.flashblock_executor import FlashblockExecutor, build_flashblock
 from flashblocks.execution.chain_spec import ChainSpec
 from flashblocks.execution.errors import InvalidBlock, InvalidTransaction
 from flashblocks.execution.pool.validation import decode_for_pool
@@ -49,7 +49,7 @@ def lagoon(new_chain: Any) -> Any:
 
 def build_block(
     chain: Any, refunds: Mapping[int, int], raws: list[bytes], post_exec: bytes | None = None
-) -> SealedBlock:
+) -> BuiltBlock:
     """Build a block with `refunds` applied. It ends with the matching post-exec transaction, or with `post_exec`."""
     block = OpenBlock.start(chain.spec, chain.head, chain.state, chain.attributes())
     block.expect_refunds(refunds)
@@ -192,7 +192,7 @@ def test_post_exec_must_be_last_unique_and_not_from_pool(lagoon: Any, new_chain:
 def test_block_followed_without_refunds_is_reexecuted(lagoon: Any) -> None:
     """Flashblocks may be published before the sequencer has decided the final refunds."""
     chain = Chain(lagoon.spec, ChainBlock(lagoon.head, (), (), lagoon.state))
-    follower = PayloadFollower(chain)
+    follower = FlashblockExecutor(chain)
     raws = three_transactions(lagoon)
     working = OpenBlock.start(lagoon.spec, lagoon.head, lagoon.state, lagoon.attributes())
     for index, piece in enumerate(([lagoon.l1_deposit()], raws[:2])):
@@ -253,7 +253,7 @@ def test_activates_after_karst_with_deposit_only_block() -> None:
 def test_subblocks_may_revise_earlier_refunds(lagoon: Any) -> None:
     """Each subblock may change the refunds of earlier transactions. The last subblock's refunds are final."""
     chain = Chain(lagoon.spec, ChainBlock(lagoon.head, (), (), lagoon.state))
-    follower, (first, second, third) = PayloadFollower(chain, hashes_optional=True), three_transactions(lagoon)
+    follower, (first, second, third) = FlashblockExecutor(chain, hashes_optional=True), three_transactions(lagoon)
     published: list[bytes] = []
     pieces = [([lagoon.l1_deposit()], {}), ([first, second], {1: 500}), ([], {1: 500}), ([third], {1: 700, 3: 9})]
     for index, (piece, refunds) in enumerate([*pieces, ([], {})]):

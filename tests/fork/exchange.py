@@ -6,7 +6,7 @@ from typing import Any
 from web3 import Web3
 
 from flashblocks.execution.accounts import TEST_ACCOUNTS
-from flashblocks.execution.block.open_block import SealedBlock
+from flashblocks.execution.block.open_block import BuiltBlock
 from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.execution.primitives.transaction import decode_transaction
 from flashblocks.op_node.deposits import decode_l1_info
@@ -56,7 +56,7 @@ def live_exchange(**options: Any) -> Exchange:
     """Deploy and fund the exchange on a new chain, whose head is the block to fork."""
     chain = Chain.new(jovian_time=0, karst_time=0)
     emitters = list[bytes]()
-    blocks = list[SealedBlock]()
+    blocks = list[BuiltBlock]()
 
     def block(*transactions: bytes) -> list[str]:
         opened = chain.open()

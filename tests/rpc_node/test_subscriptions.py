@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from flashblocks.execution.chain.follower import PayloadFollower
+from flashblocks.execution.chain.flashblock_executor import FlashblockExecutor
 from flashblocks.rpc_node import subscriptions
 from flashblocks.rpc_node.chain_updates import (
     FlashblockAppended,
@@ -20,7 +20,7 @@ from tests.execution.block_factory import BlockFactory
 
 def appended_flashblocks(forge: BlockFactory) -> list[FlashblockAppended]:
     """Return the updates for a deposit flashblock followed by two flashblocks with one transfer each."""
-    follower = PayloadFollower(forge.chain())
+    follower = FlashblockExecutor(forge.chain())
     events = []
     pieces = [[forge.transfer(0, 0)], [forge.transfer(1, 0)]]
     for flashblock in forge.flashblocks(forge.block.header, forge.state, pieces):

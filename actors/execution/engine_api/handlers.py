@@ -23,13 +23,13 @@ from flashblocks.actors.execution.engine_api.payload_source import (
 from flashblocks.actors.execution.live_chain import LiveChain
 from flashblocks.actors.execution.sync.backfill import ChainBackfill
 from flashblocks.actors.execution.sync.sync_status import SyncStatus
-from flashblocks.actors.links.http.server import PostResponse
+from flashblocks.actors.links.http.fast_path import PostResponse
 from flashblocks.actors.links.jsonrpc.server import Method, Post
 from flashblocks.execution.block.base_time import ExpectedBlockTime
 from flashblocks.execution.block.payloads import block_from_envelope
 from flashblocks.execution.chain.chain import ImportResult, UnknownBlock
 from flashblocks.execution.chain.execution_result import EMPTY_RESULT, ExecutionResult
-from flashblocks.execution.chain.follower import ValidationResult
+from flashblocks.execution.chain.flashblock_executor import ValidationResult
 from flashblocks.execution.chain.store import StoreError
 from flashblocks.execution.errors import ExecutionError, InvalidBlock
 from flashblocks.execution.primitives.header import ZERO_HASH, Header

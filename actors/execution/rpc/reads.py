@@ -190,7 +190,7 @@ class RpcReads:
 
     async def gas_price(self) -> str:
         """eth_gasPrice: return the next block's base fee plus the suggested tip."""
-        return quantity(next_base_fee(self._view.spec, self._view.chain.head.header) + self._tip())
+        return quantity(next_base_fee(self._view.spec, self._view.chain.head.header) + self._suggested_tip())
 
     async def base_fee(self) -> str:
         """eth_baseFee: return the next block's base fee."""
@@ -198,13 +198,13 @@ class RpcReads:
 
     async def max_priority_fee(self) -> str:
         """eth_maxPriorityFeePerGas: return a tip that is likely to be included."""
-        return quantity(self._tip())
+        return quantity(self._suggested_tip())
 
     async def blob_base_fee(self) -> str:
         """eth_blobBaseFee: always the minimum, because OP chains have no blob transactions."""
         return "0x1"
 
-    def _tip(self) -> int:
+    def _suggested_tip(self) -> int:
         """Return the suggested tip, computed once per block because a block may have thousands of transactions."""
         head = self._view.chain.head
         if self._cached_tip[0] != head.hash:

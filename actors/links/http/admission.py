@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 from aiohttp.web_protocol import RequestHandler
 
 from flashblocks.actors.links.http.aiohttp_internals import connection_task, discard_queued_requests
-from flashblocks.actors.links.http.server import FastPostProtocol, PostService
+from flashblocks.actors.links.http.fast_path import FastPostProtocol, PostService
 from flashblocks.actors.links.memory_budget import ClosedConnections
 from flashblocks.wire.forwarded_for import is_loopback, rate_limit_key
 

@@ -78,9 +78,9 @@ class EngineClient:
 
     async def sync_to(self, envelope: Envelope, state: ForkchoiceState, headers: dict[str, str] | None = None) -> bool:
         """Make a payload the head although the engine may lack its ancestors. Return False if it is fetching them."""
-        with _unless_syncing():
+        with _ignore_syncing():
             await self.new_payload(envelope, headers)
-        with _unless_syncing():
+        with _ignore_syncing():
             await self.set_head(state, headers)
             return True
         return False
@@ -122,7 +122,7 @@ class EngineClient:
 
 
 @contextmanager
-def _unless_syncing() -> Iterator[None]:
+def _ignore_syncing() -> Iterator[None]:
     try:
         yield
     except EngineRejected as error:

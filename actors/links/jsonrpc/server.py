@@ -24,8 +24,8 @@ from flashblocks.actors.links.http.admission import ConnectionLimiter, check_ori
 from flashblocks.actors.links.http.aiohttp_internals import HalfCloseHandler
 from flashblocks.actors.links.http.compression import COMPRESSED_BYTES_MIN, GZIP_HEADERS, accepts_gzip, compress
 from flashblocks.actors.links.http.cors import cors_headers
+from flashblocks.actors.links.http.fast_path import Headers, PostHandler, PostResponse, PostService
 from flashblocks.actors.links.http.half_close import is_client_gone
-from flashblocks.actors.links.http.server import Headers, PostHandler, PostResponse, PostService
 from flashblocks.actors.links.http.websocket_limits import LimitedWebSocket
 from flashblocks.actors.links.jsonrpc.caller import CALLER, caller_from_request
 from flashblocks.actors.links.jsonrpc.limits import ServerLimits

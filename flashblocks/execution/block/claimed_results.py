@@ -4,7 +4,7 @@ from collections.abc import Callable, Mapping
 
 import msgspec
 
-from flashblocks.execution.block.open_block import SealedBlock
+from flashblocks.execution.block.open_block import BuiltBlock
 from flashblocks.execution.errors import ExecutionError
 from flashblocks.execution.primitives.header import Header
 from flashblocks.execution.primitives.post_exec import POST_EXEC_TYPE
@@ -25,7 +25,7 @@ class RejectedFlashblock(ExecutionError):
 
 
 def build_flashblock(
-    payload_id: bytes, index: int, sealed: SealedBlock, balances: Mapping[bytes, int], first_transaction: int
+    payload_id: bytes, index: int, sealed: BuiltBlock, balances: Mapping[bytes, int], first_transaction: int
 ) -> Flashblock:
     """Build the flashblock that extends a block to `sealed`, with the transactions from `first_transaction` on.
 

@@ -41,7 +41,7 @@ GAS_LIMIT_END = 1 << 63
 NO_L1_PARAMETERS = L1Parameters(0, 0, 0, 0, 0, 0, 0)
 
 
-class SealedBlock(msgspec.Struct, frozen=True):
+class BuiltBlock(msgspec.Struct, frozen=True):
     """A valid block of the transactions appended so far, with its post-state. `transactions` are raw bytes."""
 
     header: Header
@@ -405,7 +405,7 @@ class OpenBlock:
         self._receipts.append(receipt)
         return receipt
 
-    def seal(self) -> SealedBlock:
+    def seal(self) -> BuiltBlock:
         """Return a valid block of all transactions so far, with its post-state. Appending may continue afterwards."""
         self._extend_tries()
         state = self._state.world_state()
@@ -421,7 +421,7 @@ class OpenBlock:
             withdrawals_root=state.storage_root(MESSAGE_PASSER) if rules.isthmus else EMPTY_ROOT,
             blob_gas_used=totals.da_footprint,
         )
-        return SealedBlock(header, state, tuple(self._receipts), tuple(self._transactions))
+        return BuiltBlock(header, state, tuple(self._receipts), tuple(self._transactions))
 
     def _extend_tries(self) -> None:
         transactions, receipts = self._tries
@@ -462,7 +462,7 @@ class OpenBlock:
         return other
 
     def resume_from(
-        self, sealed: SealedBlock, transactions: Sequence[Transaction], touched: Iterable[bytes]
+        self, sealed: BuiltBlock, transactions: Sequence[Transaction], touched: Iterable[bytes]
     ) -> "OpenBlock":
         """Return a copy of this newly opened block advanced to `sealed`, without executing anything.
 

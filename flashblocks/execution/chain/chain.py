@@ -58,7 +58,7 @@ class ChainStorage(Protocol):
     def load_body(self, block_hash: bytes) -> EncodedBody:
         """Return the encoded body of a stored block. Raises StoreError."""
 
-    def load_state(self, chain: "Chain", block: ChainBlock) -> WorldState | None:
+    def rebuild_state(self, chain: "Chain", block: ChainBlock) -> WorldState | None:
         """Rebuild the state after a stored block, or return None if that is not possible."""
 
     def oldest_state_number(self, chain: "Chain") -> int:
@@ -154,7 +154,7 @@ class Chain:
         block = self.block(block_hash)
         if block is None or self.storage is None or not self.is_within_reach(block):
             return None
-        state = self.storage.load_state(self, block)
+        state = self.storage.rebuild_state(self, block)
         if state is not None:
             self.restore_state(block, state)
         return state

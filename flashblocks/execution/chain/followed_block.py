@@ -9,7 +9,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from itertools import chain
 
-from flashblocks.execution.block.open_block import OpenBlock, SealedBlock
+from flashblocks.execution.block.open_block import BuiltBlock, OpenBlock
 from flashblocks.execution.chain.block import ChainBlock, EncodedBody
 from flashblocks.execution.chain.execution_result import ExecutionResult, FlashblockOutcome
 from flashblocks.execution.errors import ExecutionError
@@ -26,7 +26,7 @@ class FlashblockStep:
     """The block after one more flashblock. `working` is never modified: fork it to continue."""
 
     flashblock: Flashblock
-    sealed: SealedBlock | None  # None if only a shared outcome is known; see `FollowedBlock.sealed`
+    sealed: BuiltBlock | None  # None if only a shared outcome is known; see `FollowedBlock.sealed`
     transactions: tuple[Transaction, ...] = ()  # of this flashblock only
     working: OpenBlock | None = None
     committed: bool = False
@@ -90,13 +90,13 @@ class FollowedBlock:
         """Return flashblocks 0..last_index."""
         return [step.flashblock for step in self.steps]
 
-    def sealed(self, index: int = -1) -> SealedBlock:
+    def sealed(self, index: int = -1) -> BuiltBlock:
         """Return the sealed block made of flashblocks 0..index (default: all), with its state."""
         step = self.steps[index]
         if step.sealed is None:
             block = self.block(index)
             assert block.state is not None
-            step.sealed = SealedBlock(block.header, block.state, block.receipts, block.block().transactions)
+            step.sealed = BuiltBlock(block.header, block.state, block.receipts, block.block().transactions)
         return step.sealed
 
     def block(self, index: int = -1) -> ChainBlock:

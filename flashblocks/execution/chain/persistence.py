@@ -23,7 +23,7 @@ from flashblocks.execution.chain.checkpoints import (
     Retention,
 )
 from flashblocks.execution.chain.database import OutOfAddressSpace
-from flashblocks.execution.chain.follower import run_to_completion
+from flashblocks.execution.chain.flashblock_executor import run_to_completion
 from flashblocks.execution.chain.historical_states import HistoricalStates
 from flashblocks.execution.chain.pruning import prune
 from flashblocks.execution.chain.recovery import open_files, recover_head
@@ -189,7 +189,7 @@ class ChainPersistence:
             raise StoreError(f"block 0x{block_hash.hex()} has been pruned")
         return block.body()
 
-    def load_state(self, chain: Chain, block: ChainBlock) -> WorldState | None:
+    def rebuild_state(self, chain: Chain, block: ChainBlock) -> WorldState | None:
         """Rebuild the state after a block, or return None if its checkpoint has expired. Raises StoreError."""
         try:
             return run_to_completion(self.historical_states.rebuild_steps(chain, block))

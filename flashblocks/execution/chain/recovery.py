@@ -30,7 +30,7 @@ from flashblocks.execution.chain.database import (
     delete_database,
     number_key,
 )
-from flashblocks.execution.chain.follower import run_to_completion
+from flashblocks.execution.chain.flashblock_executor import run_to_completion
 from flashblocks.execution.chain.genesis_state import ImportedState
 from flashblocks.execution.chain.historical_states import apply_diffs
 from flashblocks.execution.chain.state_store import StateStore
@@ -53,7 +53,7 @@ OBSOLETE_FILES = ("snapshot-*.bin", "snapshot-*.tmp", "transactions.db*")
 
 
 class RecoveredHead(NamedTuple):
-    """The stored head, and what the database does not know about it yet."""
+    """The head in the block log, with the state and the blocks since the last checkpoint."""
 
     forkchoice: StoredForkchoice
     state: WorldState

@@ -16,7 +16,7 @@ from flashblocks.execution.block.genesis import load_genesis
 from flashblocks.execution.block.open_block import OpenBlock
 from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.execution.chain.chain import Chain
-from flashblocks.execution.chain.follower import PayloadFollower
+from flashblocks.execution.chain.flashblock_executor import FlashblockExecutor
 from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.wire.engine import Envelope, ForkchoiceState, PayloadAttributes
 from flashblocks.wire.flashblock import Flashblock, decode_body, encode_body
@@ -145,8 +145,8 @@ class Driver:
         await self.rpc.call("eth_sendRawTransaction", "0x" + raw.hex())
         return raw
 
-    def validator(self) -> PayloadFollower:
-        return PayloadFollower(Chain(self.spec, ChainBlock(self.head, (), (), self.state)))
+    def validator(self) -> FlashblockExecutor:
+        return FlashblockExecutor(Chain(self.spec, ChainBlock(self.head, (), (), self.state)))
 
     def foreign_frames(self, attributes: PayloadAttributes, *pieces: list[bytes]) -> list[FlashblockFrame]:
         """Return committed frames of the same payload, as another leader's builder would have built them."""

@@ -17,7 +17,7 @@ from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.payloads import block_from_envelope, envelope_from_block
 from flashblocks.execution.chain import chain as chain_module
-from flashblocks.execution.chain import follower as follower_module
+from flashblocks.execution.chain import flashblock_executor as follower_module
 from flashblocks.execution.chain.execution_result import ExecutionResult
 from flashblocks.execution.errors import InvalidBlock
 from flashblocks.execution.primitives.signing import address_of, sign_transaction

@@ -11,7 +11,7 @@ from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis import load_genesis
 from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.execution.chain.chain import Chain
-from flashblocks.execution.chain.follower import PayloadFollower
+from flashblocks.execution.chain.flashblock_executor import FlashblockExecutor
 from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.execution.primitives.transaction import decode_transaction
 from flashblocks.wire.assembly import assemble, attributes_from_flashblock
@@ -44,9 +44,9 @@ async def request_flashblock(driver: Driver, identifier: bytes, index: int) -> F
     return decode_body(frame.body)
 
 
-def new_validator() -> PayloadFollower:
+def new_validator() -> FlashblockExecutor:
     spec, block, state = load_genesis(FORGE.genesis)
-    return PayloadFollower(Chain(spec, ChainBlock(block.header, (), (), state)))
+    return FlashblockExecutor(Chain(spec, ChainBlock(block.header, (), (), state)))
 
 
 @on_virtual_clock

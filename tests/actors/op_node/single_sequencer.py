@@ -21,8 +21,8 @@ from flashblocks.actors.links.websocket.connections import Query
 from flashblocks.actors.links.websocket.frame_server import FrameServer
 from flashblocks.actors.rpc_node.actor import RpcNode
 from flashblocks.actors.rpc_node.actor import Settings as RpcNodeSettings
-from flashblocks.execution.block.open_block import OpenBlock, SealedBlock
-from flashblocks.execution.chain.follower import build_flashblock
+from flashblocks.execution.block.open_block import BuiltBlock, OpenBlock
+from flashblocks.execution.chain.flashblock_executor import build_flashblock
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.primitives.header import Header
 from flashblocks.execution.state.world import WorldState
@@ -56,7 +56,7 @@ class SingleSequencer:
         self._open_block: OpenBlock | None = None
         self._index = -1
         self._payload_id = b""
-        self.sealed_blocks: list[SealedBlock] = []
+        self.sealed_blocks: list[BuiltBlock] = []
         self._running: asyncio.Task[None] | None = None
 
     @property
@@ -125,7 +125,7 @@ class SingleSequencer:
             except InvalidTransaction:
                 best.invalidate()
 
-    async def seal(self) -> SealedBlock:
+    async def seal(self) -> BuiltBlock:
         """Seal the open block and make it the fallback EL's head."""
         assert self._open_block is not None
         sealed = self._open_block.seal()
@@ -133,7 +133,7 @@ class SingleSequencer:
         await self.import_sealed(sealed)
         return sealed
 
-    async def import_sealed(self, sealed: SealedBlock) -> None:
+    async def import_sealed(self, sealed: BuiltBlock) -> None:
         """Make this block the fallback EL's head, regardless of the flashblocks that were published."""
         self._open_block = None
         imported = await self.el.client.live.import_block(sealed.block)

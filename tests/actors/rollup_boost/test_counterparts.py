@@ -13,7 +13,7 @@ from aiohttp import web
 from websockets.asyncio.server import ServerConnection, serve
 from websockets.typing import Subprotocol
 
-from flashblocks.execution.chain.follower import PayloadFollower
+from flashblocks.execution.chain.flashblock_executor import FlashblockExecutor
 from flashblocks.rollup_boost.get_payload import BUILDER_SILENCE_TIMEOUT_S
 from flashblocks.wire.assembly import assemble
 from flashblocks.wire.engine import Envelope
@@ -145,7 +145,7 @@ async def test_fallback_el_continues_block_after_invalid_or_silent_builder(
         envelope = await harness.engine.get_payload(payload_id)
         assert {first, late, later} <= set(envelope.payload.transactions)
         await until(lambda: assemble(harness.streamed) == envelope, "what was streamed is the block")
-        validator = PayloadFollower(harness.el.client.live.chain)
+        validator = FlashblockExecutor(harness.el.client.live.chain)
         for one in harness.streamed:
             result = validator.apply(one)
             assert (result.status, result.block_hash) == ("VALID", one.diff.block_hash), "each prefix is a valid block"

@@ -8,7 +8,7 @@ import pytest
 from flashblocks.actors.links.jsonrpc.block_fetcher import WALK_BACK_BLOCKS_MAX
 from flashblocks.actors.links.websocket.connections import Query
 from flashblocks.actors.rpc_node.actor import RpcNode
-from flashblocks.execution.block.open_block import SealedBlock
+from flashblocks.execution.block.open_block import BuiltBlock
 from flashblocks.rpc_node.chain_updates import HeadChanged
 from flashblocks.wire.frames import Frame, RewindFrame, merge_rewind
 from tests.actors.op_node.single_sequencer import SingleSequencer, following_rpc_node
@@ -23,7 +23,7 @@ class RewindingSequencer(SingleSequencer):
     def _greet(self, query: Query) -> list[Frame]:
         return [*self.rewinds, *super()._greet(query)]
 
-    async def build(self, blocks: int) -> SealedBlock:
+    async def build(self, blocks: int) -> BuiltBlock:
         """Seal blocks that differ from those of other epochs. Return the last, once a client calls it finalized."""
         for _ in range(blocks):
             self.start_block(randao=self.epoch)
@@ -31,7 +31,7 @@ class RewindingSequencer(SingleSequencer):
         self.el.client.live.set_head(*[sealed.header.hash] * 3)
         return sealed
 
-    def rewind_to(self, target: SealedBlock) -> None:
+    def rewind_to(self, target: BuiltBlock) -> None:
         self.epoch += 1
         rewind = RewindFrame(self.epoch, target.header.number, target.header.hash, 1, "a revert")
         self.rewinds = merge_rewind(self.rewinds, rewind)
@@ -49,7 +49,7 @@ async def sequencer(tmp_path: Path) -> AsyncIterator[RewindingSequencer]:
     await started.close()
 
 
-async def wait_for_head(node: RpcNode, block: SealedBlock) -> None:
+async def wait_for_head(node: RpcNode, block: BuiltBlock) -> None:
     chain = node.follower.chain
     await until(lambda: chain.head.hash == chain.finalized_hash == block.header.hash, "the node has the head")
 

@@ -25,14 +25,14 @@ from flashblocks.chaos.checking.checker import (
     LOST_TRANSACTION,
     REORDERED,
 )
-from flashblocks.chaos.history import FlashblockSeen, SealedBlock
+from flashblocks.chaos.history import FlashblockSeen, ObservedBlock
 
 BLOCKS = range(10, 16)
 INDICES = 10
 BLOCK_S = 2.0
 SEALED_AFTER_S = 0.3
 
-NetworkEvents = list[FlashblockSeen | tuple[float, SealedBlock]]
+NetworkEvents = list[FlashblockSeen | tuple[float, ObservedBlock]]
 
 
 def seen(number: int, index: int) -> FlashblockSeen:
@@ -42,10 +42,10 @@ def seen(number: int, index: int) -> FlashblockSeen:
     return FlashblockSeen(at, "net", number, index, f"id{number}", parent, f"h{number}.{index}", transactions)
 
 
-def sealed(number: int) -> tuple[float, SealedBlock]:
+def sealed(number: int) -> tuple[float, ObservedBlock]:
     hashes = f"h{number}.{INDICES - 1}", f"h{number - 1}.{INDICES - 1}"
     transactions = tuple(f"t{number}.{index}.{each}" for index in range(INDICES) for each in "ab")
-    return (number + 1) * BLOCK_S + SEALED_AFTER_S, SealedBlock("node", number, *hashes, transactions)
+    return (number + 1) * BLOCK_S + SEALED_AFTER_S, ObservedBlock("node", number, *hashes, transactions)
 
 
 def network(change: Callable[[FlashblockSeen], list[FlashblockSeen]] = lambda event: [event]) -> NetworkEvents:
@@ -74,18 +74,18 @@ def replace_flashblock(
     return lambda event: list(changed) if (event.number, event.index) == (number, index) else [event]
 
 
-def replace_block(number: int, change: Callable[[SealedBlock], SealedBlock]) -> NetworkEvents:
+def replace_block(number: int, change: Callable[[ObservedBlock], ObservedBlock]) -> NetworkEvents:
     return [
         (each[0], change(each[1])) if not isinstance(each, FlashblockSeen) and each[1].number == number else each
         for each in network()
     ]
 
 
-def without(*gone: str) -> Callable[[SealedBlock], SealedBlock]:
+def without(*gone: str) -> Callable[[ObservedBlock], ObservedBlock]:
     return lambda block: replace(block, transactions=tuple(each for each in block.transactions if each not in gone))
 
 
-def swapped(block: SealedBlock) -> SealedBlock:
+def swapped(block: ObservedBlock) -> ObservedBlock:
     first, second, *rest = block.transactions
     return replace(block, transactions=(second, first, *rest))
 

@@ -28,10 +28,10 @@ from flashblocks.chaos.history import (
     FaultInjected,
     FlashblockSeen,
     GapAnnounced,
+    ObservedBlock,
     PendingRead,
     PreconfirmationInvalidated,
     RewindAnnounced,
-    SealedBlock,
     TransactionPreconfirmed,
     TransactionSent,
     read,
@@ -66,7 +66,7 @@ def sealed(number, source="node", **changes):
         "parent_hash": f"h{number - 1}.{INDICES - 1}",
         "transactions": transactions,
     }
-    return SealedBlock(**{**fields, **changes})
+    return ObservedBlock(**{**fields, **changes})
 
 
 def valid_history():
@@ -118,7 +118,7 @@ def test_two_bodies_at_one_position_are_equivocation(change):
 
 
 def test_a_seen_transaction_missing_from_the_block_is_lost():
-    history = [event for event in valid_history() if not (isinstance(event, SealedBlock) and event.number == 2)]
+    history = [event for event in valid_history() if not (isinstance(event, ObservedBlock) and event.number == 2)]
     history += [sealed(2, node, transactions=("t2.0.0", "t2.0.1")) for node in ("n1", "n2")]
     report = check(history)
     assert report.count(LOST_TRANSACTION) == 4
@@ -126,7 +126,7 @@ def test_a_seen_transaction_missing_from_the_block_is_lost():
 
 
 def test_a_block_that_is_not_in_the_chain_loses_its_flashblocks():
-    history = [event for event in valid_history() if not (isinstance(event, SealedBlock) and event.number == 2)]
+    history = [event for event in valid_history() if not (isinstance(event, ObservedBlock) and event.number == 2)]
     assert LOST_FLASHBLOCK in violated_rules(history)
 
 
@@ -135,7 +135,7 @@ def test_receipt_for_unsealed_transaction_is_lost():
 
 
 def test_detects_reordered_transactions():
-    history = [event for event in valid_history() if not (isinstance(event, SealedBlock) and event.number == 2)]
+    history = [event for event in valid_history() if not (isinstance(event, ObservedBlock) and event.number == 2)]
     swapped = ("t2.1.0", "t2.1.1", "t2.0.0", "t2.0.1", "t2.2.0", "t2.2.1")
     assert violated_rules([*history, sealed(2, transactions=swapped)]) == {REORDERED}
 
@@ -299,7 +299,7 @@ def test_stream_without_hashes_is_checked_against_sealed_blocks():
         without(without_hashes(valid_history()), lambda event: (event.number, event.index) == (2, INDICES - 1))
     ) == {GAP}
     with_refund = [
-        replace(event, transactions=(*event.transactions, "refunds")) if isinstance(event, SealedBlock) else event
+        replace(event, transactions=(*event.transactions, "refunds")) if isinstance(event, ObservedBlock) else event
         for event in without_hashes(valid_history())
     ]
     assert violated_rules(with_refund) == {GAP}

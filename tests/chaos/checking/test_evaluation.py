@@ -23,8 +23,8 @@ from flashblocks.chaos.history import (
     FaultLifted,
     FlashblockSeen,
     ObservationEnded,
+    ObservedBlock,
     ProcessReplaced,
-    SealedBlock,
     TransactionAcknowledged,
     TransactionSent,
     WindowClosed,
@@ -103,7 +103,7 @@ def test_drill_with_missing_fault_fails():
 
 
 def test_drill_without_sealed_chain_fails():
-    result = evaluate([event for event in failover() if not isinstance(event, SealedBlock)])
+    result = evaluate([event for event in failover() if not isinstance(event, ObservedBlock)])
     assert result.verdict == "fail"
     assert "chain was not read" in result.violations[-1]
 
@@ -130,7 +130,7 @@ def test_accepted_transaction_in_no_block_fails():
     assert evaluate([*failover(), late]).verdict == "pass"
     result = evaluate([*failover(), early, late])
     assert result.violations == ["forgotten: 1 accepted transactions are in no block, the first is early"]
-    headless = [event for event in [*failover(), early] if not isinstance(event, SealedBlock)]
+    headless = [event for event in [*failover(), early] if not isinstance(event, ObservedBlock)]
     assert not any("forgotten" in text for text in evaluate(headless).violations)
 
 

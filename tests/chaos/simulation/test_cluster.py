@@ -8,7 +8,7 @@ from collections import Counter
 import msgspec
 import pytest
 
-from flashblocks.chaos.history import FaultInjected, FlashblockSeen, GapAnnounced, SealedBlock
+from flashblocks.chaos.history import FaultInjected, FlashblockSeen, GapAnnounced, ObservedBlock
 from flashblocks.chaos.simulation import schedule as faults
 from flashblocks.chaos.simulation.cli import MODEL, Selection, run_seed
 from flashblocks.chaos.simulation.cluster import ClusterShape, SimulationOptions, simulate
@@ -62,7 +62,7 @@ def test_a_healthy_cluster_streams_every_flashblock_of_every_block():
 def test_fork_activation_block_is_not_streamed_and_causes_no_failover():
     run = simulate(1, SimulationOptions(shape=ClusterShape(5, 2, 200, -110, 6.0, 0), schedule=(), fork_s=4))
     assert run.passed and run.leaders == 1, "a leader that has nothing to stream is not stuck"
-    silent = {event.number for event in run.history if isinstance(event, SealedBlock) and event.deposits_only}
+    silent = {event.number for event in run.history if isinstance(event, ObservedBlock) and event.deposits_only}
     streamed = {
         event.number: event.at for event in run.history if isinstance(event, FlashblockSeen) and event.index == 0
     }

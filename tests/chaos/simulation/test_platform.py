@@ -5,7 +5,7 @@ import threading
 
 import pytest
 
-from flashblocks.actors.links.http.server import PostResponse
+from flashblocks.actors.links.http.fast_path import PostResponse
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.operator_methods import require_token
 from flashblocks.wire.transactions import PATH, ForwardResult

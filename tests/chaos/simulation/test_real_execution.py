@@ -11,7 +11,7 @@ import pytest
 
 from flashblocks.actors.ingress.journal import OutboxJournal
 from flashblocks.actors.rpc_node.actor import RpcNode
-from flashblocks.chaos.history import RewindAnnounced, SealedBlock, TransactionAcknowledged
+from flashblocks.chaos.history import ObservedBlock, RewindAnnounced, TransactionAcknowledged
 from flashblocks.chaos.simulation import schedule as faults
 from flashblocks.chaos.simulation.cli import REAL, Selection, run_seed
 from flashblocks.chaos.simulation.cluster import NO_RECOVERY, ClusterShape, SimulatedCluster, SimulationOptions
@@ -59,7 +59,7 @@ def test_no_nonce_is_offered_twice_while_the_ingress_restarts():
     assert run.report.violations == ()
     accepted = [event for event in run.history if isinstance(event, TransactionAcknowledged)]
     assert sum(1.7 < event.at < 3.2 for event in accepted) > 5, "wallets keep sending without the ingress"
-    sealed = {each for event in run.history if isinstance(event, SealedBlock) for each in event.transactions}
+    sealed = {each for event in run.history if isinstance(event, ObservedBlock) for each in event.transactions}
     assert {event.transaction for event in accepted} <= sealed
 
 

@@ -1,6 +1,6 @@
 """The guarantee tracker uses the drill checker, and a violated guarantee stays violated."""
 
-from flashblocks.chaos.history import PendingRead, SealedBlock
+from flashblocks.chaos.history import ObservedBlock, PendingRead
 from flashblocks.cli.page.guarantees import SILENCE_S_MAX, GuaranteeTracker
 from flashblocks.page.events import GuaranteeEvent
 from tests.chaos.histories import chain, seen, stream
@@ -37,7 +37,7 @@ def test_violated_guarantees_stay_violated() -> None:
     tracker = tracker_with_blocks(range(1, 4))
     evaluate(tracker, 106.0)
     tracker.record(seen(106.1, 3, 9, "proxy-0 frames", 1))  # a duplicate
-    tracker.record(SealedBlock("sequencer-1", 2, "another", "h1.9", ()))
+    tracker.record(ObservedBlock("sequencer-1", 2, "another", "h1.9", ()))
     tracker.record(PendingRead(106.2, "rpc-0", 3, None, ()))
     reported = evaluate(tracker, 106.3, internal_errors=2)
     assert sorted(reported) == [3, 5, 6, 8]

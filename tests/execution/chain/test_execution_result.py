@@ -11,7 +11,7 @@ from flashblocks.execution.chain.execution_result import (
     ExecutionResult,
     should_share_run,
 )
-from flashblocks.execution.chain.follower import PayloadFollower, run_to_completion
+from flashblocks.execution.chain.flashblock_executor import FlashblockExecutor, run_to_completion
 from flashblocks.execution.errors import ExecutionError
 from flashblocks.execution.evm import backend
 from flashblocks.execution.primitives import transaction as transaction_module
@@ -30,7 +30,7 @@ def stream(block_factory):
 @pytest.fixture
 def partial_results(block_factory, stream):
     """The validator's senders and runs for each flashblock, after a round trip through the wire format."""
-    validator = PayloadFollower(block_factory.chain())
+    validator = FlashblockExecutor(block_factory.chain())
     assert [validator.apply(each).status for each in stream] == ["VALID"] * 3
     steps = validator.followed_block(stream[0].payload_id).steps
     assert [list(step.runs) for step in steps] == [[], [1], [1]]
@@ -39,7 +39,7 @@ def partial_results(block_factory, stream):
 
 def follow_with_partial_results(forge, stream, partial_results):
     """Apply the flashblocks with shared results, all as VALID. Return the follower and each result's error."""
-    follower = PayloadFollower(forge.chain())
+    follower = FlashblockExecutor(forge.chain())
     results = []
     for flashblock, each in zip(stream, partial_results, strict=True):
         decoded = [decode_transaction(raw) for raw in flashblock.diff.transactions]
@@ -50,7 +50,7 @@ def follow_with_partial_results(forge, stream, partial_results):
 
 
 def test_shared_result_skips_sender_recovery_and_long_runs(block_factory, stream, partial_results, monkeypatch):
-    reference = PayloadFollower(block_factory.chain())
+    reference = FlashblockExecutor(block_factory.chain())
     assert [reference.apply(each).status for each in stream] == ["VALID"] * 3
     monkeypatch.setattr(transaction_module, "recover_address", None)
     ran = []
@@ -105,7 +105,7 @@ def test_block_hash_exposes_wrong_shared_result(block_factory, stream, partial_r
 
 
 def test_max_transaction_gas_is_that_of_the_heaviest_transaction(block_factory, stream):
-    follower = PayloadFollower(block_factory.chain())
+    follower = FlashblockExecutor(block_factory.chain())
     heaviest = []
     for flashblock in stream:
         heaviest.append(follower.max_transaction_gas(flashblock))
@@ -134,7 +134,7 @@ def test_rejects_malformed_bytes(raw):
 
 @pytest.fixture
 def validator(block_factory, stream):
-    follower = PayloadFollower(block_factory.chain())
+    follower = FlashblockExecutor(block_factory.chain())
     assert [follower.apply(each).status for each in stream] == ["VALID"] * 3
     return follower
 
@@ -150,7 +150,7 @@ def full_results(stream, validator):
 
 def follow_with_full_results(forge, stream, full_results, materialize_at=()):
     """Apply the flashblocks with shared outcomes, materializing the block at the given indexes."""
-    follower = PayloadFollower(forge.chain())
+    follower = FlashblockExecutor(forge.chain())
     bad_results = []
     follower.on_bad_shared_result = lambda number, error: bad_results.append(error)
     for flashblock, each in zip(stream, full_results, strict=True):
@@ -212,7 +212,7 @@ def test_wrong_outcome_triggers_full_reexecution(block_factory, stream, validato
 
 
 def test_ignores_outcome_of_another_flashblock(block_factory, stream, full_results):
-    follower = PayloadFollower(block_factory.chain())
+    follower = FlashblockExecutor(block_factory.chain())
     assert run_to_completion(follower.apply_steps(stream[0], shared_result=full_results[0])).status == "VALID"
     result = run_to_completion(follower.apply_steps(stream[1], shared_result=full_results[2]))
     assert result.status == "VALID" and follower.followed_block(stream[0].payload_id).steps[1].shared_result is None
@@ -225,7 +225,7 @@ def test_import_of_partly_followed_block_executes_only_the_rest(
     follower = (
         follow_with_full_results(block_factory, stream[:2], full_results[:2])[0]
         if uses_shared_results
-        else PayloadFollower(block_factory.chain())
+        else FlashblockExecutor(block_factory.chain())
     )
     if not uses_shared_results:
         assert [follower.apply(each).status for each in stream[:2]] == ["VALID"] * 2
@@ -248,7 +248,7 @@ def test_outcome_is_shared_for_empty_flashblock(block_factory, monkeypatch):
         block_factory.state,
         [[block_factory.transfer(0, 0)], [], [block_factory.transfer(1, 0)]],
     )
-    validator = PayloadFollower(block_factory.chain())
+    validator = FlashblockExecutor(block_factory.chain())
     assert [validator.apply(each).status for each in stream] == ["VALID"] * 4
     full_results = [
         ExecutionResult.from_bytes(validator.full_execution_result(stream[0].payload_id, index).to_bytes())

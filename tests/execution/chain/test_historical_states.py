@@ -9,7 +9,7 @@ from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.chain import chain as chain_module
 from flashblocks.execution.chain import checkpoints
 from flashblocks.execution.chain.chain import Chain
-from flashblocks.execution.chain.follower import run_to_completion
+from flashblocks.execution.chain.flashblock_executor import run_to_completion
 from flashblocks.execution.chain.persistence import ChainPersistence
 from flashblocks.execution.chain.store import ChainStore
 from flashblocks.execution.errors import MissingState

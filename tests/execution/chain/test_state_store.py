@@ -15,7 +15,7 @@ from flashblocks.execution.block.genesis import default_genesis, load_genesis
 from flashblocks.execution.chain import chain as chain_module
 from flashblocks.execution.chain import checkpoints, pruning, recovery, state_store
 from flashblocks.execution.chain.database import ACCOUNT_NODES, DATABASE_FILE, STORAGE_NODES, Database
-from flashblocks.execution.chain.follower import run_to_completion
+from flashblocks.execution.chain.flashblock_executor import run_to_completion
 from flashblocks.execution.chain.persistence import ChainPersistence
 from flashblocks.execution.chain.store import ChainStore, StoreFull
 from flashblocks.execution.errors import MissingState

@@ -6,7 +6,7 @@ import orjson
 import pytest
 import structlog
 
-from flashblocks.actors.links.http.server import BODY_BYTES_MAX, PostResponse
+from flashblocks.actors.links.http.fast_path import BODY_BYTES_MAX, PostResponse
 from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.links.jsonrpc.limits import ServerLimits
 from flashblocks.actors.links.jsonrpc.server import RpcServer

@@ -8,9 +8,9 @@ import pytest
 
 from flashblocks.execution.block.open_block import OpenBlock
 from flashblocks.execution.block.payloads import block_from_envelope, envelope_from_block
-from flashblocks.execution.chain import follower as follow_module
+from flashblocks.execution.chain import flashblock_executor as follow_module
 from flashblocks.execution.chain.chain import ImportResult
-from flashblocks.execution.chain.follower import PayloadFollower, ValidationResult, run_to_completion
+from flashblocks.execution.chain.flashblock_executor import FlashblockExecutor, ValidationResult, run_to_completion
 from flashblocks.execution.primitives.header import Block
 from flashblocks.wire.assembly import assemble
 from flashblocks.wire.flashblock import Flashblock, decode_body, encode_body
@@ -24,8 +24,8 @@ def build_stream(forge: Any, *, tip: int = 10**6, randao: int = 7) -> list[Flash
     return stream
 
 
-def follower_with(forge: Any, flashblocks: list[Flashblock], *, committed: bool = False) -> PayloadFollower:
-    follower = PayloadFollower(forge.chain())
+def follower_with(forge: Any, flashblocks: list[Flashblock], *, committed: bool = False) -> FlashblockExecutor:
+    follower = FlashblockExecutor(forge.chain())
     for flashblock in flashblocks:
         result = follower.apply(decode_body(encode_body(flashblock)), committed=committed)
         assert result == ValidationResult("VALID", flashblock.index + 1, flashblock.diff.block_hash)
@@ -105,7 +105,7 @@ def test_rejects_wrong_base_fields(block_factory: Any, field: str, value: Any) -
     first = build_stream(block_factory)[0]
     assert first.base is not None
     corrupted = replace(first, base=replace(first.base, **{field: value}))
-    follower = PayloadFollower(block_factory.chain())
+    follower = FlashblockExecutor(block_factory.chain())
     assert follower.apply(corrupted).status == "INVALID"
     assert follower.blocks() == []
 
@@ -114,7 +114,7 @@ def test_accepts_omitted_optional_fields_and_extra_balances(block_factory: Any) 
     stream = build_stream(block_factory)
     bare = replace(stream[0], metadata=replace(stream[0].metadata, new_account_balances={}, receipts={}))
     extra_balances = {**stream[1].metadata.new_account_balances, b"\x77" * 20: 0}
-    follower = PayloadFollower(block_factory.chain())
+    follower = FlashblockExecutor(block_factory.chain())
     assert follower.apply(change_diff(blob_gas_used=None)(bare)).status == "VALID"
     assert follower.apply(change_metadata(new_account_balances=extra_balances)(stream[1])).status == "VALID"
 
@@ -143,10 +143,10 @@ def test_gap_duplicate_and_unknown_parent(block_factory: Any) -> None:
     follower = follower_with(block_factory, stream[:2])
     assert follower.apply(stream[3]) == ValidationResult("GAP", 2)
     assert follower.apply(stream[1]) == ValidationResult("DUPLICATE", 2, stream[1].diff.block_hash)
-    assert PayloadFollower(block_factory.chain()).apply(stream[1]) == ValidationResult("GAP", 0)
+    assert FlashblockExecutor(block_factory.chain()).apply(stream[1]) == ValidationResult("GAP", 0)
     assert stream[0].base is not None
     orphan = replace(stream[0], base=replace(stream[0].base, parent_hash=b"\x09" * 32))
-    assert PayloadFollower(block_factory.chain()).apply(orphan) == ValidationResult("UNKNOWN_PARENT", 0)
+    assert FlashblockExecutor(block_factory.chain()).apply(orphan) == ValidationResult("UNKNOWN_PARENT", 0)
 
 
 def test_committed_flashblock_replaces_uncommitted_one_and_its_successors(block_factory: Any) -> None:
@@ -199,7 +199,7 @@ def test_adopts_own_flashblocks_without_reexecution(block_factory: Any, with_wor
     stream = build_stream(block_factory)
     attributes = block_factory.attributes(block_factory.block.header)
     working = OpenBlock.start(block_factory.spec, block_factory.block.header, block_factory.state, attributes)
-    follower = PayloadFollower(block_factory.chain())
+    follower = FlashblockExecutor(block_factory.chain())
     for flashblock in stream:
         for raw in flashblock.diff.transactions:
             working.append(raw)
@@ -262,7 +262,7 @@ def test_rejects_invalid_block_with_followed_prefix(block_factory: Any) -> None:
     unplayable = Block(replace(block.header, gas_used=1), (*block.transactions, block_factory.transfer(0, 9)))
     assert follower_with(block_factory, stream).import_block(unplayable).status == "INVALID"
     early = Block(replace(block.header, base_fee_per_gas=1), block.transactions)
-    assert PayloadFollower(block_factory.chain()).import_block(early).status == "INVALID"
+    assert FlashblockExecutor(block_factory.chain()).import_block(early).status == "INVALID"
 
 
 def test_next_block_can_start_before_its_parent_is_imported(block_factory: Any) -> None:

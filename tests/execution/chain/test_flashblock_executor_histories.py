@@ -7,7 +7,7 @@ import msgspec
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from flashblocks.execution.chain.follower import PayloadFollower
+from flashblocks.execution.chain.flashblock_executor import FlashblockExecutor
 from flashblocks.wire.flashblock import Flashblock
 from tests.execution.block_factory import BlockFactory
 
@@ -36,7 +36,7 @@ streams()  # the EVM raises the recursion limit on first use, which Hypothesis r
 @given(st.integers(0, 2**32))
 def test_followed_block_is_always_a_valid_prefix_and_keeps_committed_flashblocks(seed: int) -> None:
     rng = random.Random(seed)
-    follower = PayloadFollower(FORGE.chain())
+    follower = FlashblockExecutor(FORGE.chain())
     payload_id = streams()[0][0].payload_id
     committed_stream = rng.choice(streams())  # the committed flashblocks, in order
     committed = 0
@@ -69,7 +69,7 @@ def test_followed_block_is_always_a_valid_prefix_and_keeps_committed_flashblocks
         assert followed.fork_open_block().transaction_count == total
 
 
-def snapshot(follower: PayloadFollower, payload_id: bytes) -> list[bytes]:
+def snapshot(follower: FlashblockExecutor, payload_id: bytes) -> list[bytes]:
     followed = follower.followed_block(payload_id)
     return [] if followed is None else [each.diff.block_hash for each in followed.flashblocks()]
 

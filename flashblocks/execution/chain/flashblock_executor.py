@@ -19,7 +19,7 @@ from flashblocks.execution.block.claimed_results import (
     validate_claimed_results,
 )
 from flashblocks.execution.block.import_block import check_header
-from flashblocks.execution.block.open_block import OpenBlock, SealedBlock
+from flashblocks.execution.block.open_block import BuiltBlock, OpenBlock
 from flashblocks.execution.chain.chain import Chain, ImportResult
 from flashblocks.execution.chain.execution_result import EMPTY_RESULT, ExecutionResult, should_share_run
 from flashblocks.execution.chain.followed_block import FlashblockStep, FollowedBlock
@@ -35,7 +35,7 @@ from flashblocks.wire.flashblock import Flashblock
 from flashblocks.wire.hexadecimal import WireError
 from flashblocks.wire.payload_id import payload_era
 
-__all__ = ["FlashblockStep", "FollowedBlock", "PayloadFollower", "ValidationResult", "build_flashblock"]
+__all__ = ["FlashblockExecutor", "FlashblockStep", "FollowedBlock", "ValidationResult", "build_flashblock"]
 
 FOLLOWED_BLOCKS_MAX = 32  # six seconds of the shortest blocks
 INDEX_MAX = 1_000
@@ -94,7 +94,7 @@ def run_to_completion(steps: Steps[T]) -> T:
             return result
 
 
-class PayloadFollower:
+class FlashblockExecutor:
     """Tracks the blocks being assembled from flashblocks on top of one chain.
 
     A validator requires every hash in a flashblock. With `hashes_optional`, streams that omit them are accepted too.
@@ -211,7 +211,7 @@ class PayloadFollower:
         self,
         payload_id: bytes,
         flashblock: Flashblock,
-        sealed: SealedBlock,
+        sealed: BuiltBlock,
         working: OpenBlock | None = None,
         transactions: Sequence[Transaction] | None = None,
     ) -> FollowedBlock:
@@ -385,7 +385,7 @@ class PayloadFollower:
         self._validate(flashblock, sealed, working, before)
         return FlashblockStep(flashblock, sealed, tuple(decoded), working, runs=runs)
 
-    def _validate(self, flashblock: Flashblock, sealed: SealedBlock, working: OpenBlock, before: int) -> None:
+    def _validate(self, flashblock: Flashblock, sealed: BuiltBlock, working: OpenBlock, before: int) -> None:
         """Raise RejectedFlashblock unless the flashblock extends a block of `before` transactions to `sealed`."""
         balances = working.new_account_balances()
         computed = build_flashblock(flashblock.payload_id, flashblock.index, sealed, balances, before)
