@@ -23,7 +23,7 @@ SEED ?= 1
 CORE_TESTS := $(addprefix tests/,wire execution replicated_state conductor op_node rollup_boost builder ingress rpc_node websocket_proxy)
 
 # Tests of everything that uses the websockets library.
-WEBSOCKET_TESTS := $(addprefix tests/,actors/links actors/websocket_proxy actors/rollup_boost actors/builder/test_sockets.py actors/cluster/test_stream_reader.py cli/test_audit.py cli/test_stream.py cli/test_libraries.py fuzz)
+WEBSOCKET_TESTS := $(addprefix tests/,actors/links actors/websocket_proxy actors/rollup_boost actors/builder/test_sockets.py cli/test_audit.py cli/test_stream.py cli/test_libraries.py fuzz)
 
 # The Rust crate from which engine.wasm.gz is built.
 ENGINE := flashblocks/execution/evm/engine

@@ -12,7 +12,7 @@ from contextlib import aclosing
 
 import msgspec
 
-from flashblocks.actors.links.websocket.stream_reader import stream_messages
+from flashblocks.actors.links.stream_reader import stream_messages
 from flashblocks.wire.engine import DEPOSIT_PREFIX
 from flashblocks.wire.external_stream import ExternalFlashblock
 from flashblocks.wire.flashblock import decode_body

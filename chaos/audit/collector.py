@@ -7,7 +7,7 @@ import time
 from contextlib import aclosing
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
-from flashblocks.actors.links.websocket.stream_reader import stream_messages
+from flashblocks.actors.links.stream_reader import stream_messages
 from flashblocks.chaos.audit.auditor import Audit
 from flashblocks.chaos.clients.subscribers import to_seen_event
 from flashblocks.chaos.history import parse_sealed_block

@@ -20,7 +20,7 @@ import msgspec
 from flashblocks.actors.cluster.endpoints import Endpoints
 from flashblocks.actors.links.backoff import Backoff
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
-from flashblocks.actors.links.websocket.stream_reader import stream_messages
+from flashblocks.actors.links.stream_reader import stream_messages
 from flashblocks.chaos.clients import erc20
 from flashblocks.chaos.clients.senders import Sender, SenderPool
 from flashblocks.chaos.clients.subscribers import transactions_of

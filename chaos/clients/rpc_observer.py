@@ -12,7 +12,7 @@ from websockets.exceptions import ConnectionClosed, InvalidHandshake
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import call_batch
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
-from flashblocks.actors.links.websocket.stream_reader import RETRY_S
+from flashblocks.actors.links.stream_reader import RETRY_S
 from flashblocks.chaos.clients.subscribers import EventRecorder
 from flashblocks.chaos.history import ConnectionChanged, PendingRead, PreconfirmationInvalidated
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 
-from flashblocks.actors.links.websocket.stream_reader import StreamMessage, stream_messages
+from flashblocks.actors.links.stream_reader import StreamMessage, stream_messages
 from flashblocks.chaos.history import ConnectionChanged, FlashblockSeen, GapAnnounced, HistoryEvent, RewindAnnounced
 from flashblocks.wire.external_stream import ExternalFlashblock
 from flashblocks.wire.flashblock import decode_body

@@ -15,7 +15,7 @@ from random import Random
 
 from flashblocks.actors.cluster.endpoints import GROUP_COMPONENTS, Group
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
-from flashblocks.actors.links.websocket.stream_reader import stream_messages
+from flashblocks.actors.links.stream_reader import stream_messages
 from flashblocks.chaos.operations.checks import ChainChecker
 from flashblocks.chaos.operations.cluster import (
     FIRST_BLOCKS,

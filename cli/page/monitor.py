@@ -15,7 +15,7 @@ from flashblocks.actors.cluster.status import NO_STATUS, Status
 from flashblocks.actors.hosts.remote_signals import is_remote_pid
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse
 from flashblocks.actors.links.platform import Platform
-from flashblocks.actors.links.websocket.stream_reader import stream_messages
+from flashblocks.actors.links.stream_reader import stream_messages
 from flashblocks.chaos.clients.subscribers import to_seen_event
 from flashblocks.chaos.target import DrillTarget
 from flashblocks.cli.page.guarantee_poller import GuaranteePoller

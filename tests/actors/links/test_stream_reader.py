@@ -5,7 +5,7 @@ from contextlib import aclosing
 
 from websockets.asyncio.server import serve
 
-from flashblocks.actors.links.websocket.stream_reader import stream_messages
+from flashblocks.actors.links.stream_reader import stream_messages
 from flashblocks.wire.frames import SUBPROTOCOL, RewindFrame, encode_frame
 from tests.actors.links.websocket.helpers import flashblock_frame
 from tests.ports import free_ports
