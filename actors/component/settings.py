@@ -7,7 +7,6 @@ from the environment themselves.
 
 from __future__ import annotations
 
-import difflib
 import re
 from collections.abc import Callable, Iterable, Mapping
 from types import UnionType
@@ -16,6 +15,7 @@ from typing import Any, TypeVar, Union, get_args, get_origin, get_type_hints
 import msgspec
 
 from flashblocks.actors.component.aliases import ENVIRONMENT_PREFIXES, Alias, flag_aliases, ignored_flags
+from flashblocks.actors.component.command_line import suggest
 from flashblocks.actors.component.log_levels import parse_log_level
 
 T = TypeVar("T", bound=msgspec.Struct)
@@ -106,9 +106,9 @@ def _split(text: str) -> list[str]:
 
 
 def _unknown_setting_message(key: str, known: Iterable[str]) -> str:
-    near = difflib.get_close_matches(key, list(known), n=1)
-    hint = f"did you mean {flag_name(near[0])}?" if near else "known: " + ", ".join(flag_name(name) for name in known)
-    return f"unknown setting {flag_name(key)}; {hint}"
+    flags = [flag_name(name) for name in known]
+    message = f"unknown setting {flag_name(key)}{suggest(flag_name(key), flags)}"
+    return message if message.endswith("?") else f"{message} The settings are {', '.join(flags)}"
 
 
 def from_environment(

@@ -230,7 +230,8 @@ def describe_moved_ports(options: ClusterOptions, ports: ClusterPorts) -> list[s
             *(port for port in standard.all_ports() if not is_port_free(options.host, port)),
         ]
         cause = f"port {busy[0]} is in use" if busy else "another cluster has a standard port"
-        lines.append(f"{cause}, so the other standard ports have moved up by {ports.offset}")
+        moved = f"the other standard ports have moved up by {ports.offset}"
+        lines.append(moved if lines and cause in lines[0] else f"{cause}, so {moved}")
     return lines
 
 

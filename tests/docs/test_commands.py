@@ -20,7 +20,6 @@ from tests.docs.pages import MANUAL, ROOT, code_blocks, prose
 
 STANDALONE_PARSERS = {"drill": drill_parser, "ray": ray_parser}
 PAGES = [*MANUAL, ROOT / "CONTRIBUTING.md", ROOT / "SECURITY.md", ROOT / "CHANGELOG.md"]
-MANUAL_WORDS_MAX = 22_000
 
 
 def commands() -> list[tuple[str, str]]:
@@ -86,12 +85,6 @@ def test_command_in_a_sentence_has_the_options_that_it_is_given(mention: str, ca
 
 def test_the_docs_are_not_empty() -> None:
     assert len(commands()) > 10
-
-
-def test_manual_stays_under_the_word_limit() -> None:
-    """Words are counted as `wc -w` counts them."""
-    words = {page.name: len(page.read_text().split()) for page in MANUAL}
-    assert sum(words.values()) < MANUAL_WORDS_MAX, words
 
 
 def test_readme_links_to_every_page() -> None:

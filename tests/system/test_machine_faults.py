@@ -24,7 +24,7 @@ CONTRACT = "0x" + "c0" * 20
 BROKEN_PRECOMPILE = """
 import sys
 
-if "flashblocks.actors.local.fast_start.worker_server" in sys.orig_argv:
+if "flashblocks.actors.cluster.fork_server" in sys.orig_argv:
     import ctypes, resource
     from flashblocks.execution.evm import precompiles
 

@@ -54,7 +54,7 @@ def test_non_string_values_are_not_converted() -> None:
     ("values", "text"),
     [
         ({"prot": "1"}, r"unknown setting --prot; did you mean --port\?"),
-        ({"zzzzzz": "1"}, r"unknown setting --zzzzzz; known: --port, "),
+        ({"zzzzzz": "1"}, r"unknown setting --zzzzzz. The settings are --port, "),
         ({"port": "1"}, r"missing: --upstream-ws"),
         ({}, r"missing: --port, --upstream-ws"),
         ({"port": "many", "upstream_ws": "x"}, r"--port: .*got 'many'"),
