@@ -9,6 +9,7 @@ import pytest
 from flashblocks.cli import up
 from flashblocks.cli.fork_options import format_fork_summary, prepare_fork
 from flashblocks.cli.output import CommandError
+from tests.endpoints import make_endpoints
 
 BLOCK = "0x" + "ab" * 32
 
@@ -95,7 +96,7 @@ def test_rejects_invalid_url_without_printing_its_key(url: str, message: str, ca
 
 
 def test_warns_about_replay_when_chain_id_matches_live_chain():
-    forked = {"number": 7, "hash": BLOCK, "chainId": 10, "directory": "/tmp/x"}
-    assert any("valid there" in line for line in format_fork_summary({"chain_id": 10, "forked": forked}))
-    assert not any("valid there" in line for line in format_fork_summary({"chain_id": 7357, "forked": forked}))
-    assert format_fork_summary({"chain_id": 901}) == []
+    forked = {"number": 7, "hash": BLOCK, "chainId": 10, "time": 0, "endpoints": [], "directory": "/tmp/x"}
+    assert any("valid there" in line for line in format_fork_summary(make_endpoints(chain_id=10, forked=forked)))
+    assert not any("valid there" in line for line in format_fork_summary(make_endpoints(chain_id=7357, forked=forked)))
+    assert format_fork_summary(make_endpoints()) == []

@@ -36,7 +36,7 @@ def test_operation_is_unfinished_from_its_first_change_until_it_succeeds(directo
 def test_data_directory_shows_a_scale_and_a_rotation_after_a_restart(directory, tmp_path):
     (tmp_path / SIZE_FILE).write_bytes(encode_size(ClusterOptions(groups=3, joining_groups=2)))
     (tmp_path / "jwt.hex.next").touch()
-    assert find_unfinished(directory, {"data_dir": str(tmp_path)}) == {
+    assert find_unfinished(directory, make_endpoints(data_dir=str(tmp_path))) == {
         "scale": "flashblocks scale --groups 3 (or --groups 1)",
         "rotate-secrets": "flashblocks rotate-secrets",
     }

@@ -153,6 +153,7 @@ def test_widest_states_fit_80_columns_and_the_view_keeps_to_its_rows() -> None:
         "fallback-el": syncing,
     }
     cluster["groups"] = [{"name": f"sequencer-{place}", "actors": actors} for place in range(9)]
+    cluster["groups"][1]["actors"] = {**actors, "conductor": entry({"role": "leader", "epoch": 3})}
     assert max(len(row) for row in groups_table(make_snapshot(cluster))) <= 80
     lines = rendered(live_view(make_snapshot(cluster), stream, 0, 100, rows_max=8)).splitlines()
     assert len(lines) == 8

@@ -11,7 +11,7 @@ from flashblocks.actors.execution.fork import prefetch
 from flashblocks.actors.execution.rpc import calls
 from flashblocks.actors.fork.reader import ForkReader
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
-from flashblocks.actors.rpc_node import deposit_injector
+from flashblocks.actors.rpc_node.anvil import deposit_injector
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.errors import MissingState
 from flashblocks.execution.primitives.keccak import hashed_address, hashed_slot, keccak256

@@ -6,7 +6,9 @@ import msgspec
 import pytest
 
 from flashblocks.actors.cluster.catch_up import CatchUpDeadline
+from flashblocks.actors.cluster.status import parse_status
 from flashblocks.actors.component.startup_progress import PROGRESS_FILE, StartupProgress
+from tests.endpoints import make_endpoints, make_group
 from tests.virtual_clock import on_virtual_clock
 
 TIMEOUT_S = 8
@@ -19,13 +21,11 @@ class Cluster:
         self.reported = None
 
     def endpoints(self):
-        return {
-            "data_dir": self.data_dir,
-            "groups": [{"actors": {"builder": {"rpc": "b"}, "fallback-el": {"rpc": "f"}}}],
-        }
+        group = make_group("sequencer-0", **{"builder": {"rpc": "b"}, "fallback-el": {"rpc": "f"}})
+        return make_endpoints(data_dir=str(self.data_dir), groups=[group])
 
     async def status(self, url):
-        return self.reported if url == "b" else {"number": 5, "highest_block": None}
+        return parse_status(self.reported if url == "b" else {"number": 5, "highest_block": None})
 
 
 def migrate(cluster, second):

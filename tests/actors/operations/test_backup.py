@@ -8,6 +8,7 @@ import stat
 from contextlib import nullcontext
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from flashblocks.actors.cluster.errors import ClusterError
@@ -176,8 +177,8 @@ async def test_follower_that_is_downloading_old_blocks_is_not_preferred(stores, 
     cluster = stores(groups=2, blocks=2)
     status = cluster.status
 
-    async def downloading(index, component=""):
-        return {**await status(index, component), "missing_history_blocks": index}
+    async def downloading(url):
+        return msgspec.structs.replace(await status(url), missing_history_blocks=int(url))
 
     cluster.status = downloading
     assert (await back_up(cluster, tmp_path / "backup"))["source"] == "sequencer-0/fallback-el"

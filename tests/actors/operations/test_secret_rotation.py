@@ -47,6 +47,9 @@ class Cluster:
     async def conductor_status(self, group):
         return parse_status({"name": group.name, "raft": self.raft[group.name]}) if group.name in self.raft else None
 
+    async def status(self, url):
+        return None
+
     def client(self, url: str) -> "Cluster":
         return self
 

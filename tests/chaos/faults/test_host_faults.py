@@ -34,6 +34,7 @@ from flashblocks.execution.block.genesis import default_genesis, load_genesis
 from flashblocks.execution.chain.store import ChainStore
 from flashblocks.execution.rpc.calls import call
 from flashblocks.raft.journal import Journal, JournalDamaged
+from tests.endpoints import make_group
 
 JOURNAL_BYTES = 1 << 16
 
@@ -169,7 +170,7 @@ async def test_reports_missing_fault_points(target):
 
 def test_external_binary_has_no_fault_points(target, monkeypatch):
     with subprocess.Popen(["sleep", "60"]) as program:
-        monkeypatch.setattr(target, "groups", lambda: [{"actors": {"op-node": {"pid": program.pid}}}])
+        monkeypatch.setattr(target, "groups", lambda: [make_group("a", **{"op-node": {"pid": program.pid}})])
         assert "an external binary" in fault_point_faults.fault_points_skip_reason(target, "op-node")
         program.kill()
 

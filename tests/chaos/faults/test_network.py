@@ -22,6 +22,7 @@ from flashblocks.chaos.faults.network import (
     nft_ruleset,
     parse_sockets,
 )
+from tests.endpoints import make_group
 
 LISTEN = 0x0A
 TABLE = """\
@@ -104,5 +105,5 @@ def test_the_sockets_of_a_process_are_found():
 
 
 def test_the_raft_ports_are_those_of_the_groups():
-    groups = [{"actors": {"conductor": {"raft": address}}} for address in ("127.0.0.1:5050", "10.0.0.7:5150")]
+    groups = [make_group("a", conductor={"raft": address}) for address in ("127.0.0.1:5050", "10.0.0.7:5150")]
     assert network.raft_ports(groups) == [5050, 5150]

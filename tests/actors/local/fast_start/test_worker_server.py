@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from flashblocks.actors.cluster.fork_server import RAY_MODULES
 from flashblocks.actors.local.fast_start import worker_launcher
 from flashblocks.actors.local.fast_start.preloaded_workers import LAUNCHER_FILE, RESTART_DELAY_S, PreloadedWorkers
+from flashblocks.actors.local.fast_start.worker_server import RAY_MODULES
 from tests.waiting import wait_until
 
 WORKER = """

@@ -109,7 +109,7 @@ def test_block_on_demand_is_neither_pending_nor_latest_before_its_commit(is_corr
     run_on_dev_chain(scenario)
 
 
-def test_send_or_mine_at_a_requested_time_makes_one_single_flashblock_block():
+def test_send_or_mine_at_a_requested_time_makes_one_block():
     async def scenario(chain):
         await asyncio.sleep(1)  # the first leader may hand over while its peers start
         await chain.call("evm_mine")
@@ -120,7 +120,7 @@ def test_send_or_mine_at_a_requested_time_makes_one_single_flashblock_block():
             block = await chain.block_of(await chain.transfer())
             assert (block["number"], block["timestamp"]) == (head["number"] + 1, wanted)
             assert await mined_time(chain, wanted + seconds) == wanted + seconds
-            assert ((await chain.block())["number"], flashblock_counts(chain, 2)) == (head["number"] + 2, [1, 1])
+            assert ((await chain.block())["number"], flashblock_counts(chain, 1)) == (head["number"] + 2, [1])
 
     run_on_dev_chain(scenario)
 
