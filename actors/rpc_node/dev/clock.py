@@ -101,10 +101,10 @@ class RpcClock:
         with self._sealer.timestamp_after_rewind(timestamp):
             await self._discard_empty_block()
 
-    async def next_block(self) -> RpcBlock:
-        """Return the open block once there is one, or the head if blocks are never open."""
+    async def next_block(self, timestamp: int = 0) -> RpcBlock:
+        """Return the open block once there is one, or the head if blocks are never open. A new one gets `timestamp`."""
         sealer = self._sealer
-        sealer.open_block()
+        sealer.open_block(timestamp)
         await sealer.wait_until(lambda: sealer.has_subsecond_blocks or self._follower.pending() is not None)
         return sealer.newest_block()
 
@@ -120,7 +120,7 @@ class RpcClock:
         if timestamp > head_time + OPEN_BLOCK_LEAD_S_MAX:
             return
         latest = timestamp if self._sealer.has_subsecond_blocks else timestamp - gap_s
-        if (await self.next_block()).header.timestamp > latest > head_time:
+        if (await self.next_block(0 if gap_s else timestamp)).header.timestamp > latest > head_time:
             await self.replace_open_block(latest)
         if (reached := (await self.next_block()).header.timestamp) > latest:
             raise RpcError(

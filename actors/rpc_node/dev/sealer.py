@@ -133,10 +133,10 @@ class Sealer:
         if self._sealed_for_read == self._chain.head.number:
             self._broadcast(FLUSH_METHOD, data(tx_hash))
 
-    def open_block(self) -> None:
-        """End the leader's pause after a seal on demand, so that the next block opens."""
+    def open_block(self, timestamp: int = 0) -> None:
+        """End the leader's pause after a seal on demand, so that the next block opens, at `timestamp` if given."""
         if self._follower.pending() is None and not self.has_subsecond_blocks:
-            self._request(self.request_for(self._chain.head.header.timestamp + BLOCK_STEP_S))
+            self._request(self.request_for(max(timestamp, self._chain.head.header.timestamp + BLOCK_STEP_S)))
 
     def request_block_for(self, tx_hash: bytes) -> int:
         """Request the next block for a transaction that is about to be sent, and return its number.
