@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import threading
-import time
 from collections import deque
 from collections.abc import Callable
 from functools import partial
@@ -35,6 +34,7 @@ from flashblocks.raft.syncobj import (
     Consensus,
     GroupHead,
 )
+from flashblocks.raft.transport import Transport
 from flashblocks.replicated_state.commands import (
     ENTRY_SIZE_BYTES_MAX,
     Command,
@@ -99,8 +99,9 @@ FaultCallback = Callable[[str], None]
 class RaftNode:
     """A Raft member. Register callbacks, then `await start()`; `await close()` releases all resources."""
 
-    def __init__(self, settings: RaftSettings) -> None:
+    def __init__(self, settings: RaftSettings, transport_class: type[Transport] = Transport) -> None:
         self._settings = settings
+        self._transport_class = transport_class
         self._change_callbacks: list[StateChangeCallback] = []
         self._leadership_callbacks: list[LeadershipCallback] = []
         self._fault_callbacks: list[FaultCallback] = []
@@ -112,7 +113,7 @@ class RaftNode:
         self._thread: threading.Thread | None = None
         self._stop = threading.Event()
         self._requests: deque[Callable[[Consensus], None]] = deque()
-        self._outstanding: set[asyncio.Future[ProposalOutcome]] = set()
+        self._outstanding: dict[asyncio.Future[ProposalOutcome], None] = {}  # in the order of the proposals
         self._transferring = False
         self._low_priority = False
         self._fault: str | None = None
@@ -134,7 +135,7 @@ class RaftNode:
         self._disk_full = False
         self._journal = await asyncio.to_thread(self._open_journal)
         try:
-            self._consensus = Consensus(self._settings, self._journal, self)
+            self._consensus = Consensus(self._settings, self._journal, self, self._transport_class)
             self._consensus.low_priority = self._low_priority
             self._consensus.leader_watch.on_change = partial(self._call_on_loop, self._on_leader_loss)
             try:
@@ -146,9 +147,16 @@ class RaftNode:
             self._journal._destroy()
             self._journal = self._consensus = None
             raise
-        name = f"raft-{self._settings.node_id}"
-        self._thread = threading.Thread(target=self._run, args=(self._consensus,), name=name, daemon=True)
-        self._thread.start()
+        self._thread = self._start_thread(self._consensus)
+
+    def _start_thread(self, consensus: Consensus) -> threading.Thread:
+        def run() -> None:
+            while self._run_once(consensus):
+                pass
+
+        thread = threading.Thread(target=run, name=f"raft-{self._settings.node_id}", daemon=True)
+        thread.start()
+        return thread
 
     def _open_journal(self) -> Journal:
         settings = self._settings
@@ -201,7 +209,7 @@ class RaftNode:
                 RejectionReason.TOO_LARGE, f"command has {len(encoded)} bytes, limit is {ENTRY_SIZE_BYTES_MAX}"
             )
         future: asyncio.Future[ProposalOutcome] = self._loop.create_future()
-        self._outstanding.add(future)
+        self._outstanding[future] = None
         consensus.submit(encoded, partial(self._on_result, future))
         try:
             async with asyncio.timeout(timeout_s):
@@ -209,7 +217,7 @@ class RaftNode:
         except TimeoutError:
             return UnknownOutcome("timeout")
         finally:
-            self._outstanding.discard(future)
+            del self._outstanding[future]
 
     @property
     def replicated_state(self) -> ReplicatedState:
@@ -328,7 +336,7 @@ class RaftNode:
                 if self._outstanding:
                     await asyncio.wait(self._outstanding)
                 while (leader := self.leader()) is None or leader == self.node_id:
-                    now = time.monotonic()
+                    now = asyncio.get_running_loop().time()
                     if self.is_leader and (requested_at is None or now - requested_at > TRANSFER_RESEND_S):
                         chosen = target if target is not None else self._best_successor()
                         if chosen is not None and await self._request_takeover(chosen):
@@ -445,13 +453,15 @@ class RaftNode:
 
     # Methods that run on the Raft thread.
 
-    def _run(self, consensus: Consensus) -> None:
+    def _run_once(self, consensus: Consensus) -> bool:
+        """Serve the requests and run one tick. Return False instead once the node has stopped."""
         fault: str | None = None
         try:
-            while not self._stop.is_set():
+            if not self._stop.is_set():
                 while self._requests:
                     self._requests.popleft()(consensus)
                 consensus.tick()
+                return True
         except (StorageError, OSError) as error:
             fault = f"{type(error).__name__}: {error}"
             self._disk_full = is_disk_full(error)
@@ -461,12 +471,11 @@ class RaftNode:
         except Exception as error:
             fault = f"{type(error).__name__}: {error}"
             _log.exception("raft node %s stopped because of a bug", self.node_id)
-        finally:
-            if fault is not None:
-                self._fault = fault
-            consensus.shut_down()
-            if fault is not None:
-                self._call_on_loop(self._on_fault, fault)
+        self._fault = fault
+        consensus.shut_down()
+        if fault is not None:
+            self._call_on_loop(self._on_fault, fault)
+        return False
 
     def on_change_applied(self, change: StateChange, replayed: bool) -> None:
         """Forward a state change from the Raft thread to the event loop."""

@@ -28,6 +28,7 @@ import queue
 import random
 from collections.abc import Callable, Mapping
 from typing import Any, Final
+from zlib import crc32
 
 import msgspec
 import pysyncobj.syncobj as library
@@ -149,6 +150,10 @@ class MemberNode(Node):  # type: ignore[misc]
     def __init__(self, name: str, address: str) -> None:
         super().__init__(name)
         self.address = address
+        self._hash = crc32(name.encode())
+
+    def __hash__(self) -> int:
+        return self._hash  # PySyncObj sends in the order of its sets, which is then the same in every process
 
 
 def _use_given_journal(journal: object) -> object:

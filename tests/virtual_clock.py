@@ -21,6 +21,7 @@ from flashblocks.actors.links.platform import Platform
 from flashblocks.chaos.simulation.kernel import Process, VirtualClock
 from flashblocks.chaos.simulation.network import ComponentSlot, Network
 from flashblocks.chaos.simulation.platform import create_platform
+from flashblocks.chaos.simulation.raft_node import raft_overrides
 
 T = TypeVar("T")
 
@@ -39,7 +40,8 @@ class World:
     def __init__(self, seed: int = 0) -> None:
         self.clock = VirtualClock(seed)
         self.clock.now = START_MONOTONIC_S
-        self.network = Network(self.clock, encodes_json=True)
+        self.clock.overrides = raft_overrides(self.clock)
+        self.network = Network(self.clock)
         self.process = Process(self.clock, LOCALHOST, LOCALHOST)
         self.network.add(LOCALHOST, LOCALHOST, lambda process, disk: None).process = self.process
         self.platform = self._platform_of(self.process)
@@ -76,9 +78,10 @@ class World:
         """Run `body` to its end and return its result; fail if it takes more than TEST_S_MAX virtual seconds."""
         task = self.process.spawn(self._run_and_clean_up(body))
         try:
-            while not task.done():
-                assert self.clock.now < START_MONOTONIC_S + TEST_S_MAX, f"still waiting in {_await_chain(body)}"
-                self.clock.run(self.clock.now + STEP_S)
+            with self.clock.as_running_loop():
+                while not task.done():
+                    assert self.clock.now < START_MONOTONIC_S + TEST_S_MAX, f"still waiting in {_await_chain(body)}"
+                    self.clock.run(self.clock.now + STEP_S)
             return task.result()
         finally:
             self.clock.shut_down()

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -64,7 +65,11 @@ class Conductor:
     """One conductor. It serves as soon as `start` returns; other components may start later, in any order."""
 
     def __init__(
-        self, settings: Settings, log: Logger, platform: Platform = REAL_PLATFORM, journal: RaftSupervisor | None = None
+        self,
+        settings: Settings,
+        log: Logger,
+        platform: Platform = REAL_PLATFORM,
+        create_raft: Callable[[RaftSettings], RaftNode] = RaftNode,
     ) -> None:
         if not settings.rewindable and is_dev_genesis_file(settings.genesis_path):
             settings = msgspec.structs.replace(settings, rewindable=True)
@@ -72,8 +77,11 @@ class Conductor:
         self.log = log
         self._platform = platform
         self.switches = SwitchStore(ConductorSwitches, settings.data_dir, "conductor", log)
-        self.journal = journal or create_raft_supervisor(settings, log)
-        self.raft = self.journal.raft
+        raft_settings = build_raft_settings(settings)
+        if len(raft_settings.peers) > 1 and not platform.simulated:  # a single member needs no link
+            check_tls_policy()
+        self.raft = create_raft(raft_settings)
+        self.journal = RaftSupervisor(self.raft, raft_settings.data_dir, raft_settings.required_free_bytes, log)
         restore = read_restore_rewind(settings.genesis_path)
         self.state_selector = StateSelector(self.raft, 0 if restore is None else restore.epoch)
         registry = CollectorRegistry()
@@ -346,8 +354,8 @@ class Conductor:
         return Probes(health, ready)
 
 
-def create_raft_supervisor(settings: Settings, log: Logger) -> RaftSupervisor:
-    """Create the Raft node for these settings, wrapped in its supervisor."""
+def build_raft_settings(settings: Settings) -> RaftSettings:
+    """Return the settings of a conductor's Raft node."""
     base_settings = RaftSettings(
         node_id=settings.name,
         peers=settings.raft_peers,
@@ -359,7 +367,4 @@ def create_raft_supervisor(settings: Settings, log: Logger) -> RaftSupervisor:
         restored_head=read_restored_head(settings.genesis_path),
         listen=f"{settings.raft_host or settings.host}:{settings.raft_port}",
     )
-    if base_settings.peers.keys() - {base_settings.node_id}:  # a single member needs no link
-        check_tls_policy()
-    raft_settings = scale_for_round_trip(base_settings, settings.round_trip_ms)
-    return RaftSupervisor(RaftNode(raft_settings), raft_settings.data_dir, raft_settings.required_free_bytes, log)
+    return scale_for_round_trip(base_settings, settings.round_trip_ms)

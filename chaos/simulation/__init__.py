@@ -1,1 +1,1 @@
-"""Deterministic, seeded simulation of the whole system: real components, a Raft model and a fake EVM."""
+"""Deterministic, seeded simulation of the whole system: the production components on a virtual clock."""

@@ -17,7 +17,6 @@ from typing import Final
 import msgspec
 
 from flashblocks.chaos.history import write
-from flashblocks.chaos.simulation.builder import SimulatedBuilder
 from flashblocks.chaos.simulation.cluster import SimulatedCluster, SimulationOptions, SimulationRun
 from flashblocks.chaos.simulation.mutants import MUTANTS
 from flashblocks.chaos.simulation.schedule import KINDS
@@ -25,13 +24,10 @@ from flashblocks.chaos.simulation.schedule import KINDS
 TITLE: Final = "simulate the whole system on a virtual clock under thousands of random fault schedules"
 SEEDS_DEFAULT: Final = 1000
 PROGRESS_S: Final = 2.0
-SEEDS_PER_CHUNK: Final = 8
+SEEDS_PER_CHUNK: Final = 2
 EXIT_FAILED = 1
-EXIT_USAGE = 2
-MIXED: Final = "mixed"
-REAL: Final = "real"
-MODEL: Final = "model"
-REAL_EXECUTION_PERIOD: Final = 4
+EXECUTION_CHOICES: Final = ("mixed", "real", "model")
+PRUNED_PERIOD: Final = 3
 REWINDABLE_PERIOD: Final = 5
 SHOWN_VIOLATIONS_MAX: Final = 20
 
@@ -69,17 +65,15 @@ class Selection(msgspec.Struct, frozen=True, kw_only=True):
 
     kinds: tuple[str, ...] = ()
     mutant: str = ""
-    execution: str = MIXED
 
     def options_for(self, seed: int) -> SimulationOptions:
         """Return the options with which `seed` is simulated."""
         mutant = MUTANTS.get(self.mutant)
         options = SimulationOptions() if mutant is None else mutant.options
-        in_mixed_share = mutant is None and seed % REAL_EXECUTION_PERIOD == REAL_EXECUTION_PERIOD - 1
-        real = self.execution == REAL or (self.execution == MIXED and in_mixed_share)
-        rewindable = real and seed % REWINDABLE_PERIOD == REWINDABLE_PERIOD - 1
+        rewindable = mutant is None and seed % REWINDABLE_PERIOD == REWINDABLE_PERIOD - 1
+        pruned = options.pruned or (mutant is None and not rewindable and seed % PRUNED_PERIOD == PRUNED_PERIOD - 1)
         kinds = self.kinds or options.kinds
-        return msgspec.structs.replace(options, kinds=kinds, real_execution=real, rewindable=rewindable)
+        return msgspec.structs.replace(options, kinds=kinds, rewindable=rewindable, pruned=pruned, small_limits=True)
 
     def create_cluster(self, seed: int) -> SimulatedCluster:
         """Create the cluster that simulates `seed`."""
@@ -87,17 +81,15 @@ class Selection(msgspec.Struct, frozen=True, kw_only=True):
 
     def as_arguments(self) -> str:
         """Return the options that repeat this selection, each preceded by a space."""
-        execution = "" if self.execution == MIXED else self.execution
-        chosen = {"faults": ",".join(self.kinds), "mutant": self.mutant, "execution": execution}
+        chosen = {"faults": ",".join(self.kinds), "mutant": self.mutant}
         return "".join(f" --{name} {value}" for name, value in chosen.items() if value)
 
 
 def run(options: argparse.Namespace, _: object = None) -> int:
-    """Run the simulate command. Return 0 if every seed passed, 1 if one failed, and 2 if the options conflict."""
-    selection = Selection(kinds=options.faults, mutant=options.mutant, execution=options.execution)
-    if options.execution == REAL and options.mutant and MUTANTS[options.mutant].parts.builder is not SimulatedBuilder:
-        _print_progress(f"--mutant {options.mutant} changes the modelled builder; run it without --execution {REAL}")
-        return EXIT_USAGE
+    """Run the simulate command. Return 0 if every seed passed, and 1 if one failed."""
+    selection = Selection(kinds=options.faults, mutant=options.mutant)
+    if options.execution not in (None, "real"):
+        _print_progress(f"--execution {options.execution} has no effect: every seed runs the production components")
     if options.seed is not None and options.seeds is None:
         return _replay_seed(options.seed, selection, options.history, as_json=options.json)
     first = options.seed or 0
@@ -128,14 +120,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
         default="",
         help="simulate a system with this safety defect, which the checker must catch (default: no defect)",
     )
-    parser.add_argument(
-        "--execution",
-        choices=(MIXED, REAL, MODEL),
-        default=MIXED,
-        help=f"`{REAL}` runs the production builders, fallback ELs, rpc-nodes and ingress with the real EVM; `{MODEL}` "
-        f"runs faster models instead; `{MIXED}` (default) uses `{REAL}` for one seed in {REAL_EXECUTION_PERIOD}, "
-        "except with --mutant",
-    )
+    parser.add_argument("--execution", choices=EXECUTION_CHOICES, help="no effect; accepted for earlier scripts")
     parser.add_argument(
         "--jobs", type=int, default=os.cpu_count() or 1, help="number of worker processes (default: one per CPU)"
     )
@@ -242,7 +227,7 @@ def format_run(run: SimulationRun) -> str:
     report = run.report
     lines = [
         f"seed {run.seed}: {shape.groups} groups, blocks of {shape.block_s} s, flashblocks of {shape.flashblock_ms} ms"
-        f", {REAL if run.options.real_execution else MODEL} execution{', rewindable' * run.options.rewindable}",
+        f"{', development chain' * run.options.rewindable}{', pruned' * run.options.pruned}",
         *(f"  {plan}" for plan in run.schedule),
         f"{'PASS' if run.passed else 'FAIL'}: {report.flashblocks} flashblocks, {report.blocks} blocks, "
         f"{report.transactions} transactions, {run.leaders} epochs; {run.simulated_s:.1f} s in {run.cpu_s:.3f} s",

@@ -13,12 +13,12 @@ from typing import Any, Final
 
 import msgspec
 
+from flashblocks.actors.conductor.actor import Conductor
+from flashblocks.actors.op_node.actor import OpNode
 from flashblocks.builder.schedule import FlashblockTiming
 from flashblocks.chaos.checking.checker import CheckReport, Violation
-from flashblocks.chaos.history import FlashblockSeen, HistoryEvent, ObservedBlock
+from flashblocks.chaos.history import FlashblockSeen, HistoryEvent
 from flashblocks.chaos.simulation import schedule as faults
-from flashblocks.chaos.simulation.blocks import transaction_hash
-from flashblocks.chaos.simulation.builder import SimulatedBuilder
 from flashblocks.chaos.simulation.components import (
     STREAM_PORT,
     GroupConfig,
@@ -28,22 +28,20 @@ from flashblocks.chaos.simulation.components import (
     create_proxy,
     create_rollup_boost,
 )
-from flashblocks.chaos.simulation.consensus import RaftVariant
-from flashblocks.chaos.simulation.edge import EDGE, StreamObserver
+from flashblocks.chaos.simulation.data_directory import DISK_OVERRIDES, DataDirectory
 from flashblocks.chaos.simulation.evaluation import evaluate
-from flashblocks.chaos.simulation.execution_layer import GENESIS_TIME_S, ExecutionLayer, l1_view
+from flashblocks.chaos.simulation.execution import GENESIS_TIME_S, ExecutionLayer, l1_view
 from flashblocks.chaos.simulation.fault_injector import FaultInjector
-from flashblocks.chaos.simulation.kernel import Process, VirtualClock
-from flashblocks.chaos.simulation.model_execution import ModelExecution
+from flashblocks.chaos.simulation.kernel import Override, Process, VirtualClock
+from flashblocks.chaos.simulation.limits import KEEP_BLOCKS, small_limits
 from flashblocks.chaos.simulation.network import Network
+from flashblocks.chaos.simulation.observer import EDGE, StreamObserver
 from flashblocks.chaos.simulation.proxy import PUBLIC_PORT
-from flashblocks.chaos.simulation.raft_disk import RaftDisk
-from flashblocks.chaos.simulation.real_execution import RealExecution
+from flashblocks.chaos.simulation.raft_node import raft_overrides
+from flashblocks.chaos.simulation.raft_rules import RaftRules
 from flashblocks.chaos.simulation.schedule import FaultPlan, random_schedule
+from flashblocks.replicated_state.state import ReplicatedState
 from flashblocks.story import NullStory
-from flashblocks.wire.base_time import read_millis_part
-from flashblocks.wire.engine import has_only_deposits
-from flashblocks.wire.hexadecimal import data
 
 L1_DELAY_S_MAX: Final = 1.5
 """Longest delay with which one op-node sees a new L1 block after another."""
@@ -76,25 +74,17 @@ class ClusterShape(msgspec.Struct, frozen=True):
 
 
 SHAPES: Final = (
-    ClusterShape(3, 1, 250, -70, 3.0, 2),
-    ClusterShape(3, 1, 200, -110, 4.0, 3),
-    ClusterShape(5, 1, 250, -70, 3.0, 3),
-    ClusterShape(5, 2, 250, -110, 4.0, 4),
+    ClusterShape(3, 1, 250, -70, 4.0, 5),
+    ClusterShape(3, 1, 200, -110, 6.0, 7),
+    ClusterShape(3, 2, 200, -110, 5.0, 5),
+    ClusterShape(5, 1, 250, -70, 4.0, 6),
 )
-REAL_EXECUTION_SHAPES: Final = (
-    ClusterShape(3, 1, 250, -70, 3.0, 4),
-    ClusterShape(3, 1, 200, -110, 4.0, 6),
-    ClusterShape(3, 2, 200, -110, 4.0, 5),
-    ClusterShape(5, 1, 250, -70, 3.0, 5),
-)
-"""More faults than in SHAPES, because there are more processes to hit and each run costs more."""
 
 
 class ClusterParts(msgspec.Struct, frozen=True, kw_only=True):
     """The replaceable parts of a simulated cluster. Mutants override some of them."""
 
-    variant: RaftVariant = RaftVariant()
-    builder: type[SimulatedBuilder] = SimulatedBuilder
+    overrides: tuple[Override, ...] = ()
     upstream_op_nodes_only: bool = False
     """Whether every op-node behaves like upstream's."""
     patches: dict[str, Callable[[Any], None]] = {}
@@ -115,10 +105,11 @@ class SimulationOptions(msgspec.Struct, frozen=True, kw_only=True):
     """Unix time from which the chain has single-flashblock blocks, one every 200 ms."""
     stories: bool = False
     """Whether the cores record their recent events and actions as stories."""
-    real_execution: bool = False
-    """Whether the production builders, fallback ELs, rpc-nodes and ingress run, rather than their fast models."""
     rewindable: bool = False
-    """Whether the chain is a development chain, on which a user calls `evm_revert`. Needs `real_execution`."""
+    """Whether the chain is a development chain, on which a user calls `evm_revert`."""
+    small_limits: bool = False
+    """Whether the chain stores and the sync use the depths of `limits` instead of the production ones."""
+    pruned: bool = False
 
 
 class SimulationRun(msgspec.Struct, frozen=True, kw_only=True):
@@ -147,15 +138,21 @@ class SimulatedCluster:
     def __init__(self, seed: int, options: SimulationOptions, parts: ClusterParts | None = None) -> None:
         random = Random(f"schedule {seed}")
         self.seed = seed
-        self.shape = options.shape or random.choice(REAL_EXECUTION_SHAPES if options.real_execution else SHAPES)
+        self.shape = options.shape or random.choice(SHAPES)
         self.clock = VirtualClock(seed)  # type: ignore[abstract]
-        self.network = Network(self.clock, encodes_json=options.real_execution)
+        self.network = Network(self.clock)
         self.history: list[HistoryEvent] = []
         self.groups = [f"sequencer-{number}" for number in range(self.shape.groups)]
         self.skews: dict[str, list[float]] = {group: [float(GENESIS_TIME_S)] for group in self.groups}
-        self.epochs: dict[int, str] = {}
         self._parts = parts or ClusterParts()
         self._options = options
+        self.clock.overrides = [
+            *DISK_OVERRIDES,
+            *raft_overrides(self.clock),
+            *(small_limits(is_pruned=options.pruned) if options.small_limits else ()),
+            *self._parts.overrides,
+        ]
+        self._raft_rules = RaftRules(self.network)
         self._injector = FaultInjector(self.network, self.groups, self.skews, self.history)
         end_s = STEADY_S + self.shape.chaos_s
         fork_s = options.fork_s or random_fork_time(seed, end_s)
@@ -166,38 +163,36 @@ class SimulatedCluster:
             else options.single_flashblock_from
         )
         """Unix time from which the chain has 200 ms single-flashblock blocks; 0 means from genesis, None never."""
-        mix = faults.REAL_EXECUTION_MIX if options.real_execution else faults.MODEL_MIX
         self.schedule = (
             list(options.schedule)
             if options.schedule is not None
-            else random_schedule(random, self.groups, options.kinds, STEADY_S, end_s, self.shape.faults, mix)
+            else random_schedule(random, self.groups, options.kinds, STEADY_S, end_s, self.shape.faults)
         )
         if options.lasts_s is not None:
             lasting = {"lasts_s": options.lasts_s}
             self.schedule = [msgspec.structs.replace(plan, **lasting) for plan in self.schedule]
-        self._execution = self._create_execution()
+        self.execution = ExecutionLayer(
+            self.network,
+            self.groups,
+            FlashblockTiming(self.shape.block_s * 1000, self.shape.flashblock_ms, self.shape.send_offset_ms),
+            self.fork_at,
+            self.single_flashblock_from,
+            options.rewindable,
+            KEEP_BLOCKS if options.pruned else 0,
+        )
         self._build()
 
     # Construction
 
-    def _create_execution(self) -> ExecutionLayer:
-        shape = self.shape
-        timing = FlashblockTiming(shape.block_s * 1000, shape.flashblock_ms, shape.send_offset_ms)
-        shared = (self.network, self.groups, timing, self.fork_at, self.single_flashblock_from)
-        if self._options.real_execution:
-            return RealExecution(*shared, self._options.rewindable)
-        return ModelExecution(*shared, self._parts.builder)
-
     def _build(self) -> None:
         network = self.network
         parts = self._parts
-        execution = self._execution
+        execution = self.execution
         fleet = Random(f"op-nodes {self.seed}")
         upstreams_share = fleet.choice(UPSTREAM_OP_NODE_SHARES)
         for name in self.groups:
             l1 = l1_view(fleet.uniform(0, L1_DELAY_S_MAX))
             upstreams = fleet.random() < upstreams_share or parts.upstream_op_nodes_only
-            builder_stream = f"{name}/builder{execution.builder_stream_port}"
             group = GroupConfig(
                 name,
                 tuple(self.groups),
@@ -206,11 +201,9 @@ class SimulatedCluster:
                 self.shape.flashblock_ms,
                 self.skews[name],
                 upstreams,
-                builder_stream,
                 self._options.rewindable,
-                execution.secret_path if isinstance(execution, RealExecution) and self._options.rewindable else "",
+                execution.secret_path,
             )
-            voted = partial(self._injector.on_voted, name)
             execution.add_clients(group)
             network.add(
                 f"{name}/rollup-boost",
@@ -220,9 +213,16 @@ class SimulatedCluster:
             network.add(
                 f"{name}/op-node", name, self._patched_factory("op-node", partial(create_op_node, network, group))
             )
-            conductor = partial(create_conductor, network, group, parts.variant, voted)
-            network.add(f"{name}/conductor", name, self._patched_factory("conductor", conductor), RaftDisk())
+            conductor = self._patched_factory("conductor", partial(self._create_conductor, group))
+            network.add(f"{name}/conductor", name, conductor, execution.create_disk(f"{name}/conductor"))
         self._build_edge()
+
+    def _create_conductor(self, group: GroupConfig, process: Process, disk: DataDirectory) -> Conductor:
+        conductor = create_conductor(self.network, group, process, disk)
+        self._raft_rules.watch(conductor)
+        raft: Any = conductor.raft
+        raft.on_voted = partial(self._injector.on_voted, group.name)
+        return conductor
 
     def _patched_factory(self, kind: str, make: Callable[[Process, Any], Any]) -> Callable[[Process, Any], Any]:
         patch = self._parts.patches.get(kind, lambda component: None)
@@ -244,10 +244,10 @@ class SimulatedCluster:
         for proxy in proxies:
             network.add(proxy, EDGE, self._patched_factory("proxy", partial(create_proxy, network, conductor_streams)))
         addresses = list(proxies.values())
-        self._execution.add_rpc_nodes(addresses, record)
+        self.execution.add_rpc_nodes(addresses, record)
         all_streams = [(address, True) for address in addresses] + [(stream, False) for stream in conductor_streams]
         network.add("witness", EDGE, lambda process, _: StreamObserver(network, process, all_streams, record))
-        self._execution.add_users(record)
+        self.execution.add_users(record)
         for slot in network.slots.values():
             self.clock.at(0.02 * self.clock.draw(), None, slot.start)
         for number, plan in enumerate(self.schedule):
@@ -262,8 +262,8 @@ class SimulatedCluster:
             end_s = max([STEADY_S + self.shape.chaos_s, *(plan.at + plan.lasts_s for plan in self.schedule)]) + 0.2
             self._run_to(end_s)
             self._injector.heal()
-            violations = [*self._wait_for_recovery(end_s), *self._execution.violations()]
-            self._read_chain()
+            violations = [*self._wait_for_recovery(end_s), *self.execution.violations(), *self._raft_rules.violations]
+            self.history += self.execution.observe_blocks()
             simulated_s = self.clock.now
         report = evaluate(self.history, self.shape.groups, self.shape.block_s)
         report = msgspec.structs.replace(report, violations=(*report.violations, *violations))
@@ -283,7 +283,7 @@ class SimulatedCluster:
     def close(self) -> None:
         """Kill every process and delete its files."""
         self.clock.shut_down()
-        self._execution.close()
+        self.execution.close()
 
     def _run_to(self, end_s: float) -> None:
         while self.clock.now < end_s:
@@ -297,28 +297,51 @@ class SimulatedCluster:
                 slot.component.check()
 
     def _wait_for_recovery(self, since_s: float) -> list[Violation]:
-        """Run until every component is SETTLED_BLOCKS past the present head and no transaction is waiting."""
-        target = max(self._execution.heads().values()) + SETTLED_BLOCKS
-        behind: dict[str, int] = {}
+        """Run until the operator is done, the chain has grown, every member has its new block, and no send waits."""
+        behind: dict[str, int | None] = {}
+        target = None
+        rewinds = 0
         while self.clock.now < since_s + SETTLE_S_MAX:
             self._run_to(self.clock.now + SETTLE_STEP_S)
-            behind = {name: number for name, number in self._execution.heads().items() if number < target}
+            state = self._committed_state()
+            if target is None or state.rewind_count != rewinds:
+                target, rewinds = state.head_number + SETTLED_BLOCKS, state.rewind_count
+            behind = self._members_without(target, state)
+            if not self._injector.operator.is_idle:
+                behind["operator"] = None
             sent_enough = not behind or self.clock.now > since_s + SENDING_AFTER_HEALING_S_MAX
-            if sent_enough and self._execution.drain() and not behind:
+            if sent_enough and self.execution.drain() and not behind:
                 break
         return [Violation(NO_RECOVERY, self._describe(target, behind))] if behind else []
 
-    def _read_chain(self) -> None:
-        for name, chain in self._execution.chains():
-            for number, block in enumerate(chain[1:], 1):
-                hashes = tuple(data(transaction_hash(raw)) for raw in block.transactions)
-                single_flashblock = read_millis_part(block.transactions) is not None
-                deposits_only = has_only_deposits(block.transactions) and not single_flashblock
-                self.history.append(
-                    ObservedBlock(name, number, data(block.hash), data(block.parent_hash), hashes, deposits_only)
-                )
+    def _committed_state(self) -> ReplicatedState:
+        conductors = (self.network.slots[f"{group}/conductor"].component for group in self.groups)
+        states: list[ReplicatedState] = [each.raft.replicated_state for each in conductors]
+        return max(states, key=lambda state: (state.epoch, state.head_number))
 
-    def _describe(self, target: int, behind: dict[str, int]) -> str:
+    def _members_without(self, number: int, state: ReplicatedState) -> dict[str, int | None]:
+        """Return the height of each component that does not have the committed block `number`, by its hash."""
+        wanted = state.hash_at(number)
+        chains = self.execution.chains()
+        behind = {}
+        for name, slot in self.network.slots.items():
+            component = slot.component
+            if name in chains:
+                has_block = wanted is not None and chains[name].canonical_hash(number) == wanted
+            elif isinstance(component, Conductor):
+                has_block = wanted is not None and component.raft.replicated_state.hash_at(number) == wanted
+            elif isinstance(component, OpNode):
+                head = component.core.head
+                has_block = head is not None and head.number >= number and state.is_canonical(head.number, head.hash)
+            else:
+                has_block = component is not None and (
+                    not hasattr(component, "status") or (component.status()["number"] or 0) >= number
+                )
+            if not has_block:
+                behind[name] = None if component is None else component.status()["number"]
+        return behind
+
+    def _describe(self, target: int | None, behind: dict[str, int | None]) -> str:
         raft = {
             group: (
                 conductor.raft.is_leader,

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -14,31 +13,22 @@ from flashblocks.actors.rollup_boost.actor import RollupBoost
 from flashblocks.actors.rollup_boost.settings import Settings as BoostSettings
 from flashblocks.actors.websocket_proxy.actor import WebsocketProxy
 from flashblocks.actors.websocket_proxy.settings import Settings as ProxySettings
-from flashblocks.chaos.simulation.consensus import RaftVariant, SimulatedJournal, SimulatedRaftNode
-from flashblocks.chaos.simulation.engine_port import ENGINE_PORT
-from flashblocks.chaos.simulation.kernel import Process
+from flashblocks.chaos.simulation.data_directory import DataDirectory
+from flashblocks.chaos.simulation.kernel import NULL_LOGGER, Process
 from flashblocks.chaos.simulation.network import Network
 from flashblocks.chaos.simulation.platform import create_platform
 from flashblocks.chaos.simulation.proxy import PUBLIC_PORT, Subscribers
-from flashblocks.chaos.simulation.raft_disk import RaftDisk
+from flashblocks.chaos.simulation.raft_node import SimulatedRaftNode
 from flashblocks.op_node.l1 import SimulatedL1
 from flashblocks.op_node.rollup import RollupConfig
+from flashblocks.wire.hexadecimal import data
 
 RPC_PORT = 1
 STREAM_PORT = 2
+RAFT_PORT = 3
+ENGINE_PORT = 8551
+JWT_SECRET = bytes(range(32))
 METHODS_UNUSED_UPSTREAM = frozenset(("flashblocks_openBlock",))
-
-
-class NullLogger:
-    """A logger that discards every message."""
-
-    def _discard(self, *_: object, **__: object) -> None:
-        pass
-
-    debug = info = warning = error = _discard
-
-
-NULL_LOGGER: Any = NullLogger()
 
 
 class GroupConfig(NamedTuple):
@@ -55,38 +45,29 @@ class GroupConfig(NamedTuple):
     flashblock_ms: int
     skew: list[float]
     upstream_op_node: bool
-    builder_stream: str
     rewindable: bool
-    jwt_secret_path: str = ""
-    """The secret with which the conductor verifies `conductor_rewind`. Without one it lacks the method."""
+    secret_path: str
+    """The file with `JWT_SECRET`, which is the Raft password too."""
 
-    def address(self, component: str, port: int | str, group: str = "") -> str:
+    def address(self, component: str, port: int, group: str = "") -> str:
         """Return the address of a component's port in this group, or in `group` if given."""
         return f"{group or self.name}/{component}:{port}"
 
-    def peer_addresses(self, component: str, port: int | str) -> list[str]:
+    def peer_addresses(self, component: str, port: int) -> list[str]:
         """Return the addresses of a component's port in all other groups."""
         return [self.address(component, port, group) for group in self.groups if group != self.name]
 
 
-def create_conductor(
-    network: Network,
-    group: GroupConfig,
-    variant: RaftVariant,
-    on_voted: Callable[[], None],
-    process: Process,
-    disk: RaftDisk,
-) -> Conductor:
-    """Create a production conductor backed by the Raft model."""
-    raft = SimulatedRaftNode(network, process, group.name, list(group.groups), disk, variant, group.config.genesis_hash)
-    raft.on_voted = on_voted
+def create_conductor(network: Network, group: GroupConfig, process: Process, disk: DataDirectory) -> Conductor:
+    """Create a production conductor with its Raft node."""
     settings = ConductorSettings(
         name=group.name,
-        data_dir="",
+        data_dir=str(disk.path),
+        genesis_hash=data(group.config.genesis_hash),
         rpc_port=RPC_PORT,
         ws_port=STREAM_PORT,
-        raft_peers=dict.fromkeys(group.groups, ""),
-        raft_password_path="",
+        raft_peers={name: group.address("conductor", RAFT_PORT, name) for name in group.groups},
+        raft_password_path=group.secret_path,
         peer_urls={name: group.address("conductor", RPC_PORT, name) for name in group.groups},
         op_node_url=group.address("op-node", RPC_PORT),
         rollup_boost_url=group.address("rollup-boost", RPC_PORT),
@@ -96,10 +77,11 @@ def create_conductor(
         block_time_s=int(group.config.block_time_s),
         flashblock_time_ms=group.flashblock_ms,
         rewindable=group.rewindable,
-        jwt_secret_path=group.jwt_secret_path,
+        jwt_secret_path=group.secret_path,
     )
-    journal: Any = SimulatedJournal(raft)
-    return Conductor(settings, NULL_LOGGER, create_platform(network, process, group.skew), journal)
+    platform = create_platform(network, process, group.skew)
+    create_raft = partial(SimulatedRaftNode, network, process)
+    return disk.open(process, partial(Conductor, settings, NULL_LOGGER, platform, create_raft))
 
 
 def create_op_node(network: Network, group: GroupConfig, process: Process, _: object) -> OpNode:
@@ -127,7 +109,7 @@ def create_rollup_boost(network: Network, group: GroupConfig, process: Process, 
         ws_port=STREAM_PORT,
         l2_url=group.address("fallback-el", ENGINE_PORT),
         builder_url=group.address("builder", ENGINE_PORT),
-        builder_ws_url=group.builder_stream,
+        builder_ws_url=group.address("builder", STREAM_PORT),
         flashblock_time_ms=group.flashblock_ms,
         rewindable=group.rewindable,
     )

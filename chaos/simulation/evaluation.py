@@ -28,6 +28,7 @@ CLUSTER_WIDE_FAULTS: Final = (
     faults.LOSSY_NETWORK,
     faults.BOUNCE_VOTERS,
     faults.POISON,
+    faults.POWER_LOSS,
 )
 """Fault kinds that affect every group."""
 
@@ -44,6 +45,7 @@ def silences(history: Sequence[HistoryEvent], groups: int) -> Iterator[tuple[flo
     active_faults: dict[int, FaultInjected] = {}
     since = 0.0
     newest = (-1, -1)
+    rewound_in = 0
     for event in history:
         if isinstance(event, FaultInjected):
             active_faults[event.run] = event
@@ -53,6 +55,10 @@ def silences(history: Sequence[HistoryEvent], groups: int) -> Iterator[tuple[flo
             active_faults.pop(event.run, None)
         elif isinstance(event, RewindAnnounced):
             newest = min(newest, (event.number + 1, -1))
+            if event.epoch > rewound_in:  # a development chain pauses for a snapshot, and again after the revert
+                if _majority_unaffected(active_faults, groups):
+                    yield since, event.at - since
+                since, rewound_in = event.at, event.epoch
         elif isinstance(event, FlashblockSeen) and event.edge and (event.number, event.index) > newest:
             newest = (event.number, event.index)
             if _majority_unaffected(active_faults, groups):

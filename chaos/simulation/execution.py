@@ -1,491 +1,274 @@
-"""A simulated execution client (fallback EL or builder) that mirrors `flashblocks.execution` on the fake EVM.
-
-Followed flashblocks are held in memory. Blocks and the canonical head are on the simulated disk and survive a crash.
-"""
+"""The production builders, fallback ELs, rpc-nodes and ingress in a simulated cluster, with the real EVM."""
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Sequence
-from dataclasses import dataclass, field
-from hashlib import sha256
+import json
+import os
+from collections.abc import Callable, Iterator
+from functools import partial
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any, Final
 
-from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
-from flashblocks.chaos.simulation.blocks import (
-    GENESIS_STATE,
-    Block,
-    Header,
-    InvalidTransaction,
-    State,
-    assemble_envelope,
-    build_flashblock,
-    decode_cached,
-    encode_flashblock,
-    execute,
-    header_from_attributes,
-    header_from_base,
-    sender_and_nonce,
-)
-from flashblocks.chaos.simulation.consensus import GENESIS_HASH
-from flashblocks.chaos.simulation.engine_port import ENGINE_PORT, EnginePort
-from flashblocks.chaos.simulation.kernel import Process
+import msgspec
+
+from flashblocks.actors.builder.actor import Builder
+from flashblocks.actors.builder.actor import Settings as BuilderSettings
+from flashblocks.actors.cluster.plan import GENESIS_FILE, JWT_FILE
+from flashblocks.actors.fallback_el.actor import FallbackEl
+from flashblocks.actors.fallback_el.actor import Settings as FallbackElSettings
+from flashblocks.actors.ingress.actor import Ingress
+from flashblocks.actors.ingress.settings import Settings as IngressSettings
+from flashblocks.actors.links.platform import Platform
+from flashblocks.actors.rpc_node.actor import RpcNode
+from flashblocks.actors.rpc_node.settings import Settings as RpcNodeSettings
+from flashblocks.builder.schedule import FlashblockTiming
+from flashblocks.chaos.checking.checker import Violation
+from flashblocks.chaos.history import ObservedBlock
+from flashblocks.chaos.simulation.components import ENGINE_PORT, JWT_SECRET, RPC_PORT, STREAM_PORT, GroupConfig
+from flashblocks.chaos.simulation.data_directory import DataDirectory
+from flashblocks.chaos.simulation.kernel import NULL_LOGGER, Process
 from flashblocks.chaos.simulation.network import Network
-from flashblocks.rollup_boost.events import ApplyStatus
-from flashblocks.wire.engine import INVALID_PAYLOAD_ATTRIBUTES, UNKNOWN_PAYLOAD, Envelope, PayloadAttributes
-from flashblocks.wire.flashblock import Flashblock
-from flashblocks.wire.frames import FlashblockFrame
-from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
-from flashblocks.wire.payload_id import payload_id
+from flashblocks.chaos.simulation.observer import EDGE, EventRecorder
+from flashblocks.chaos.simulation.platform import create_platform
+from flashblocks.chaos.simulation.schedule import INGRESS, RPC_NODES
+from flashblocks.chaos.simulation.wallets import Wallets
+from flashblocks.execution.block.genesis import default_genesis, load_genesis
+from flashblocks.execution.chain.block import ChainBlock
+from flashblocks.execution.chain.chain import Chain
+from flashblocks.op_node.l1 import SimulatedL1
+from flashblocks.op_node.rollup import rollup_config_from_genesis
+from flashblocks.tracing.logs import Logger
+from flashblocks.wire.base_time import read_millis_part
+from flashblocks.wire.engine import has_only_deposits
+from flashblocks.wire.flashblock import decode_body, encode_body
+from flashblocks.wire.frames import FlashblockFrame, Frame, build_frame
+from flashblocks.wire.hexadecimal import data
 
-TRANSACTIONS_PER_FLASHBLOCK_MAX = 4
-TRANSACTIONS_PER_BLOCK_MAX = 6
-FOLLOWED_MAX = 32
-BUILDS_MAX = 4
-BACKFILL_WALK_MAX = 64
-BACKFILL_RETRY_S = 0.5
-BACKFILL_RETRIES_MAX = 20
-PEER_CALL_S_MAX = 0.5
-
-ZERO_HASH = bytes(32)
-
-
-@dataclass(slots=True)
-class ChainDisk:
-    """The simulated chain store: every executed block, and the head that forkchoice selected."""
-
-    blocks: dict[bytes, Block] = field(default_factory=dict)
-    canonical: dict[int, bytes] = field(default_factory=dict)
-    head: bytes = GENESIS_HASH
-
-    def with_genesis(self, genesis_time: int) -> ChainDisk:
-        """Initialise the store with the genesis block and return the store."""
-        genesis = Block(0, GENESIS_HASH, ZERO_HASH, genesis_time, GENESIS_STATE, None)
-        self.blocks[GENESIS_HASH] = genesis
-        self.canonical[0] = GENESIS_HASH
-        return self
+ETH_RPC_PORT: Final = 8545
+GENESIS_TIME_S: Final = 1_700_000_000
+"""Wall clock at the start of a run, in Unix seconds."""
+L1_BLOCK_S: Final = 2
+MEMORY_DIRECTORY: Final = "/dev/shm"
+"""Preferred for the files, because LMDB waits for the disk."""
+CLIENTS: Final = "clients"
 
 
-@dataclass(slots=True)
-class ExecutedFlashblock:
-    """An executed flashblock with its post-state and whether it is committed."""
-
-    flashblock: Flashblock
-    state: State
-    committed: bool
+def l1_view(late_s: float) -> SimulatedL1:
+    """Return one op-node's view of L1, in which blocks appear `late_s` seconds late."""
+    return SimulatedL1(b"simulation", GENESIS_TIME_S, L1_BLOCK_S, late_s=late_s)
 
 
-@dataclass(slots=True)
-class FollowedBlock:
-    """An open block whose flashblocks have been executed from index 0 up to the latest."""
+class ExecutionLayer:
+    """The components that execute transactions, and their users. All files are temporary, until `close`."""
 
-    payload_id: bytes
-    header: Header
-    parent: State
-    steps: list[ExecutedFlashblock] = field(default_factory=list)
-
-    @property
-    def state(self) -> State:
-        """The state after the latest executed flashblock."""
-        return self.steps[-1].state if self.steps else self.parent
-
-    @property
-    def transactions(self) -> int:
-        """The number of transactions executed so far."""
-        return sum(len(step.flashblock.diff.transactions) for step in self.steps)
-
-
-class ValidationResult(tuple[ApplyStatus, int, str]):
-    """(status, expected index, error), as the Engine port returns it for an applied flashblock."""
-
-
-class TransactionPool:
-    """Pending transactions in arrival order."""
-
-    def __init__(self) -> None:
-        self._waiting: dict[tuple[int, int], bytes] = {}
-
-    def __len__(self) -> int:
-        return len(self._waiting)
-
-    def add(self, raw: bytes) -> None:
-        """Add a transaction unless the pool already has one with the same sender and nonce."""
-        self._waiting.setdefault(sender_and_nonce(raw), raw)
-
-    def best(self, state: State, count: int) -> list[bytes]:
-        """Return up to `count` transactions that are executable in order on `state`."""
-        chosen: list[bytes] = []
-        expected = dict(state.nonces)
-        for (sender, nonce), raw in self._waiting.items():
-            if len(chosen) == count:
-                break
-            if expected.get(sender, 0) == nonce:
-                expected[sender] = nonce + 1
-                chosen.append(raw)
-        return chosen
-
-    def prune(self, state: State) -> None:
-        """Remove transactions whose nonce is already used in `state`."""
-        for key in [key for key in self._waiting if key[1] < state.nonces.get(key[0], 0)]:
-            del self._waiting[key]
-
-
-class SimulatedExecutionClient:
-    """Base class of both simulated execution clients: chain, flashblock follower, pool, backfill and RPC methods."""
-
-    outdated = False
-    """Whether this client missed a network upgrade and therefore computes different state roots from the others."""
-
-    def __init__(self, network: Network, process: Process, disk: ChainDisk, peers: list[str]) -> None:
-        self.network = network
-        self.process = process
-        self.disk = disk
-        self.pool = TransactionPool()
-        self.followed: dict[bytes, FollowedBlock] = {}
-        self._peers = peers
-        self._target: bytes | None = None
-        self._wanted_head: bytes | None = None
-        self._wake = asyncio.Event()
-
-    def start(self) -> None:
-        """Start the backfill task and serve the Engine API."""
-        self.process.spawn(self._backfill())
-        self.process.ports[ENGINE_PORT] = EnginePort(self)
-
-    @property
-    def head(self) -> Block:
-        """The canonical head block."""
-        return self.disk.blocks[self.disk.head]
-
-    def execute(self, state: State, transactions: Sequence[bytes]) -> State:
-        """Return the post-state of the transactions under this client's rules. Raises InvalidTransaction."""
-        found = execute(state, transactions)
-        return found._replace(root=sha256(found.root).digest()) if self.outdated else found
-
-    # Hooks for payload building
-
-    def begin_payload(self, identifier: bytes, parent: Block, attributes: PayloadAttributes) -> None:
-        """Start building a payload in response to a forkchoice update with attributes."""
-        raise NotImplementedError
-
-    def on_applied(self, flashblock: Flashblock) -> None:
-        """Handle a flashblock that was received and executed, rather than built locally."""
-
-    def on_head(self) -> None:
-        """Handle a change of the canonical head."""
-
-    # Engine API
-
-    def forkchoice(self, head: bytes, attributes: PayloadAttributes | None = None) -> tuple[str, bytes | None]:
-        """Handle engine_forkchoiceUpdated and return (status, payload id)."""
-        if not self.commit_followed_block(head):
-            self._request_backfill(head, make_head=True)
-            return "SYNCING", None
-        self.set_head(head)
-        if self._target == head:
-            self._target = None
-        self._wanted_head = None
-        if attributes is None:
-            return "VALID", None
-        if attributes.timestamp < self.head.timestamp + (not attributes.is_single_flashblock):
-            raise RpcError(INVALID_PAYLOAD_ATTRIBUTES, "Invalid payload attributes")
-        name = payload_id(head, attributes)
-        self.begin_payload(name, self.head, attributes)
-        return "VALID", name
-
-    def new_payload(self, envelope: Envelope) -> str:
-        """Handle engine_newPayload and return the status."""
-        return self.import_block(envelope)
-
-    def apply_flashblock(self, frame: FlashblockFrame) -> ValidationResult:
-        """Execute and validate one flashblock, starting a backfill if its parent is unknown."""
-        flashblock = decode_cached(frame.body)
-        result = self.apply(flashblock, committed=frame.epoch > 0)
-        if result[0] in (ApplyStatus.VALID, ApplyStatus.DUPLICATE):
-            self.on_applied(flashblock)
-        elif result[0] is ApplyStatus.UNKNOWN_PARENT and flashblock.base is not None:
-            self._request_backfill(flashblock.base.parent_hash, make_head=False)
-        return result
-
-    # RPC
-
-    def latest(self) -> Block:
-        """Return the head block, like eth_getBlockByNumber("latest")."""
-        return self.head
-
-    def block(self, name: bytes | int) -> Block:
-        """Return a block by hash or canonical number, like debug_getRawBlock. Raises RpcError if it is unknown."""
-        block_hash = self.disk.canonical.get(name) if isinstance(name, int) else name
-        found = self.disk.blocks.get(block_hash) if block_hash is not None else None
-        if found is None:
-            raise RpcError(SERVER_ERROR, "not found")
-        return found
-
-    def submit(self, raw: bytes) -> None:
-        """Add a transaction to the pool unless its nonce is used, like eth_sendRawTransaction."""
-        sender, nonce = sender_and_nonce(raw)
-        if nonce >= self.head.state.nonces.get(sender, 0):
-            self.pool.add(raw)
-
-    # Flashblock following, with the same validation results as the real execution client
-
-    def apply(self, flashblock: Flashblock, *, committed: bool) -> ValidationResult:
-        """Execute and validate a flashblock like `FlashblockExecutor.apply`.
-
-        A committed one replaces an uncommitted one.
-        """
-        followed = self.followed.get(flashblock.payload_id)
-        last = len(followed.steps) - 1 if followed is not None else -1
-        if flashblock.index > last + 1:
-            return ValidationResult((ApplyStatus.GAP, last + 1, ""))
-        if followed is not None and flashblock.index <= last:
-            known = followed.steps[flashblock.index]
-            if known.flashblock == flashblock:
-                known.committed = known.committed or committed
-                return ValidationResult((ApplyStatus.DUPLICATE, last + 1, ""))
-            if known.committed:
-                return ValidationResult(
-                    (ApplyStatus.INVALID, last + 1, f"index {flashblock.index} differs from the committed flashblock")
-                )
-        if flashblock.index == 0:
-            assert flashblock.base is not None
-            parent = self.state_of(flashblock.base.parent_hash)
-            if parent is None:
-                return ValidationResult((ApplyStatus.UNKNOWN_PARENT, 0, ""))
-            followed = FollowedBlock(flashblock.payload_id, header_from_base(flashblock.base), parent)
-        assert followed is not None
-        before = followed.steps[flashblock.index - 1].state if flashblock.index else followed.parent
-        try:
-            state = self.execute(before, flashblock.diff.transactions)
-        except InvalidTransaction as error:
-            return ValidationResult((ApplyStatus.INVALID, last + 1, str(error)))
-        if (state.root, followed.header.block_hash(state)) != (flashblock.diff.state_root, flashblock.diff.block_hash):
-            return ValidationResult(
-                (ApplyStatus.INVALID, last + 1, "the claimed roots differ from the execution result")
-            )
-        self.store_flashblock(followed, ExecutedFlashblock(flashblock, state, committed))
-        return ValidationResult((ApplyStatus.VALID, flashblock.index + 1, ""))
-
-    def store_flashblock(self, followed: FollowedBlock, step: ExecutedFlashblock) -> None:
-        """Store an executed flashblock at its index, discarding any at that index or later."""
-        del followed.steps[step.flashblock.index :]
-        followed.steps.append(step)
-        self.followed[followed.payload_id] = followed
-        while len(self.followed) > FOLLOWED_MAX:
-            del self.followed[next(iter(self.followed))]
-
-    def state_of(self, block_hash: bytes) -> State | None:
-        """Return the post-state of a stored block or followed flashblock with this hash, or None if it is unknown."""
-        block = self.disk.blocks.get(block_hash)
-        if block is not None:
-            return block.state
-        found = self._find(block_hash)
-        return None if found is None else found[0].steps[found[1]].state
-
-    def _find(self, block_hash: bytes) -> tuple[FollowedBlock, int] | None:
-        for followed in self.followed.values():
-            for index in range(len(followed.steps) - 1, -1, -1):
-                if followed.steps[index].flashblock.diff.block_hash == block_hash:
-                    return followed, index
-        return None
-
-    def commit_followed_block(self, block_hash: bytes) -> bool:
-        """Store a followed block in the chain, its ancestors first. Return whether the chain now has the block."""
-        if block_hash in self.disk.blocks:
-            return True
-        found = self._find(block_hash)
-        if found is None:
-            return False
-        followed, index = found
-        if not self.commit_followed_block(followed.header.parent_hash):
-            return False
-        envelope = assemble_envelope([step.flashblock for step in followed.steps[: index + 1]])
-        self._insert(envelope, followed.steps[index].state)
-        return True
-
-    def import_block(self, envelope: Envelope) -> str:
-        """Execute and store a complete block. Return VALID, INVALID or SYNCING."""
-        payload = envelope.payload
-        self.commit_followed_block(payload.parent_hash)
-        if self.commit_followed_block(payload.block_hash):
-            return "VALID"
-        parent = self.disk.blocks.get(payload.parent_hash)
-        if parent is None:
-            self._request_backfill(payload.parent_hash, make_head=False)
-            return "SYNCING"
-        header = Header(
-            payload.block_number,
-            payload.parent_hash,
-            payload.timestamp,
-            payload.prev_randao,
-            payload.fee_recipient,
-            payload.gas_limit,
-            payload.extra_data,
-            envelope.parent_beacon_block_root,
+    def __init__(
+        self,
+        network: Network,
+        groups: list[str],
+        timing: FlashblockTiming,
+        fork_at: int | None,
+        single_flashblock_from: int | None,
+        rewindable: bool,
+        keep_blocks: int,
+    ) -> None:
+        self._keep_blocks = keep_blocks
+        self._stored: dict[str, ObservedBlock] = {}  # by hash; clients may prune theirs
+        self._groups = groups
+        self._rewindable = rewindable
+        self._network = network
+        self._timing = timing
+        self._clients = [f"{group}/{kind}" for group in groups for kind in ("fallback-el", "builder")]
+        in_memory = "TMPDIR" not in os.environ and os.access(MEMORY_DIRECTORY, os.W_OK)
+        self._directory = TemporaryDirectory(
+            prefix="flashblocks-simulation-", dir=MEMORY_DIRECTORY if in_memory else None
         )
-        try:
-            state = self.execute(parent.state, payload.transactions)
-        except InvalidTransaction:
-            return "INVALID"
-        if header.block_hash(state) != payload.block_hash:
-            return "INVALID"
-        self._insert(envelope, state)
-        return "VALID"
-
-    def _insert(self, envelope: Envelope, state: State) -> None:
-        payload = envelope.payload
-        self.disk.blocks[payload.block_hash] = Block(
-            payload.block_number, payload.block_hash, payload.parent_hash, payload.timestamp, state, envelope
+        self._root = Path(self._directory.name)
+        genesis = default_genesis(
+            timestamp=GENESIS_TIME_S, jovian_time=0, karst_time=fork_at, denim_time=single_flashblock_from
+        )
+        genesis["config"] |= {"skipsLostTime": rewindable, "devChain": rewindable}
+        self._genesis_path = str(self._root / GENESIS_FILE)
+        self.secret_path = str(self._root / JWT_FILE)
+        Path(self._genesis_path).write_text(json.dumps(genesis))
+        Path(self.secret_path).write_text(JWT_SECRET.hex())
+        self.config = rollup_config_from_genesis(
+            genesis, load_genesis(genesis)[1].hash, l1_view(0.0).first_block.id, timing.block_time_ms // 1000
         )
 
-    def set_head(self, head: bytes) -> None:
-        """Make a stored block the canonical head."""
-        disk = self.disk
-        block = self.disk.blocks[head]
-        if disk.head == head:
-            return
-        for number in range(block.number + 1, disk.blocks[disk.head].number + 1):
-            disk.canonical.pop(number, None)
-        disk.head = head
-        step = block
-        while disk.canonical.get(step.number) != step.hash:
-            disk.canonical[step.number] = step.hash
-            step = disk.blocks[step.parent_hash]
-        self.pool.prune(block.state)
-        for gone in [each.payload_id for each in self.followed.values() if each.header.number < block.number]:
-            del self.followed[gone]
-        self.on_head()
+    def add_clients(self, group: GroupConfig) -> None:
+        """Register a group's fallback EL and builder."""
+        shared: dict[str, Any] = {
+            "name": group.name,
+            "group": group.groups.index(group.name),
+            "genesis_path": self._genesis_path,
+            "engine_port": ENGINE_PORT,
+            "keep_blocks": self._keep_blocks,
+            "rpc_port": ETH_RPC_PORT,
+        }
 
-    # Backfill from peers, like the real execution client's but without batching
+        def peer_urls(name: str) -> list[str]:
+            return [_url(client) for client in self._clients if client != f"{group.name}/{name}"]
 
-    def _request_backfill(self, block_hash: bytes, *, make_head: bool) -> None:
-        if make_head:
-            self._wanted_head = block_hash
-        if self._target != block_hash:
-            self._target = block_hash
-            self._wake.set()
+        fallback_el = FallbackElSettings(**shared, peer_urls=peer_urls("fallback-el"), second_opinions=False)
+        builder = BuilderSettings(
+            **shared,
+            peer_urls=peer_urls("builder"),
+            ws_port=STREAM_PORT,
+            block_time_s=self.config.block_time_s,
+            flashblock_time_ms=group.flashblock_ms,
+            send_offset_ms=self._timing.send_offset_ms,
+        )
+        self._add(f"{group.name}/fallback-el", group.name, FallbackEl, fallback_el, group.skew)
+        self._add(f"{group.name}/builder", group.name, _CorruptibleBuilder, builder, group.skew)
 
-    async def _backfill(self) -> None:
-        while True:
-            await self._wake.wait()
-            self._wake.clear()
-            for _ in range(BACKFILL_RETRIES_MAX):
-                if self._target is None or await self._backfill_to(self._target):
-                    break
-                await self._wait_before_retry()
-            else:
-                self._target = None
-
-    async def _wait_before_retry(self) -> None:
-        try:
-            async with asyncio.timeout(BACKFILL_RETRY_S):
-                await self._wake.wait()
-        except TimeoutError:
-            pass
-        self._wake.clear()
-
-    async def _backfill_to(self, target: bytes) -> bool:
-        peer = self._peers[int(self.process.clock.draw() * len(self._peers))]
-        missing: list[Block] = []
-        wanted = target
-        try:
-            while self.state_of(wanted) is None and len(missing) < BACKFILL_WALK_MAX:
-                block = await self.network.call(self.process, peer, "block", wanted, timeout_s=PEER_CALL_S_MAX)
-                missing.append(block)
-                wanted = block.parent_hash
-        except (RpcRejected, RpcNoResponse):
-            return False
-        for block in reversed(missing):
-            if block.envelope is None or self.import_block(block.envelope) != "VALID":
-                return False
-        if self._target == target:
-            self._target = None
-            head = self._wanted_head
-            self._wanted_head = None
-            if head is not None and head in self.disk.blocks:
-                self.set_head(head)
-        return True
-
-    def check(self) -> None:
-        """Assert the client's invariants."""
-        assert self.disk.canonical[self.head.number] == self.disk.head
-
-
-class SimulatedFallbackEl(SimulatedExecutionClient):
-    """A simulated fallback EL, which builds ordinary payloads and takes over flashblock building on request."""
-
-    def __init__(self, network: Network, process: Process, disk: ChainDisk, peers: list[str]) -> None:
-        super().__init__(network, process, disk, peers)
-        self._builds: dict[bytes, tuple[Block, PayloadAttributes]] = {}
-        self._finished: dict[bytes, list[Flashblock]] = {}
-
-    def begin_payload(self, identifier: bytes, parent: Block, attributes: PayloadAttributes) -> None:
-        """Register a build. The payload is filled only when it is requested."""
-        if identifier in self._finished:
-            return
-        self._builds[identifier] = (parent, attributes)
-        while len(self._builds) > BUILDS_MAX:
-            del self._builds[next(iter(self._builds))]
-
-    def get_payload(self, identifier: bytes) -> Envelope:
-        """Handle engine_getPayload."""
-        return assemble_envelope(self._finish(identifier))
-
-    def payload_as_flashblocks(self, identifier: bytes) -> tuple[tuple[FlashblockFrame, Flashblock], ...]:
-        """Return the built payload as one or two flashblocks."""
-        flashblocks = self._finish(identifier)
-        base = flashblocks[0].base
-        assert base is not None
-        frames = [encode_flashblock(one, base.parent_hash) for one in flashblocks]
-        return tuple((frame, decode_cached(frame.body)) for frame in frames)
-
-    def build_fallback_flashblock(self, identifier: bytes, index: int) -> tuple[FlashblockFrame, Flashblock]:
-        """Build the next flashblock in place of the builder, as the real fallback EL does."""
-        followed = self.followed.get(identifier)
-        expected = 0 if followed is None else len(followed.steps)
-        if index != expected:
-            raise RpcError(SERVER_ERROR, f"index {index} was requested, but the next index is {expected}")
-        if followed is None:
-            if identifier not in self._builds:
-                raise RpcError(UNKNOWN_PAYLOAD, "Unknown payload")
-            parent, attributes = self._builds[identifier]
-            followed = FollowedBlock(
-                identifier, header_from_attributes(parent.number + 1, parent.hash, attributes), parent.state
+    def add_rpc_nodes(self, streams: list[str], record: EventRecorder) -> None:
+        """Register the ingress and the rpc-nodes, which read the proxies at `streams`."""
+        clients = [_url(client) for client in self._clients]
+        skew = [float(GENESIS_TIME_S)]
+        ingress = IngressSettings(
+            name=INGRESS,
+            port=ETH_RPC_PORT,
+            target_urls=clients,
+            stream_urls=tuple(streams),
+            rewindable=self._rewindable,
+        )
+        self._add(INGRESS, EDGE, Ingress, ingress, skew)
+        rewound_groups = self._groups if self._rewindable else []
+        for name in RPC_NODES:
+            settings = RpcNodeSettings(
+                name=name,
+                port=ETH_RPC_PORT,
+                genesis_path=self._genesis_path,
+                stream_urls=streams,
+                execution_urls=clients,
+                ingress_urls=(_url(INGRESS),),
+                conductor_urls=tuple(f"{group}/conductor:{RPC_PORT}" for group in rewound_groups),
+                op_node_urls=tuple(f"{group}/op-node:{RPC_PORT}" for group in rewound_groups),
+                flashblock_time_ms=self._timing.flashblock_time_ms,
+                keep_blocks=self._keep_blocks,
             )
-            chosen = list(attributes.transactions)
-            if attributes.is_single_flashblock:
-                chosen += self.pool.best(parent.state, TRANSACTIONS_PER_BLOCK_MAX)
-        else:
-            chosen = self.pool.best(followed.state, TRANSACTIONS_PER_BLOCK_MAX)
-        state = self.execute(followed.state, chosen)
-        transaction_count = followed.transactions + len(chosen)
-        flashblock = build_flashblock(followed.header, identifier, index, state, transaction_count, chosen)
-        frame = encode_flashblock(flashblock, followed.header.parent_hash)
-        self.store_flashblock(followed, ExecutedFlashblock(decode_cached(frame.body), state, committed=False))
-        return frame, decode_cached(frame.body)
+            self._add(name, EDGE, RpcNode, settings, skew)
 
-    def _finish(self, identifier: bytes) -> list[Flashblock]:
-        flashblocks = self._finished.get(identifier)
-        if flashblocks is not None:
-            return flashblocks
-        build = self._builds.pop(identifier, None)
-        if build is None:
-            raise RpcError(UNKNOWN_PAYLOAD, "Unknown payload")
-        parent, attributes = build
-        header = header_from_attributes(parent.number + 1, parent.hash, attributes)
-        state = self.execute(parent.state, attributes.transactions)
-        forced = len(attributes.transactions)
-        flashblocks = [build_flashblock(header, identifier, 0, state, forced, attributes.transactions)]
-        chosen = [] if attributes.no_tx_pool else self.pool.best(state, TRANSACTIONS_PER_BLOCK_MAX)
-        if chosen and attributes.is_single_flashblock:
-            state = self.execute(state, chosen)
-            transaction_count = forced + len(chosen)
-            flashblocks = [
-                build_flashblock(header, identifier, 0, state, transaction_count, (*attributes.transactions, *chosen))
-            ]
-        elif chosen:
-            state = self.execute(state, chosen)
-            flashblocks.append(build_flashblock(header, identifier, 1, state, forced + len(chosen), chosen))
-        self._finished[identifier] = flashblocks
-        while len(self._finished) > BUILDS_MAX:
-            del self._finished[next(iter(self._finished))]
-        return flashblocks
+    def add_users(self, record: EventRecorder) -> None:
+        """Register the wallets."""
+
+        def create(process: Process, _: object) -> Wallets:
+            platform = create_platform(self._network, process, [float(GENESIS_TIME_S)])
+            return Wallets(
+                self._network, platform, [_url(name) for name in RPC_NODES], _url(INGRESS), record, self._rewindable
+            )
+
+        self._network.add(CLIENTS, EDGE, create)
+
+    def _add(
+        self,
+        name: str,
+        host: str,
+        component_class: Callable[[Any, Any, Platform], Any],
+        settings: Any,
+        skew: list[float],
+    ) -> None:
+        def create(process: Process, disk: DataDirectory) -> Any:
+            own = msgspec.structs.replace(settings, data_dir=str(disk.path), jwt_secret_path=self.secret_path)
+            platform = create_platform(self._network, process, skew)
+            component = disk.open(process, partial(component_class, own, NULL_LOGGER, platform))
+            if name in self._clients:
+                self._keep_stored_blocks(component.client.live.persistence)
+            return component
+
+        self._network.add(name, host, create, self.create_disk(name))
+
+    def create_disk(self, name: str) -> DataDirectory:
+        """Return the data directory of the component in slot `name`."""
+        return DataDirectory(self._root / name)
+
+    def _keep_stored_blocks(self, persistence: Any) -> None:
+        store_block = persistence.store_block
+
+        def store_and_keep(block: ChainBlock, parent_state: Any) -> Any:
+            if data(block.hash) not in self._stored:
+                self._stored[data(block.hash)] = _describe(block)
+            return store_block(block, parent_state)
+
+        persistence.store_block = store_and_keep
+
+    def chains(self) -> dict[str, Chain]:
+        """Return the chain of every execution client and rpc-node that is running."""
+        slots = self._network.slots
+        return {
+            **{name: each.client.live.chain for name in self._clients if (each := slots[name].component)},
+            **{name: each.follower.chain for name in RPC_NODES if (each := slots[name].component)},
+        }
+
+    def observe_blocks(self) -> Iterator[ObservedBlock]:
+        """Yield the canonical blocks of every chain. Those that it has pruned come from the clients that had them."""
+        for name, chain in self.chains().items():
+            for block in self._branch(chain):
+                if block.number >= chain.earliest_number:
+                    own = chain.by_number(block.number)
+                    assert own is not None and _describe(own) == block, f"{name} has lost its block {block.number}"
+                yield msgspec.structs.replace(block, source=name)
+
+    def _branch(self, chain: Chain) -> list[ObservedBlock]:
+        blocks = []
+        block_hash = data(chain.head.hash)
+        while (block := self._stored.get(block_hash)) is not None:
+            blocks.append(block)
+            block_hash = block.parent_hash
+        return blocks[::-1]
+
+    def drain(self) -> bool:
+        """Stop the wallets, and return whether every transaction that was accepted is sealed or reported."""
+        self._wallets.sending = False
+        return not self._wallets.unresolved(self._sealed_hashes())
+
+    def violations(self) -> list[Violation]:
+        """Return the violations of the wallets' rules."""
+        return list(self._wallets.violations(self._sealed_hashes()))
+
+    @property
+    def _wallets(self) -> Wallets:
+        wallets: Wallets = self._network.slots[CLIENTS].component
+        return wallets
+
+    def _sealed_hashes(self) -> set[str]:
+        chain = max(self.chains().values(), key=lambda each: each.head.number)
+        return {tx_hash for block in self._branch(chain) for tx_hash in block.transactions}
+
+    def close(self) -> None:
+        """Delete the components' files."""
+        for slot in self._network.slots.values():
+            if slot.disk is not None:
+                slot.disk.close()
+        self._directory.cleanup()
+
+
+class _CorruptibleBuilder(Builder):
+    """The production builder, with a switch for the fault that corrupts the state roots on its stream."""
+
+    publishes_wrong_roots = False
+
+    def __init__(self, settings: BuilderSettings, log: Logger, platform: Platform) -> None:
+        super().__init__(settings, log, platform)
+        stream: Any = self.stream
+        stream.corrupt = self._corrupt
+
+    def _corrupt(self, frame: Frame) -> Frame:
+        if not self.publishes_wrong_roots or not isinstance(frame, FlashblockFrame):
+            return frame
+        flashblock = decode_body(frame.body)
+        diff = msgspec.structs.replace(flashblock.diff, state_root=flashblock.diff.state_root[::-1])
+        flashblock = msgspec.structs.replace(flashblock, diff=diff)
+        return build_frame(flashblock, encode_body(flashblock), frame.parent_hash)
+
+
+def _describe(block: ChainBlock) -> ObservedBlock:
+    raws = [transaction.raw for transaction in block.transactions]
+    hashes = tuple(map(data, block.transaction_hashes()))
+    deposits_only = has_only_deposits(raws) and read_millis_part(raws) is None
+    return ObservedBlock("", block.number, data(block.hash), data(block.header.parent_hash), hashes, deposits_only)
+
+
+def _url(slot: str) -> str:
+    return f"http://{slot}:{ETH_RPC_PORT}"

@@ -5,31 +5,29 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 
 import msgspec
 
 from flashblocks.actors.component.fault_points import FAULT_POINTS
-from flashblocks.actors.conductor.actor import Conductor
+from flashblocks.actors.conductor.actor import RAFT_DIRECTORY, Conductor
 from flashblocks.chaos.history import ActorRestored, FaultInjected, HistoryEvent
 from flashblocks.chaos.simulation import schedule as faults
-from flashblocks.chaos.simulation.edge import EDGE
 from flashblocks.chaos.simulation.kernel import Killed
 from flashblocks.chaos.simulation.network import ComponentSlot, Network, PathImpairment
+from flashblocks.chaos.simulation.observer import EDGE
+from flashblocks.chaos.simulation.operations import Operator, replace_disks
 from flashblocks.chaos.simulation.schedule import FaultPlan
 from flashblocks.conductor.catch_up import envelope_of
-from flashblocks.conductor.health import UnhealthyReason
 from flashblocks.conductor.proposals import COMMIT_S_MAX
 from flashblocks.replicated_state.commands import SealWithPayload
 from flashblocks.wire.engine import envelope_to_bytes
-from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.jsonrpc import RpcError
 
 BOUNCED_VOTERS_SHARE: Final = 0.5
 BOUNCE_S_MAX: Final = 0.004
-REWOUND_BLOCKS_MAX: Final = 4
 POISON_RETRY_S: Final = 0.01
-FORK_MISMATCH_POLL_S: Final = 0.05
 POISON_BLOCK_HASH: Final = b"\xee" * 32
 
 Undo = Callable[[], None]
@@ -46,6 +44,7 @@ class FaultInjector:
         self._skews = skews
         self._history = history
         self._wall_clock_s = skews[groups[0]][0]
+        self.operator = Operator(network, groups)
         self._bouncing = 0
         self._poisoning = False
         self._kinds: dict[str, Callable[[FaultPlan, str], Undo]] = {
@@ -58,8 +57,8 @@ class FaultInjector:
             faults.BRIDGE: self._bridge,
             faults.LOSSY_NETWORK: self._degrade_network,
             faults.BREAK_CONNECTIONS: self._break_connections,
-            faults.TRANSFER: self._transfer,
-            faults.REWIND: self._rewind,
+            faults.POWER_LOSS: self._lose_power,
+            faults.REPLACE_DISK: self._replace_disk,
             faults.POISON: self._seal_invalid_block,
             faults.LOSE_JOURNAL: self._lose_journal,
             faults.MAJORITY: self._kill_majority,
@@ -72,15 +71,6 @@ class FaultInjector:
             faults.BOUNCE_VOTERS: self._bounce_voters,
         }
 
-    def _leader(self) -> str:
-        leading = [
-            (conductor.raft.replicated_state.epoch, group)
-            for group in self._groups
-            if (conductor := self._network.slots[f"{group}/conductor"].component) is not None
-            and conductor.control.core.epoch is not None
-        ]
-        return max(leading)[1] if leading else self._groups[0]
-
     def _slots_of(self, plan: FaultPlan, group: str) -> list[str]:
         if plan.group in self._network.slots:
             return [plan.group]
@@ -90,17 +80,30 @@ class FaultInjector:
 
     def inject(self, number: int, plan: FaultPlan) -> None:
         """Inject a fault now and schedule its removal, recording both in the history."""
-        group = self._leader() if plan.group == faults.LEADER else plan.group
+        group = self.operator.leader() if plan.group == faults.LEADER else plan.group
         self._history.append(
             FaultInjected(self._network.clock.now, number, plan.kind, plan.component or plan.kind, group, 0)
         )
-        undo = self._kinds[plan.kind](plan, group)
 
-        def restore() -> None:
+        def restore(undo: Undo = lambda: None) -> None:
             undo()
             self._history.append(ActorRestored(self._network.clock.now, number, 0))
 
-        self._network.clock.after(plan.lasts_s, None, restore)
+        if plan.kind in self._kinds:
+            self._network.clock.after(plan.lasts_s, None, restore, self._kinds[plan.kind](plan, group))
+        else:
+            self.operator.start(self._operation(plan, group), restore)
+
+    def _operation(self, plan: FaultPlan, group: str) -> Coroutine[Any, Any, None]:
+        match plan.kind:
+            case faults.TRANSFER:
+                return self.operator.transfer(group)
+            case faults.REWIND:
+                return self.operator.rewind(plan.draw)
+            case faults.WRONG_VOTER:
+                return self.operator.add_wrong_voter(group)
+        method = "conductor_demoteVoter" if plan.kind == faults.DEMOTE else "conductor_removeServer"
+        return self.operator.change_member(method, group, plan.lasts_s, is_replaced=plan.kind == faults.REPLACE_GROUP)
 
     def _crash(self, plan: FaultPlan, group: str) -> Undo:
         return self._kill([self._network.slots[name] for name in self._slots_of(plan, group)])
@@ -184,7 +187,9 @@ class FaultInjector:
     def _bounce_voters(self, plan: FaultPlan, group: str) -> Undo:
         """Restart voters while two partitioned halves compete for the bridging member's persisted vote."""
         undo = self._cut(self._paths_between_halves(plan))
-        self._bounce(self._network.slots[f"{self._leader()}/conductor"])  # without the leader, one half has no majority
+        self._bounce(
+            self._network.slots[f"{self.operator.leader()}/conductor"]
+        )  # without the leader, one half has no majority
         self._bouncing += 1
 
         def end() -> None:
@@ -220,36 +225,15 @@ class FaultInjector:
         return undo
 
     def _miss_upgrade(self, plan: FaultPlan, group: str) -> Undo:
-        """Make a group miss an upgrade, which activates once its conductor has detected the mismatch."""
-        slots = [self._network.slots[f"{group}/{one}"] for one in ("op-node", "builder", "fallback-el")]
-        running = [slot.component for slot in slots]
-        if running[0] is not None:
-            running[0].server.methods["optimism_rollupConfig"] = _outdated_rollup_config
-        ended = False
-
-        def begin() -> None:
-            conductor = self._network.slots[f"{group}/conductor"].component
-            if ended or [slot.component for slot in slots] != running or None in running:
-                return  # a restarted process reads the new schedule
-            core = None if conductor is None else conductor.control.core
-            if (
-                core is None
-                or core.epoch is not None
-                or core.control.health.unhealthy_reason is not UnhealthyReason.OTHER_FORKS
-            ):
-                self._network.clock.after(FORK_MISMATCH_POLL_S, None, begin)
-                return
-            for client in running[1:]:
-                client.outdated = True
+        """Make a group's op-node report another upgrade schedule until it is restarted."""
+        slot = self._network.slots[f"{group}/op-node"]
+        if slot.component is not None:
+            slot.component.server.methods["optimism_rollupConfig"] = _outdated_rollup_config
 
         def undo() -> None:
-            nonlocal ended
-            ended = True
-            for slot in slots:
-                slot.kill()
-                slot.start()
+            slot.kill()
+            slot.start()
 
-        begin()
         return undo
 
     def _crash_at_stage(self, plan: FaultPlan, group: str) -> Undo:
@@ -275,21 +259,9 @@ class FaultInjector:
 
     def _degrade_network(self, plan: FaultPlan, group: str) -> Undo:
         hosts = [*self._groups, EDGE]
-        weather = PathImpairment(0.3 * plan.draw, 0.2 * plan.draw, 0.1 * plan.draw)
+        weather = PathImpairment(0.3 * plan.draw, 0.1 * plan.draw)
         self._network.impairments = {(one, two): weather for one in hosts for two in hosts if one != two}
         return self._network.impairments.clear
-
-    def _transfer(self, plan: FaultPlan, group: str) -> Undo:
-        slot = self._network.slots[f"{group}/conductor"]
-        if slot.process is not None and not slot.process.paused:
-            slot.process.spawn(_ignore_rejection(slot.component.rpc.transfer_leader()))
-        return lambda: None
-
-    def _rewind(self, plan: FaultPlan, group: str) -> Undo:
-        slot = self._network.slots[f"{group}/conductor"]
-        if slot.process is not None and not slot.process.paused:
-            slot.process.spawn(_rewind(slot.component, int(plan.draw * REWOUND_BLOCKS_MAX)))
-        return lambda: None
 
     def _seal_invalid_block(self, plan: FaultPlan, group: str) -> Undo:
         """Make the leader seal an invalid block once no block is open. Undoing the fault makes the leader rewind it."""
@@ -314,9 +286,9 @@ class FaultInjector:
     def _lose_journal(self, plan: FaultPlan, group: str) -> Undo:
         slot = self._network.slots[f"{group}/conductor"]
         undo = self._kill([slot])
-        rejoining = sum(self._network.slots[f"{each}/conductor"].disk.rejoining for each in self._groups)
-        if rejoining < len(self._groups) - len(self._groups) // 2 - 1:
-            slot.disk.lose()
+        segments = sorted((slot.disk.path / RAFT_DIRECTORY).glob("log-*.segment"))
+        if segments and self.operator.may_lose_journal(group):
+            segments[0].write_bytes(b"damaged")
         return undo
 
     def _kill_majority(self, plan: FaultPlan, group: str) -> Undo:
@@ -325,7 +297,26 @@ class FaultInjector:
         return self._kill([self._network.slots[f"{each}/{one}"] for each in chosen for one in faults.COMPONENTS])
 
     def _kill_all(self, plan: FaultPlan, group: str) -> Undo:
-        return self._kill([self._network.slots[f"{each}/{one}"] for each in self._groups for one in faults.COMPONENTS])
+        names = [f"{each}/{one}" for each in self._groups for one in faults.COMPONENTS]
+        edge = (*faults.PROXIES, *faults.RPC_NODES, faults.INGRESS) if plan.draw < 0.5 else ()
+        return self._kill([self._network.slots[name] for name in (*names, *edge)])
+
+    def _lose_power(self, plan: FaultPlan, group: str) -> Undo:
+        groups = self._groups if plan.draw < 0.5 else [group]
+        slots = [self._network.slots[f"{each}/{one}"] for each in groups for one in faults.COMPONENTS]
+        undo = self._kill(slots)
+        draw = self._network.clock.draw
+        for slot in slots:
+            if slot.disk is not None:
+                slot.disk.lose_power(partial(_chance, draw, self._network.clock.random.choice((0.0, 0.5, 0.9))))
+        return undo
+
+    def _replace_disk(self, plan: FaultPlan, group: str) -> Undo:
+        slots = [self._network.slots[name] for name in self._slots_of(plan, group)]
+        undo = self._kill(slots)
+        if group not in self._groups or self.operator.may_lose_journal(group):
+            replace_disks(slots)
+        return undo
 
     def _jump_clock(self, plan: FaultPlan, group: str) -> Undo:
         skew = self._skews[group]
@@ -349,22 +340,17 @@ class FaultInjector:
             slot.start()
 
 
+def _chance(draw: Callable[[], float], share: float) -> bool:
+    return draw() < share
+
+
 async def _outdated_rollup_config() -> dict[str, Any]:
     return {"regolith_time": 0}
 
 
-async def _ignore_rejection(command: Coroutine[Any, Any, Any]) -> None:
-    """Await an operator command and ignore an RPC error, which only the operator would see."""
+async def _rewind_head(conductor: Conductor) -> None:
     with suppress(RpcError):
-        await command
-
-
-async def _rewind(conductor: Conductor, blocks: int) -> None:
-    """Rewind by `blocks` blocks, like conductor_rewind. Zero discards only the open block."""
-    state = conductor.raft.replicated_state
-    target = state.sealed_block(state.head_number - blocks)
-    number, block_hash = state.head if target is None else (target.number, target.block_hash)
-    await _ignore_rejection(conductor.rewinds.rewind(number, data(block_hash), "an operator says so"))
+        await conductor.rewinds.rewind(conductor.raft.replicated_state.head_number - 1, None, "an operator says so")
 
 
 def _try_seal_poison(conductor: Conductor) -> bool:
@@ -389,6 +375,6 @@ def _try_seal_poison(conductor: Conductor) -> bool:
 def _try_rewind_poison(conductor: Conductor) -> bool:
     """Rewind the invalid block if it is the head. Return True once a leader has a different head."""
     if conductor.raft.replicated_state.head_hash == POISON_BLOCK_HASH:
-        asyncio.get_running_loop().create_task(_rewind(conductor, 1))
+        asyncio.get_running_loop().create_task(_rewind_head(conductor))
         return False
     return conductor.control.core.epoch is not None

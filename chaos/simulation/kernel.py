@@ -25,6 +25,21 @@ EVENTS_MAX = 1_000_000
 TASK_PRUNE_THRESHOLD = 64
 EPHEMERAL_PORT_FIRST = 32_768
 
+Override = tuple[object, str, Any]
+"""A module or a class, the name of one of its attributes, and the value that it has while the simulation runs."""
+
+
+class NullLogger:
+    """A logger that discards every message."""
+
+    def _discard(self, *_: object, **__: object) -> None:
+        pass
+
+    debug = info = warning = error = _discard
+
+
+NULL_LOGGER: Any = NullLogger()
+
 
 class Killed(BaseException):
     """Raised to unwind the current callback when the running process kills itself."""
@@ -93,6 +108,8 @@ class VirtualClock(asyncio.AbstractEventLoop):
         self.bug: BaseException | None = None
         """An unhandled exception from the simulated code, which ends the run."""
         self.processes: list[Process] = []
+        self.overrides: list[Override] = []
+        """The replacements that are in effect while this clock is the running loop."""
         self._soon: deque[tuple[Process | None, Callable[..., Any], tuple[Any, ...], Context | None]] = deque()
         self._sequence = 0
         self._task_numbers = count()
@@ -115,14 +132,20 @@ class VirtualClock(asyncio.AbstractEventLoop):
 
     @contextmanager
     def as_running_loop(self) -> Iterator[None]:
-        """Make this clock the result of `asyncio.get_running_loop()` within the context."""
+        """Make this clock the result of `asyncio.get_running_loop()`, and apply its overrides, within the context."""
         outside = _get_running_loop()
+        overrides = () if outside is self else self.overrides
+        originals = [(owner, name, vars(owner)[name]) for owner, name, _ in overrides]
+        for override in overrides:
+            setattr(*override)
         _set_running_loop(self)
         try:
             yield
         finally:
             self.current_process = None
             _set_running_loop(outside)
+            for original in originals:
+                setattr(*original)
 
     def _run(self, until: float) -> None:
         heap = self._heap
@@ -259,6 +282,13 @@ class VirtualClock(asyncio.AbstractEventLoop):
             self.bug = context["exception"]
 
 
+def running_process() -> Process:
+    """Return the simulated process whose code is running."""
+    clock = _get_running_loop()
+    assert isinstance(clock, VirtualClock) and clock.current_process is not None
+    return clock.current_process
+
+
 def _run_inline(future: asyncio.Future[Any], function: Callable[..., Any], arguments: tuple[Any, ...]) -> None:
     if future.cancelled():
         return
@@ -287,6 +317,8 @@ class Process:
         """The handlers that the process serves, by port."""
         self.on_fault_point: Callable[[str], None] | None = None
         """Callback invoked with the name of each fault point that the process reaches."""
+        self.on_sync: Callable[[int], None] = lambda descriptor: None
+        """Takes the place of `os.fsync`."""
         self.killing: Callable[[], AbstractContextManager[None]] = nullcontext
         """Creates the context in which the process's tasks are discarded when it is killed."""
         self._tasks: list[asyncio.Task[Any]] = []
@@ -367,8 +399,11 @@ class Process:
         self.ports.clear()
         tasks = self._tasks
         self._tasks = []
+        self.run_inside(self._clean_up, tasks)
+
+    def _clean_up(self, tasks: list[asyncio.Task[Any]]) -> None:
         with self.killing():
-            self.run_inside(_discard_tasks, tasks)
+            _discard_tasks(tasks)
 
 
 def _discard_tasks(tasks: list[asyncio.Task[Any]]) -> None:

@@ -12,7 +12,10 @@ from typing import Any, Final
 
 import msgspec
 
+from flashblocks.actors.builder.source import FlashblockSource
 from flashblocks.actors.conductor.actor import Conductor
+from flashblocks.actors.conductor.membership import MembershipRpc
+from flashblocks.actors.conductor.rewinds import RewindRpc
 from flashblocks.actors.rollup_boost.actor import RollupBoost
 from flashblocks.actors.websocket_proxy.actor import WebsocketProxy
 from flashblocks.chaos.checking.checker import (
@@ -26,14 +29,18 @@ from flashblocks.chaos.checking.checker import (
     STALE_EPOCH,
 )
 from flashblocks.chaos.simulation import schedule as faults
-from flashblocks.chaos.simulation.builder import SimulatedBuilder
 from flashblocks.chaos.simulation.cluster import NO_RECOVERY, ClusterParts, SimulationOptions
-from flashblocks.chaos.simulation.consensus import RaftVariant
 from flashblocks.chaos.simulation.evaluation import STALLED
+from flashblocks.chaos.simulation.raft_rules import TWO_LEADERS, UNFIT_VOTER
 from flashblocks.conductor.actions import PublishAction
 from flashblocks.conductor.flashblock_router import FlashblockRouter
 from flashblocks.conductor.proposals import COMMIT_S_MAX, NOT_LEADER, seal_with_payload_command
 from flashblocks.conductor.publishing import Publisher
+from flashblocks.execution.chain import persistence, recovery
+from flashblocks.execution.chain.flashblock_executor import FlashblockExecutor
+from flashblocks.raft import syncobj
+from flashblocks.raft.journal import Journal
+from flashblocks.raft.settings import RaftSettings, library_options
 from flashblocks.replicated_state.commands import Accepted, Append, Seal, SealWithPayload
 from flashblocks.replicated_state.state_machine import ApplyResult, OpenBlock, StateMachine
 from flashblocks.rollup_boost.block_registry import BlockRegistry
@@ -42,6 +49,7 @@ from flashblocks.rollup_boost.events import EngineTarget
 from flashblocks.websocket_proxy.events import FlashblockEvent
 from flashblocks.websocket_proxy.ordering import OrderSettings, StreamMerger
 from flashblocks.wire.engine import Envelope, ForkchoiceState, PayloadAttributes
+from flashblocks.wire.flashblock import Flashblock
 from flashblocks.wire.frames import FlashblockFrame, LeadershipFrame
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 from flashblocks.wire.payload_id import payload_id
@@ -83,9 +91,7 @@ def _unfence(conductor: Conductor) -> None:
     conductor.control.core.router.publisher = _UnfencedPublisher(conductor.settings.name)
 
 
-_Unfenced = ClusterParts(
-    variant=RaftVariant(forwards=True, state_machine=_UnfencedStateMachine), patches={"conductor": _unfence}
-)
+_Unfenced = ClusterParts(overrides=((syncobj, "StateMachine", _UnfencedStateMachine),), patches={"conductor": _unfence})
 
 
 # Publish before commit
@@ -113,10 +119,14 @@ _PublishBeforeCommit = ClusterParts(patches={"conductor": _replace_router(_Publi
 # Slow leader step-down, and votes that are not persisted
 
 
-_SlowFallback = ClusterParts(variant=RaftVariant(fallback_s=30.0))
+def _options_with_slow_fallback(settings: RaftSettings) -> dict[str, Any]:
+    return {**library_options(settings), "leaderFallbackTimeout": 30.0}
 
 
-_ForgetsVote = ClusterParts(variant=RaftVariant(forgets_vote=True))
+_SlowFallback = ClusterParts(overrides=((syncobj, "library_options", _options_with_slow_fallback),))
+
+
+_ForgetsVote = ClusterParts(overrides=((Journal, "getVotedForNodeId", lambda journal: None),))
 
 
 # A deposed leader that keeps publishing
@@ -174,13 +184,26 @@ def _drop_followed_flashblocks(boost: RollupBoost) -> None:
     boost.engine_server.methods[method] = drop_and_forward
 
 
-class _NonResumingBuilder(SimulatedBuilder):
-    resumes = False
+_start_build = FlashblockSource.start
+_apply_steps = FlashblockExecutor.apply_steps
+
+
+def _start_at_index_zero(source: FlashblockSource, identifier: bytes, *arguments: Any) -> None:
+    if source.core.payload_id != identifier:
+        source._live.follower._followed.pop(identifier, None)
+    _start_build(source, identifier, *arguments)
+
+
+def _apply_as_uncommitted(executor: FlashblockExecutor, flashblock: Flashblock, **options: Any) -> Any:
+    return _apply_steps(executor, flashblock, **{**options, "committed": False})
 
 
 _RestartsOpenBlock = ClusterParts(
-    variant=RaftVariant(state_machine=_OverwritingStateMachine),
-    builder=_NonResumingBuilder,
+    overrides=(
+        (syncobj, "StateMachine", _OverwritingStateMachine),
+        (FlashblockSource, "start", _start_at_index_zero),
+        (FlashblockExecutor, "apply_steps", _apply_as_uncommitted),
+    ),
     patches={"rollup-boost": _drop_followed_flashblocks},
     upstream_op_nodes_only=True,
 )
@@ -221,7 +244,7 @@ def _seal_unchecked(conductor: Conductor) -> None:
 
 
 _UncheckedSeal = ClusterParts(
-    variant=RaftVariant(state_machine=_UncheckedSealStateMachine),
+    overrides=((syncobj, "StateMachine", _UncheckedSealStateMachine),),
     patches={"rollup-boost": _return_fallback_payload, "conductor": _seal_unchecked},
 )
 
@@ -279,12 +302,48 @@ class _UnannouncedRewindRouter(FlashblockRouter):
 _UnannouncedRewind = ClusterParts(patches={"conductor": _replace_router(_UnannouncedRewindRouter)})
 
 
+# A rewind that is committed whether or not the execution clients can follow it
+
+
+async def _any_block_is_possible(rewinds: RewindRpc, number: int, *_: object) -> int:
+    return number
+
+
+_UncheckedRewind = ClusterParts(
+    overrides=(
+        (RewindRpc, "_oldest_possible", _any_block_is_possible),
+        (persistence, "REWIND_BLOCKS_MAX", 0),
+        (recovery, "REWIND_BLOCKS_MAX", 0),
+    )
+)
+
+
+# Votes for members that are absent, or on a discarded branch
+
+
+async def _add_voter_at_once(membership: MembershipRpc, name: str, address: str, version: int = 0) -> None:
+    await membership._set_member(name, address, voter=True)
+
+
+_UncheckedVoter = ClusterParts(overrides=((MembershipRpc, "add_voter", _add_voter_at_once),))
+
+_sync_problem = MembershipRpc._sync_problem
+
+
+def _height_problem(membership: MembershipRpc, *arguments: Any) -> str:
+    problem = _sync_problem(membership, *arguments)
+    return "" if "committed chain" in problem else problem
+
+
+_HeightOnly = ClusterParts(overrides=((MembershipRpc, "_sync_problem", _height_problem),))
+
+
 _FAILOVER_FAULTS: Final = SimulationOptions(kinds=(faults.TRANSFER, faults.CRASH, faults.HANG))
 _ISOLATION_FAULTS: Final = SimulationOptions(kinds=(faults.PARTITION, faults.MUTE, faults.HANG))
 
 MUTANTS: Final[dict[str, Mutant]] = {
     "no-fence": Mutant(
-        "neither the state machine nor the publisher checks epochs, and followers forward commands to the leader",
+        "neither the state machine nor the publisher checks epochs",
         (STALE_EPOCH,),
         _Unfenced,
         _FAILOVER_FAULTS,
@@ -302,8 +361,8 @@ MUTANTS: Final[dict[str, Mutant]] = {
         SimulationOptions(kinds=(faults.DEAF,), lasts_s=8.0),
     ),
     "forgets-vote": Mutant(
-        "a member loses its term and vote when it restarts (PySyncObj 0.3.14)",
-        (EQUIVOCATION, FORK),
+        "a member forgets its vote when it restarts (PySyncObj 0.3.14)",
+        (TWO_LEADERS, EQUIVOCATION, FORK),
         _ForgetsVote,
         SimulationOptions(kinds=(faults.BOUNCE_VOTERS,)),
     ),
@@ -343,5 +402,23 @@ MUTANTS: Final[dict[str, Mutant]] = {
         (GAP, DUPLICATE, EQUIVOCATION, LOST_FLASHBLOCK),
         _UnannouncedRewind,
         SimulationOptions(kinds=(faults.REWIND,)),
+    ),
+    "deep-rewind": Mutant(
+        "a rewind is committed although no execution client can rebuild the target's state",
+        (NO_RECOVERY, STALLED),
+        _UncheckedRewind,
+        SimulationOptions(),
+    ),
+    "unchecked-voter": Mutant(
+        "a member votes at once, even if nothing listens at its address",
+        (UNFIT_VOTER,),
+        _UncheckedVoter,
+        SimulationOptions(),
+    ),
+    "height-only": Mutant(
+        "a member counts as in sync if its head is high enough, even on a discarded branch",
+        (UNFIT_VOTER,),
+        _HeightOnly,
+        SimulationOptions(),
     ),
 }

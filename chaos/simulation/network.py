@@ -1,8 +1,8 @@
-"""The in-memory network: calls, links, lifelines and datagrams between simulated processes, with their failures.
+"""The in-memory network: calls, links and lifelines between simulated processes, with their failures.
 
 The hosts are the groups and the edge (proxies, rpc-node, clients). Nothing is lost within a host. Between hosts, a
-datagram may be lost, duplicated, delayed or reordered, and a call may be lost or get a late response. A link preserves
-order like TCP, stalls while its path is cut, and breaks after LINK_SILENCE_S without contact.
+call may be lost or get a late response. A link preserves order like TCP, retransmits what is lost, stalls while its
+path is cut, and breaks after LINK_SILENCE_S without contact.
 """
 
 from __future__ import annotations
@@ -10,10 +10,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Coroutine
 from types import CoroutineType
-from typing import Any
+from typing import Any, NamedTuple
 
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.chaos.simulation.kernel import Process, VirtualClock, fail_future, resolve_future
+from flashblocks.execution.chain.persistence import REWOUND_BELOW_OLDEST_STATE
+from flashblocks.execution.chain.store import StoreCorrupt
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 
 LOCAL_S_MIN = 0.0002
@@ -23,6 +25,8 @@ REMOTE_S_SPREAD = 0.0016
 STRAGGLER_SHARE = 0.01
 STRAGGLER_S_MAX = 0.040
 LINK_SILENCE_S = 3.0
+RETRANSMIT_S = 0.2
+RESTART_S = 0.3
 LINK_RETRY_S_FIRST = 0.05
 LINK_RETRY_S_MAX = 0.5
 LIFELINE_RETRY_S_MIN = 0.02
@@ -36,15 +40,11 @@ def split_url(url: str) -> tuple[str, str]:
     return slot, rest.partition("/")[0].partition("?")[0]
 
 
-class PathImpairment:
-    """Loss probability, duplication probability and extra delay on the path from one host to another."""
+class PathImpairment(NamedTuple):
+    """Loss probability and extra delay on the path from one host to another."""
 
-    __slots__ = ("delay_s_max", "duplicate_share", "loss_share")
-
-    def __init__(self, loss_share: float, duplicate_share: float, delay_s_max: float) -> None:
-        self.loss_share = loss_share
-        self.duplicate_share = duplicate_share
-        self.delay_s_max = delay_s_max
+    loss_share: float
+    delay_s_max: float
 
 
 class ComponentSlot:
@@ -60,7 +60,8 @@ class ComponentSlot:
         self._factory = factory
         self.process: Process | None = None
         self.component: Any = None
-        self.wanted = True
+        self.exits = 0
+        """How often the component has exited to have its store repaired."""
 
     def start(self) -> None:
         """Start the component from its disk, unless it is already running."""
@@ -74,7 +75,19 @@ class ComponentSlot:
         self.component = self._factory(process, self.disk)
         startup = self.component.start()
         if type(startup) is CoroutineType:
-            process.spawn(_run_component(startup, self.component))
+            process.spawn(self._run_component(startup, self.component))
+
+    async def _run_component(self, startup: Coroutine[Any, Any, None], component: Any) -> None:
+        """Run a component as `actors.component.process` does. Restart it, as Ray does, if it asks for a repair."""
+        try:
+            await startup
+            await component.run()
+        except* StoreCorrupt as errors:
+            if not all(REWOUND_BELOW_OLDEST_STATE in str(error) for error in errors.exceptions):
+                raise
+            self.exits += 1
+            self._network.clock.after(0.0, None, self.kill)
+            self._network.clock.after(RESTART_S, None, self.start)
 
     def kill(self) -> None:
         """Kill the component's process, like SIGKILL."""
@@ -97,26 +110,17 @@ class ComponentSlot:
             self.process.wake()
 
 
-async def _run_component(startup: Coroutine[Any, Any, None], component: Any) -> None:
-    """Start and run a production component, as `flashblocks.actors.component.process` does."""
-    await startup
-    await component.run()
-
-
 class Network:
     """The simulated network, which carries all traffic between component slots and applies network faults."""
 
-    def __init__(self, clock: VirtualClock, *, encodes_json: bool = False) -> None:
+    def __init__(self, clock: VirtualClock) -> None:
         self.clock = clock
-        self.encodes_json = encodes_json
-        """Whether JSON-RPC values are encoded and decoded, as on a socket. Passing the objects is faster."""
         self.slots: dict[str, ComponentSlot] = {}
         self.cut: dict[tuple[str, str], float] = {}
         self.impairments: dict[tuple[str, str], PathImpairment] = {}
         self.connections: dict[Connection, None] = {}
         self._lifelines: dict[str, list[tuple[Process, Callable[[bool], None], list[bool]]]] = {}
         self._serving: dict[Process, dict[_Call, None]] = {}
-        self.lost = self.duplicated = self.delivered = 0
 
     def add(self, name: str, host: str, factory: Callable[[Process, Any], Any], disk: Any = None) -> ComponentSlot:
         """Register a component on `host`. `factory(process, disk)` creates the component on every start."""
@@ -167,42 +171,10 @@ class Network:
         for path in list(self.cut):
             self.restore_path(*path)
 
-    # Datagrams
-
-    def post(self, source: Process, slot: str, method: str, *arguments: Any) -> None:
-        """Send a datagram, which may be lost or duplicated."""
-        target = self.slots[slot]
-        path = (source.host, target.host)
-        if path in self.cut or not source.alive:
-            self.lost += 1
-            return
-        impairment = self.impairments.get(path) if self.impairments else None
-        if impairment is not None:
-            if self.clock.draw() < impairment.loss_share:
-                self.lost += 1
-                return
-            if self.clock.draw() < impairment.duplicate_share:
-                self.duplicated += 1
-                self.clock.after(self.delay_s(*path), None, self._arrive, target, method, arguments)
-        self.clock.after(self.delay_s(*path), None, self._arrive, target, method, arguments)
-
-    def _arrive(self, target: ComponentSlot, method: str, arguments: tuple[Any, ...]) -> None:
-        process = target.process
-        if process is None:
-            return
-        handler = process.ports.get(method) or getattr(target.component, method, None)
-        if handler is None:
-            return  # the component is still starting
-        self.delivered += 1
-        if process.paused or process.slow_s:
-            self.clock.at(self.clock.now, process, handler, *arguments)
-        else:
-            process.run_inside(handler, *arguments)
-
     # Calls
 
-    def call(self, caller: Process, slot: str, method: str, *arguments: Any, timeout_s: float) -> asyncio.Future[Any]:
-        """Call a component's port or method.
+    def call(self, caller: Process, slot: str, port: str, *arguments: Any, timeout_s: float) -> asyncio.Future[Any]:
+        """Call a component's port.
 
         The future gives the result, RpcRejected, or RpcNoResponse by `timeout_s`.
         """
@@ -210,20 +182,21 @@ class Network:
         future = self.clock.create_future()
         self.clock.after(timeout_s, caller, _time_out, future)
         path = (caller.host, target.host)
-        if path in self.cut or not caller.alive or self._should_drop(path):
+        if path in self.cut or not caller.alive or self.is_lost(path):
             return future
-        call = _Call(self, caller, target, method, arguments, future)
+        call = _Call(self, caller, target, port, arguments, future)
         self.clock.after(self.delay_s(*path), None, call.arrive)
         return future
 
-    def _should_drop(self, path: tuple[str, str]) -> bool:
+    def is_lost(self, path: tuple[str, str]) -> bool:
+        """Return whether the next packet on a path is lost."""
         impairment = self.impairments.get(path) if self.impairments else None
         return impairment is not None and self.clock.draw() < impairment.loss_share
 
     def reply(self, target: ComponentSlot, caller: Process, function: Callable[..., Any], *arguments: Any) -> None:
         """Deliver a response to the caller, unless the return path is cut or drops it."""
         path = (target.host, caller.host)
-        if path not in self.cut and not self._should_drop(path):
+        if path not in self.cut and not self.is_lost(path):
             self.clock.after(self.delay_s(*path), caller, function, *arguments)
 
     def serving(self, process: Process) -> dict[_Call, None]:
@@ -294,21 +267,21 @@ def _time_out(future: asyncio.Future[Any]) -> None:
 
 
 class _Call:
-    __slots__ = ("_arguments", "_method", "_network", "_target", "caller", "future")
+    __slots__ = ("_arguments", "_network", "_port", "_target", "caller", "future")
 
     def __init__(
         self,
         network: Network,
         caller: Process,
         target: ComponentSlot,
-        method: str,
+        port: str,
         arguments: tuple[Any, ...],
         future: asyncio.Future[Any],
     ) -> None:
         self._network = network
         self.caller = caller
         self._target = target
-        self._method = method
+        self._port = port
         self._arguments = arguments
         self.future = future
 
@@ -324,7 +297,7 @@ class _Call:
             process.run_inside(self._serve, process)
 
     def _serve(self, process: Process) -> None:
-        handler = process.ports.get(self._method) or getattr(self._target.component, self._method, None)
+        handler = process.ports.get(self._port)
         if handler is None:
             self._end(process, fail_future, RpcNoResponse("connection refused"))
             return
@@ -347,7 +320,8 @@ class _Call:
         except (RpcRejected, RpcNoResponse) as error:
             self._end(process, fail_future, RpcRejected(SERVER_ERROR, str(error)))
         except Exception as error:
-            process.clock.bug = error
+            if process.alive:  # otherwise it comes from cleanup code that awaited while the process was killed
+                process.clock.bug = error
         else:
             self._end(process, resolve_future, result)
 
@@ -366,9 +340,7 @@ class Connection:
     frames = True
     """Every simulated peer uses the binary frame protocol."""
 
-    def __init__(
-        self, network: Network, client: Process, server: Process, endpoint: Any, link: ReconnectingLink
-    ) -> None:
+    def __init__(self, network: Network, client: Process, server: Process, endpoint: Any, link: Any) -> None:
         self.network = network
         self.client = client
         self.server = server
@@ -386,7 +358,10 @@ class Connection:
         if self.broken or not source.alive:
             return
         clock = self.network.clock
-        due = max(self._due[to_client], clock.now + self.network.delay_s(source.host, target.host))
+        delay_s = self.network.delay_s(source.host, target.host)
+        if self.network.is_lost((source.host, target.host)):
+            delay_s += RETRANSMIT_S
+        due = max(self._due[to_client], clock.now + delay_s)
         self._due[to_client] = due
         clock.at(due, target, self._deliver, to_client, message)
 
@@ -434,7 +409,7 @@ class Connection:
 
 
 class ReconnectingLink:
-    """A client's link to a component (`slot` or `slot:port`) that reconnects automatically with backoff."""
+    """A client's link to `slot:port`, which reconnects automatically with backoff."""
 
     def __init__(
         self,
@@ -502,10 +477,9 @@ class ReconnectingLink:
         server.run_inside(endpoint.on_peer, self.connection, self._start())
 
     def _endpoint_of(self, server: Process | None) -> Any:
-        """Return the handler that accepts connections: the port's server, or the component itself for a model."""
         if server is None or not server.alive or server.paused:
             return None
-        return server.ports.get(self._port) if self._port else self.slot.component
+        return server.ports.get(self._port)
 
     def on_connection_lost(self, connection: Connection) -> None:
         """Handle a broken connection and schedule a reconnect."""

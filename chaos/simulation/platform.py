@@ -16,7 +16,7 @@ from typing import Any
 import orjson
 
 from flashblocks.actors.links.jsonrpc.caller import CALLER, Caller
-from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
+from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import ExecutionPeers
 from flashblocks.actors.links.jsonrpc.payload_backfill import PayloadBackfill
 from flashblocks.actors.links.jsonrpc.server import Method, Post, Probes, WebSocketEndpoint
@@ -29,14 +29,12 @@ from flashblocks.chaos.simulation.network import Connection, Network, Reconnecti
 from flashblocks.tracing.logs import Logger
 from flashblocks.tracing.stages import StageRecorder
 from flashblocks.tracing.tracer import noop_tracer
-from flashblocks.wire.engine import Envelope
 from flashblocks.wire.frames import Frame
 from flashblocks.wire.hexadecimal import WireError
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, METHOD_NOT_FOUND, RpcError, error_response, result_response
 from flashblocks.wire.jwt import bearer_header
 from flashblocks.wire.keys import Secret
 
-PEER_CALL_S_MAX = 0.5
 CALLER_HEADERS = ("x-forwarded-for", "traceparent", "authorization", "user-agent")
 NO_STAGES = StageRecorder(noop_tracer())
 
@@ -53,9 +51,7 @@ def create_platform(
         frame_client=partial(FrameClient, network, process),
         frame_server=partial(FrameServer, network, process),
         lifeline=partial(Lifeline, network, process),
-        backfill=partial(Backfill, rpc_client, process)
-        if network.encodes_json
-        else partial(ModelBackfill, network, process),
+        backfill=partial(Backfill, rpc_client, process),
         forwarding_client=partial(SimulatedForwardingClient, network, process),
         monotonic=process.clock.time,
         cpu_time=process.clock.time,
@@ -67,8 +63,8 @@ def create_platform(
     )
 
 
-def _over_the_wire(network: Network, value: Any) -> Any:
-    return orjson.loads(orjson.dumps(value)) if network.encodes_json else value
+def _over_the_wire(value: Any) -> Any:
+    return orjson.loads(orjson.dumps(value))
 
 
 class RpcClient:
@@ -99,17 +95,13 @@ class RpcClient:
         """Call a method and return its result. Raises RpcRejected or RpcNoResponse."""
         if method in self._unknown:
             raise RpcRejected(METHOD_NOT_FOUND, f"the method {method} does not exist/is not available")
-        return await self._request(
-            timeout_s, "call", method, _over_the_wire(self._network, params), self._caller(headers)
-        )
+        return await self._request(timeout_s, "call", method, _over_the_wire(params), self._caller(headers))
 
     async def post_json(
         self, request: Any, timeout_s: float | None = None, headers: dict[str, str] | None = None
     ) -> Any:
         """Send a batch request and return the responses."""
-        return await self._request(
-            timeout_s, "batch", _over_the_wire(self._network, request), (), self._caller(headers)
-        )
+        return await self._request(timeout_s, "batch", _over_the_wire(request), (), self._caller(headers))
 
     async def post_binary(
         self, path: str, body: bytes, timeout_s: float | None = None, headers: dict[str, str] | None = None
@@ -219,7 +211,7 @@ class RpcServer:
         if kind == "post":
             return await self._post(request, *params)
         result = await (self._batch(request) if kind == "batch" else self.call(request, params))
-        return _over_the_wire(self._network, result)
+        return _over_the_wire(result)
 
     async def _post(self, path: str, body: bytes) -> bytes:
         if path not in self._posts:
@@ -385,26 +377,3 @@ class Backfill(PayloadBackfill):
     def __init__(self, rpc_client: Any, process: Process, urls: list[str], log: Logger) -> None:
         super().__init__([], log)
         self._peers = ExecutionPeers(urls, rpc_client, process.clock.time)
-
-
-class ModelBackfill:
-    """Source of blocks from modelled execution clients, whose blocks are objects without an encoding."""
-
-    def __init__(self, network: Network, process: Process, urls: list[str], log: Logger) -> None:
-        self._network = network
-        self._process = process
-        self._slots = [url.rpartition(":")[0] for url in urls]
-
-    async def fetch(self, number: int) -> Envelope | None:
-        """Return the payload of block `number`, or None if no peer currently has it."""
-        for slot in self._slots:
-            try:
-                block = await self._network.call(self._process, slot, "block", number, timeout_s=PEER_CALL_S_MAX)
-            except (RpcRejected, RpcNoResponse):
-                continue
-            if block.envelope is not None:
-                return block.envelope  # type: ignore[no-any-return]
-        return None
-
-    async def close(self) -> None:
-        """Do nothing; the simulated source holds no connection."""

@@ -38,6 +38,12 @@ STAGE = "stage"
 NO_BUILDERS = "no-builders"
 WRONG_ROOTS = "lie"
 OUTDATED = "outdated"
+POWER_LOSS = "power"
+REPLACE_DISK = "new-disk"
+DEMOTE = "demote"
+REMOVE = "remove"
+REPLACE_GROUP = "new-group"
+WRONG_VOTER = "wrong-voter"
 
 STAGES: Final = tuple(FAULT_POINTS)
 """The fault points at which a commit can be interrupted."""
@@ -50,26 +56,32 @@ KINDS: Final = {
     DEAF: "one group's inbound traffic from the other groups is dropped",
     MUTE: "one group's outbound traffic to the other groups is dropped",
     BRIDGE: "the groups are split into two halves, with one bridging group that reaches both",
-    LOSSY_NETWORK: "messages between groups are lost, duplicated and delayed",
+    LOSSY_NETWORK: "messages between groups are lost and delayed",
     BREAK_CONNECTIONS: "every WebSocket of a component breaks",
     TRANSFER: "an operator transfers leadership",
-    REWIND: "an operator rewinds the chain by a few blocks or discards the open block",
+    REWIND: "an operator rewinds the chain by any number of blocks, or discards the open block",
     POISON: "an invalid block is sealed, and the chain halts until an operator rewinds it",
     LOSE_JOURNAL: "a conductor is killed and its journal is damaged",
     MAJORITY: "a majority of the groups is killed and later restarted; the chain must halt meanwhile",
-    KILL_ALL: "all groups are killed at once and later restarted",
+    KILL_ALL: "all groups, and in half of the cases the edge too, are killed at once and later restarted",
     CLOCK: "the wall clock of one group jumps by up to two seconds",
     NO_BUILDERS: "the builders of all groups are killed, so the fallback ELs must build",
-    OUTDATED: "a network upgrade activates while one group has the old schedule until it is restarted",
+    OUTDATED: "one group has another schedule of network upgrades until it is restarted",
     WRONG_ROOTS: "a builder publishes flashblocks whose roots differ from its execution result",
     STAGE: "the leader's conductor or op-node dies at one stage of a commit",
     BOUNCE_VOTERS: "the leader is killed, the groups are split in two, and members restart right after voting",
+    POWER_LOSS: "one group or all of them lose power, and with it some or all of their unsynced writes",
+    REPLACE_DISK: "a component or a whole group is killed, and restarted with an empty disk",
+    DEMOTE: "an operator makes a voter a non-voter, and later promotes it",
+    REMOVE: "an operator removes a member, which keeps running, and later adds it again",
+    REPLACE_GROUP: "an operator removes a group, and later adds a new one with empty disks",
+    WRONG_VOTER: "an operator tries to add a voter at a wrong port",
 }
 """The description of every fault kind."""
 
 WEIGHTS: Final = {
-    CRASH: 8,
-    HANG: 5,
+    CRASH: 20,
+    HANG: 7,
     SLOW: 2,
     PARTITION: 4,
     DEAF: 2,
@@ -78,38 +90,32 @@ WEIGHTS: Final = {
     LOSSY_NETWORK: 3,
     BREAK_CONNECTIONS: 3,
     TRANSFER: 4,
-    REWIND: 3,
+    REWIND: 12,
     POISON: 1,
     LOSE_JOURNAL: 1,
     MAJORITY: 1,
-    KILL_ALL: 1,
+    KILL_ALL: 2,
     CLOCK: 1,
     BOUNCE_VOTERS: 1,
     STAGE: 4,
     NO_BUILDERS: 2,
     WRONG_ROOTS: 2,
-    OUTDATED: 2,
+    OUTDATED: 1,
+    POWER_LOSS: 5,
+    REPLACE_DISK: 6,
+    DEMOTE: 2,
+    REMOVE: 4,
+    REPLACE_GROUP: 4,
+    WRONG_VOTER: 1,
 }
 
 LEADER: Final = "leader"
 """Placeholder group name for whichever group leads when the fault starts."""
 
-
-class FaultMix(msgspec.Struct, frozen=True):
-    """The weight of each fault kind, and the targets of process faults. A repeated target is more likely."""
-
-    weights: dict[str, int]
-    components: tuple[str, ...]
-    edge_components: tuple[str, ...]
-
-
-MODEL_MIX: Final = FaultMix(WEIGHTS, (*COMPONENTS, *COMPONENTS, GROUP, ANY_EDGE), (*PROXIES, "rpc-node"))
-REAL_EXECUTION_MIX: Final = FaultMix(
-    WEIGHTS | {CRASH: 36, HANG: 8, REWIND: 12},
-    (*COMPONENTS, "builder", "fallback-el", GROUP, *[ANY_EDGE] * 8),
-    (*PROXIES, *RPC_NODES, *RPC_NODES, INGRESS, INGRESS, INGRESS),
-)
-"""Favours what the models cannot show: restarts from stored data, combined with rewinds."""
+# The targets of process faults. A repeated target is more likely.
+TARGETS: Final = (*COMPONENTS, *COMPONENTS, "builder", "fallback-el", GROUP, GROUP, *[ANY_EDGE] * 6)
+EDGE_TARGETS: Final = (*PROXIES, *RPC_NODES, *RPC_NODES, INGRESS, INGRESS, INGRESS)
+DISK_TARGETS: Final = ("conductor", "builder", "fallback-el", GROUP, GROUP, ANY_EDGE)
 
 
 class FaultPlan(msgspec.Struct, frozen=True):
@@ -135,24 +141,23 @@ def random_schedule(
     begin_s: float,
     end_s: float,
     count: int,
-    mix: FaultMix = MODEL_MIX,
 ) -> list[FaultPlan]:
     """Return `count` random faults that start between `begin_s` and `end_s`, sorted by time."""
-    weights = [mix.weights[kind] for kind in kinds]
+    weights = [WEIGHTS[kind] for kind in kinds]
     moments = sorted(begin_s + (end_s - begin_s) * random.random() for _ in range(count))
     return [
-        _random_fault(random, groups, kind, at, mix)
+        _random_fault(random, groups, kind, at)
         for at, kind in zip(moments, random.choices(kinds, weights, k=count), strict=True)
     ]
 
 
-def _random_fault(random: Random, groups: Sequence[str], kind: str, at: float, mix: FaultMix) -> FaultPlan:
+def _random_fault(random: Random, groups: Sequence[str], kind: str, at: float) -> FaultPlan:
     group = LEADER if random.random() < 0.65 else random.choice(groups)
     component = ""
-    if kind in (CRASH, HANG, SLOW, BREAK_CONNECTIONS):
-        component = random.choice(mix.components)
+    if kind in (CRASH, HANG, SLOW, BREAK_CONNECTIONS, REPLACE_DISK):
+        component = random.choice(DISK_TARGETS if kind == REPLACE_DISK else TARGETS)
         if component == ANY_EDGE:
-            group = random.choice(mix.edge_components)
+            group = random.choice(RPC_NODES if kind == REPLACE_DISK else EDGE_TARGETS)
             component = ""
     lasts_s = round(random.choice((0.02, 0.1, 0.3, 0.6, 1.2, 2.5)) * (0.5 + random.random()), 3)
     return FaultPlan(round(at, 4), kind, group, component, lasts_s, round(random.random(), 6))

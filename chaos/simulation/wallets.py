@@ -23,8 +23,8 @@ from flashblocks.chaos.history import (
     TransactionPreconfirmed,
     TransactionSent,
 )
-from flashblocks.chaos.simulation.edge import EventRecorder
 from flashblocks.chaos.simulation.network import Network, split_url
+from flashblocks.chaos.simulation.observer import EventRecorder
 from flashblocks.execution.accounts import TEST_ACCOUNTS, FundedAccount
 from flashblocks.execution.block.genesis import DEFAULT_CHAIN_ID
 from flashblocks.execution.primitives.signing import sign_transaction

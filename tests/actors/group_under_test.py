@@ -2,7 +2,7 @@
 
 By default it uses real sockets and real Raft nodes. A stall can then fail a health check and move leadership, so tests
 assert only eventual outcomes or pass the idle clock's `platform=`. With `world=`, the cluster runs on the virtual clock
-and the simulator's Raft model, and needs at least three groups.
+and the in-memory network.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ import asyncio
 import json
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -22,16 +23,16 @@ from flashblocks.actors.links.jsonrpc.client import RpcClient
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.actors.op_node.actor import OpNode
 from flashblocks.actors.op_node.actor import Settings as OpNodeSettings
-from flashblocks.chaos.simulation.consensus import GENESIS_HASH, RaftVariant, SimulatedJournal, SimulatedRaftNode
+from flashblocks.chaos.simulation.data_directory import DataDirectory
 from flashblocks.chaos.simulation.kernel import Process
 from flashblocks.chaos.simulation.platform import create_platform
-from flashblocks.chaos.simulation.raft_disk import RaftDisk
-from flashblocks.replicated_state.commands import Command
-from flashblocks.replicated_state.state import ReplicatedState
+from flashblocks.chaos.simulation.raft_node import SimulatedRaftNode
 from flashblocks.wire.frames import FlashblockFrame, Frame
 from tests.actors.rollup_boost.scripted_boost import ScriptedBoost
 from tests.ports import free_ports
 from tests.virtual_clock import LOCALHOST, World
+
+GENESIS_HASH = bytes(31) + b"\x01"
 
 
 class RunningComponent:
@@ -97,7 +98,7 @@ class Group:
             rpc_port=c.rpc_ports[i],
             ws_port=c.ws_ports[i],
             raft_port=c.raft_ports[i],
-            raft_peers={f"sequencer-{n}": f"127.0.0.1:{port}" for n, port in enumerate(c.raft_ports)},
+            raft_peers={each.name: f"{each.host('conductor')}:{c.raft_ports[each.index]}" for each in c.groups},
             raft_password_path=str(c.directory / "password"),
             peer_urls={group.name: group.conductor_url for group in c.groups},
             op_node_url=self.op_node_url,
@@ -180,21 +181,14 @@ class Group:
         return self.cluster.platform.rpc_client(self.op_node_url)
 
 
-class RaftModel(SimulatedRaftNode):
-    """The simulator's Raft node, plus the method that `conductor_overrideLeader` needs."""
-
-    async def state_and_unapplied_commands(self) -> tuple[ReplicatedState, list[Command]]:
-        unapplied = self.disk.log[self.applied + 1 - self.disk.first :]
-        return self.replicated_state, [command for _, command in unapplied if command is not None]
-
-
 class VirtualGroup(Group):
     """A group whose conductor and op-node are simulated processes."""
 
     def __init__(self, index: int, cluster: Cluster, world: World) -> None:
         super().__init__(index, cluster)
         self._world = world
-        self._conductor_slot = world.network.add(self.host("conductor"), LOCALHOST, self._new_conductor, RaftDisk())
+        disk = DataDirectory(cluster.directory / self.name)
+        self._conductor_slot = world.network.add(self.host("conductor"), LOCALHOST, self._new_conductor, disk)
         self._op_node_slot = world.network.add(self.host("op-node"), LOCALHOST, self._new_op_node)
 
     def host(self, component: str) -> str:
@@ -203,10 +197,9 @@ class VirtualGroup(Group):
     def _platform_of(self, process: Process) -> Platform:
         return create_platform(self._world.network, process, [self._world.time() - self._world.clock.now])
 
-    def _new_conductor(self, process: Process, disk: RaftDisk) -> Conductor:
-        names = [group.name for group in self.cluster.groups]
-        raft = RaftModel(self._world.network, process, self.name, names, disk, RaftVariant())
-        return Conductor(self.settings, self.log, self._platform_of(process), SimulatedJournal(raft))
+    def _new_conductor(self, process: Process, disk: DataDirectory) -> Conductor:
+        create_raft = partial(SimulatedRaftNode, self._world.network, process)
+        return disk.open(process, partial(Conductor, self.settings, self.log, self._platform_of(process), create_raft))
 
     def _new_op_node(self, process: Process, _: None) -> OpNode:
         return OpNode(self.op_node_settings, self.log, self._platform_of(process))

@@ -253,7 +253,7 @@ class ForwardingEndpoint:
         self._on_batch = on_batch
         self._secret = secret
         self._dropped = dropped
-        self._links: set[_OutcomeWriter] = set()
+        self._links: dict[_OutcomeWriter, None] = {}  # ordered, so that a simulation replays exactly
 
     def notify_dropped(self, tx_hash: bytes, reason: str) -> None:
         """Notify all connected clients that a transaction was dropped. Later clients are sent `dropped()` instead."""
@@ -269,7 +269,7 @@ class ForwardingEndpoint:
         """Receive transactions until the client disconnects."""
         authorization = authenticate(self._secret, request.headers.get("Authorization"), time.time())
         outcome_writer = _OutcomeWriter(websocket)
-        self._links.add(outcome_writer)
+        self._links[outcome_writer] = None
         outcome_writer.add_dropped(self._dropped())
         writer = asyncio.create_task(outcome_writer.write())
         try:
@@ -291,7 +291,7 @@ class ForwardingEndpoint:
                     return
                 await self._on_batch(batch, authorization is not None, outcome_writer.add)
         finally:
-            self._links.discard(outcome_writer)
+            del self._links[outcome_writer]
             writer.cancel()
             await asyncio.gather(writer, return_exceptions=True)
 

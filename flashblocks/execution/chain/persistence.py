@@ -82,7 +82,7 @@ class ChainPersistence:
         self,
         store: ChainStore,
         *,
-        checkpoint_every_blocks: int = CHECKPOINT_EVERY_BLOCKS,
+        checkpoint_every_blocks: int | None = None,
         archive: bool = False,
         keep_blocks: int = 0,
         background: Background | None = None,
@@ -103,6 +103,7 @@ class ChainPersistence:
         """Set by the owner if the store is intact but cannot follow the chain. `maintain` treats that as damage."""
         self._retention = Retention(archive, keep_blocks)
         self._background = background
+        checkpoint_every_blocks = checkpoint_every_blocks or CHECKPOINT_EVERY_BLOCKS
         if keep_blocks:
             checkpoint_every_blocks = min(checkpoint_every_blocks, max(PRUNE_EVERY_BLOCKS_MIN, keep_blocks // 4))
         # Jitter the interval, so that the clients on one machine do not all write at the same moment.

@@ -10,7 +10,7 @@ from flashblocks.actors.conductor import rewinds
 from flashblocks.actors.execution.sync import state_sync
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import OLDEST_STATE_METHOD
-from flashblocks.chaos.simulation.real_execution import RealExecution
+from flashblocks.chaos.simulation.execution import ExecutionLayer
 from flashblocks.execution.chain import chain as chain_module
 from flashblocks.execution.chain import checkpoints, persistence, pruning, sync_pivot
 from flashblocks.execution.chain.persistence import ChainPersistence
@@ -41,7 +41,7 @@ def small_limits(monkeypatch):
 
 def prune(monkeypatch, *prefixes):
     """Make these clients prune without waiting for finality, so that they lack states as after a state sync."""
-    add = RealExecution._add
+    add = ExecutionLayer._add
 
     def add_pruned(self, name, host, component_class, settings, skew):
         if name.startswith(prefixes):
@@ -49,7 +49,7 @@ def prune(monkeypatch, *prefixes):
             settings = msgspec.structs.replace(settings, keep_blocks=2, **dev)
         add(self, name, host, component_class, settings, skew)
 
-    monkeypatch.setattr(RealExecution, "_add", add_pruned)
+    monkeypatch.setattr(ExecutionLayer, "_add", add_pruned)
     monkeypatch.setattr(ChainPersistence, "_finalized_number", lambda self, chain: chain.head.number)
 
 
@@ -98,7 +98,7 @@ async def assert_all_follow(chain):
     number = state_of(chain).head_number + 2
     await grow_to(chain, number)
     expected = state_of(chain).hash_at(number)
-    chains = chain.cluster._execution._chains
+    chains = chain.cluster.execution.chains
     while any(each.canonical_hash(number) != expected for each in chains().values()):  # noqa: ASYNC110
         await asyncio.sleep(0.2)
 

@@ -1,49 +1,58 @@
-"""Run the product through hundreds of seeded random fault schedules, which are the same on every run."""
+"""Run the product through seeded random fault schedules, which are the same on every run."""
 
 import os
 import subprocess
 import sys
+import tempfile
 from collections import Counter
+from pathlib import Path
 
 import msgspec
 import pytest
 
 from flashblocks.chaos.history import FaultInjected, FlashblockSeen, GapAnnounced, ObservedBlock
 from flashblocks.chaos.simulation import schedule as faults
-from flashblocks.chaos.simulation.cli import MODEL, Selection, run_seed
+from flashblocks.chaos.simulation.cli import Selection, run_seed
 from flashblocks.chaos.simulation.cluster import ClusterShape, SimulationOptions, simulate
 
-GATE_SEEDS = 192
+QUICK_SEEDS = (0, 2, 4)  # a plain chain, a pruned one and a development chain
+LONG_SEEDS = 120
 SEEDS_PER_TEST = 8
-MANY_SEEDS = 5000
+MANY_SEEDS = 2000
 
 encode = msgspec.json.Encoder().encode
 NEVER = 1 << 40
 
 
-@pytest.mark.parametrize(
-    "first",
-    [0, *(pytest.param(each, marks=pytest.mark.long) for each in range(SEEDS_PER_TEST, GATE_SEEDS, SEEDS_PER_TEST))],
-)
+def failures(outcomes):
+    return {outcome.seed: outcome.crash or outcome.rules for outcome in outcomes if not outcome.passed}
+
+
+@pytest.mark.parametrize("seed", QUICK_SEEDS)
+def test_guarantees_hold_under_a_random_schedule(seed):
+    assert Selection().create_cluster(seed).run().report.violations == ()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("first", range(0, LONG_SEEDS, SEEDS_PER_TEST))
 def test_guarantees_hold_under_random_schedules(first):
-    outcomes = [run_seed(seed, Selection(execution=MODEL)) for seed in range(first, first + SEEDS_PER_TEST)]
-    broken = {outcome.seed: outcome.crash or outcome.rules for outcome in outcomes if not outcome.passed}
-    assert not broken
+    outcomes = [run_seed(seed, Selection()) for seed in range(first, first + SEEDS_PER_TEST)]
+    assert not failures(outcomes)
     assert sum(outcome.leaders > 1 for outcome in outcomes) > SEEDS_PER_TEST / 4, "most schedules must move leadership"
     assert all(outcome.flashblocks > 10 for outcome in outcomes), "the stream must continue in every run"
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(3600)
-@pytest.mark.parametrize("first", range(10_000, 10_000 + MANY_SEEDS, 500))
+@pytest.mark.parametrize("first", range(10_000, 10_000 + MANY_SEEDS, 200))
 def test_thousands_of_schedules(first):
-    outcomes = [run_seed(seed, Selection(execution=MODEL)) for seed in range(first, first + 500)]
-    assert not {outcome.seed: outcome.crash or outcome.rules for outcome in outcomes if not outcome.passed}
+    assert not failures(run_seed(seed, Selection()) for seed in range(first, first + 200))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", faults.KINDS)
 def test_survives_each_fault_kind(kind):
-    run = simulate(0, SimulationOptions(kinds=(kind,)))
+    run = Selection(kinds=(kind,)).create_cluster(0).run()
     assert run.report.violations == ()
     assert {event.kind for event in run.history if isinstance(event, FaultInjected)} == {kind}
 
@@ -71,21 +80,20 @@ def test_fork_activation_block_is_not_streamed_and_causes_no_failover():
     assert streamed[3] < 4.5, "the next block is streamed from its beginning"
 
 
-def test_same_seed_replays_exactly_and_other_seed_differs():
-    first = simulate(42)
-    second = simulate(42)
-    assert encode(first.history) == encode(second.history)
-    assert first.schedule == second.schedule and first.events == second.events
-    assert encode(simulate(1).history) != encode(first.history)
-
-
 @pytest.mark.extended
-def test_seed_replays_exactly_with_different_python_hash_seed():
+def test_seed_replays_exactly_in_another_process_and_leaves_no_file(tmp_path, monkeypatch):
+    monkeypatch.setenv("TMPDIR", str(tmp_path))
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+    other, run = (Selection().create_cluster(seed).run() for seed in (1, 0))
+    assert encode(other.history) != encode(run.history)
+    open_files = [descriptor.resolve() for descriptor in Path("/proc/self/fd").iterdir()]
+    assert not [path for path in open_files if tmp_path in path.parents], "see data_directory._release_files"
+    assert not list(tmp_path.iterdir())
     code = (
-        "import msgspec; from flashblocks.chaos.simulation.cluster import simulate; "
-        "print(msgspec.json.encode(simulate(3).history).hex())"
+        "import msgspec; from flashblocks.chaos.simulation.cli import Selection; "
+        "run = Selection().create_cluster(0).run(); "
+        "print(msgspec.json.encode([run.events, run.history]).decode())"
     )
-    # Differs from this process's hash seed, which is normally random.
-    environment = {**os.environ, "PYTHONHASHSEED": "1"}
+    environment = {**os.environ, "PYTHONHASHSEED": "1"}  # this process's hash seed is normally random
     done = subprocess.run([sys.executable, "-c", code], env=environment, check=True, capture_output=True, timeout=150)
-    assert bytes.fromhex(done.stdout.decode()) == encode(simulate(3).history)
+    assert done.stdout.strip() == encode([run.events, run.history])

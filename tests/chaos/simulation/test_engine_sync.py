@@ -12,8 +12,8 @@ DOWN_S = 10.0
 BLOCKS_PER_S = 5
 
 
-@pytest.mark.parametrize("real_execution", [False, pytest.param(True, marks=pytest.mark.long)])
-def test_gap_does_not_pass_through_op_node(real_execution, monkeypatch):
+@pytest.mark.long
+def test_gap_does_not_pass_through_op_node(monkeypatch):
     monkeypatch.setattr(clusters, "UPSTREAM_OP_NODE_SHARES", (0.0,))
     numbers_by_process = []
 
@@ -33,7 +33,6 @@ def test_gap_does_not_pass_through_op_node(real_execution, monkeypatch):
         schedule=(FaultPlan(4.0, faults.CRASH, "sequencer-2", faults.GROUP, DOWN_S, 0.5),),
         fork_s=NO_FORK,
         single_flashblock_from=0,
-        real_execution=real_execution,
     )
     run = SimulatedCluster(1, options, ClusterParts(patches={"rollup-boost": record_payloads})).run()
     assert run.report.violations == ()

@@ -20,9 +20,7 @@ class Echo:
 
     def start(self):
         self.disk["starts"] = self.disk.get("starts", 0) + 1
-
-    def note(self, what):
-        self.received.append(what)
+        self.process.ports.update(double=self.double, slowly=self.slowly, link=self)
 
     def double(self, number):
         if number < 0:
@@ -72,7 +70,7 @@ class NetworkHarness:
         self.frames = []
         self.changes = []
         return ReconnectingLink(
-            self.network, self.caller, "echo", self.frames.append, self.changes.append, start=lambda: "here"
+            self.network, self.caller, "echo:link", self.frames.append, self.changes.append, start=lambda: "here"
         )
 
 
@@ -123,16 +121,16 @@ def test_lost_response_times_out_although_call_executed(harness):
     assert harness.outcomes == [(1.0, ("RpcNoResponse", "timeout"))]
 
 
-def test_impaired_path_loses_duplicates_and_reorders_messages(harness):
-    harness.network.impairments[("near", "far")] = PathImpairment(0.3, 0.3, 0.2)
+def test_impaired_path_loses_calls_and_delays_the_messages_of_a_link(harness):
+    link = harness.link()
+    harness.clock.run(1.0)
+    harness.network.impairments[("near", "far")] = PathImpairment(0.3, 0.2)
     for number in range(200):
-        harness.network.post(harness.caller, "echo", "note", number)
-    harness.clock.run(2.0)
-    received = harness.echo.received
-    assert len(set(received)) < 200
-    assert len(received) > len(set(received))
-    assert received != sorted(received)
-    assert harness.network.lost > 20 and harness.network.duplicated > 20
+        harness.call("double", number, timeout_s=1.0)
+        link.send(number)
+    harness.clock.run(3.0)
+    assert 20 < [answer for _, answer in harness.outcomes].count(("RpcNoResponse", "timeout")) < 100
+    assert harness.echo.received == list(range(200))
 
 
 def test_link_keeps_order_and_stalls_during_partition(harness):
@@ -199,10 +197,9 @@ def test_lifeline_reports_death_and_restart_but_not_hang(harness):
 
 def test_paused_process_handles_queued_messages_on_wake(harness):
     harness.slot.pause()
-    harness.network.post(harness.caller, "echo", "note", "letter")
     harness.call("double", 3)
     harness.clock.run(1.0)
-    assert harness.echo.received == [] and harness.outcomes == []
+    assert harness.outcomes == []
     harness.slot.wake()
     harness.clock.run(2.0)
-    assert harness.echo.received == ["letter"] and harness.outcomes == [(1.0, 6)]
+    assert harness.outcomes == [(1.0, 6)]

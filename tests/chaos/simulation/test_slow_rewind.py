@@ -53,7 +53,7 @@ def run_slow_rewind(rewind_s):
     """Simulate one rewind on three groups, check that the chain recovers intact, and return the engines."""
     engines = []
     parts = ClusterParts(patches={"rollup-boost": lambda boost: engines.append(SlowEngine(boost, rewind_s))})
-    plan = FaultPlan(FAULT_AT_S, faults.REWIND, LEADER, "conductor", rewind_s, 0.9)
+    plan = FaultPlan(FAULT_AT_S, faults.REWIND, LEADER, "conductor", rewind_s, 0.55)
     options = SimulationOptions(shape=ClusterShape(3, 1, 250, -70, 1.0, 1), schedule=(plan,), fork_s=NO_FORK)
     run = SimulatedCluster(1, options, parts).run()
     assert [violation for violation in run.report.violations if violation.rule not in IGNORED_RULES] == []

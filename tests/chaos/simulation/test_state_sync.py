@@ -8,7 +8,7 @@ from flashblocks.actors.execution.sync import state_sync
 from flashblocks.actors.rpc_node import client_sync
 from flashblocks.actors.websocket_proxy import actor as proxy
 from flashblocks.chaos.simulation import cluster as clusters
-from flashblocks.chaos.simulation import real_execution
+from flashblocks.chaos.simulation import execution
 from flashblocks.chaos.simulation.cluster import ClusterShape, SimulatedCluster, SimulationOptions
 from flashblocks.chaos.simulation.schedule import CRASH, GROUP, FaultPlan
 from flashblocks.execution.chain import persistence, sync_pivot
@@ -20,7 +20,7 @@ NO_FORK = 10**6
 @pytest.mark.parametrize(("seed", "upstream_share"), [(1, 0.0), (2, 1.0)])
 def test_group_and_rpc_node_sync_while_the_chain_grows(seed, upstream_share, monkeypatch):
     monkeypatch.setattr(clusters, "UPSTREAM_OP_NODE_SHARES", (upstream_share,))
-    monkeypatch.setattr(real_execution, "RpcNodeSettings", partial(real_execution.RpcNodeSettings, archive=False))
+    monkeypatch.setattr(execution, "RpcNodeSettings", partial(execution.RpcNodeSettings, archive=False))
     monkeypatch.setattr(persistence, "CHECKPOINT_EVERY_CHANGES", 100)
     monkeypatch.setattr(state_sync, "FAR_BLOCKS_MIN", 40)
     monkeypatch.setattr(state_sync, "PIVOT_DEPTH_BLOCKS_MIN", 16)
@@ -39,7 +39,6 @@ def test_group_and_rpc_node_sync_while_the_chain_grows(seed, upstream_share, mon
         schedule=tuple(FaultPlan(2.0, CRASH, each, GROUP, 14.0, 0.5) for each in ("sequencer-2", "rpc-1")),
         fork_s=NO_FORK,
         single_flashblock_from=0,
-        real_execution=True,
     )
     assert SimulatedCluster(seed, options).run().report.violations == ()
     assert sorted(synced) == ["builder", "fallback-el", "rpc-1"]

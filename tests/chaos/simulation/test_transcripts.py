@@ -39,7 +39,7 @@ def record_stories(kind, component):
     ]
     running = {name: cluster.network.slots[name].component for name in (*names, "proxy-0", "proxy-1")}
     files = {name: list(core_of(one).story.encode_lines()) for name, one in running.items() if one is not None}
-    cluster.clock.shut_down()
+    cluster.close()
     return {name: story.read_story(lines) for name, lines in files.items()}
 
 

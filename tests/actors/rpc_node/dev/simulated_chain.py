@@ -6,11 +6,10 @@ from contextlib import closing
 from typing import Any
 
 from flashblocks.chaos.simulation.cluster import ClusterShape, SimulatedCluster, SimulationOptions
-from flashblocks.chaos.simulation.edge import EDGE
-from flashblocks.chaos.simulation.execution_layer import GENESIS_TIME_S
+from flashblocks.chaos.simulation.execution import CLIENTS, ETH_RPC_PORT, GENESIS_TIME_S
 from flashblocks.chaos.simulation.kernel import Process
+from flashblocks.chaos.simulation.observer import EDGE
 from flashblocks.chaos.simulation.platform import create_platform
-from flashblocks.chaos.simulation.real_execution import CLIENTS, ETH_RPC_PORT
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis import DEFAULT_CHAIN_ID
 from flashblocks.execution.primitives.signing import sign_transaction
@@ -111,7 +110,6 @@ def run_on_dev_chain(
         schedule=(),
         fork_s=NEVER,
         single_flashblock_from=0 if subsecond else NEVER,
-        real_execution=True,
         rewindable=rewindable,
     )
     cluster = SimulatedCluster(seed, options)

@@ -8,7 +8,7 @@ import pytest
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from flashblocks.actors.op_node.actor import OpNode
 from flashblocks.actors.op_node.settings import Settings
-from flashblocks.chaos.simulation.components import NULL_LOGGER
+from flashblocks.chaos.simulation.kernel import NULL_LOGGER
 from flashblocks.execution.block.genesis import default_genesis
 from flashblocks.op_node import l1
 from flashblocks.op_node.dev_clock import DevClock

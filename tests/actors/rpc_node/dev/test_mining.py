@@ -6,8 +6,7 @@ from itertools import pairwise
 import pytest
 
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
-from flashblocks.chaos.simulation.execution_layer import GENESIS_TIME_S
-from flashblocks.chaos.simulation.real_execution import CLIENTS
+from flashblocks.chaos.simulation.execution import CLIENTS, GENESIS_TIME_S
 from flashblocks.conductor.health import UnhealthyReason
 from flashblocks.wire.payload_id import ERAS
 from tests.actors.rpc_node.dev.simulated_chain import RECIPIENT, SENDER, run_on_dev_chain

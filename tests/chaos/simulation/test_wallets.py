@@ -1,21 +1,11 @@
-"""The whole path with the production builders, fallback ELs, rpc-nodes and ingress, under random and chosen faults."""
+"""What the wallets see under chosen faults, and that their rules catch a defective rpc-node."""
 
-import os
-import subprocess
-import sys
-import tempfile
-from pathlib import Path
-
-import msgspec
 import pytest
 
-from flashblocks.actors.ingress.journal import OutboxJournal
 from flashblocks.actors.rpc_node.actor import RpcNode
 from flashblocks.chaos.history import ObservedBlock, RewindAnnounced, TransactionAcknowledged
 from flashblocks.chaos.simulation import schedule as faults
-from flashblocks.chaos.simulation.cli import REAL, Selection, run_seed
 from flashblocks.chaos.simulation.cluster import NO_RECOVERY, ClusterShape, SimulatedCluster, SimulationOptions
-from flashblocks.chaos.simulation.data_directory import DataDirectory
 from flashblocks.chaos.simulation.schedule import INGRESS, LEADER, FaultPlan
 from flashblocks.chaos.simulation.wallets import NONCE_REUSED, VANISHED_TRANSACTION
 from flashblocks.wire.hexadecimal import data, to_bytes
@@ -23,13 +13,11 @@ from flashblocks.wire.keccak import keccak256
 
 NEVER = 1 << 40
 SHAPE = ClusterShape(3, 1, 250, -70, 1.0, 0)
-LONG_SEEDS = 120
-SEEDS_PER_TEST = 10
 
 
 def cluster_with(*schedule, single_flashblock_from=NEVER):
     options = SimulationOptions(
-        shape=SHAPE, schedule=schedule, fork_s=NEVER, single_flashblock_from=single_flashblock_from, real_execution=True
+        shape=SHAPE, schedule=schedule, fork_s=NEVER, single_flashblock_from=single_flashblock_from
     )
     return SimulatedCluster(0, options)
 
@@ -40,11 +28,6 @@ def crash(at, name, lasts_s):
 
 def rules_of(run):
     return {violation.rule for violation in run.report.violations}
-
-
-def failures(seeds):
-    outcomes = [run_seed(seed, Selection(execution=REAL)) for seed in seeds]
-    return {outcome.seed: outcome.crash or outcome.rules for outcome in outcomes if not outcome.passed}
 
 
 def test_restarted_rpc_node_follows_the_chain_after_a_rewind():
@@ -64,49 +47,6 @@ def test_no_nonce_is_offered_twice_while_the_ingress_restarts():
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", [22, 39])
-def test_restarted_proxy_survives_a_rewind_below_its_first_delivered_block(seed):
-    kinds = (faults.REWIND, faults.CRASH, faults.HANG, faults.LOSE_JOURNAL, faults.PARTITION)
-    assert Selection(kinds=kinds, execution=REAL).create_cluster(seed).run().report.violations == ()
-
-
-@pytest.mark.long
-def test_subscriber_that_missed_a_rewind_receives_the_rebuilt_block():
-    kinds = (faults.REWIND, faults.CRASH, faults.HANG, faults.LOSE_JOURNAL, faults.PARTITION)
-    assert Selection(kinds=kinds, execution=REAL).create_cluster(37).run().report.violations == ()
-
-
-@pytest.mark.extended
-def test_seed_replays_exactly_in_another_process_and_leaves_no_file(tmp_path, monkeypatch):
-    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
-    run = Selection(execution=REAL).create_cluster(1).run()
-    assert run.report.violations == ()
-    open_files = [descriptor.resolve() for descriptor in Path("/proc/self/fd").iterdir()]
-    assert not [path for path in open_files if tmp_path in path.parents], "is a class missing from FILE_OWNERS?"
-    assert not list(tmp_path.iterdir())
-    code = (
-        "import msgspec; from flashblocks.chaos.simulation.cli import Selection; "
-        "run = Selection(execution='real').create_cluster(1).run(); "
-        "print(msgspec.json.encode([run.events, run.history]).decode())"
-    )
-    environment = {**os.environ, "PYTHONHASHSEED": "1"}
-    done = subprocess.run([sys.executable, "-c", code], env=environment, check=True, capture_output=True, timeout=150)
-    assert done.stdout.strip() == msgspec.json.encode([run.events, run.history])
-
-
-def test_a_kill_keeps_what_was_written_and_nothing_that_cleanup_code_writes(tmp_path):
-    disk = DataDirectory(tmp_path)
-    journal = OutboxJournal(disk.path / "outbox")
-    journal.add(1.0, b"before")
-    with disk.killing(object()):
-        journal.add(2.0, b"after")
-    journal.close()
-    reopened = OutboxJournal(disk.path / "outbox")
-    assert [raw for _, raw in reopened.load()] == [b"before"]
-    reopened.close()
-
-
-@pytest.mark.long
 def test_restarted_components_start_from_their_stored_chain():
     cluster = cluster_with(FaultPlan(3.5, faults.KILL_ALL, LEADER, "", 0.1, 0.0), crash(3.5, "rpc-1", 0.1))
     slots = cluster.network.slots
@@ -115,25 +55,6 @@ def test_restarted_components_start_from_their_stored_chain():
     cluster.clock.run(3.6)
     assert [slots[name].component.status()["number"] for name in ("sequencer-0/builder", "rpc-1")] == before == [3, 3]
     assert cluster.run().report.violations == ()
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("first", range(0, LONG_SEEDS, SEEDS_PER_TEST))
-def test_guarantees_hold_under_random_schedules(first):
-    assert not failures(range(first, first + SEEDS_PER_TEST))
-
-
-@pytest.mark.slow
-@pytest.mark.timeout(3600)
-@pytest.mark.parametrize("first", range(10_000, 11_000, 100))
-def test_a_thousand_schedules(first):
-    assert not failures(range(first, first + 100))
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("kind", faults.KINDS)
-def test_survives_each_fault_kind(kind):
-    assert Selection(kinds=(kind,), execution=REAL).create_cluster(0).run().report.violations == ()
 
 
 def override_rpc_method(monkeypatch, name, wrap):

@@ -1,0 +1,101 @@
+"""A subscriber that records what every proxy and conductor of a simulated cluster streams, for the checker."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import lru_cache, partial
+
+from flashblocks.actors.links.websocket.connections import Query
+from flashblocks.chaos.history import (
+    FlashblockSeen,
+    GapAnnounced,
+    HistoryEvent,
+    RewindAnnounced,
+)
+from flashblocks.chaos.simulation.kernel import Process
+from flashblocks.chaos.simulation.network import Network, ReconnectingLink
+from flashblocks.wire.flashblock import decode_body
+from flashblocks.wire.frames import AnnounceGapFrame, FlashblockFrame, RewindFrame
+from flashblocks.wire.hexadecimal import data
+from flashblocks.wire.keccak import keccak256
+
+EventRecorder = Callable[[HistoryEvent], None]
+
+EDGE = "edge"
+INDEX_MAX = 1_000
+
+_decode = lru_cache(maxsize=64)(decode_body)  # every stream has the same flashblocks
+
+
+def to_seen_event(at: float, source: str, frame: FlashblockFrame, edge: bool) -> FlashblockSeen:
+    """Convert a flashblock frame to the history event that the checker needs."""
+    flashblock = _decode(frame.body)
+    return FlashblockSeen(
+        at,
+        source,
+        frame.number,
+        frame.index,
+        data(frame.payload_id),
+        None if flashblock.base is None else data(frame.parent_hash),
+        data(frame.block_hash),
+        tuple(data(keccak256(raw)) for raw in flashblock.diff.transactions),
+        frame.epoch,
+        edge,
+    )
+
+
+class StreamObserver:
+    """A subscriber that records the streams of every proxy (edge) and every conductor.
+
+    It starts at the current position. After reconnecting to a proxy it resumes after the last flashblock it saw; each
+    new connection to a conductor is recorded as a separate source.
+    """
+
+    def __init__(
+        self, network: Network, process: Process, streams: list[tuple[str, bool]], record: EventRecorder
+    ) -> None:
+        self.network = network
+        self.process = process
+        self._streams = streams
+        self._record = record
+        self._connections: dict[str, int] = {}
+        self._last: dict[str, tuple[int, int]] = {}
+        self._rewound: dict[str, int] = {}
+
+    def start(self) -> None:
+        """Subscribe to every stream."""
+        for slot, edge in self._streams:
+            note = partial(self._record_frame, slot, edge)
+            change = partial(self._on_change, slot)
+            ReconnectingLink(
+                self.network,
+                self.process,
+                slot,
+                note,
+                change,
+                partial(self._resume_query, slot) if edge else lambda: None,
+            )
+
+    def _resume_query(self, slot: str) -> Query | None:
+        last = self._last.get(slot)
+        return None if last is None else Query("/ws", (last[0], last[1] + 1), {}, self._rewound.get(slot, 0))
+
+    def _on_change(self, slot: str, up: bool) -> None:
+        if up:
+            self._connections[slot] = self._connections.get(slot, 0) + 1
+
+    def _record_frame(self, slot: str, edge: bool, frame: FlashblockFrame | AnnounceGapFrame | RewindFrame) -> None:
+        name = slot.partition(":")[0]
+        source = name if edge else f"{name}#{self._connections[slot]}"
+        if isinstance(frame, AnnounceGapFrame):
+            gap = GapAnnounced(self.process.clock.now, source, frame.number, frame.index_from, frame.index_to)
+            self._record(gap)
+        elif isinstance(frame, RewindFrame):
+            self._record(RewindAnnounced(self.process.clock.now, source, frame.epoch, frame.number))
+            is_new = frame.epoch > self._rewound.get(slot, 0)
+            self._rewound[slot] = max(frame.epoch, self._rewound.get(slot, 0))
+            if is_new and self._last.get(slot, (0, 0))[0] > frame.number:
+                self._last[slot] = (frame.number, INDEX_MAX)
+        else:
+            self._last[slot] = frame.key
+            self._record(to_seen_event(self.process.clock.now, source, frame, edge))

@@ -1,0 +1,156 @@
+"""An operator of a simulated cluster, who changes it through the conductors' RPC methods and by replacing disks."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from typing import Any, Final
+
+from flashblocks.actors.conductor.actor import RAFT_DIRECTORY, Conductor
+from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
+from flashblocks.chaos.simulation.components import JWT_SECRET, RAFT_PORT, RPC_PORT
+from flashblocks.chaos.simulation.kernel import Process
+from flashblocks.chaos.simulation.network import ComponentSlot, Network
+from flashblocks.chaos.simulation.observer import EDGE
+from flashblocks.chaos.simulation.platform import create_platform
+from flashblocks.chaos.simulation.schedule import COMPONENTS
+from flashblocks.raft.journal import REJOINING_FILE, VOTE_FILE
+from flashblocks.raft.records import SEGMENT_HEADER_BYTES
+from flashblocks.wire.hexadecimal import quantity
+
+RETRY_S: Final = 0.1
+CALL_S_MAX: Final = 3.0
+MEMBERSHIP_ATTEMPTS_MAX: Final = 10
+SHALLOW_REWIND_BLOCKS: Final = 4
+SHALLOW_REWIND_SHARE: Final = 0.6
+
+
+class Operator:
+    """Runs operations in the background. It never risks more disks than the quorum can lose."""
+
+    def __init__(self, network: Network, groups: list[str]) -> None:
+        self._network = network
+        self._groups = groups
+        self._process = Process(network.clock, "operator", EDGE)
+        platform = create_platform(network, self._process, [0.0])
+        self._conductors = {
+            group: platform.rpc_client(f"{group}/conductor:{RPC_PORT}", jwt_secret=JWT_SECRET, timeout_s=CALL_S_MAX)
+            for group in groups
+        }
+        self._tasks: list[asyncio.Task[None]] = []
+        self._is_changing_members = False
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether every operation has ended."""
+        return all(task.done() for task in self._tasks)
+
+    def start(self, operation: Coroutine[Any, Any, None], on_done: Callable[[], None]) -> None:
+        """Run an operation in the operator's process."""
+
+        async def run() -> None:
+            await operation
+            on_done()
+
+        self._tasks.append(self._process.spawn(run()))
+
+    def leader(self) -> str:
+        """Return the group that leads in the highest epoch, or the first group if none leads."""
+        epochs = {
+            group: conductor.raft.replicated_state.epoch
+            for group in self._groups
+            if (conductor := self._conductor(group)) is not None and conductor.control.core.epoch is not None
+        }
+        return max(epochs, key=epochs.__getitem__, default=self._groups[0])
+
+    def _conductor(self, group: str) -> Conductor | None:
+        conductor: Conductor | None = self._network.slots[f"{group}/conductor"].component
+        return conductor
+
+    async def _call(self, method: str, *params: Any) -> bool:
+        """Call the leader, and return whether the call is known to have succeeded."""
+        try:
+            await self._conductors[self.leader()].call(method, *params)
+        except (RpcRejected, RpcNoResponse):
+            return False
+        return True
+
+    async def transfer(self, group: str) -> None:
+        """Ask a group to transfer its leadership."""
+        with suppress(RpcRejected, RpcNoResponse):
+            await self._conductors[group].call("conductor_transferLeader")
+
+    async def rewind(self, draw: float) -> None:
+        """Ask for a rewind by a few blocks or to any block. Zero blocks discard only the open one."""
+        if (conductor := self._conductor(self.leader())) is None:
+            return
+        head = conductor.raft.replicated_state.head_number
+        if draw < SHALLOW_REWIND_SHARE:
+            blocks = int(draw / SHALLOW_REWIND_SHARE * SHALLOW_REWIND_BLOCKS)
+        else:
+            blocks = round((draw - SHALLOW_REWIND_SHARE) / (1 - SHALLOW_REWIND_SHARE) * head)
+        await self._call("conductor_rewind", quantity(max(0, head - blocks)), None, "an operator says so")
+
+    def may_lose_journal(self, group: str) -> bool:
+        """Return whether a quorum's journals would remain intact without that of this group."""
+        lost = {group, *(each for each in self._groups if self._is_rejoining(each))}
+        return not self._is_changing_members and len(lost) <= (len(self._groups) - 1) // 2
+
+    def _is_rejoining(self, group: str) -> bool:
+        directory = self._network.slots[f"{group}/conductor"].disk.path / RAFT_DIRECTORY
+        is_damaged = any(path.stat().st_size < SEGMENT_HEADER_BYTES for path in directory.glob("log-*.segment"))
+        return is_damaged or (directory / REJOINING_FILE).exists() or not (directory / VOTE_FILE).exists()
+
+    async def change_member(self, method: str, group: str, away_s: float, *, is_replaced: bool = False) -> None:
+        """Demote or remove a member with `method`, and make it a voter again after `away_s`.
+
+        Args:
+            is_replaced: Whether a new group with empty disks takes the place of the removed one.
+        """
+        if self._is_changing_members or any(map(self._is_rejoining, self._groups)):
+            return
+        self._is_changing_members = True
+        if group == self.leader():
+            await self.transfer(group)
+        if await self._try(method, group, 0) and is_replaced:
+            slots = [self._network.slots[f"{group}/{component}"] for component in COMPONENTS]
+            self._network.clock.after(0.0, None, replace_disks, slots)
+            self._network.clock.after(away_s, None, lambda: [slot.start() for slot in slots])
+        await asyncio.sleep(away_s)
+        address = f"{group}/conductor:{RAFT_PORT}"
+        if self._network.clock.draw() < 0.5:
+            await self._try("conductor_addServerAsNonvoter", group, address, 0)
+        is_voter = False
+        while not is_voter:
+            is_voter = await self._try("conductor_addServerAsVoter", group, address, 0)
+            await asyncio.sleep(RETRY_S)
+            is_voter = is_voter and self._votes(group)
+        self._is_changing_members = False
+
+    async def _try(self, method: str, *params: Any) -> bool:
+        for _ in range(MEMBERSHIP_ATTEMPTS_MAX):
+            if await self._call(method, *params):
+                return True
+            await asyncio.sleep(RETRY_S)
+        return False
+
+    def _votes(self, group: str) -> bool:
+        """Return whether every conductor's log has the vote. One leader's log may lack a removal that is committed."""
+        conductors = map(self._conductor, self._groups)
+        return all(
+            each is not None and any(member.id == group and member.voter for member in each.raft.members())
+            for each in conductors
+        )
+
+    async def add_wrong_voter(self, group: str) -> None:
+        """Try to add a voter at a port on which no Raft node listens."""
+        await self._call("conductor_addServerAsVoter", "sequencer-9", f"{group}/conductor:{RAFT_PORT + 1}", 0)
+
+
+def replace_disks(slots: list[ComponentSlot]) -> None:
+    """Kill these components, and erase their data."""
+    for slot in slots:
+        slot.kill()
+        if slot.disk is not None:
+            slot.disk.erase()
