@@ -29,7 +29,7 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient
 from flashblocks.chaos.checking.evaluation import DrillResult, percentile
-from flashblocks.chaos.clients.load import LoadGenerator, LoadOptions
+from flashblocks.chaos.clients.load import LoadGenerator, LoadOptions, LoadTarget
 from flashblocks.chaos.drills.definition import FaultContext
 from flashblocks.chaos.faults.process import Fault
 from flashblocks.tracing import names
@@ -84,7 +84,7 @@ async def measure_steady_state(deployment: Deployment, seconds: float) -> dict[s
     try:
         _, status = await target.wait_for_leader(SETTLE_S_MAX)
         before = await commit_buckets(deployment)
-        report = await LoadGenerator(target.endpoints(), LoadOptions(tps=TPS, duration_s=seconds)).run()
+        report = await LoadGenerator(LoadTarget.of(target.endpoints()), LoadOptions(tps=TPS, duration_s=seconds)).run()
         after = await commit_buckets(deployment)
         _, status_after = await target.wait_for_leader(SETTLE_S_MAX)
     finally:

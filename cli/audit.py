@@ -13,6 +13,7 @@ from typing import Any
 import msgspec
 
 from flashblocks.cli.output import CommandError, print_json, print_line
+from flashblocks.cli.remote_load import add_key_options
 from flashblocks.wire.durable import write_file
 
 VIOLATION_STATUS = 1
@@ -44,6 +45,21 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
         action="store_true",
         help="print one JSON object per line: each block, each violation, and finally the statistics",
     )
+    drill = parser.add_argument_group(
+        "drill", "Inject your own faults under load. The report, the JSON and the exit status are then a drill's."
+    )
+    drill.add_argument(
+        "--fault", metavar="COMMAND", default="", help="shell command that injects a fault (default: none)"
+    )
+    drill.add_argument(
+        "--recover",
+        metavar="COMMAND",
+        default="",
+        help="shell command that undoes it, also after Ctrl-C (default: none)",
+    )
+    drill.add_argument("--count", type=int, metavar="N", help="number of faults (default: 1)")
+    drill.add_argument("--tps", type=float, help="transactions to send per second (default: 10, with --key-file)")
+    add_key_options(drill)
 
 
 def run(options: argparse.Namespace) -> int:
@@ -52,6 +68,10 @@ def run(options: argparse.Namespace) -> int:
 
     if options.duration is not None and options.duration <= 0:
         raise CommandError("--duration must be greater than 0")
+    if options.fault or options.recover or options.key_file or (options.count, options.tps) != (None, None):
+        from flashblocks.cli.audit_drill import run_drill
+
+        return run_drill(options)
     audit = Audit(options.stream, time.time())
     with suppress(KeyboardInterrupt):
         asyncio.run(_run_audit(audit, options))

@@ -8,6 +8,7 @@ from typing import Any
 
 from flashblocks.cli.discovery import add_name_option, find_cluster, load_endpoints
 from flashblocks.cli.output import CommandError, print_json, print_line
+from flashblocks.cli.remote_load import add_key_options, confirm_load
 
 LOST_STATUS = 1
 NEVER_SEEN_PRINTED_MAX = 10
@@ -29,6 +30,10 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
         metavar="KINDS",
         help="comma-separated transaction kinds to send in rotation: transfer, erc20 (default: transfer)",
     )
+    remote = parser.add_argument_group("any other node", "Load a node that `flashblocks up` did not start.")
+    remote.add_argument("--rpc", metavar="URL", help="JSON-RPC URL of the node (default: the cluster's rpc-node)")
+    remote.add_argument("--stream", metavar="URL", help="WebSocket URL of its flashblock stream (default: none)")
+    add_key_options(remote)
     parser.add_argument("--json", action="store_true", help="print the load report as JSON")
 
 
@@ -36,21 +41,25 @@ def run(options: argparse.Namespace) -> int:
     """Send the load and print the report. Exit with 0 if every accepted transaction was sealed."""
     import msgspec
 
-    from flashblocks.chaos.clients.load import LoadError, LoadGenerator, LoadOptions
+    from flashblocks.chaos.clients.load import LoadError, LoadGenerator, LoadOptions, LoadTarget
 
     tps, duration = _rate_and_duration(options)
     mix = tuple(part.strip() for part in (options.mix or "transfer").split(",") if part.strip())
-    found = load_endpoints(find_cluster(options.name))
+    if bool(options.rpc) != bool(options.key_file) or (options.stream and not options.rpc):
+        raise CommandError("to load another node, specify both --rpc and --key-file")
+    wanted = LoadOptions(tps=tps, duration_s=duration, mix=mix)
     try:
-        wanted = LoadOptions(tps=tps, duration_s=duration, mix=mix)
-        report = asyncio.run(_run(LoadGenerator(found, wanted)))
+        target = (
+            confirm_load(options, wanted) if options.rpc else LoadTarget.of(load_endpoints(find_cluster(options.name)))
+        )
+        report = asyncio.run(_run(LoadGenerator(target, wanted)))
     except LoadError as error:
         raise CommandError(str(error)) from None
     table = msgspec.to_builtins(report)
     if options.json:
         print_json(table)
     else:
-        _print_report(table)
+        _print_report(table, has_stream=bool(target.streams))
     return 0 if report.sealed >= report.sent else LOST_STATUS
 
 
@@ -73,10 +82,11 @@ async def _run(load: Any) -> Any:
     return await load.run()
 
 
-def _print_report(report: dict[str, Any]) -> None:
+def _print_report(report: dict[str, Any], *, has_stream: bool) -> None:
+    preconfirmed = f"preconfirmed {report['preconfirmed']}, " if has_stream else ""
     print_line(
         f"sent {report['sent']} of {report['due']} scheduled (target {report['tps_wanted']:g}/s), "
-        f"preconfirmed {report['preconfirmed']}, sealed {report['sealed']} ({report['tps_sealed']:g}/s)"
+        f"{preconfirmed}sealed {report['sealed']} ({report['tps_sealed']:g}/s)"
     )
     for key, label in (
         ("accepted_ms", "scheduled → accepted"),

@@ -27,6 +27,7 @@ POLL_S = 0.05
 STATUS_S_MAX = 1.0
 TRANSFER_S_MAX = 10.0
 HTTP_OK = 200
+UPSTREAM_HEALTH_DETAILS = {206: "builder: failing or behind", 503: "fallback-el: failing or behind"}
 EXECUTION_CLIENTS = ("fallback-el", "builder")
 
 
@@ -74,8 +75,11 @@ class ClusterClient:
         """
         return find_secret(self.endpoints(), self.endpoints_path, self._secret_path)
 
-    async def status(self, url: str, component: str = "") -> Status | None:
-        """Return a component's status, or None if it does not respond."""
+    async def status(self, url: str, component: str = "", engine_url: str = "") -> Status | None:
+        """Return a component's status, or None if it does not respond.
+
+        Upstream's rollup-boost has no status method, and reports its health at `engine_url`.
+        """
         client = self.client(url)
         try:
             if component == "websocket-proxy":  # the proxy has no JSON-RPC API
@@ -84,6 +88,7 @@ class ClusterClient:
             else:
                 response = await client.call("flashblocks_status", timeout_s=STATUS_S_MAX)
         except RpcRejected as error:
+            client = self.client(engine_url) if engine_url and component == "rollup-boost" else client
             response = await external_binary_status(client, component) if error.code == METHOD_NOT_FOUND else None
         except RpcNoResponse:
             return None
@@ -93,9 +98,13 @@ class ClusterClient:
         """Return the status of a group's conductor, or None if it does not respond."""
         return await self.status(group.conductor.rpc, "conductor")
 
+    async def component_status(self, entry: ComponentEntry) -> Status | None:
+        """Return the status of a component in endpoints.json, or None if it does not respond."""
+        return await self.status(entry.process.status_url, entry.component, entry.process.engine)
+
     async def statuses(self, components: Sequence[ComponentEntry]) -> dict[str, Status | None]:
         """Query *components* concurrently and return their statuses by actor name."""
-        found = await asyncio.gather(*(self.status(each.process.status_url, each.component) for each in components))
+        found = await asyncio.gather(*map(self.component_status, components))
         return {each.actor_name: status for each, status in zip(components, found, strict=True)}
 
     async def find_leader(self, groups: Sequence[Group]) -> tuple[Group, Status] | None:
@@ -222,6 +231,9 @@ async def external_binary_status(client: RpcClient, component: str) -> dict[str,
             active = await client.call("admin_sequencerActive")
             head = (await client.call("optimism_syncStatus"))["unsafe_l2"]
             return {"role": "sequencer" if active else "follower", "number": head["number"], "hash": head["hash"]}
+        if component == "rollup-boost":
+            code, _ = await client.get("/healthz")
+            return {"health": code, "health_detail": UPSTREAM_HEALTH_DETAILS.get(code, "")}
         return {"number": int(await client.call("eth_blockNumber"), 16)}
     except (RpcRejected, RpcNoResponse, TypeError, KeyError, ValueError):
         return None

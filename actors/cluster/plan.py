@@ -162,6 +162,8 @@ class ClusterOptions(msgspec.Struct, frozen=True, kw_only=True):
             raise OptionsError(
                 "--conductor must cover every group: built-in and external conductors cannot share a Raft log"
             )
+        if self.rewindable and self.seats.get("rollup-boost"):
+            raise OptionsError("--rollup-boost cannot be used with --dev: upstream's cannot build a block on demand")
         if self.skip_gap_before and self.seats:
             raise OptionsError(
                 f"--skip-gap cannot be used with --{next(iter(self.seats))}: upstream's programs require a block at "

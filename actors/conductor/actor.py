@@ -22,6 +22,7 @@ from flashblocks.actors.component.secret_files import follow_secret
 from flashblocks.actors.component.switches import SwitchStore
 from flashblocks.actors.conductor.adoption import BlockAdopter
 from flashblocks.actors.conductor.control import ControlLoop, health_limits
+from flashblocks.actors.conductor.external_stream import ExternalStream
 from flashblocks.actors.conductor.metrics import ConductorMetrics
 from flashblocks.actors.conductor.miner_relay import MinerRelay
 from flashblocks.actors.conductor.op_node_client import QUERY_S_MAX, OpNodeClient
@@ -33,6 +34,7 @@ from flashblocks.actors.conductor.protocol_limit import ProtocolLimit
 from flashblocks.actors.conductor.raft_supervisor import RaftSupervisor
 from flashblocks.actors.conductor.rewinds import RewindRpc
 from flashblocks.actors.conductor.rpc import ConductorRpc
+from flashblocks.actors.conductor.sealing import BlockSealer
 from flashblocks.actors.conductor.settings import Settings
 from flashblocks.actors.conductor.state_selector import StateSelector
 from flashblocks.actors.conductor.stream import StreamOutput
@@ -71,9 +73,7 @@ class Conductor:
         platform: Platform = REAL_PLATFORM,
         create_raft: Callable[[RaftSettings], RaftNode] = RaftNode,
     ) -> None:
-        if not settings.rewindable and is_dev_genesis_file(settings.genesis_path):
-            settings = msgspec.structs.replace(settings, rewindable=True)
-        self.settings = settings
+        self.settings = settings = _with_implied_values(settings)
         self.log = log
         self._platform = platform
         self.switches = SwitchStore(ConductorSwitches, settings.data_dir, "conductor", log)
@@ -94,6 +94,7 @@ class Conductor:
             settings.rollup_boost_ws_url,
             self._on_rollup_boost_frame,
             self._on_rollup_boost_connection,
+            on_foreign=self._on_rollup_boost_json,
             secret=secret,
         )
         self.stream_server = platform.frame_server(
@@ -172,7 +173,6 @@ class Conductor:
             self.miner_relay,
             self.op_node,
             self.execution,
-            self.engine,
             self.trace,
             log,
         )
@@ -190,12 +190,27 @@ class Conductor:
         )
         self.rewinds.peers = operator_clients
         self.control.may_follow_reorg = self.rewinds.may_follow_reorg
+        self._external_stream = ExternalStream(self.control.core, self.state_selector, self.stream, log)
+        self.sealer = BlockSealer(
+            settings,
+            self.state_selector,
+            self.control,
+            self._external_stream,
+            self.rewinds,
+            self.op_node,
+            self.engine,
+            platform.schedule_time,
+            self.trace,
+            log,
+        )
+        self.control.finish_open_block = self.sealer.finish_open_block
+        commit = {"conductor_commitUnsafePayload": self.sealer.commit_unsafe_payload}
         self.server = platform.rpc_server(
             settings.host,
             settings.rpc_port,
             {
                 **guard_operator_methods(
-                    self.rpc.methods() | self.protocol.methods(), secret, settings.operator_addresses
+                    self.rpc.methods() | self.protocol.methods() | commit, secret, settings.operator_addresses
                 ),
                 **self.rewinds.methods(secret),
                 "flashblocks_status": self._status_method,
@@ -227,6 +242,7 @@ class Conductor:
             "override reminder": self.override.run_reminder(),
             "supervise raft": self.journal.supervise(),
             "rollup-boost connection": self.rollup_boost.run(),
+            "external stream": self._external_stream.run(),
             "public stream": self.stream_server.run(),
         }.items():
             self.control.tasks.spawn(loop, name)
@@ -292,7 +308,12 @@ class Conductor:
         self.peers.on_leadership(leading)
 
     def _on_rollup_boost_connection(self, up: bool) -> None:
+        if up:
+            self.sealer.is_external = not self.rollup_boost.speaks_frames
         self.control.on_rollup_boost_connection(up)
+
+    def _on_rollup_boost_json(self, message: str | bytes) -> None:
+        self._external_stream.on_message(message)
 
     def _on_rollup_boost_frame(self, frame: Frame) -> None:
         self.control.on_rollup_boost_frame(frame)
@@ -352,6 +373,14 @@ class Conductor:
         health = (200, "OK") if group_health.healthy else (503, group_health.unhealthy_reason.value)
         ready = (200, "OK") if self.raft.leader() is not None else (503, "no raft leader")
         return Probes(health, ready)
+
+
+def _with_implied_values(settings: Settings) -> Settings:
+    rollup_boost_url = settings.rollup_boost_url or settings.execution_url
+    if not rollup_boost_url:
+        raise ValueError("specify --rollup-boost-url, or rollup-boost's URL as --execution-url")
+    rewindable = settings.rewindable or is_dev_genesis_file(settings.genesis_path)
+    return msgspec.structs.replace(settings, rollup_boost_url=rollup_boost_url, rewindable=rewindable)
 
 
 def build_raft_settings(settings: Settings) -> RaftSettings:

@@ -91,6 +91,8 @@ class ControlLoop:
 
     may_follow_reorg: Callable[[int, bytes], Awaitable[bool]]
     """Returns whether a quorum can rewind to a common ancestor. The conductor sets it before the loop runs."""
+    finish_open_block: Callable[[], Awaitable[str | None]]
+    """Prepares a start of the sequencer, and returns the error, if any. The conductor sets it too."""
 
     def __init__(
         self,
@@ -353,7 +355,9 @@ class ControlLoop:
         self.dispatch(OpNodeStatusEvent(request, status))
 
     async def _start_sequencer(self, request: StartSequencerAction) -> None:
-        error, timed_out = await self._op_node.start(request.block_hash)
+        error, timed_out = await self.finish_open_block(), False
+        if error is None:
+            error, timed_out = await self._op_node.start(self._state_selector.replicated_state.head_hash)
         self.dispatch(StartSequencerResultEvent(request, error, timed_out))
 
     async def _stop_sequencer(self, request: StopSequencerAction) -> None:

@@ -89,6 +89,11 @@ class OpNodeClient:
             self._rollup_config, self._fork_schedule = rollup, format_fork_schedule(rollup)
         return self._fork_schedule
 
+    def payload_version(self, timestamp: int) -> int:
+        """Return the engine_getPayload version for a block, according to the op-node's latest status."""
+        karst_time = (self._rollup_config or {}).get("karst_time")
+        return 5 if karst_time is not None and timestamp >= karst_time else 4
+
     async def start(self, block_hash: bytes) -> tuple[str | None, bool]:
         """Start the sequencer on that block. Return the error message (None on success) and whether it timed out."""
         try:

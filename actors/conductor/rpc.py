@@ -11,8 +11,6 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-import msgspec
-
 from flashblocks.actors.component.switches import SwitchStore
 from flashblocks.actors.conductor.control import ControlLoop
 from flashblocks.actors.conductor.membership import MembershipRpc
@@ -23,24 +21,16 @@ from flashblocks.actors.conductor.settings import Settings
 from flashblocks.actors.conductor.state_selector import StateSelector
 from flashblocks.actors.conductor.switches import ConductorSwitches
 from flashblocks.actors.conductor.trace import ConductorTrace
-from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
-from flashblocks.actors.links.jsonrpc.engine_client import EngineClient, EngineNoResponse, EngineRejected
 from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.actors.links.stories import story_lines
 from flashblocks.conductor.events import ConductorPausedEvent, ConductorResumedEvent, ConductorStoppedEvent
 from flashblocks.conductor.lag import BlockStatus
 from flashblocks.conductor.proposals import (
-    COMMIT_S_MAX,
     NOT_LEADER,
-    commit_error_message,
-    is_sealed,
-    seal_command,
 )
-from flashblocks.replicated_state.commands import Rejected, SealWithPayload
 from flashblocks.tracing.logs import Logger
 from flashblocks.wire.assembly import attributes_from_flashblock
-from flashblocks.wire.engine import Envelope
 from flashblocks.wire.flashblock import decode_body
 from flashblocks.wire.hexadecimal import data, quantity, to_bytes, to_int
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
@@ -68,7 +58,6 @@ class ConductorRpc:
         miner_relay: MinerRelay,
         op_node: OpNodeClient,
         execution: RpcClient,
-        engine: EngineClient,
         trace: ConductorTrace,
         log: Logger,
     ) -> None:
@@ -85,7 +74,6 @@ class ConductorRpc:
         self._stopped_since_start = False
         self._op_node = op_node
         self._execution = execution
-        self._engine = engine
 
     def methods(self) -> dict[str, Method]:
         """Return the RPC handlers by method name, for `RpcServer`."""
@@ -108,7 +96,6 @@ class ConductorRpc:
             "transferLeader": self.transfer_leader,
             "transferLeaderToServer": self.transfer_leader_to_server,
             "clusterMembership": self.membership.cluster_membership,
-            "commitUnsafePayload": self.commit_unsafe_payload,
         }
         return {
             **{f"conductor_{name}": method for name, method in own.items()},
@@ -232,48 +219,6 @@ class ConductorRpc:
             raise RpcError(SERVER_ERROR, "leadership transfer timeout")
 
     # Replicated state
-
-    async def commit_unsafe_payload(self, obj: Any) -> None:
-        """Commit a payload. An error that starts with `prefix mismatch` asks the op-node to seal the block again."""
-        envelope = Envelope.from_json(obj)
-        epoch = self._control.core.sealing_epoch
-        state = self._state_selector.replicated_state
-        if epoch is None:
-            raise RpcError(SERVER_ERROR, NOT_LEADER)
-        if is_sealed(state, envelope):
-            return
-        command = seal_command(state, epoch, self.settings.name, envelope)
-        if command is None:
-            assert state.open_block is not None
-            committed = f"block {state.open_block.number} must consist of flashblocks 0..{state.open_block.last_index}"
-            raise RpcError(SERVER_ERROR, f"prefix mismatch: {committed}")
-        command = msgspec.structs.replace(command, final=self._control.core.finalized_number)
-        payload = envelope.payload
-        if isinstance(command, SealWithPayload):
-            await self._validate_payload(envelope)
-        due_s = time.time() if self.settings.rewindable else payload.timestamp
-        self._trace.on_seal_requested(payload.block_number, due_s - self.settings.block_time_s)
-        outcome = await self._state_selector.propose(command, COMMIT_S_MAX)
-        error_message = commit_error_message(outcome)
-        if isinstance(outcome, Rejected):
-            reason = outcome.reason.value
-            traceparent = CALLER.get().traceparent
-            self._log.warning("payload rejected", block=payload.block_number, reason=reason, traceparent=traceparent)
-        if error_message is not None:
-            raise RpcError(SERVER_ERROR, error_message)
-
-    async def _validate_payload(self, envelope: Envelope) -> None:
-        """Require the engine to report a block without flashblocks as VALID before it is committed.
-
-        Flashblocks are validated before they are submitted. This check applies to every caller: a sealed block is
-        permanent, and one that cannot be executed would halt the chain.
-        """
-        try:
-            await self._engine.new_payload(envelope)
-        except (EngineRejected, EngineNoResponse) as error:
-            block = envelope.payload.block_number
-            self._log.warning("payload validation failed", block=block, error=str(error))
-            raise RpcError(SERVER_ERROR, f"payload validation failed: {error}") from None
 
     async def open_block(self) -> dict[str, Any] | None:
         """Return the open block for the leader's op-node to resume; fails on a follower.

@@ -69,10 +69,14 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     ] = {}
     op_node_url: Annotated[str, Meta(description="RPC URL of this group's op-node")]
     rollup_boost_url: Annotated[
-        str, Meta(description="URL of this group's rollup-boost, for the Engine API and health checks")
-    ]
+        str,
+        Meta(
+            description="URL of this group's rollup-boost, for the Engine API and health checks; if empty, the value "
+            "of --execution-url, as with op-conductor"
+        ),
+    ] = ""
     rollup_boost_ws_url: Annotated[
-        str, Meta(description="WebSocket URL on which this group's rollup-boost submits flashblocks")
+        str, Meta(description="WebSocket URL of the flashblock stream of this group's rollup-boost, ours or upstream's")
     ]
     jwt_secret_path: Annotated[
         str,

@@ -59,9 +59,11 @@ class StreamOutput:
         self._server.publish(frame)
 
     def send_to_rollup_boost(self, frame: Frame) -> None:
-        """Send a frame to rollup-boost; the frame is dropped if the connection is down."""
+        """Send a frame to rollup-boost; the frame is dropped if the connection is down, or is to upstream's."""
         if isinstance(frame, SealedFrame):
             self._reach_fault_point(fault_points.DURING_SEAL)
+        if not self._rollup_boost.speaks_frames:
+            return
         protocol = self._read_protocol()
         if isinstance(frame, LeadershipFrame):
             frame = self._leadership = LeadershipFrame(frame.epoch, frame.leading, protocol)

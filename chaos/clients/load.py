@@ -17,12 +17,12 @@ from typing import Any
 
 import msgspec
 
-from flashblocks.actors.cluster.endpoints import Endpoints
+from flashblocks.actors.cluster.endpoints import AccountEntry, Endpoints
 from flashblocks.actors.links.backoff import Backoff
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.actors.links.stream_reader import stream_messages
 from flashblocks.chaos.clients import erc20
-from flashblocks.chaos.clients.senders import Sender, SenderPool
+from flashblocks.chaos.clients.senders import LOCAL_FEES, Fees, Sender, SenderPool
 from flashblocks.chaos.clients.subscribers import transactions_of
 from flashblocks.chaos.history import (
     HistoryEvent,
@@ -48,6 +48,7 @@ RETRY_S = 0.25
 RETRY_S_MAX = 2.0
 SEALED_POLL_S = 0.2
 SETTLE_S_MAX = 15.0
+RESEND_AFTER_S = 4.0
 DEPLOY_S_MAX = 30.0
 POLL_RECEIPT_S = 0.05
 CONCURRENT_RECEIPT_POLLS_MAX = 32
@@ -73,6 +74,34 @@ class LoadOptions(msgspec.Struct, frozen=True, kw_only=True):
     tps: float
     duration_s: float = 0.0
     mix: tuple[str, ...] = (TRANSFER,)
+    resends: bool = False
+    """Whether to send again what is not sealed in time. One that the chain forgets would block its account."""
+
+    def validate(self) -> None:
+        """Raise LoadError unless such a load can be sent."""
+        if set(self.mix) - set(MIXES) or not self.mix:
+            raise LoadError(f"--mix: choose from {', '.join(MIXES)}")
+        if not 0 < self.tps < math.inf:
+            raise LoadError("--tps must be greater than 0")
+        if not math.isfinite(self.duration_s):
+            raise LoadError("--duration must be a number of seconds")
+
+
+class LoadTarget(msgspec.Struct, frozen=True):
+    """The node that a load is sent to, the streams that show its preconfirmations, and who pays."""
+
+    rpc_url: str
+    streams: Sequence[str]
+    chain_id: int
+    accounts: Sequence[AccountEntry]
+    fees: Fees = LOCAL_FEES
+
+    @classmethod
+    def of(cls, endpoints: Endpoints) -> LoadTarget:
+        """Return the target in one of our clusters. Raises LoadError if it has no rpc-node."""
+        if endpoints.rpc is None:
+            raise LoadError("the cluster has no rpc-node to send to")
+        return cls(endpoints.rpc.http, endpoints.stream, endpoints.chain_id, endpoints.accounts)
 
 
 class TransactionTiming(msgspec.Struct):
@@ -118,27 +147,22 @@ class LoadReport(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class LoadGenerator:
-    """One load run against a cluster. `record`, if given, receives history events for the drill checker."""
+    """One load run. `record`, if given, receives history events for the drill checker."""
 
     def __init__(
-        self, endpoints: Endpoints, options: LoadOptions, record: Callable[[HistoryEvent], None] | None = None
+        self, target: LoadTarget, options: LoadOptions, record: Callable[[HistoryEvent], None] | None = None
     ) -> None:
-        if endpoints.rpc is None:
-            raise LoadError("the cluster has no rpc-node to send to")
-        unknown = set(options.mix) - set(MIXES)
-        if unknown or not options.mix:
-            raise LoadError(f"--mix: choose from {', '.join(MIXES)}")
-        if options.tps <= 0:
-            raise LoadError("--tps must be greater than 0")
+        options.validate()
         self._options = options
         self._record = record
-        self._streams: Sequence[str] = endpoints.stream
+        self._streams = target.streams
         connections_max = CONNECTIONS_MAX + CONCURRENT_RECEIPT_POLLS_MAX + 1
-        self._rpc = RpcClient(endpoints.rpc.http, timeout_s=SEND_S_MAX, connections_max=connections_max)
+        self._rpc = RpcClient(target.rpc_url, timeout_s=SEND_S_MAX, connections_max=connections_max)
         self._connection_slots = asyncio.Semaphore(CONNECTIONS_MAX)
-        self._senders = SenderPool(endpoints.chain_id, endpoints.accounts)
+        self._senders = SenderPool(target.chain_id, target.accounts, target.fees)
         self._timings: dict[bytes, TransactionTiming] = {}
         self._rejected: dict[tuple[Sender, int], bytes] = {}  # raw transactions by sender and released nonce
+        self._unsealed: dict[bytes, bytes] = {}  # raw transactions by hash, oldest first; only with `resends`
         self._counts: Counter[str] = Counter()
         self._errors: Counter[str] = Counter()
         self._tasks: set[asyncio.Task[None]] = set()
@@ -153,6 +177,8 @@ class LoadGenerator:
             await self._prepare()
             watchers = [asyncio.create_task(self._watch_stream(url)) for url in self._streams]
             watchers.append(asyncio.create_task(self._watch_sealed()))
+            if self._options.resends:
+                watchers.append(asyncio.create_task(self._resend_overdue()))
             duration_s = await self._send_all()
             await self._wait_until_sealed()
             return await self._report(duration_s)
@@ -280,8 +306,21 @@ class LoadGenerator:
                 return
             timing.sent = time.time()
             self._counts["sent"] += 1
+            if self._options.resends:
+                self._unsealed[transaction] = raw
             self._record_event(TransactionAcknowledged(timing.sent, _hex(transaction)))
             return
+
+    async def _resend_overdue(self) -> None:
+        while True:
+            await asyncio.sleep(RESEND_AFTER_S / 2)
+            for transaction, raw in list(self._unsealed.items()):
+                timing = self._timings[transaction]
+                if timing.sealed:
+                    del self._unsealed[transaction]
+                elif time.time() - timing.sent > RESEND_AFTER_S:
+                    with contextlib.suppress(RpcNoResponse, RpcRejected):
+                        await self._submit(raw, is_resend=True)
 
     def _record_event(self, event: HistoryEvent) -> None:
         if self._record is not None:
@@ -420,4 +459,4 @@ async def drill_load(endpoints: Endpoints, tps: float, record: Callable[[History
     """Send transfers at *tps* until cancelled, passing every event to *record*. At 0 tps nothing is sent."""
     if tps == 0:
         await asyncio.Event().wait()
-    await LoadGenerator(endpoints, LoadOptions(tps=tps), record).run()
+    await LoadGenerator(LoadTarget.of(endpoints), LoadOptions(tps=tps), record).run()

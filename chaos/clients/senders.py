@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Sequence
+from typing import NamedTuple
 
 from flashblocks.actors.cluster.endpoints import AccountEntry
 from flashblocks.execution.primitives.signing import sign_transaction
@@ -13,14 +14,25 @@ TIP_WEI = 10**6
 TRANSFER_GAS = 21_000
 
 
+class Fees(NamedTuple):
+    """The fee cap and the tip of every transaction, in wei per gas."""
+
+    max_fee_wei: int
+    tip_wei: int
+
+
+LOCAL_FEES = Fees(MAX_FEE_WEI, TIP_WEI)
+
+
 class Sender:
     """A signing account. `nonce` is the next new nonce; released nonces are used first."""
 
-    def __init__(self, chain_id: int, address: str, private_key: str) -> None:
+    def __init__(self, chain_id: int, address: str, private_key: str, fees: Fees = LOCAL_FEES) -> None:
         self.address = address
         self.nonce = 0
         self._released_nonces: list[int] = []
         self._chain_id = chain_id
+        self._fees = fees
         self._private_key = bytes.fromhex(private_key.removeprefix("0x"))
 
     def sign(
@@ -36,8 +48,8 @@ class Sender:
             value=value,
             data=data,
             gas_limit=gas_limit,
-            max_fee_per_gas=MAX_FEE_WEI,
-            max_priority_fee_per_gas=TIP_WEI,
+            max_fee_per_gas=self._fees.max_fee_wei,
+            max_priority_fee_per_gas=self._fees.tip_wei,
         )
         return raw, nonce
 
@@ -59,10 +71,10 @@ class Sender:
 
 
 class SenderPool:
-    """The accounts of ``endpoints.json``, used round-robin."""
+    """The accounts of a load, used round-robin."""
 
-    def __init__(self, chain_id: int, accounts: Sequence[AccountEntry]) -> None:
-        self.all = [Sender(chain_id, account.address, account.private_key) for account in accounts]
+    def __init__(self, chain_id: int, accounts: Sequence[AccountEntry], fees: Fees = LOCAL_FEES) -> None:
+        self.all = [Sender(chain_id, account.address, account.private_key, fees) for account in accounts]
 
     def sender_and_recipient(self, number: int) -> tuple[Sender, Sender]:
         """Return the sender and the recipient of the transaction with this sequence number."""

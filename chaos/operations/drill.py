@@ -15,7 +15,7 @@ import msgspec
 
 from flashblocks.actors.cluster.plan import LOG_DIRECTORY
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
-from flashblocks.chaos.clients.load import LoadError, LoadGenerator, LoadOptions
+from flashblocks.chaos.clients.load import LoadError, LoadGenerator, LoadOptions, LoadTarget
 from flashblocks.chaos.drills.commands import PROGRAM
 from flashblocks.chaos.drills.definition import DrillEntry
 from flashblocks.chaos.operations.checks import ChainChecker
@@ -135,7 +135,7 @@ async def _send_load(cluster: OperatedCluster, tps: float) -> None:
     endpoints = cluster.target.endpoints()
     endpoints = msgspec.structs.replace(endpoints, accounts=endpoints.accounts[:-1])
     with suppress(LoadError):  # no load was asked for, or the step stopped the cluster before the load began
-        await LoadGenerator(endpoints, LoadOptions(tps=tps)).run()
+        await LoadGenerator(LoadTarget.of(endpoints), LoadOptions(tps=tps)).run()
 
 
 def format_operations_result(result: OperationsResult) -> str:

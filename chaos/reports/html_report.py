@@ -8,8 +8,9 @@ from html import escape
 from importlib.resources import files
 
 from flashblocks.chaos.checking.evaluation import DrillResult, FaultRun, guarantees_held
+from flashblocks.chaos.checking.preconfirmations import check_preconfirmations
 from flashblocks.chaos.drills.definition import DrillEntry
-from flashblocks.chaos.history import DrillStarted, HistoryEvent
+from flashblocks.chaos.history import DrillStarted, FlashblockSeen, HistoryEvent, PendingRead
 from flashblocks.chaos.reports.summary import format_bound
 from flashblocks.chaos.reports.timeline_svg import TimelineChart, gap_bars, stats_row
 
@@ -52,7 +53,7 @@ def render_report(outcomes: Sequence[DrillOutcome], catalogue: Mapping[str, Dril
         f"<title>{escape(title)}</title><style>{style}</style></head><body>",
         f"<h1>{escape(title)}</h1>",
         f'<p class="sub">{len(outcomes)} drills, started {when}. Evaluated from the recorded histories alone: '
-        "the observations of subscribers to every proxy and conductor, and of rpc-node clients.</p>",
+        "the observations of stream subscribers and of RPC clients.</p>",
         _overview_table(outcomes, catalogue),
         *(_drill_section(*outcome, catalogue.get(outcome[2].drill)) for outcome in outcomes),
         "</body></html>",
@@ -88,7 +89,9 @@ def _drill_section(name: str, history: Sequence[HistoryEvent], result: DrillResu
     header = next((event for event in history if isinstance(event, DrillStarted)), None)
     if header is not None and (title := header.title or (drill.title if drill is not None else "")):
         parts.append(f'<p class="sub">Fault: {escape(title)}. Expected stream behaviour: {header.expect}.</p>')
-    parts += [_stats_row(result), _guarantee_badges(result), _violation_list(result)]
+    parts += [_stats_row(result), _guarantee_badges(result, history), _violation_list(result)]
+    if result.verdict == "fail":
+        parts.append(_broken_preconfirmations(history))
     if result.runs or chart.sightings:
         parts += ["<h3>Timeline</h3>", f'<div class="picture">{chart.overview()}</div>', _legend()]
     if len(result.runs) > 1:
@@ -115,11 +118,17 @@ def _stats_row(result: DrillResult) -> str:
     return stats_row(entries)
 
 
-def _guarantee_badges(result: DrillResult) -> str:
+def _guarantee_badges(result: DrillResult, history: Sequence[HistoryEvent]) -> str:
+    """Return a badge for each guarantee, except those that an audit of another chain cannot observe."""
+    is_observed = {
+        4: any(isinstance(event, FlashblockSeen) and event.epoch for event in history),
+        6: any(isinstance(event, PendingRead) for event in history),
+    }
     chips = [
         f'<span class="badge {"pass" if held else "fail"}">'
         f"{'✓' if held else '✗'} {number} {GUARANTEE_LABELS[number]}</span>"
         for number, held in guarantees_held(result).items()
+        if not held or is_observed.get(number, True)
     ]
     return f'<div class="guarantees">{"".join(chips)}</div>'
 
@@ -132,6 +141,13 @@ def _violation_list(result: DrillResult) -> str:
     return f'<ul class="broken">{items}</ul>' + (f'<p class="broken">… and {more} more</p>' if more > 0 else "")
 
 
+def _broken_preconfirmations(history: Sequence[HistoryEvent]) -> str:
+    streamed, broken = check_preconfirmations(history)
+    items = "".join(f"<li>{escape(str(each))}</li>" for each in broken)
+    title = f"{len(broken)} of {streamed} preconfirmed transactions were lost, moved or reordered"
+    return f'<details><summary>{title}</summary><ul class="broken">{items}</ul></details>' if broken else ""
+
+
 def _legend() -> str:
     items = "".join(f'<i style="background:{colour}"></i>{text}' for colour, text in LEGEND)
     return f'<p class="legend">{items} – small ticks in a group\'s lane are flashblocks from its conductor</p>'
@@ -140,7 +156,8 @@ def _legend() -> str:
 def _close_ups(chart: TimelineChart, runs: Sequence[FaultRun]) -> str:
     parts = []
     for position, run in enumerate(runs):
-        title = f"fault {run.run}: {run.fault} {run.group}/{run.actor}, next flashblock after {run.gap_ms:.0f} ms"
+        target = "/".join(filter(None, (run.group, run.actor)))
+        title = f"fault {run.run}: {run.fault} {target}, next flashblock after {run.gap_ms:.0f} ms"
         opened = " open" if position == 0 else ""
         drawn = chart.close_up(run)
         parts.append(f'<details{opened}><summary>{escape(title)}</summary><div class="picture">{drawn}</div></details>')

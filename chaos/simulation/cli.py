@@ -20,6 +20,7 @@ from flashblocks.chaos.history import write
 from flashblocks.chaos.simulation.cluster import SimulatedCluster, SimulationOptions, SimulationRun
 from flashblocks.chaos.simulation.mutants import MUTANTS
 from flashblocks.chaos.simulation.schedule import KINDS
+from flashblocks.wire.dialects import Dialect
 
 TITLE: Final = "simulate the whole system on a virtual clock under thousands of random fault schedules"
 SEEDS_DEFAULT: Final = 1000
@@ -29,6 +30,13 @@ EXIT_FAILED = 1
 EXECUTION_CHOICES: Final = ("mixed", "real", "model")
 PRUNED_PERIOD: Final = 3
 REWINDABLE_PERIOD: Final = 5
+UPSTREAM_PERIOD: Final = 4
+UPSTREAM_FLEETS: Final[tuple[tuple[Dialect | None, ...], ...]] = (
+    ("flashblocks",),
+    ("subblocks",),
+    ("flashblocks", None, "subblocks", None),
+)
+"""The rollup-boosts of the seeds that have upstream's: see `SimulationOptions.upstream_boosts`."""
 SHOWN_VIOLATIONS_MAX: Final = 20
 
 
@@ -73,6 +81,9 @@ class Selection(msgspec.Struct, frozen=True, kw_only=True):
         rewindable = mutant is None and seed % REWINDABLE_PERIOD == REWINDABLE_PERIOD - 1
         pruned = options.pruned or (mutant is None and not rewindable and seed % PRUNED_PERIOD == PRUNED_PERIOD - 1)
         kinds = self.kinds or options.kinds
+        if mutant is None and not rewindable and seed % UPSTREAM_PERIOD == 1:
+            fleet = UPSTREAM_FLEETS[seed // UPSTREAM_PERIOD % len(UPSTREAM_FLEETS)]
+            options = msgspec.structs.replace(options, upstream_boosts=fleet)
         return msgspec.structs.replace(options, kinds=kinds, rewindable=rewindable, pruned=pruned, small_limits=True)
 
     def create_cluster(self, seed: int) -> SimulatedCluster:
@@ -227,7 +238,8 @@ def format_run(run: SimulationRun) -> str:
     report = run.report
     lines = [
         f"seed {run.seed}: {shape.groups} groups, blocks of {shape.block_s} s, flashblocks of {shape.flashblock_ms} ms"
-        f"{', development chain' * run.options.rewindable}{', pruned' * run.options.pruned}",
+        f"{', development chain' * run.options.rewindable}{', pruned' * run.options.pruned}"
+        f"{', upstream rollup-boost' * any(run.options.upstream_boosts)}",
         *(f"  {plan}" for plan in run.schedule),
         f"{'PASS' if run.passed else 'FAIL'}: {report.flashblocks} flashblocks, {report.blocks} blocks, "
         f"{report.transactions} transactions, {run.leaders} epochs; {run.simulated_s:.1f} s in {run.cpu_s:.3f} s",

@@ -40,8 +40,10 @@ from flashblocks.chaos.simulation.proxy import PUBLIC_PORT
 from flashblocks.chaos.simulation.raft_node import raft_overrides
 from flashblocks.chaos.simulation.raft_rules import RaftRules
 from flashblocks.chaos.simulation.schedule import FaultPlan, random_schedule
+from flashblocks.chaos.simulation.upstream_boost import UpstreamRollupBoost
 from flashblocks.replicated_state.state import ReplicatedState
 from flashblocks.story import NullStory
+from flashblocks.wire.dialects import Dialect
 
 L1_DELAY_S_MAX: Final = 1.5
 """Longest delay with which one op-node sees a new L1 block after another."""
@@ -110,6 +112,8 @@ class SimulationOptions(msgspec.Struct, frozen=True, kw_only=True):
     small_limits: bool = False
     """Whether the chain stores and the sync use the depths of `limits` instead of the production ones."""
     pruned: bool = False
+    upstream_boosts: tuple[Dialect | None, ...] = (None,)
+    """For each group in turn, the dialect of upstream's rollup-boost, or None for ours."""
 
 
 class SimulationRun(msgspec.Struct, frozen=True, kw_only=True):
@@ -190,7 +194,7 @@ class SimulatedCluster:
         execution = self.execution
         fleet = Random(f"op-nodes {self.seed}")
         upstreams_share = fleet.choice(UPSTREAM_OP_NODE_SHARES)
-        for name in self.groups:
+        for name, dialect in zip(self.groups, itertools.cycle(self._options.upstream_boosts)):
             l1 = l1_view(fleet.uniform(0, L1_DELAY_S_MAX))
             upstreams = fleet.random() < upstreams_share or parts.upstream_op_nodes_only
             group = GroupConfig(
@@ -201,6 +205,7 @@ class SimulatedCluster:
                 self.shape.flashblock_ms,
                 self.skews[name],
                 upstreams,
+                dialect,
                 self._options.rewindable,
                 execution.secret_path,
             )
@@ -229,7 +234,7 @@ class SimulatedCluster:
 
         def create(process: Process, disk: Any) -> Any:
             component = make(process, disk)
-            if not self._options.stories:
+            if not self._options.stories and not isinstance(component, UpstreamRollupBoost):
                 core_of(component).story = NullStory(self.clock.draw)
             patch(component)
             return component

@@ -19,8 +19,10 @@ from flashblocks.chaos.simulation.network import Network
 from flashblocks.chaos.simulation.platform import create_platform
 from flashblocks.chaos.simulation.proxy import PUBLIC_PORT, Subscribers
 from flashblocks.chaos.simulation.raft_node import SimulatedRaftNode
+from flashblocks.chaos.simulation.upstream_boost import UpstreamRollupBoost
 from flashblocks.op_node.l1 import SimulatedL1
 from flashblocks.op_node.rollup import RollupConfig
+from flashblocks.wire.dialects import Dialect
 from flashblocks.wire.hexadecimal import data
 
 RPC_PORT = 1
@@ -45,6 +47,8 @@ class GroupConfig(NamedTuple):
     flashblock_ms: int
     skew: list[float]
     upstream_op_node: bool
+    upstream_dialect: Dialect | None
+    """What the group's rollup-boost streams if it is upstream's, or None if it is ours."""
     rewindable: bool
     secret_path: str
     """The file with `JWT_SECRET`, which is the Raft password too."""
@@ -101,8 +105,8 @@ def create_op_node(network: Network, group: GroupConfig, process: Process, _: ob
     return OpNode(settings, NULL_LOGGER, platform, (group.config, group.l1))
 
 
-def create_rollup_boost(network: Network, group: GroupConfig, process: Process, _: object) -> RollupBoost:
-    """Create a production rollup-boost connected to the group's two execution clients."""
+def create_rollup_boost(network: Network, group: GroupConfig, process: Process, _: object) -> Any:
+    """Create a production rollup-boost, or a stand-in for upstream's."""
     settings = BoostSettings(
         name=group.name,
         engine_port=RPC_PORT,
@@ -113,7 +117,10 @@ def create_rollup_boost(network: Network, group: GroupConfig, process: Process, 
         flashblock_time_ms=group.flashblock_ms,
         rewindable=group.rewindable,
     )
-    return RollupBoost(settings, NULL_LOGGER, create_platform(network, process, group.skew))
+    platform = create_platform(network, process, group.skew)
+    if group.upstream_dialect is None:
+        return RollupBoost(settings, NULL_LOGGER, platform)
+    return UpstreamRollupBoost(settings, platform, hides_hashes=group.upstream_dialect == "subblocks")
 
 
 def create_proxy(network: Network, conductor_streams: list[str], process: Process, _: object) -> WebsocketProxy:

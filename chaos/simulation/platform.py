@@ -242,8 +242,6 @@ class RpcServer:
 class FrameClient:
     """Simulated subscriber side of a frame link."""
 
-    speaks_frames = True
-
     def __init__(
         self,
         network: Network,
@@ -252,15 +250,26 @@ class FrameClient:
         on_frame: Callable[[Any], None],
         on_change: Callable[[bool], None] | None = None,
         *,
+        on_foreign: Callable[[str], None] | None = None,
         start: Callable[[], tuple[int, int] | None] | None = None,
         **ignored: Any,
     ) -> None:
         self.url = url
         self.counters = LinkCounters()
+
+        def receive(message: Any) -> None:
+            (on_foreign if on_foreign and isinstance(message, str) else on_frame)(message)
+
         self._create_link = partial(
-            ReconnectingLink, network, process, ":".join(split_url(url)), on_frame, on_change, start or (lambda: None)
+            ReconnectingLink, network, process, ":".join(split_url(url)), receive, on_change, start or (lambda: None)
         )
         self._link: ReconnectingLink | None = None
+
+    @property
+    def speaks_frames(self) -> bool:
+        """Whether the link is connected to a server that sends frames, not JSON."""
+        connection = self._link and self._link.connection
+        return connection is not None and getattr(connection.endpoint, "speaks_frames", True)
 
     @property
     def connected(self) -> bool:
@@ -289,6 +298,8 @@ class FrameClient:
 
 class FrameServer:
     """Simulated server that publishes frames to subscribers on a port of its process."""
+
+    speaks_frames = True
 
     def __init__(
         self,

@@ -184,7 +184,7 @@ class ClusterMonitor:
     async def _query_status(self, entry: ComponentEntry) -> None:
         pid = entry.process.pid
         if process_state(pid) == HEALTHY:
-            status = await self._target.status(entry.process.status_url, entry.component)
+            status = await self._target.component_status(entry)
             self._last_status[entry.actor_name] = (pid, status)
             self._update_state(entry.actor_name, pid)
 

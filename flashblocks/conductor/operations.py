@@ -28,7 +28,8 @@ from flashblocks.conductor.op_node_sync import OpNodeSync, SyncPhase, SyncResult
 
 ALREADY_RUNNING: Final = "sequencer already running"
 NOT_RUNNING: Final = "sequencer not running"
-STALE_HEAD_ERRORS: Final = ("block hash does not match", "no prestate")
+ENGINE_BEHIND: Final = "the engine lacks the committed head"
+STALE_HEAD_ERRORS: Final = ("block hash does not match", "no prestate", ENGINE_BEHIND)
 TRANSFER_S_MAX: Final = 0.5
 CONTROL_LOOP_TOKEN: Final = 0
 """The token of leadership transfers that the control loop requests itself."""

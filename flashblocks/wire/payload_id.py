@@ -24,6 +24,11 @@ def payload_era(payload_id: bytes) -> int:
     return payload_id[0] >> ERA_SHIFT
 
 
+def with_payload_era(payload_id: bytes, era: int) -> bytes:
+    """Return a third-party client's payload id with this era."""
+    return bytes((payload_id[0] & ((1 << ERA_SHIFT) - 1) | era << ERA_SHIFT,)) + payload_id[1:]
+
+
 def payload_id(parent_hash: bytes, attributes: PayloadAttributes, version: int = PAYLOAD_ID_VERSION) -> bytes:
     """Return the 8-byte id of the build of `attributes` on `parent_hash`. The first byte holds version and era.
 

@@ -20,11 +20,19 @@ PARTS_S_MAX = 30.0  # a forked chain reads its state from a remote endpoint
 
 
 class EngineRejected(Exception):
-    """The engine responded with an error or a status other than VALID; `syncing` is set if it lacks a parent."""
+    """The engine responded with an error or a status other than VALID.
 
-    def __init__(self, text: str, syncing: bool = False) -> None:
+    Attributes:
+        syncing: Whether it lacks a parent.
+        invalid: Whether it has executed the payload and found it invalid.
+        code: The JSON-RPC error code, or 0 for a status.
+    """
+
+    def __init__(self, text: str, syncing: bool = False, *, invalid: bool = False, code: int = 0) -> None:
         super().__init__(text)
         self.syncing = syncing
+        self.invalid = invalid
+        self.code = code
 
 
 class EngineNoResponse(Exception):
@@ -106,7 +114,7 @@ class EngineClient:
         try:
             return await self._client.call(method, *params, timeout_s=timeout_s, headers=headers)
         except RpcRejected as error:
-            raise EngineRejected(f"{method}: {error.message} ({error.code})") from None
+            raise EngineRejected(f"{method}: {error.message} ({error.code})", code=error.code) from None
         except RpcNoResponse as error:
             raise EngineNoResponse(f"{method}: {error}") from None
 
@@ -118,7 +126,8 @@ class EngineClient:
             raise EngineRejected(f"{method}: {error}") from error
         if status.status != VALID:
             text = f"{method}: {status.status} {status.validation_error or ''}".rstrip()
-            raise EngineRejected(text, syncing=status.status in ("SYNCING", "ACCEPTED"))
+            is_syncing = status.status in ("SYNCING", "ACCEPTED")
+            raise EngineRejected(text, syncing=is_syncing, invalid=not is_syncing)
 
 
 @contextmanager

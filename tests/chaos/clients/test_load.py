@@ -11,7 +11,7 @@ import structlog
 
 from flashblocks.actors.links.jsonrpc.server import RpcServer
 from flashblocks.chaos.clients import load
-from flashblocks.chaos.clients.load import LoadError, LoadGenerator, LoadOptions, quantiles
+from flashblocks.chaos.clients.load import LoadError, LoadGenerator, LoadOptions, LoadTarget, quantiles
 from flashblocks.cli.load import _print_report
 from flashblocks.execution.primitives.transaction import decode_transaction
 from flashblocks.wire.hexadecimal import data, to_bytes, to_int
@@ -53,7 +53,7 @@ def test_quantiles_are_the_nearest_rank(values: list[float], expected: dict[str,
 )
 def test_rejects_invalid_load_options(endpoints: dict[str, Any], options: LoadOptions, text: str) -> None:
     with pytest.raises(LoadError, match=text):
-        LoadGenerator(make_endpoints(**endpoints), options)
+        LoadGenerator(LoadTarget.of(make_endpoints(**endpoints)), options)
 
 
 class FakeNode:
@@ -130,7 +130,7 @@ async def test_unanswered_transaction_is_resent_until_answered() -> None:
     """A single missing nonce would prevent all later transactions of the account from being sealed."""
     node = FakeNode(silent=40)
     async with serving(node) as endpoints:
-        report = await LoadGenerator(endpoints, LoadOptions(tps=50, duration_s=0.4)).run()
+        report = await LoadGenerator(LoadTarget.of(endpoints), LoadOptions(tps=50, duration_s=0.4)).run()
     assert (report.due, report.sent, report.sealed, report.unknown, report.refused) == (20, 20, 20, 0, 0)
     assert sum(report.errors.values()) == 40
 
@@ -139,7 +139,7 @@ async def test_unanswered_transaction_is_resent_until_answered() -> None:
 async def test_never_answered_transaction_is_reported_as_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(load, "SETTLE_S_MAX", 0.5)
     async with serving(FakeNode(silent=10**6)) as endpoints:
-        report = await LoadGenerator(endpoints, LoadOptions(tps=50, duration_s=0.1)).run()
+        report = await LoadGenerator(LoadTarget.of(endpoints), LoadOptions(tps=50, duration_s=0.1)).run()
     assert (report.due, report.sent, report.sealed, report.unknown) == (5, 0, 0, 5)
 
 
@@ -147,7 +147,7 @@ async def test_never_answered_transaction_is_reported_as_unknown(monkeypatch: py
 async def test_rejected_nonce_is_reused() -> None:
     node = FakeNode(rejected=3)
     async with serving(node) as endpoints:
-        report = await LoadGenerator(endpoints, LoadOptions(tps=50, duration_s=0.2)).run()
+        report = await LoadGenerator(LoadTarget.of(endpoints), LoadOptions(tps=50, duration_s=0.2)).run()
     assert (report.due, report.sent, report.sealed, report.unknown, report.refused) == (10, 7, 7, 0, 3)
 
 
@@ -156,7 +156,7 @@ async def test_nonce_used_by_another_transaction_is_a_rejection() -> None:
     node = FakeNode(rejected=3)
     node.rejection = "nonce too low: next nonce 3, tx nonce 0"
     async with serving(node) as endpoints:
-        report = await LoadGenerator(endpoints, LoadOptions(tps=50, duration_s=0.1)).run()
+        report = await LoadGenerator(LoadTarget.of(endpoints), LoadOptions(tps=50, duration_s=0.1)).run()
     assert (report.due, report.sent, report.sealed, report.refused, report.never_seen) == (5, 2, 2, 3, 0)
 
 
@@ -188,7 +188,7 @@ async def test_accepted_transactions_that_are_never_seen_are_explained(
     monkeypatch.setattr(load, "SETTLE_S_MAX", 0.2)
     node = StuckNode()
     async with serving(node) as endpoints:
-        report = await LoadGenerator(endpoints, LoadOptions(tps=50, duration_s=0.1)).run()
+        report = await LoadGenerator(LoadTarget.of(endpoints), LoadOptions(tps=50, duration_s=0.1)).run()
     assert (report.sent, report.refused, report.never_seen) == (4, 1, 4)
     assert {node.nonces[each.hash]: each.reason for each in report.never_seen_transactions} == {
         0: "in block 16, outside this run",
@@ -217,5 +217,5 @@ async def test_waiting_for_connection_does_not_count_towards_timeout(
     monkeypatch.setattr(load, "SEND_S_MAX", 1.5)
     monkeypatch.setattr(load, "CONNECTIONS_MAX", 1)
     async with serving(SlowNode()) as endpoints:
-        report = await LoadGenerator(endpoints, LoadOptions(tps=1000, duration_s=0.015)).run()
+        report = await LoadGenerator(LoadTarget.of(endpoints), LoadOptions(tps=1000, duration_s=0.015)).run()
     assert (report.due, report.sent, report.errors) == (15, 15, {})

@@ -1,0 +1,131 @@
+"""Fit what an external rollup-boost streams or returns to the committed open block.
+
+Upstream's rollup-boost validates no flashblock, and every forkchoice update makes it start again at index 0. Its
+indices and payload ids therefore say nothing about the open block. Only the transactions do: a block continues the open
+block if it has the same base and begins with all committed transactions. What it adds becomes the next flashblock.
+"""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from flashblocks.execution.primitives.post_exec import POST_EXEC_TYPE
+from flashblocks.replicated_state.state import OpenBlock, ReplicatedState
+from flashblocks.wire.assembly import assemble, attributes_from_flashblock
+from flashblocks.wire.dialects import OMITTED_HASH, has_hashes
+from flashblocks.wire.engine import Envelope, PayloadAttributes
+from flashblocks.wire.flashblock import (
+    Flashblock,
+    FlashblockBase,
+    FlashblockDiff,
+    FlashblockMetadata,
+    decode_body,
+    encode_body,
+)
+from flashblocks.wire.frames import FlashblockFrame, build_frame
+from flashblocks.wire.keccak import keccak256
+from flashblocks.wire.payload_id import with_payload_era
+
+PAYLOAD_ID_BYTES: Final = 8
+DECODED_BODIES_MAX: Final = 16  # the open block's are read again for each flashblock
+
+_decode = lru_cache(DECODED_BODIES_MAX)(decode_body)
+
+
+class PartialBlock(msgspec.Struct, frozen=True):
+    """A block so far. Unlike a flashblock's, its `diff` and `metadata` have all transactions and receipts."""
+
+    payload_id: bytes
+    base: FlashblockBase
+    diff: FlashblockDiff
+    metadata: FlashblockMetadata
+    flashblocks: int = 1
+
+
+def extend(block: PartialBlock | None, flashblock: Flashblock) -> PartialBlock | None:
+    """Return the block that a stream has built after this flashblock, or None if one before it is missing."""
+    if flashblock.base is not None:
+        return PartialBlock(flashblock.payload_id, flashblock.base, flashblock.diff, flashblock.metadata)
+    if block is None or (flashblock.payload_id, flashblock.index) != (block.payload_id, block.flashblocks):
+        return None
+    diff = replace(flashblock.diff, transactions=block.diff.transactions + flashblock.diff.transactions)
+    receipts = block.metadata.receipts | flashblock.metadata.receipts
+    metadata = replace(flashblock.metadata, block_number=block.base.block_number, receipts=receipts)
+    return PartialBlock(block.payload_id, block.base, diff, metadata, block.flashblocks + 1)
+
+
+def from_payload(envelope: Envelope) -> PartialBlock:
+    """Return a complete block in the form of a streamed one. It has no receipts and no balances."""
+    payload = envelope.payload
+    has_refunds = bool(payload.transactions) and payload.transactions[-1][:1] == bytes((POST_EXEC_TYPE,))
+    base = FlashblockBase(
+        envelope.parent_beacon_block_root,
+        payload.parent_hash,
+        payload.fee_recipient,
+        payload.prev_randao,
+        payload.block_number,
+        payload.gas_limit,
+        payload.timestamp,
+        payload.extra_data,
+        payload.base_fee_per_gas,
+    )
+    diff = FlashblockDiff(
+        payload.state_root,
+        payload.receipts_root,
+        payload.logs_bloom,
+        payload.gas_used,
+        payload.block_hash,
+        payload.transactions[:-1] if has_refunds else payload.transactions,
+        payload.withdrawals_root or OMITTED_HASH,
+        payload.blob_gas_used,
+        payload.transactions[-1] if has_refunds else None,
+    )
+    return PartialBlock(payload.block_hash[:PAYLOAD_ID_BYTES], base, diff, FlashblockMetadata(payload.block_number))
+
+
+def next_frame(state: ReplicatedState, block: PartialBlock) -> FlashblockFrame | None:
+    """Return the flashblock that brings the open block to `block`, or None if `block` does not continue it."""
+    open_block = state.open_block
+    if block.base.parent_hash != state.head_hash:
+        return None
+    if open_block is None:
+        flashblock = Flashblock(
+            with_payload_era(block.payload_id, state.era), 0, block.base, block.diff, block.metadata
+        )
+    else:
+        committed = _committed_transactions(open_block)
+        if block.base != _decode(open_block.entries[0].body).base:
+            return None
+        if block.diff.transactions[: len(committed)] != committed:
+            return None
+        added = block.diff.transactions[len(committed) :]
+        known = block.metadata.receipts
+        receipts = {each: known[each] for each in map(keccak256, added if known else ()) if each in known}
+        diff, metadata = replace(block.diff, transactions=added), replace(block.metadata, receipts=receipts)
+        flashblock = Flashblock(open_block.payload_id, len(open_block.entries), None, diff, metadata)
+    frame = build_frame(flashblock, encode_body(flashblock), state.head_hash)
+    block_hash = frame.block_hash if has_hashes(block.diff.state_root) else OMITTED_HASH
+    return replace(frame, block_hash=block_hash, single_flashblock=False)  # only a validated payload seals a block
+
+
+def repeats_open_block(state: ReplicatedState, block: PartialBlock) -> bool:
+    """Return whether `block` is only the start of a build that resumes the open block."""
+    if block.flashblocks > 1 or state.open_block is None:
+        return False
+    return block.diff.transactions == _committed_transactions(state.open_block)
+
+
+def prefix_attributes(open_block: OpenBlock, *, no_tx_pool: bool) -> PayloadAttributes:
+    """Return the open block's attributes with its transactions forced. Raises WireError if its base is invalid."""
+    flashblocks = [_decode(entry.body) for entry in open_block.entries]
+    # The refunds must be the last transaction, so a block that goes on gets new ones.
+    forced = assemble(flashblocks).payload.transactions if no_tx_pool else _committed_transactions(open_block)
+    return replace(attributes_from_flashblock(flashblocks[0]), transactions=forced, no_tx_pool=no_tx_pool)
+
+
+def _committed_transactions(open_block: OpenBlock) -> tuple[bytes, ...]:
+    return tuple(raw for entry in open_block.entries for raw in _decode(entry.body).diff.transactions)

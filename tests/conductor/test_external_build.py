@@ -1,0 +1,105 @@
+"""What an external rollup-boost streams or returns becomes the next flashblock only if it continues the open block."""
+
+import pytest
+from msgspec.structs import replace
+
+from flashblocks.conductor.external_build import extend, from_payload, next_frame, prefix_attributes, repeats_open_block
+from flashblocks.conductor.proposals import append_command, seal_command
+from flashblocks.replicated_state.commands import Accepted, Claim, Rewind, Seal
+from flashblocks.replicated_state.state_machine import StateMachine
+from flashblocks.wire.assembly import assemble
+from flashblocks.wire.dialects import OMITTED_HASH
+from flashblocks.wire.flashblock import (
+    Flashblock,
+    FlashblockBase,
+    FlashblockDiff,
+    FlashblockMetadata,
+    FlashblockReceipt,
+    decode_body,
+)
+from flashblocks.wire.keccak import keccak256
+from flashblocks.wire.payload_id import payload_era
+
+GENESIS = b"\x01" * 32
+ROOT = b"\x02" * 32
+BASE = FlashblockBase(ROOT, GENESIS, bytes(20), ROOT, 1, 30_000_000, 14, bytes(9), 7)
+DEPOSIT, REFUNDS = b"\x7edeposit", b"\x7drefunds"
+
+
+def build(*steps, payload_id=b"\x04" * 8, base=BASE, state_root=ROOT):
+    """Return the flashblocks of one build, given the transactions of each."""
+    flashblocks = []
+    for index, transactions in enumerate(steps):
+        block_hash = keccak256(b"".join(raw for step in steps[: index + 1] for raw in step))
+        diff = FlashblockDiff(state_root, ROOT, bytes(256), 1, block_hash, tuple(transactions), ROOT)
+        receipts = {keccak256(raw): FlashblockReceipt(2, 1, 1) for raw in transactions}
+        flashblocks.append(
+            Flashblock(payload_id, index, None if index else base, diff, FlashblockMetadata(1, {}, receipts))
+        )
+    return flashblocks
+
+
+@pytest.fixture
+def machine():
+    started = StateMachine(0, GENESIS)
+    started.apply(Claim(1, "a"))
+    return started
+
+
+def commit(machine, frame):
+    assert machine.apply(append_command(machine.epoch, "a", frame))[0] == Accepted()
+    return decode_body(frame.body)
+
+
+def stream(machine, flashblocks):
+    """Commit what the conductor would, and return it."""
+    block, committed = None, []
+    for flashblock in flashblocks:
+        block = extend(block, flashblock)
+        if block and not repeats_open_block(machine.state, block) and (frame := next_frame(machine.state, block)):
+            committed.append(commit(machine, frame))
+    return committed
+
+
+def test_undisturbed_build_is_committed_unchanged(machine):
+    flashblocks = build([DEPOSIT], [b"a"], [], [b"b", b"c"])
+    assert stream(machine, flashblocks) == flashblocks
+
+
+def test_build_that_starts_from_the_committed_transactions_continues_their_indices(machine):
+    stream(machine, build([DEPOSIT], [b"a"]))
+    (resumed,) = stream(machine, build([DEPOSIT, b"a"], [b"b"], payload_id=b"\x05" * 8))
+    assert resumed == build([DEPOSIT], [b"a"], [b"b"])[2]
+
+
+@pytest.mark.parametrize(
+    "other",
+    [build([DEPOSIT], [b"x"], [b"b"]), build([DEPOSIT], [b"a"], [b"b"], base=replace(BASE, timestamp=16))],
+    ids=["other transactions", "other base"],
+)
+def test_restarted_build_that_differs_is_not_committed(machine, other):
+    stream(machine, build([DEPOSIT], [b"a"]))
+    assert stream(machine, other) == []
+
+
+def test_nothing_follows_a_missing_flashblock(machine):
+    first, _, third = build([DEPOSIT], [b"a"], [b"b"])
+    assert stream(machine, [first, third]) == [first]
+
+
+def test_payload_ids_get_the_era_of_a_rewound_chain(machine):
+    machine.apply(Rewind(2, "a", 0, GENESIS, "test"))
+    assert [payload_era(each.payload_id) for each in stream(machine, build([DEPOSIT], [b"a"]))] == [1, 1]
+
+
+@pytest.mark.parametrize("tail", [(), (b"b",), (b"b", REFUNDS)])
+def test_last_flashblock_supplies_the_hashes_and_the_tail_of_a_payload(machine, tail):
+    stream(machine, build([DEPOSIT], [b"a"], state_root=OMITTED_HASH))
+    assert machine.open_block.block_hash == OMITTED_HASH
+    envelope = assemble(build([DEPOSIT, b"a", *tail]))
+    assert seal_command(machine.state, 1, "a", envelope) is None
+    last = commit(machine, next_frame(machine.state, from_payload(envelope)))
+    assert (last.diff.transactions, last.diff.post_exec_tx) == (tail[:1], REFUNDS if REFUNDS in tail else None)
+    assert isinstance(seal_command(machine.state, 1, "a", envelope), Seal)
+    assert prefix_attributes(machine.open_block, no_tx_pool=True).transactions == (DEPOSIT, b"a", *tail)
+    assert REFUNDS not in prefix_attributes(machine.open_block, no_tx_pool=False).transactions
