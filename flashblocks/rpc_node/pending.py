@@ -187,8 +187,8 @@ class PendingStateMachine:
         self._rewound_silence_s_max = REWOUND_HASHES_S_MAX
         self._unverified_rewind: RewindFrame | None = None
         """A rewind to a local block below the head, when it is unknown whether the blocks above it are the old ones."""
-        self._rewound_hashes: dict[bytes, None] = {}
-        """Hashes of rewound blocks. An execution client that still reports one does not dispute the head."""
+        self._rewound_hashes: dict[bytes, bytes | None] = {}
+        """Rewound blocks and their parents. An execution client that still reports one does not dispute the head."""
 
     # Inputs
 
@@ -200,6 +200,8 @@ class PendingStateMachine:
             reason = self._buffer.put(arrival)
         if reason is not None:
             return [*actions, ReportDropAction(reason, arrival.number, arrival.index)]
+        if arrival.epoch >= self._rewind_epoch:
+            self._forget_rewound_ancestors(arrival)
         return actions + self._step(now)
 
     def on_executed(
@@ -240,7 +242,7 @@ class PendingStateMachine:
     def on_canonical_block(self, now: float, block: CanonicalBlockEvent) -> list[Action]:
         """Handle a block imported from an execution client. Pass a range of blocks in ascending order."""
         if block.hash in self._rewound_hashes or block.parent_hash in self._rewound_hashes:
-            self._rewound_hashes[block.hash] = None  # from a client that has not applied the rewind yet
+            self._rewound_hashes[block.hash] = block.parent_hash  # from a client that has not applied the rewind yet
             return self._step(now)
         if self._canonical.get(block.number) == block.hash:
             self._confirm(BlockRef(block.number, block.hash))
@@ -544,16 +546,22 @@ class PendingStateMachine:
         if block is None or block.number <= number:
             return []
         self.open_block = None
-        self._rewound_hashes[block.block_hash] = None  # an execution client may have sealed it
+        self._rewound_hashes[block.block_hash] = block.first.parent_hash  # an execution client may have sealed it
         return self._invalidate(block)
 
     def _remember_rewound_hashes(self, target_number: int) -> None:
         """Remember the hashes of the blocks above the target. The lowest identifies descendants that are not listed."""
         for number in (*(each for each in self._canonical if each > target_number), target_number + 1):
             if (block_hash := self._local_hash(number)) is not None:
-                self._rewound_hashes[block_hash] = None
+                self._rewound_hashes[block_hash] = self._local_hash(number - 1)
         for oldest in list(self._rewound_hashes)[:-MAX_REWOUND_HASHES]:
             del self._rewound_hashes[oldest]
+
+    def _forget_rewound_ancestors(self, arrival: FlashblockEvent) -> None:
+        """Accept the blocks that the chain builds on again. A block with the same transactions has the same hash."""
+        ancestor: bytes | None = arrival.parent_hash
+        while ancestor is not None:
+            ancestor = self._rewound_hashes.pop(ancestor, None)
 
     def _rewind_to(self, target: BlockRef) -> list[Action]:
         actions = list[Action]()

@@ -68,6 +68,20 @@ def test_identical_blocks_are_accepted_again_after_timeout() -> None:
     assert harness.machine.head == rewound
 
 
+def test_identical_block_is_accepted_when_the_stream_builds_on_it() -> None:
+    harness = PendingHarness()
+    _, target, rewound = stream_three_blocks(harness)
+    rewind = RewindFrame(8, target.number, target.hash, 1, "why")
+    harness.execute_actions(harness.machine.on_rewind(harness.now, rewind))
+    for _ in range(2):  # the same block was built again, but this node missed it and its child in the stream
+        harness.execute_actions(
+            harness.machine.on_canonical_block(harness.now, CanonicalBlockEvent(102, rewound.hash, target.hash, ()))
+        )
+        harness.import_canonical_block(103, rewound.hash, (), "new child")
+        harness.stream(flashblock(104, 0, parent=fake_hash("new child"), payload="new era", epoch=8))
+    assert harness.machine.head == BlockRef(103, fake_hash("new child"))
+
+
 def test_rewind_of_only_the_open_block() -> None:
     harness = PendingHarness()
     harness.stream(*block_flashblocks(3))
