@@ -6,6 +6,7 @@ import contextlib
 import itertools
 import json
 import math
+import secrets
 import time
 import urllib.request
 from collections.abc import Callable, Iterator, Sequence
@@ -13,6 +14,7 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from types import TracebackType
 from typing import Any, Literal, NamedTuple, Self
+from urllib.parse import urlencode
 
 from flashblocks.actors.cluster.endpoints import AccountEntry
 from flashblocks.actors.cluster.endpoints import Group as GroupEntry
@@ -27,6 +29,8 @@ from flashblocks.chaos.history import DrillAborted, DrillStarted, WindowClosed, 
 from flashblocks.chaos.recorder import Recorder
 from flashblocks.chaos.reports.report import Report
 from flashblocks.chaos.target import DrillError, DrillTarget, remote_hosts_skip_reason
+from flashblocks.network_faults.rpc import RPC_FAULTS
+from flashblocks.network_faults.selection import RATE_DEFAULT, parse_selection
 from flashblocks.wire.jsonrpc import request_object
 
 CALL_S_MAX = 60.0
@@ -148,6 +152,20 @@ class Chain:
         with self._on_close:
             self._on_close.callback(ray_access.disconnect)
             self._abandon_faults(keep=0)
+
+    def public_url(self, faults: str | Sequence[str] = (), *, seed: int = 0, rate: float = RATE_DEFAULT) -> str:
+        """Return an RPC URL that behaves like a public endpoint, with these faults at this share of their chances.
+
+        Every URL that is returned has its own state, so its faults start from the beginning of the seed's sequence.
+        """
+        query = {
+            "faults": faults if isinstance(faults, str) else ",".join(faults),
+            "rate": str(rate),
+            "seed": str(seed),
+        }
+        if parse_selection(query, RPC_FAULTS) is None:
+            return f"{self.url}/public"
+        return f"{self.url}/public?{urlencode({**query, 'client': secrets.token_hex(4)}, safe=',')}"
 
     def call(self, method: str, *params: Any) -> Any:
         """Make a JSON-RPC call and return its result. Raise RuntimeError with the node's message on error."""

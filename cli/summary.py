@@ -19,6 +19,7 @@ def format_summary(endpoints: Endpoints) -> list[str]:
     can_fail_over = len(endpoints.groups) >= FAILOVER_GROUPS_MIN
     rows = {
         "RPC": f"{rpc.http}  {rpc.ws}" if rpc else "none (--rpc-nodes 0)",
+        "public RPC": rpc and f"{rpc.http}/public  (like a real network's; ?faults=all)",
         "chain id": endpoints.chain_id,
         "stream": "  ".join(endpoints.stream[:2]),
         "live page": endpoints.page,

@@ -563,6 +563,8 @@ class _PlanBuilder:
             "per_ip_connection_limit": PROXY_CONNECTIONS_PER_IP_MAX,
             "instance_connection_limit": PROXY_CONNECTIONS_MAX,
         }
+        if self.options.dev_access != "local":
+            settings["allow_faults"] = "always" if self.options.dev_access == "open" else "never"
         return self._plan("websocket-proxy", f"proxy-{index}", index, host, addresses, settings)
 
     def rpc_node(self, index: int) -> ComponentPlan:

@@ -29,8 +29,10 @@ from flashblocks.actors.execution.rpc.pre_fork_proxy import PreForkProxy
 from flashblocks.actors.execution.rpc.reads import RpcReads
 from flashblocks.actors.execution.store.genesis_import import load_genesis_file
 from flashblocks.actors.fork.reader import open_reader
+from flashblocks.actors.links.injected_faults import InjectedFaults
 from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
+from flashblocks.actors.links.jsonrpc.operator_methods import Operators
 from flashblocks.actors.links.jsonrpc.server import Method, Probes
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.actors.rpc_node.admin import RpcAdmin
@@ -42,6 +44,7 @@ from flashblocks.actors.rpc_node.dev.view import DevChainView
 from flashblocks.actors.rpc_node.follower import PreconfFollower
 from flashblocks.actors.rpc_node.keys import RpcKeys, unlocked_accounts
 from flashblocks.actors.rpc_node.local_chain import LocalChain
+from flashblocks.actors.rpc_node.public import PUBLIC_PATH, PublicEndpoint
 from flashblocks.actors.rpc_node.sender import RpcSender
 from flashblocks.actors.rpc_node.settings import Settings
 from flashblocks.actors.rpc_node.simulate import RpcSimulation
@@ -186,6 +189,9 @@ class RpcNode:
             parts = NodeParts(settings, secret, platform, *chain, reads, calls, self._sent, self._sender, keys)
             self._anvil = AnvilMethods(parts) if sealer is None else DevChain(parts, sealer)
             methods = self._anvil.methods(methods)
+        operators = None if self._anvil is None else Operators(secret, settings.operators)
+        injected = InjectedFaults(self._registry, log)
+        public = PublicEndpoint(lambda: follower.chain, operators, self._trusted_proxies, injected, platform.monotonic)
         self.server = platform.rpc_server(
             settings.host,
             settings.port,
@@ -193,6 +199,7 @@ class RpcNode:
             name="rpc-node",
             log=log,
             session_methods=self._subscriber.session_methods(),
+            filters={PUBLIC_PATH: public.open},
             probes=self._probes,
             registry=self._registry,
             cors_origins=settings.cors_origins,

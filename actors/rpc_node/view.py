@@ -1,7 +1,8 @@
 """Per-client view of the chain and its open block. Waits for a seal when `rpc_node.block_resolution` requires it.
 
 A client is identified by IP address, because its programs run one after another (`cast send`, then `forge script`),
-each with its own connections. Behind a trusted proxy, the address is the forwarded one.
+each with its own connections. Behind a trusted proxy, the address is the forwarded one. Callers of the public endpoint
+are not tracked, so none of their reads waits.
 """
 
 from __future__ import annotations
@@ -76,7 +77,7 @@ class PreconfView(ChainView):
         Many libraries read the latest block between an estimate and its send, and so wait for the seal.
         """
         pending = self._follower.pending()
-        if pending is None or header.number != pending.number or self._watermarks.get(self._client_address()) is None:
+        if pending is None or header.number != pending.number or self._watermark() is None:
             return None
         return header_after(self.spec, pending, self._block_time_s)
 
@@ -106,21 +107,20 @@ class PreconfView(ChainView):
         """
         location = self.find_transaction(tx_hash)
         # While the EVM thread seals a block, its transactions are found slightly before it is the head.
-        if location is not None and location[0].number > self.chain.head.number:
+        if location is not None and location[0].number > self.chain.head.number and not CALLER.get().is_public:
             self._watermarks.advance(self._client_address(), BlockPrefix(location[0].number, location[1] + 1))
         return location
 
     async def _resolve(self, name: BlockId, resolver: Resolver) -> RpcBlock | None:
         if name.hash is not None or name.tag in ("earliest", "safe", "finalized"):
             return await super().find_block(name)
-        client = self._client_address()
         loop = asyncio.get_running_loop()
         started_at = loop.time()
         while True:
             head = self.chain.head
             pending = self._follower.pending_on(head)
             prefix = None if pending is None else BlockPrefix(pending.number, len(pending.transactions))
-            match resolver(name, head.number, prefix, self._watermarks.get(client)):
+            match resolver(name, head.number, prefix, self._watermark()):
                 case UseSealedBlock(number):
                     return head if number == head.number else self.by_number(number)
                 case UseOpenBlock():
@@ -152,6 +152,9 @@ class PreconfView(ChainView):
         if self._head_changed is not None:
             self._head_changed.set_result(None)
             self._head_changed = None
+
+    def _watermark(self) -> BlockPrefix | None:
+        return None if CALLER.get().is_public else self._watermarks.get(self._client_address())
 
     def _client_address(self) -> str:
         return CALLER.get().client_ip(self._trusted_proxies)

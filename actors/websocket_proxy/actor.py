@@ -18,6 +18,7 @@ from flashblocks.actors.component.chain_files import read_jwt_secret
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.component.trusted_proxies import trusted_proxies
 from flashblocks.actors.component.version import with_version
+from flashblocks.actors.links.injected_faults import InjectedFaults
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.actors.links.websocket.connections import ACCEPT, AUTHORIZATION, HttpReply, Query, json_reply
 from flashblocks.actors.links.websocket.frame_client import FrameClient
@@ -101,6 +102,7 @@ class WebsocketProxy:
             flashblocks_min=settings.backlog_blocks * BLOCKS_IN_TWO_SECONDS,
         )
         self._upstreams = [_Upstream(url) for url in settings.upstream_ws]
+        self._registry = CollectorRegistry()
         self._subscribers = subscribers(
             settings.host,
             settings.port,
@@ -109,7 +111,7 @@ class WebsocketProxy:
                 per_ip=settings.per_ip_connection_limit,
                 api_keys=parse_api_keys(settings.api_keys),
             ),
-            _serving_options(settings, self._own_secret, log),
+            _serving_options(settings, self._own_secret, self._registry, log),
             self._initial_messages,
             self._wait_until_resumable,
             {
@@ -139,7 +141,6 @@ class WebsocketProxy:
         if settings.metrics and settings.metrics_addr:
             routes = {"/metrics": self._metrics, "/healthz": self._healthz, "/readyz": self._readyz}
             self._metrics_server = HttpRoutesServer(*split_address(settings.metrics_addr), routes)
-        self._registry = CollectorRegistry()
         self._stages = platform.stages("websocket-proxy", settings.name, settings.data_dir, self._registry)
         self._predecessors = PredecessorTracker()
         self._last_flashblock_at: float | None = None
@@ -511,7 +512,9 @@ def _public_name(number: int) -> str:
     return f"upstream-{number}"
 
 
-def _serving_options(settings: Settings, own_secret: Secret | None, log: Logger) -> ServingOptions:
+def _serving_options(
+    settings: Settings, own_secret: Secret | None, registry: CollectorRegistry, log: Logger
+) -> ServingOptions:
     plain: Format = "binary" if settings.binary_messages else "text"
     pings = settings.client_ping_enabled
     return ServingOptions(
@@ -524,4 +527,6 @@ def _serving_options(settings: Settings, own_secret: Secret | None, log: Logger)
         send_timeout_s=settings.client_send_timeout_ms / 1000,
         ping_interval_s=settings.client_ping_interval_ms / 1000 if pings else None,
         pong_timeout_s=settings.client_pong_timeout_ms / 1000 if pings else None,
+        allow_faults=settings.allow_faults,
+        injected_faults=InjectedFaults(registry, log),
     )

@@ -1,6 +1,6 @@
 """Settings of the websocket-proxy."""
 
-from typing import Annotated
+from typing import Annotated, Literal
 
 import msgspec
 from msgspec import Meta
@@ -155,3 +155,10 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
             "upstream websocket-proxy does not have"
         ),
     ] = False
+    allow_faults: Annotated[
+        Literal["loopback", "always", "never"],
+        Meta(
+            description="When subscribers may ask for faults in their own stream with ?faults=; loopback allows it if "
+            "--host is a loopback address and the request was not forwarded"
+        ),
+    ] = "loopback"

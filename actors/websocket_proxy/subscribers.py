@@ -4,7 +4,7 @@ import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Container, Sequence
 from functools import cache, cached_property, partial
-from typing import Any
+from typing import Any, Literal
 
 import brotli
 import msgspec
@@ -14,6 +14,7 @@ from websockets.exceptions import ConnectionClosed
 from websockets.http11 import Request, Response
 from websockets.typing import Subprotocol
 
+from flashblocks.actors.links.injected_faults import NOT_AVAILABLE, InjectedFaults
 from flashblocks.actors.links.websocket.broadcast import BroadcastGroup
 from flashblocks.actors.links.websocket.connections import (
     PING_TIMEOUT_REASON,
@@ -31,6 +32,8 @@ from flashblocks.actors.links.websocket.connections import (
 )
 from flashblocks.actors.links.websocket.frame_server import reject_incompatible
 from flashblocks.actors.links.websocket.stream_server import StreamServer
+from flashblocks.network_faults.selection import InvalidSelection, parse_selection
+from flashblocks.network_faults.stream import RESET, STREAM_FAULTS, StreamFaults
 from flashblocks.tracing.context import frame_traceparent
 from flashblocks.websocket_proxy.events import FlashblockEvent
 from flashblocks.websocket_proxy.filters import FlashblockIndex
@@ -47,7 +50,7 @@ from flashblocks.wire.dialects import Dialect, FlashblockPosition, as_subblock
 from flashblocks.wire.external_stream import ExternalFlashblock
 from flashblocks.wire.flashblock import decode_body
 from flashblocks.wire.flashblock_json import encode_json
-from flashblocks.wire.forwarded_for import client_address, join_forwarded_for
+from flashblocks.wire.forwarded_for import client_address, is_loopback, join_forwarded_for
 from flashblocks.wire.frames import AnnounceGapFrame, FlashblockFrame, RewindFrame, encode_frame
 from flashblocks.wire.hexadecimal import WireError, data
 from flashblocks.wire.jwt import authenticate
@@ -75,6 +78,11 @@ class OutgoingFlashblock:
         self._previous = previous
         self._traced = traced
         self._encoded: dict[Format, bytes] = {}
+
+    @property
+    def position(self) -> FlashblockPosition:
+        """The flashblock's block number and index."""
+        return self._arrival.number, self._arrival.index
 
     @property
     def traceparent(self) -> str:
@@ -184,6 +192,8 @@ class ServingOptions(msgspec.Struct, frozen=True, kw_only=True):
     send_timeout_s: float
     ping_interval_s: float | None
     pong_timeout_s: float | None
+    allow_faults: Literal["loopback", "always", "never"]
+    injected_faults: InjectedFaults
 
 
 class ProxyConnection(SubscriberConnection):
@@ -192,6 +202,7 @@ class ProxyConnection(SubscriberConnection):
     slot: ConnectionSlot | None = None
     stream_request: StreamRequest
     message_format: Format = "text"
+    faults: StreamFaults | None = None
     on_lost: Callable[["ProxyConnection"], None] | None = None
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -240,7 +251,9 @@ class SubscriberServer:
         )
         self._unfiltered: dict[Format, BroadcastGroup[ProxyConnection]] = defaultdict(BroadcastGroup)
         self._filtered: dict[ProxyConnection, None] = {}
+        """The subscribers with a filter or with faults, who are written to one by one."""
         self._announcement_subscribers: dict[ProxyConnection, None] = {}
+        self._is_on_loopback = is_loopback(host)
 
     @property
     def port(self) -> int:
@@ -277,7 +290,21 @@ class SubscriberServer:
             for connection in list(self._filtered):
                 stream_filter = connection.stream_request.filter
                 if stream_filter is None or stream_filter.matches(index):
-                    self._write(connection, outgoing.message(connection.message_format))
+                    for _ in range(1 if connection.faults is None else self._inject_fault(connection, outgoing)):
+                        self._write(connection, outgoing.message(connection.message_format))
+
+    def _inject_fault(self, connection: ProxyConnection, outgoing: OutgoingFlashblock) -> int:
+        """Return how often to send a flashblock to a subscriber that has asked for faults."""
+        assert connection.faults is not None
+        number, index = outgoing.position
+        copies, fault = connection.faults.on_flashblock(number, index, time.monotonic())
+        if fault:
+            self._options.injected_faults.record(fault, block=number, index=index)
+        if fault == RESET:
+            self._unregister(connection)
+            connection.mark_busy()
+            connection.transport.abort()
+        return copies
 
     def announce(self, frame: AnnouncementFrame) -> None:
         """Send a gap or rewind announcement to the subscribers that use frames or opted in."""
@@ -320,6 +347,8 @@ class SubscriberServer:
         )
         if isinstance(stream_request, Rejection):
             return _rejection_response(stream_request)
+        if (rejection := self._select_faults(connection, request, query)) is not None:
+            return _rejection_response(rejection)
         slot = (
             self.limits.acquire_internal()
             if internal
@@ -337,6 +366,19 @@ class SubscriberServer:
         connection.slot = slot
         connection.stream_request = stream_request
         connection.on_lost = self._on_connection_lost
+        return None
+
+    def _select_faults(self, connection: ProxyConnection, request: Request, query: Query) -> Rejection | None:
+        try:
+            selection = parse_selection(query.parameters, STREAM_FAULTS) if "faults" in query.parameters else None
+        except InvalidSelection as error:
+            return Rejection(400, str(error))
+        if selection is None:
+            return None
+        is_local = self._is_on_loopback and self._options.ip_header not in request.headers
+        if not {"always": True, "loopback": is_local, "never": False}[self._options.allow_faults]:
+            return Rejection(403, NOT_AVAILABLE)
+        connection.faults = StreamFaults(selection)
         return None
 
     def _client_ip(self, connection: ProxyConnection, request: Request) -> str:
@@ -385,7 +427,7 @@ class SubscriberServer:
             self._announcement_subscribers[connection] = None
             messages = [*(_announcement_message(each, connection.message_format) for each in announcements), *messages]
         connection.send_backlog(messages)
-        if stream_filter is None:
+        if stream_filter is None and connection.faults is None:
             self._unfiltered[connection.message_format].add(connection)
         else:
             self._filtered[connection] = None

@@ -116,7 +116,8 @@ class Operator:
         if await self._try(method, group, 0) and is_replaced:
             slots = [self._network.slots[f"{group}/{component}"] for component in COMPONENTS]
             self._network.clock.after(0.0, None, replace_disks, slots)
-            self._network.clock.after(away_s, None, lambda: [slot.start() for slot in slots])
+            for slot in slots:
+                self._network.clock.after(away_s, None, slot.start)
         await asyncio.sleep(away_s)
         address = f"{group}/conductor:{RAFT_PORT}"
         if self._network.clock.draw() < 0.5:

@@ -268,7 +268,7 @@ class FrameClient:
     @property
     def speaks_frames(self) -> bool:
         """Whether the link is connected to a server that sends frames, not JSON."""
-        connection = self._link and self._link.connection
+        connection = None if self._link is None else self._link.connection
         return connection is not None and getattr(connection.endpoint, "speaks_frames", True)
 
     @property

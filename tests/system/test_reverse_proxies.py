@@ -11,19 +11,22 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
 import aiohttp
 import pytest
+from web3 import Web3
 
 from flashblocks.actors.cluster.ports import can_listen
 from flashblocks.actors.cluster.run_directory import run_root
 from flashblocks.actors.component.chain_files import read_jwt_secret
+from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.wire.jwt import bearer_header
 from tests.system.command_line import flashblocks
-from tests.system.namespaces import machine_and_neighbour
+from tests.system.namespaces import loopback_only, machine_and_neighbour
 from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.timeout(300)]
@@ -125,6 +128,37 @@ def check_cluster(directory: Path) -> None:
         flashblocks("down", root=root, check=False)
 
 
+def check_rollout(directory: Path, program: str) -> None:
+    root = run_root()
+    try:
+        flashblocks("up", "--groups", "3", "--rpc-nodes", "2", "--detach", root=root)
+        with running(program, documented(program), directory), ThreadPoolExecutor() as threads:
+            w3 = Web3(Web3.HTTPProvider(f"{PUBLIC_RPC}/public", exception_retry_configuration=None))
+            sender = w3.eth.account.from_key(TEST_ACCOUNTS[0].private_key)
+            rollout = threads.submit(flashblocks, "rollout", root=root)
+            sent = 0
+            while not rollout.done():
+                nonce = w3.eth.get_transaction_count(sender.address, "pending")
+                fields = {"to": ACCOUNT, "value": 1, "gas": 21_000, "gasPrice": 10**10, "chainId": 901, "nonce": nonce}
+                tx_hash = w3.eth.send_raw_transaction(sender.sign_transaction(fields).raw_transaction)
+                sent += w3.eth.wait_for_transaction_receipt(tx_hash)["status"]
+            rollout.result()
+            assert w3.eth.get_balance(ACCOUNT, "pending") == sent > 0
+            asyncio.run(check_stream())
+    finally:
+        flashblocks("down", root=root, check=False)
+
+
+@pytest.mark.parametrize("program", ["nginx", "haproxy"])
+def test_client_sees_no_error_during_a_rollout(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, program: str) -> None:
+    if not shutil.which(program):
+        pytest.skip(f"needs {program}")
+    monkeypatch.chdir(ROOT)
+    monkeypatch.setenv("FLASHBLOCKS_RUN_ROOT", f"{run_root()}p")
+    with loopback_only() as machine:
+        machine.run(sys.executable, "-m", "tests.system.test_reverse_proxies", tmp_path, program)
+
+
 def test_users_behind_a_local_proxy_are_not_operators(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     installed = list(filter(shutil.which, ("nginx", "haproxy")))
     if not installed:
@@ -137,4 +171,4 @@ def test_users_behind_a_local_proxy_are_not_operators(tmp_path: Path, monkeypatc
 
 
 if __name__ == "__main__":
-    check_cluster(Path(sys.argv[1]))
+    (check_rollout if sys.argv[2:] else check_cluster)(Path(sys.argv[1]), *sys.argv[2:])

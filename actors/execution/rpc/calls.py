@@ -82,10 +82,10 @@ class RpcCalls:
 
         `latest` is treated as `pending` too. Libraries send it by default, and an estimate that misses a contract
         deployed 200 ms ago makes the next transaction run out of gas. So does one that finds a contract's work for the
-        open block done, if the transaction is in the block after it.
+        open block done, if the transaction is in the block after it. The public endpoint is not that kind.
         """
-        name = parse_block_id(block, PENDING)
-        header, state = await self._view.state_of(PENDING if name == LATEST else name)
+        name = parse_block_id(block, LATEST)
+        header, state = await self._view.state_of(PENDING if name == LATEST and not CALLER.get().is_public else name)
         try:
             gas = await self.execute(estimate_gas, header, state, message, state_overrides, block_overrides)
         except CallReverted as reverted:
@@ -99,7 +99,7 @@ class RpcCalls:
 
     async def create_access_list(self, message: Any, block: Any = None, state_overrides: Any = None) -> dict[str, Any]:
         """eth_createAccessList: return the state that a message touches, and its gas use with that access list."""
-        header, state = await self._view.state(block, PENDING)
+        header, state = await self._view.state(block, LATEST if CALLER.get().is_public else PENDING)
         await asyncio.to_thread(backend.load_interpreter)  # loading must not count against the call's timeout
         result = await self.execute(create_access_list, header, state, message, state_overrides)
         response = {"accessList": access_list_json(result.access_list), "gasUsed": quantity(result.gas_used)}

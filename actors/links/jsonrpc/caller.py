@@ -23,6 +23,7 @@ class Caller(NamedTuple):
         user_agent: Raw User-Agent header.
         is_local: Whether a program on this machine sent the request directly, not through a proxy.
         is_foreign_origin: Whether a browser sent the request for a page served by another machine.
+        is_public: Whether it came to the rpc-node's public endpoint, where all callers are treated alike.
     """
 
     address: str = ""
@@ -32,6 +33,7 @@ class Caller(NamedTuple):
     user_agent: str = ""
     is_local: bool = False
     is_foreign_origin: bool = False
+    is_public: bool = False
 
     def client_ip(self, trusted: Container[str]) -> str:
         """Return the IP address to rate-limit: the last hop that is not a trusted proxy."""

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+from contextvars import ContextVar
 from functools import partial
 from itertools import groupby
 from typing import Any, NamedTuple, Protocol, cast
@@ -45,6 +46,7 @@ from flashblocks.wire.jsonrpc import (
     PARSE_ERROR,
     REQUEST_TIMED_OUT,
     RESPONSE_TOO_LARGE,
+    Request,
     RpcError,
     error_response,
     read_request,
@@ -104,6 +106,19 @@ class WebSocketEndpoint(Protocol):
         """Serve the connection until the peer disconnects."""
 
 
+class CallFilter(Protocol):
+    """Stands between the client and the methods, for one HTTP request or one WebSocket."""
+
+    async def call(self, request: Request, forward: Callable[[str, list[Any]], Awaitable[Any]]) -> Any:
+        """Return the result of a call, which `forward` passes to the server's methods."""
+
+    def finish(self, response: web.Response, *, is_batch: bool) -> None:
+        """Change an HTTP response before it is sent."""
+
+
+_FILTER: ContextVar[CallFilter | None] = ContextVar("call_filter", default=None)
+
+
 class RpcServer:
     """Serves JSON-RPC methods on host:port; port 0 picks a free port.
 
@@ -117,6 +132,7 @@ class RpcServer:
         routes: Extra (verb, path, aiohttp handler) routes, which require the JWT if there is a secret.
         posts: Handlers for binary POSTs, by path.
         links: WebSocket endpoints, by path.
+        filters: Further paths that serve the methods, each with the function that creates a request's filter.
         home: Handler for a browser's GET /. Same-origin browser requests are allowed only if it is set.
         exposed_registry: The registry served at /metrics; defaults to `registry`.
         concurrent_methods: Methods whose adjacent calls in a batch run concurrently; other calls run in sequence.
@@ -138,6 +154,7 @@ class RpcServer:
         routes: Iterable[tuple[str, str, Callable[[web.Request], Awaitable[web.StreamResponse]]]] = (),
         posts: Mapping[str, Post] | None = None,
         links: Mapping[str, WebSocketEndpoint] | None = None,
+        filters: Mapping[str, Callable[[web.Request], CallFilter]] | None = None,
         home: Callable[[web.Request], Awaitable[web.StreamResponse]] | None = None,
         probes: Callable[[], Probes] = Probes,
         registry: CollectorRegistry | None = None,
@@ -188,6 +205,9 @@ class RpcServer:
         self._app.router.add_get("/metrics", self._handle_metrics)
         for verb, path, handler in routes:
             self._app.router.add_route(verb, path, handler)
+        for path, create_filter in (filters or {}).items():
+            self._app.router.add_post(path, partial(_with_filter, create_filter, self._handle_http))
+            self._app.router.add_get(path, partial(_with_filter, create_filter, self._handle_websocket))
         self._posts = dict(posts or {})
         for path in self._posts:
             self._app.router.add_post(path, self._handle_binary_post)
@@ -284,7 +304,10 @@ class RpcServer:
             identifier = None  # do not echo an invalid id
         try:
             request = read_request(obj)
-            result = await self.call(request.method, request.params, session)
+            if (call_filter := _FILTER.get()) is None:
+                result = await self.call(request.method, request.params, session)
+            else:
+                result = await call_filter.call(request, partial(self.call, session=session))
             return None if request.notification else result_response(request.id, result)
         except RpcError as error:
             self._errors.labels(str(error.code)).inc()
@@ -422,6 +445,8 @@ class RpcServer:
         finally:
             reservation.shrink()
         response = web.Response(body=body, content_type="application/json", headers=GZIP_HEADERS if is_gzip else None)
+        if (call_filter := _FILTER.get()) is not None:
+            call_filter.finish(response, is_batch=raw.lstrip().startswith(b"["))
         unread = self._response_budget.reserve(address, abort)
         unread.grow(len(body))
         try:
@@ -568,6 +593,18 @@ class RpcServer:
     async def _add_cors_headers(self, request: web.Request, response: web.StreamResponse) -> None:
         """Add the CORS headers to any response. Without them a browser hides even the status of an error."""
         response.headers.extend(cors_headers(self._origins, request.headers))
+
+
+async def _with_filter(
+    create_filter: Callable[[web.Request], CallFilter],
+    handler: Callable[[web.Request], Awaitable[web.StreamResponse]],
+    request: web.Request,
+) -> web.StreamResponse:
+    token = _FILTER.set(create_filter(request))
+    try:
+        return await handler(request)
+    finally:
+        _FILTER.reset(token)
 
 
 async def _discard_messages(websocket: LimitedWebSocket, request: web.Request) -> None:
