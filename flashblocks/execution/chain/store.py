@@ -114,7 +114,8 @@ class ChainStore:
         self.segment_size_bytes_max = segment_size_bytes_max
         self._files: dict[int, int] = {}  # segment number → file descriptor
         self._segment = -1  # the last segment
-        self._synced_segment = -1  # earlier segments, and the directory entry of this one, are flushed
+        self._synced_segment = -1
+        """Earlier segments, and this one's directory entry, are flushed. After a kill, none is known to be."""
         self._end = 0
         self._delta_bases: list[tuple[int, bytes]] = []  # (position, content) since the last self-contained block
         self._content_cache: dict[int, bytes] = {}  # decompressed content of recently read blocks, by position
@@ -330,7 +331,6 @@ class ChainStore:
                 if path != paths[-1] or self._end > len(SEGMENT_MAGIC):
                     raise StoreCorrupt(f"{path}: not a chain log")
                 self._end = _write_at(file, SEGMENT_MAGIC, 0)  # the process died just after creating the file
-        self._synced_segment = self._segment - 1
 
     def _start_segment(self) -> None:
         path = self.directory / _segment_name(self._segment + 1)

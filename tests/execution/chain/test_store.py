@@ -143,6 +143,19 @@ def test_records_span_segments(tmp_path: Path) -> None:
     again.close()
 
 
+def test_first_sync_flushes_the_segments_that_a_killed_writer_left(tmp_path: Path, monkeypatch) -> None:
+    store = reopen(tmp_path, segment_size_bytes_max=20)
+    for number in range(5):
+        store.append_block(block(number))
+    store.close()
+    flushed = set()
+    monkeypatch.setattr(os, "fdatasync", lambda file: flushed.add(Path(f"/proc/self/fd/{file}").resolve()))
+    store = reopen(tmp_path)
+    store.sync()
+    store.close()
+    assert flushed == set(tmp_path.glob("blocks-*.log")) and len(flushed) >= 5
+
+
 def test_rejects_missing_or_foreign_segment(tmp_path: Path) -> None:
     store = ChainStore(tmp_path, segment_size_bytes_max=200)
     for number in range(6):
