@@ -58,6 +58,7 @@ from flashblocks.wire.hexadecimal import WireError
 from flashblocks.wire.jwt import derive_stream_secret, has_valid_token
 from flashblocks.wire.keys import Secret
 
+EARLY_POSITIONS_MAX = 256
 RESUME_POLL_S = 0.01
 
 
@@ -144,6 +145,8 @@ class WebsocketProxy:
         self._stages = platform.stages("websocket-proxy", settings.name, settings.data_dir, self._registry)
         self._predecessors = PredecessorTracker()
         self._last_flashblock_at: float | None = None
+        self._early_positions: set[tuple[int, int]] = set()
+        """Where subscribers have resumed before the first flashblock. Only that one shows whether they have a gap."""
         self._fan_outs = 0
         self._fan_out_s = 0.0
         self._closing = False
@@ -343,6 +346,8 @@ class WebsocketProxy:
         started_at = time.perf_counter()
         if self._last_flashblock_at is None:
             self._history.start(arrival)
+            for start in sorted(each for each in self._early_positions if each < arrival.key):
+                self._subscribers.announce(AnnounceGapFrame(*start, start[1]))
         self._last_flashblock_at = self._now()
         self._subscribers.publish(outgoing)
         duration_s = time.perf_counter() - started_at
@@ -449,7 +454,10 @@ class WebsocketProxy:
         if self._closing:
             # The subscriber is about to be disconnected and must not be told of gaps that the next proxy lacks.
             return [], []
-        catch_up = self._backlog.catch_up_from(self._start_position(query))
+        start = self._start_position(query)
+        if start and self._last_flashblock_at is None and len(self._early_positions) < EARLY_POSITIONS_MAX:
+            self._early_positions.add(start)
+        catch_up = self._backlog.catch_up_from(start)
         missing = [AnnounceGapFrame(*catch_up.missing, catch_up.missing[1])] if catch_up.missing is not None else []
         return catch_up.items, [*self._rewinds, *missing]
 

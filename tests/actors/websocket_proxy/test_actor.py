@@ -37,6 +37,7 @@ from tests.actors.websocket_proxy.upstreams import (
     token,
     topic,
 )
+from tests.waiting import until
 from tests.wire.additions import frame_with_additions
 
 pytestmark = pytest.mark.usefixtures("idle_clock")
@@ -229,6 +230,17 @@ async def test_new_proxy_fetches_history_for_resuming_subscribers():
     await proxy.close()
     for conductor in conductors:
         await conductor.server.close()
+
+
+async def test_subscriber_that_resumed_before_the_first_flashblock_is_told_of_its_gap():
+    async with (
+        ProxyHarness(resume_wait_ms=1) as cluster,
+        connect(cluster.url + "?from=3.2", subprotocols=["flashblocks.frame.v1"]) as client,
+    ):
+        await until(lambda: cluster.proxy._early_positions, "the proxy has stopped waiting for its history")
+        cluster.conductors[0].publish(flashblock_frame(7, 0))
+        assert decode_frame(await client.recv()) == AnnounceGapFrame(3, 2, 2)
+        assert decode_frame(await client.recv()).key == (7, 0)
 
 
 async def test_subscriber_resuming_ahead_of_proxy_gets_no_duplicates():
