@@ -20,6 +20,8 @@ APPLY_RETRY_S_FIRST = 0.05
 APPLY_RETRY_S_MAX = 0.4
 APPLY_FAILURES_MAX = 12
 
+SINGLE_FLASHBLOCK_S_MAX = 0.4  # a 200 ms block starts slightly before its parent is due
+
 
 class FlashblockStage(enum.IntEnum):
     """The stage that a flashblock has reached on its way to being committed."""
@@ -128,6 +130,18 @@ class BlockState:
             for entry in self.entries:
                 entry.execution_result = b""
                 entry._decoded = None
+
+    @property
+    def is_silent(self) -> bool:
+        """Whether the stream pauses during this block.
+
+        It does if the block excludes the pool, and during the first 200 ms block, which is due a whole block time of
+        the earlier length after its parent.
+        """
+        if self.attributes is None:
+            return False
+        is_long = self.is_single_flashblock and self.attributes.due_s - self.opened_s > SINGLE_FLASHBLOCK_S_MAX
+        return self.attributes.no_tx_pool or is_long
 
     @property
     def is_on_demand(self) -> bool:

@@ -370,8 +370,7 @@ class RollupBoostCore:
         wake.append(self._get_payload.respond_to_ready())
         wake.append(context.builder.expire_violation(context.now))
         current = self.blocks.current_block
-        no_tx_pool = current is not None and current.attributes is not None and current.attributes.no_tx_pool
-        stream_idle = no_tx_pool or (current is not None and is_slow_flashblock_pending(context, current))
+        stream_idle = current is not None and (current.is_silent or is_slow_flashblock_pending(context, current))
         health = compute_health(self.mode, context.fallback_el, context.builder, stream_idle=stream_idle)
         if health != self.health or context.must_resend_health:
             self.health = health

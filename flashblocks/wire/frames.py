@@ -113,8 +113,8 @@ class RewindFrame(msgspec.Struct, frozen=True, array_like=True):
 class HealthFrame(msgspec.Struct, frozen=True, array_like=True):
     """rollup-boost to conductor: the /healthz status (200 healthy, 206 no builder, 503 no execution client).
 
-    `stream_idle` means that no flashblocks are expected at the moment, because the current block excludes the pool or
-    its next flashblock is slow.
+    `stream_idle` means that no flashblocks are expected at the moment, because the current block excludes the pool, is
+    the first 200 ms block, or has a slow flashblock next.
     """
 
     status: int
