@@ -21,7 +21,7 @@ OVERRIDABLE = frozenset(
 SOMETIMES_PLANNED = frozenset(
     {
         *("rewindable", "keep_blocks", "skip_gap_before", "genesis_hash", "raft_joining_peers", "state_edits"),
-        *("engine_host", "metrics_host", "metrics_port"),
+        *("engine_host", "metrics_host", "metrics_port", "start_block"),
         *("op_node_urls", "conductor_urls", "rewind_op_node_urls"),
     }
 )

@@ -56,6 +56,7 @@ from flashblocks.raft.node import RaftNode
 from flashblocks.raft.settings import RaftSettings, read_password, scale_for_round_trip
 from flashblocks.tracing.logs import Logger, last_warning
 from flashblocks.wire.frames import Frame
+from flashblocks.wire.hexadecimal import to_bytes, to_int
 from flashblocks.wire.jwt import derive_stream_secret
 
 EXECUTION_S_MAX = 0.5
@@ -185,7 +186,7 @@ class Conductor:
             self.control,
             self._rewind_execution,
             log,
-            genesis_number=read_genesis_number(settings.genesis_path),
+            genesis_number=raft_settings.genesis_number,
             rewindable=settings.rewindable,
         )
         self.rewinds.peers = operator_clients
@@ -383,16 +384,29 @@ def _with_implied_values(settings: Settings) -> Settings:
     return msgspec.structs.replace(settings, rollup_boost_url=rollup_boost_url, rewindable=rewindable)
 
 
+def _start_block(settings: Settings) -> tuple[int, bytes]:
+    """Return the number and the hash of the block after which the Raft log starts."""
+    path = settings.genesis_path
+    if not settings.start_block:
+        return read_genesis_number(path), read_genesis_hash(settings.genesis_hash, path)
+    try:
+        number, block_hash = settings.start_block.split(":")
+        return to_int(hex(int(number, 0))), to_bytes(block_hash, 32)
+    except ValueError:
+        raise ValueError(f"--start-block must be NUMBER:HASH, not {settings.start_block!r}") from None
+
+
 def build_raft_settings(settings: Settings) -> RaftSettings:
     """Return the settings of a conductor's Raft node."""
+    start_number, start_hash = _start_block(settings)
     base_settings = RaftSettings(
         node_id=settings.name,
         peers=settings.raft_peers,
         joining_peers=settings.raft_joining_peers,
         data_dir=Path(settings.data_dir) / RAFT_DIRECTORY,
         password=follow_secret(Path(settings.raft_password_path), read_password),
-        genesis_number=read_genesis_number(settings.genesis_path),
-        genesis_hash=read_genesis_hash(settings.genesis_hash, settings.genesis_path),
+        genesis_number=start_number,
+        genesis_hash=start_hash,
         restored_head=read_restored_head(settings.genesis_path),
         listen=f"{settings.raft_host or settings.host}:{settings.raft_port}",
     )

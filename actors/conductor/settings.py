@@ -36,6 +36,13 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
             "or from the rollup.json at that path"
         ),
     ] = ""
+    start_block: Annotated[
+        str,
+        Meta(
+            description="NUMBER:HASH of the block after which the Raft log starts, to take over an existing chain; "
+            "the same on every conductor and at every start; if empty, the genesis block"
+        ),
+    ] = ""
     rpc_port: Annotated[int, Meta(description="Port for JSON-RPC, health probes and metrics")] = 8547
     ws_port: Annotated[int, Meta(description="WebSocket port of the public flashblock stream")] = 8546
     raft_host: Annotated[str, Meta(description="IP address on which Raft listens; if empty, the value of --host")] = ""

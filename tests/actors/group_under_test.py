@@ -95,6 +95,7 @@ class Group:
             group=i,
             data_dir=str(c.directory / self.name),
             genesis_hash="0x" + GENESIS_HASH.hex(),
+            start_block=c.start_block,
             rpc_port=c.rpc_ports[i],
             ws_port=c.ws_ports[i],
             raft_port=c.raft_ports[i],
@@ -242,6 +243,7 @@ class Cluster:
     ) -> None:
         self.platform = platform if world is None else world.platform
         self.directory = directory
+        self.start_block = ""
         self.block_time_s = block_time_s
         self.flashblock_time_ms = flashblock_time_ms
         self.genesis_time = int(self.platform.schedule_time())

@@ -1,5 +1,6 @@
 import asyncio
 import json
+import shutil
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
@@ -288,6 +289,25 @@ async def test_payload_differing_from_open_block_is_rejected_as_prefix_mismatch(
             await rpc.call("conductor_commitUnsafePayload", build.fallback().to_json())
         await rpc.close()
         await until(lambda: group.head >= build.number, "the block is still sealed")
+
+
+@on_virtual_clock
+async def test_conductors_with_empty_logs_take_over_an_existing_chain(world: World, tmp_path: Path) -> None:
+    async with cluster(tmp_path, 3, world=world) as deployment:
+        leader = await wait_for_leader(deployment)
+        await until(lambda: leader.head >= 3, "three blocks")
+        for group in deployment.groups:
+            await group.rpc().call("conductor_pause")
+        head_hash = await leader.op_node_rpc().call("admin_stopSequencer")
+        number = leader.head
+        await until(lambda: all(group.head == number for group in deployment.groups), "every group has the last block")
+        deployment.start_block = f"{number}:{head_hash}"
+        for group in deployment.groups:
+            await group.kill_conductor()
+            shutil.rmtree(tmp_path / group.name)
+        for group in deployment.groups:
+            await group.start_conductor()
+        await until(lambda: all(group.head >= number + 2 for group in deployment.groups), "the chain goes on")
 
 
 @on_virtual_clock
