@@ -152,7 +152,8 @@ def check_no_equivocation(seen: Sequence[FlashblockSeen]) -> list[Violation]:
         hashes = (event.block_hash, known.block_hash)
         same = hashes[0] == hashes[1] or "" in hashes  # some streams carry no block hashes
         if not same or (event.payload_id, event.transactions) != (known.payload_id, known.transactions):
-            text = f"{event.number}/{event.index}: {known.source} and {event.source} received different contents"
+            sources = " and ".join(dict.fromkeys((known.source, event.source)))
+            text = f"{event.number}/{event.index}: {sources} received different contents"
             violations.append(Violation(EQUIVOCATION, text))
     return violations
 

@@ -17,7 +17,7 @@ from typing import Final
 import msgspec
 
 from flashblocks.chaos.history import write
-from flashblocks.chaos.simulation.cluster import SimulatedCluster, SimulationOptions, SimulationRun
+from flashblocks.chaos.simulation.cluster import CRASH, SimulatedCluster, SimulationOptions, SimulationRun
 from flashblocks.chaos.simulation.mutants import MUTANTS
 from flashblocks.chaos.simulation.schedule import KINDS
 from flashblocks.wire.dialects import Dialect
@@ -203,7 +203,7 @@ def run_seed(seed: int, selection: Selection) -> SeedOutcome:
         return _outcome_of(selection.create_cluster(seed).run())
     except Exception:
         crash = traceback.format_exc(limit=-3)
-        return SeedOutcome(seed, False, ("crash",), 0, 0, 0.0, time.process_time() - started_at, crash)
+        return SeedOutcome(seed, False, (CRASH,), 0, 0, 0.0, time.process_time() - started_at, crash)
 
 
 def _outcome_of(run: SimulationRun) -> SeedOutcome:

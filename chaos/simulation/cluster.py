@@ -36,6 +36,7 @@ from flashblocks.chaos.simulation.kernel import Override, Process, VirtualClock
 from flashblocks.chaos.simulation.limits import KEEP_BLOCKS, small_limits
 from flashblocks.chaos.simulation.network import Network
 from flashblocks.chaos.simulation.observer import EDGE, StreamObserver
+from flashblocks.chaos.simulation.operations import is_rejoining
 from flashblocks.chaos.simulation.proxy import PUBLIC_PORT
 from flashblocks.chaos.simulation.raft_node import raft_overrides
 from flashblocks.chaos.simulation.raft_rules import RaftRules
@@ -49,6 +50,8 @@ L1_DELAY_S_MAX: Final = 1.5
 """Longest delay with which one op-node sees a new L1 block after another."""
 UPSTREAM_OP_NODE_SHARES: Final = (0.0, 0.5, 1.0)
 """Possible fractions of a run's op-nodes that behave like upstream's and do not query the open block."""
+CRASH: Final = "crash"
+"""The rule that a run breaks by ending with an exception, of a component or of the simulator."""
 NO_RECOVERY: Final = "no recovery"
 FORKS_SHARE: Final = 1 / 3
 STEADY_S: Final = 1.6
@@ -224,9 +227,9 @@ class SimulatedCluster:
 
     def _create_conductor(self, group: GroupConfig, process: Process, disk: DataDirectory) -> Conductor:
         conductor = create_conductor(self.network, group, process, disk)
-        self._raft_rules.watch(conductor)
-        raft: Any = conductor.raft
-        raft.on_voted = partial(self._injector.on_voted, group.name)
+        if is_rejoining(disk):
+            self._raft_rules.forget(group.name)
+        self._raft_rules.watch(conductor, partial(self._injector.on_voted, group.name))
         return conductor
 
     def _patched_factory(self, kind: str, make: Callable[[Process, Any], Any]) -> Callable[[Process, Any], Any]:
@@ -321,7 +324,7 @@ class SimulatedCluster:
 
     def _committed_state(self) -> ReplicatedState:
         conductors = (self.network.slots[f"{group}/conductor"].component for group in self.groups)
-        states: list[ReplicatedState] = [each.raft.replicated_state for each in conductors]
+        states: list[ReplicatedState] = [each.raft.replicated_state for each in conductors if each is not None]
         return max(states, key=lambda state: (state.epoch, state.head_number))
 
     def _members_without(self, number: int, state: ReplicatedState) -> dict[str, int | None]:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
+from weakref import WeakValueDictionary
 
 import msgspec
 
@@ -21,27 +22,31 @@ from flashblocks.actors.websocket_proxy.actor import WebsocketProxy
 from flashblocks.chaos.checking.checker import (
     DUPLICATE,
     EQUIVOCATION,
-    FORK,
     GAP,
     LOST_FLASHBLOCK,
     LOST_TRANSACTION,
     REORDERED,
     STALE_EPOCH,
 )
+from flashblocks.chaos.simulation import network, raft_node
 from flashblocks.chaos.simulation import schedule as faults
-from flashblocks.chaos.simulation.cluster import NO_RECOVERY, ClusterParts, SimulationOptions
+from flashblocks.chaos.simulation.cluster import CRASH, NO_RECOVERY, SHAPES, ClusterParts, SimulationOptions
 from flashblocks.chaos.simulation.evaluation import STALLED
-from flashblocks.chaos.simulation.raft_rules import TWO_LEADERS, UNFIT_VOTER
+from flashblocks.chaos.simulation.raft_rules import FORGOTTEN_VOTE, UNFIT_VOTER
 from flashblocks.conductor.actions import PublishAction
 from flashblocks.conductor.flashblock_router import FlashblockRouter
 from flashblocks.conductor.proposals import COMMIT_S_MAX, NOT_LEADER, seal_with_payload_command
 from flashblocks.conductor.publishing import Publisher
-from flashblocks.execution.chain import persistence, recovery
+from flashblocks.execution.chain.block import ChainBlock
+from flashblocks.execution.chain.chain import Chain
 from flashblocks.execution.chain.flashblock_executor import FlashblockExecutor
+from flashblocks.execution.chain.historical_states import HistoricalStates
+from flashblocks.execution.errors import MissingState
 from flashblocks.raft import syncobj
 from flashblocks.raft.journal import Journal
+from flashblocks.raft.node import RaftNode
 from flashblocks.raft.settings import RaftSettings, library_options
-from flashblocks.replicated_state.commands import Accepted, Append, Seal, SealWithPayload
+from flashblocks.replicated_state.commands import Accepted, Append, Command, ProposalOutcome, Seal, SealWithPayload
 from flashblocks.replicated_state.state_machine import ApplyResult, OpenBlock, StateMachine
 from flashblocks.rollup_boost.block_registry import BlockRegistry
 from flashblocks.rollup_boost.block_state import BlockState
@@ -56,16 +61,12 @@ from flashblocks.wire.payload_id import payload_id
 
 
 class Mutant(msgspec.Struct, frozen=True):
-    """A deliberately broken system, the faults that expose it, and the checker rules of which one must catch it.
-
-    The violation's text must start with `violation_prefix`.
-    """
+    """A deliberately broken system, the faults that expose it, and the checker rules of which one must catch it."""
 
     description: str
     rules: tuple[str, ...]
     parts: ClusterParts
     options: SimulationOptions
-    violation_prefix: str = ""
 
 
 # No epoch fencing
@@ -87,8 +88,18 @@ class _UnfencedPublisher(Publisher):
         """Keep publishing in the old epoch."""
 
 
+_members: WeakValueDictionary[str, RaftNode] = WeakValueDictionary()
+
+
 def _unfence(conductor: Conductor) -> None:
     conductor.control.core.router.publisher = _UnfencedPublisher(conductor.settings.name)
+    raft: Any = conductor.raft
+    _members[raft.node_id] = raft
+
+    async def forward_to_leader(command: Command, timeout_s: float) -> ProposalOutcome:  # as PySyncObj would
+        return await RaftNode.propose(_members.get(raft.leader(), raft), command, timeout_s)
+
+    raft.propose = forward_to_leader
 
 
 _Unfenced = ClusterParts(overrides=((syncobj, "StateMachine", _UnfencedStateMachine),), patches={"conductor": _unfence})
@@ -119,12 +130,20 @@ _PublishBeforeCommit = ClusterParts(patches={"conductor": _replace_router(_Publi
 # Slow leader step-down, and votes that are not persisted
 
 
+_SLOW_FALLBACK_S: Final = 30.0
+
+
 def _options_with_slow_fallback(settings: RaftSettings) -> dict[str, Any]:
-    return {**library_options(settings), "leaderFallbackTimeout": 30.0}
+    return {**library_options(settings), "leaderFallbackTimeout": _SLOW_FALLBACK_S}
 
 
-_SlowFallback = ClusterParts(overrides=((syncobj, "library_options", _options_with_slow_fallback),))
-
+_SlowFallback = ClusterParts(
+    overrides=(
+        (syncobj, "library_options", _options_with_slow_fallback),
+        (network, "LINK_SILENCE_S", _SLOW_FALLBACK_S),
+        (raft_node, "SMALL_LOG", {**raft_node.SMALL_LOG, "connection_timeout_s": _SLOW_FALLBACK_S}),
+    )
+)
 
 _ForgetsVote = ClusterParts(overrides=((Journal, "getVotedForNodeId", lambda journal: None),))
 
@@ -309,11 +328,19 @@ async def _any_block_is_possible(rewinds: RewindRpc, number: int, *_: object) ->
     return number
 
 
+_rebuild_and_cache = HistoricalStates._rebuild_and_cache
+
+
+def _rebuild_above_newest_checkpoint(states: HistoricalStates, chain: Chain, block: ChainBlock) -> Any:
+    if block.number < states._files.manifest.recent[-1].number:
+        raise MissingState(f"block {block.number} is below the newest checkpoint")
+    return (yield from _rebuild_and_cache(states, chain, block))
+
+
 _UncheckedRewind = ClusterParts(
     overrides=(
         (RewindRpc, "_oldest_possible", _any_block_is_possible),
-        (persistence, "REWIND_BLOCKS_MAX", 0),
-        (recovery, "REWIND_BLOCKS_MAX", 0),
+        (HistoricalStates, "_rebuild_and_cache", _rebuild_above_newest_checkpoint),
     )
 )
 
@@ -343,7 +370,7 @@ _ISOLATION_FAULTS: Final = SimulationOptions(kinds=(faults.PARTITION, faults.MUT
 
 MUTANTS: Final[dict[str, Mutant]] = {
     "no-fence": Mutant(
-        "neither the state machine nor the publisher checks epochs",
+        "neither the state machine nor the publisher checks epochs, and followers forward commands to the leader",
         (STALE_EPOCH,),
         _Unfenced,
         _FAILOVER_FAULTS,
@@ -358,11 +385,11 @@ MUTANTS: Final[dict[str, Mutant]] = {
         "an isolated leader takes 30 s to step down (leaderFallbackTimeout)",
         (STALLED,),
         _SlowFallback,
-        SimulationOptions(kinds=(faults.DEAF,), lasts_s=8.0),
+        SimulationOptions(kinds=(faults.DEAF,), lasts_s=8.0, shape=msgspec.structs.replace(SHAPES[0], faults=1)),
     ),
     "forgets-vote": Mutant(
         "a member forgets its vote when it restarts (PySyncObj 0.3.14)",
-        (TWO_LEADERS, EQUIVOCATION, FORK),
+        (FORGOTTEN_VOTE,),
         _ForgetsVote,
         SimulationOptions(kinds=(faults.BOUNCE_VOTERS,)),
     ),
@@ -395,7 +422,6 @@ MUTANTS: Final[dict[str, Mutant]] = {
         (STALE_EPOCH,),
         _ProxyAcceptsAnyEpoch,
         _FAILOVER_FAULTS,
-        violation_prefix="proxy-",
     ),
     "silent-rewind": Mutant(
         "rewinds are not announced on the stream",
@@ -405,20 +431,20 @@ MUTANTS: Final[dict[str, Mutant]] = {
     ),
     "deep-rewind": Mutant(
         "a rewind is committed although no execution client can rebuild the target's state",
-        (NO_RECOVERY, STALLED),
+        (CRASH, NO_RECOVERY),
         _UncheckedRewind,
-        SimulationOptions(),
+        SimulationOptions(kinds=(faults.REWIND,)),
     ),
     "unchecked-voter": Mutant(
         "a member votes at once, even if nothing listens at its address",
         (UNFIT_VOTER,),
         _UncheckedVoter,
-        SimulationOptions(),
+        SimulationOptions(kinds=(faults.REMOVE, faults.DEMOTE, faults.WRONG_VOTER)),
     ),
     "height-only": Mutant(
         "a member counts as in sync if its head is high enough, even on a discarded branch",
         (UNFIT_VOTER,),
         _HeightOnly,
-        SimulationOptions(),
+        SimulationOptions(kinds=(faults.REMOVE, faults.REWIND), lasts_s=2.0),
     ),
 }

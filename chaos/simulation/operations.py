@@ -10,6 +10,7 @@ from typing import Any, Final
 from flashblocks.actors.conductor.actor import RAFT_DIRECTORY, Conductor
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.chaos.simulation.components import JWT_SECRET, RAFT_PORT, RPC_PORT
+from flashblocks.chaos.simulation.data_directory import DataDirectory
 from flashblocks.chaos.simulation.kernel import Process
 from flashblocks.chaos.simulation.network import ComponentSlot, Network
 from flashblocks.chaos.simulation.observer import EDGE
@@ -20,6 +21,7 @@ from flashblocks.raft.records import SEGMENT_HEADER_BYTES
 from flashblocks.wire.hexadecimal import quantity
 
 RETRY_S: Final = 0.1
+SLOW_RETURN_S: Final = 0.5
 CALL_S_MAX: Final = 3.0
 MEMBERSHIP_ATTEMPTS_MAX: Final = 10
 SHALLOW_REWIND_BLOCKS: Final = 4
@@ -98,9 +100,7 @@ class Operator:
         return not self._is_changing_members and len(lost) <= (len(self._groups) - 1) // 2
 
     def _is_rejoining(self, group: str) -> bool:
-        directory = self._network.slots[f"{group}/conductor"].disk.path / RAFT_DIRECTORY
-        is_damaged = any(path.stat().st_size < SEGMENT_HEADER_BYTES for path in directory.glob("log-*.segment"))
-        return is_damaged or (directory / REJOINING_FILE).exists() or not (directory / VOTE_FILE).exists()
+        return is_rejoining(self._network.slots[f"{group}/conductor"].disk)
 
     async def change_member(self, method: str, group: str, away_s: float, *, is_replaced: bool = False) -> None:
         """Demote or remove a member with `method`, and make it a voter again after `away_s`.
@@ -120,6 +120,10 @@ class Operator:
                 self._network.clock.after(away_s, None, slot.start)
         await asyncio.sleep(away_s)
         address = f"{group}/conductor:{RAFT_PORT}"
+        if self._network.clock.draw() < 0.5:  # it takes the member a while to follow what it has missed
+            client = self._network.slots[f"{group}/fallback-el"]
+            self._network.clock.after(0.0, None, client.pause)
+            self._network.clock.after(SLOW_RETURN_S, None, client.wake)
         if self._network.clock.draw() < 0.5:
             await self._try("conductor_addServerAsNonvoter", group, address, 0)
         is_voter = False
@@ -147,6 +151,13 @@ class Operator:
     async def add_wrong_voter(self, group: str) -> None:
         """Try to add a voter at a port on which no Raft node listens."""
         await self._call("conductor_addServerAsVoter", "sequencer-9", f"{group}/conductor:{RAFT_PORT + 1}", 0)
+
+
+def is_rejoining(disk: DataDirectory) -> bool:
+    """Return whether a conductor's journal is damaged or missing, or has not been refilled since it was."""
+    directory = disk.path / RAFT_DIRECTORY
+    is_damaged = any(path.stat().st_size < SEGMENT_HEADER_BYTES for path in directory.glob("log-*.segment"))
+    return is_damaged or (directory / REJOINING_FILE).exists() or not (directory / VOTE_FILE).exists()
 
 
 def replace_disks(slots: list[ComponentSlot]) -> None:

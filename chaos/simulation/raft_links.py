@@ -13,7 +13,7 @@ from flashblocks.chaos.simulation.network import Connection, Network, split_url
 from flashblocks.raft import transport
 from flashblocks.raft.certificates import Identity
 from flashblocks.raft.settings import RaftSettings
-from flashblocks.raft.transport import Transport
+from flashblocks.raft.transport import Message, Peer, Transport
 from flashblocks.wire.keys import Keys
 
 AUTHORITY: Final = "simulation"
@@ -39,11 +39,18 @@ class SimulatedTransport(Transport):
     """
 
     def __init__(
-        self, network: Network, process: Process, settings: RaftSettings, poller: Any, clock: Callable[[], float]
+        self,
+        network: Network,
+        process: Process,
+        on_sent: Callable[[str, Message], None],
+        settings: RaftSettings,
+        poller: Any,
+        clock: Callable[[], float],
     ) -> None:
         super().__init__(settings, poller, clock)
         self._network = network
         self._process = process
+        self._on_sent = on_sent
         self._enqueue: Callable[[Callable[[], None]], None] = poller.enqueue
         self._port = split_url(settings.peers[settings.node_id])[1]
         self._link_numbers = count()
@@ -51,6 +58,11 @@ class SimulatedTransport(Transport):
     def listen(self) -> None:
         """Accept the connections of other members."""
         self._process.bind(int(self._port), self)
+
+    def send(self, node: Peer, message: Message) -> bool:
+        """Send a message, and report it with the receiver's name to `on_sent`."""
+        self._on_sent(node.id, message)
+        return super().send(node, message)
 
     def destroy(self) -> None:
         """Close the port and all links."""

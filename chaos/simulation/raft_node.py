@@ -20,6 +20,7 @@ from flashblocks.raft.journal import Journal
 from flashblocks.raft.node import RaftNode
 from flashblocks.raft.settings import RaftSettings
 from flashblocks.raft.syncobj import Consensus
+from flashblocks.raft.transport import Message
 
 SMALL_LOG: Final = {
     "segment_bytes": 32 << 10,
@@ -54,25 +55,22 @@ class SimulatedRaftNode(RaftNode):
     """A Raft member of a simulated process. Its addresses have the form `slot:port`."""
 
     def __init__(self, network: Network, process: Process, settings: RaftSettings) -> None:
-        transport_class: Any = partial(SimulatedTransport, network, process)
+        transport_class: Any = partial(SimulatedTransport, network, process, self._on_sent)
         super().__init__(msgspec.structs.replace(settings, **SMALL_LOG), transport_class)
         self._network = network
         self._process = process
         self._last_callback_at = 0.0
-        self.on_voted: Callable[[], None] = lambda: None
-        """Called whenever this member stores a vote."""
+        self.on_vote_sent: Callable[[int, str], None] = lambda term, candidate: None
+        self.on_journal_opened: Callable[[Journal], None] = lambda opened: None
+
+    def _on_sent(self, receiver: str, message: Message) -> None:
+        if message["type"] in ("request_vote", "response_vote"):
+            self.on_vote_sent(message["term"], receiver if message["type"] == "response_vote" else self.node_id)
 
     def _open_journal(self) -> Journal:
-        opened: Any = super()._open_journal()
-        store = opened.setCurrentTerm
-
-        def store_and_report(term: int, voted_for: str | None) -> None:
-            store(term, voted_for)
-            if voted_for is not None:
-                self.on_voted()
-
-        opened.setCurrentTerm = store_and_report
-        return opened  # type: ignore[no-any-return]
+        opened = super()._open_journal()
+        self.on_journal_opened(opened)
+        return opened
 
     def _start_thread(self, consensus: Consensus) -> Any:
         poller: _Poller = consensus._poller

@@ -2,31 +2,41 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
 from flashblocks.actors.conductor.actor import Conductor
 from flashblocks.chaos.checking.checker import Violation
 from flashblocks.chaos.simulation.network import Network
+from flashblocks.raft.journal import Journal
 from flashblocks.raft.membership import MemberChange
 from flashblocks.replicated_state.commands import ChainRewound, StateChange
 
 TWO_LEADERS: Final = "two leaders"
+FORGOTTEN_VOTE: Final = "forgotten vote"
 UNFIT_VOTER: Final = "unfit voter"
 REPORT_AGE_S_MAX: Final = 0.5
 """How long after a rewind a leader may still take a member's head for committed, because its report is older."""
 
 
 class RaftRules:
-    """Collects the violations: two leaders in one term, and a vote for a member that is absent or on another branch."""
+    """Collects the violations.
+
+    They are two leaders in one term, a restart that loses a vote which has been sent, and the promotion of a member
+    that is absent or on another branch.
+    """
 
     def __init__(self, network: Network) -> None:
         self.violations: list[Violation] = []
         self._network = network
         self._leaders: dict[int, str] = {}  # by term
+        self._votes: dict[str, tuple[int, str]] = {}  # by member: the last term in which it voted, and for whom
+        self._rewind_epoch = 0
         self._rewound_at = float("-inf")
 
-    def watch(self, conductor: Conductor) -> None:
-        """Check a new conductor process from now on."""
+    def watch(self, conductor: Conductor, on_voted: Callable[[], None]) -> None:
+        """Check a new conductor process from now on, and call `on_voted` whenever it sends a vote."""
         raft: Any = conductor.raft
         change_member = raft.change_member
 
@@ -40,12 +50,30 @@ class RaftRules:
             if leading and (other := self._leaders.setdefault(term, raft.node_id)) != raft.node_id:
                 self.violations.append(Violation(TWO_LEADERS, f"{other} and {raft.node_id} both led in term {term}"))
 
+        def on_vote_sent(term: int, candidate: str) -> None:
+            self._votes[raft.node_id] = term, candidate
+            on_voted()
+
         raft.change_member = checked_change
+        raft.on_vote_sent = on_vote_sent
+        raft.on_journal_opened = partial(self._check_journal, raft.node_id)
         raft.on_leadership(on_leadership)
         raft.on_state_change(self._on_state_change)
 
+    def forget(self, member: str) -> None:
+        """Expect nothing of a member whose journal has been damaged or erased."""
+        self._votes.pop(member, None)
+
+    def _check_journal(self, member: str, journal: Journal) -> None:
+        term, candidate = self._votes.get(member, (0, None))
+        stored_term, stored = journal.getCurrentTerm(), journal.getVotedForNodeId()
+        if stored_term < term or (stored_term == term > 0 and stored != candidate):
+            text = f"{member} voted for {candidate} in term {term}, but restarted in term {stored_term} with {stored}"
+            self.violations.append(Violation(FORGOTTEN_VOTE, text))
+
     def _on_state_change(self, change: StateChange, replayed: bool) -> None:
-        if isinstance(change, ChainRewound) and not replayed:
+        if isinstance(change, ChainRewound) and change.epoch > self._rewind_epoch:
+            self._rewind_epoch = change.epoch
             self._rewound_at = self._network.clock.now
 
     def _voter_problem(self, leader: Conductor, change: MemberChange) -> str:
@@ -56,4 +84,7 @@ class RaftRules:
         head = None if slot.component is None else slot.component.core.head
         if head is None or not state.rewinds or self._network.clock.now - self._rewound_at < REPORT_AGE_S_MAX:
             return ""
-        return "" if state.is_canonical(head.number, head.hash) else f"whose block {head.number} was discarded"
+        # A member that replays the log passes through discarded blocks, and the leader cannot know that in time.
+        is_known = any(each.group_head == (head.number, head.hash) for each in leader.raft.members())
+        is_discarded = is_known and not state.is_canonical(head.number, head.hash)
+        return f"whose block {head.number} was discarded" if is_discarded else ""

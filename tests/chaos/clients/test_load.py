@@ -196,7 +196,7 @@ async def test_accepted_transactions_that_are_never_seen_are_explained(
         2: "still queued",
         4: "waits for nonce 3, which was rejected",
     }
-    _print_report(msgspec.to_builtins(report))
+    _print_report(msgspec.to_builtins(report), has_stream=True)
     printed = capsys.readouterr().out
     assert "accepted but never seen: 4" in printed
     assert all(tx_hash in printed for tx_hash, nonce in node.nonces.items() if nonce != 3)

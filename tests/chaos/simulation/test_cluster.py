@@ -13,9 +13,10 @@ import pytest
 from flashblocks.chaos.history import FaultInjected, FlashblockSeen, GapAnnounced, ObservedBlock
 from flashblocks.chaos.simulation import schedule as faults
 from flashblocks.chaos.simulation.cli import Selection, run_seed
-from flashblocks.chaos.simulation.cluster import ClusterShape, SimulationOptions, simulate
+from flashblocks.chaos.simulation.cluster import GENESIS_TIME_S, ClusterShape, SimulationOptions, simulate
 
 QUICK_SEEDS = (0, 2, 4)  # a plain chain, a pruned one and a development chain
+SEEDS_THAT_FOUND_FAULTS = (157, 265, 321, 1031, 1101, 1106)
 LONG_SEEDS = 120
 SEEDS_PER_TEST = 8
 MANY_SEEDS = 2000
@@ -40,6 +41,12 @@ def test_guarantees_hold_under_random_schedules(first):
     assert not failures(outcomes)
     assert sum(outcome.leaders > 1 for outcome in outcomes) > SEEDS_PER_TEST / 4, "most schedules must move leadership"
     assert all(outcome.flashblocks > 10 for outcome in outcomes), "the stream must continue in every run"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", SEEDS_THAT_FOUND_FAULTS)
+def test_seed_that_found_a_fault_passes(seed):
+    assert not failures([run_seed(seed, Selection())])
 
 
 @pytest.mark.slow
@@ -78,6 +85,12 @@ def test_fork_activation_block_is_not_streamed_and_causes_no_failover():
     assert silent == {2} and {1, 3, 4} <= set(streamed), "only the activation block is not streamed"
     assert not [event for event in run.history if isinstance(event, GapAnnounced)]
     assert streamed[3] < 4.5, "the next block is streamed from its beginning"
+
+
+def test_upgrade_to_200_ms_blocks_causes_no_failover():
+    shape = ClusterShape(3, 2, 200, -110, 3.0, 0)
+    run = simulate(2, SimulationOptions(shape=shape, schedule=(), single_flashblock_from=GENESIS_TIME_S + 4))
+    assert run.passed and run.leaders == 1, "the stream pauses for two seconds before the first such block"
 
 
 @pytest.mark.extended

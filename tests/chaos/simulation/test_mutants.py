@@ -2,37 +2,25 @@
 
 import pytest
 
+from flashblocks.chaos.simulation.cli import Selection, run_seed
 from flashblocks.chaos.simulation.cluster import SimulatedCluster
-from flashblocks.chaos.simulation.mutants import MUTANTS, ClusterParts
+from flashblocks.chaos.simulation.mutants import MUTANTS
 
-SEEDS_MAX = 60
+SEEDS_MAX = 100
 
-pytestmark = pytest.mark.long
-
-
-def first_violation(mutant, seeds):
-    """Return (seed, violation) for the first violation of one of the mutant's expected rules, or None."""
-    for seed in seeds:
-        run = SimulatedCluster(seed, mutant.options, mutant.parts).run()
-        for violation in run.report.violations:
-            if violation.rule in mutant.rules and violation.text.startswith(mutant.violation_prefix):
-                return seed, violation
-    return None
+pytestmark = [pytest.mark.long, pytest.mark.timeout(1200)]
 
 
 @pytest.mark.parametrize("name", MUTANTS)
 def test_mutant_is_caught_and_product_passes_same_seed(name):
-    mutant = MUTANTS[name]
-    found = first_violation(mutant, range(SEEDS_MAX))
-    assert found is not None
-    run = SimulatedCluster(found[0], mutant.options, ClusterParts()).run()
-    assert run.report.violations == ()
+    selection = Selection(mutant=name)
+    seed = next(each for each in range(SEEDS_MAX) if set(run_seed(each, selection).rules) & set(MUTANTS[name].rules))
+    print(f"{name} needs {seed + 1} seeds")
+    assert SimulatedCluster(seed, selection.options_for(seed)).run().report.violations == ()
 
 
-def test_proxy_shields_subscribers_from_deposed_leader():
-    mutant = MUTANTS["credulous-proxy"]
-    assert first_violation(mutant, range(20)) is not None
-    emitting = MUTANTS["follower-emits"]
-    for seed in range(20):
-        run = SimulatedCluster(seed, emitting.options, emitting.parts).run()
-        assert not [one for one in run.report.violations if one.rule in mutant.rules and one.text.startswith("proxy-")]
+@pytest.mark.parametrize(("name", "is_shielded"), [("follower-emits", True), ("credulous-proxy", False)])
+def test_proxy_shields_subscribers_from_deposed_leader(name, is_shielded):
+    runs = (Selection(mutant=name).create_cluster(seed).run() for seed in range(5))
+    stale = (each.text for run in runs for each in run.report.violations if each.rule == "stale epoch")
+    assert any(text.startswith("proxy-") for text in stale) != is_shielded
