@@ -16,7 +16,7 @@ from flashblocks.execution.evm.assembler import assemble
 from tests.file_systems import tmpfs, without_shared_mappings
 from tests.system.test_data_directory import WAIT_S_MAX, call, cluster, run
 
-pytestmark = [pytest.mark.cluster, pytest.mark.extended, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
 
 EC_MUL = f"0x{7:040x}"
 P256_VERIFY = f"0x{0x100:040x}"
@@ -69,6 +69,7 @@ def status_of(endpoints, tx_hash):
     return eventually(lambda: call(endpoints["rpc"]["http"], "eth_getTransactionReceipt", tx_hash))["status"]
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("groups", "fault", "cause"),
     [(1, "ctypes.string_at(0)", "Segmentation fault"), (3, "1 / 0", "ZeroDivisionError: division by zero")],
@@ -86,6 +87,7 @@ def test_transaction_that_crashes_a_builder_twice_is_dropped(tmp_path, monkeypat
         assert max(restarts(tmp_path / "data", "builder")) == 2
 
 
+@pytest.mark.extended
 def test_trap_in_revm_falls_back_and_a_crash_is_still_reported(tmp_path):
     def call_code(source):
         overrides = {CONTRACT: {"code": "0x" + assemble(source).hex()}}
@@ -108,6 +110,7 @@ def test_trap_in_revm_falls_back_and_a_crash_is_still_reported(tmp_path):
         assert "Segmentation fault" in crash["report"]
 
 
+@pytest.mark.long  # its run directory does not show the ports that parallel tests have reserved
 def test_cluster_runs_with_noexec_temporary_and_run_directories(monkeypatch):
     # pytest's directory is too long for Ray's sockets.
     with tempfile.TemporaryDirectory(dir="/tmp") as parent, tmpfs(Path(parent, "n"), "noexec,mode=700") as directory:
@@ -120,6 +123,7 @@ def test_cluster_runs_with_noexec_temporary_and_run_directories(monkeypatch):
             assert logged(endpoints, "native library unavailable") == []
 
 
+@pytest.mark.extended
 def test_openssl_policy_without_ed25519_is_named_unless_there_is_no_link(tmp_path, monkeypatch):
     (tmp_path / "openssl.cnf").write_text(POLICY_WITHOUT_ED25519)
     monkeypatch.setenv("OPENSSL_CONF", str(tmp_path / "openssl.cnf"))
@@ -129,6 +133,7 @@ def test_openssl_policy_without_ed25519_is_named_unless_there_is_no_link(tmp_pat
         assert status_of(endpoints, send(endpoints, 0, CONTRACT)) == "0x1"
 
 
+@pytest.mark.extended
 def test_data_directory_without_shared_mappings_is_refused(tmp_path):
     with (
         without_shared_mappings(tmp_path / "share") as share,
