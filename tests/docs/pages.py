@@ -36,7 +36,7 @@ def examples(page: Path) -> list[Example]:
         if language == "python":
             found.append(Example(block, is_python=True))
         elif language in SHELL_LANGUAGES:
-            found += [Example(line.strip()) for line in block.replace("\\\n", "").splitlines() if line.strip()]
+            found += [Example(line.strip()) for line in re.sub(r"\\\n *", "", block).splitlines() if line.strip()]
     return found
 
 

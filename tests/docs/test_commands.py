@@ -1,4 +1,4 @@
-"""Tests of the documentation: commands parse, links and paths resolve, and the manual stays short."""
+"""Tests of the documentation: commands parse, and links and paths resolve."""
 
 import argparse
 import ast
@@ -24,14 +24,19 @@ PAGES = [*MANUAL, ROOT / "CONTRIBUTING.md", ROOT / "SECURITY.md", ROOT / "CHANGE
 
 def commands() -> list[tuple[str, str]]:
     lines = [
-        (page.name, line) for page in PAGES for block in code_blocks(page, "console") for line in block.splitlines()
+        (page.name, line)
+        for page in PAGES
+        for block in code_blocks(page, "console")
+        for line in block.replace("\\\n", "").splitlines()
     ]
     return [(page, line) for page, line in lines if line.strip()]
 
 
 @pytest.mark.parametrize(("page", "line"), commands())
 def test_documented_command_parses(page: str, line: str) -> None:
-    program, *tokens = shlex.split(line.removeprefix("sudo ").replace("$BLOCK", "1"), comments=True)
+    program, *tokens = shlex.split(
+        line.removeprefix("sudo ").replace("$BLOCK", "1").replace("$RAFT_PEERS", "a=host:1"), comments=True
+    )
     if program == "eval":
         test_documented_command_parses(page, tokens[0].removeprefix("$(").removesuffix(")"))
         return

@@ -15,6 +15,7 @@ from pathlib import Path
 
 import pytest
 
+from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.tracing.upstream_metrics import DISTRIBUTION
 from flashblocks.wire.protocol import PROTOCOL
 from tests.docs.pages import CODE_BLOCK, MANUAL, ROOT, SHELL_LANGUAGES, Example, examples
@@ -28,6 +29,7 @@ STARTS_CLUSTER = re.compile(r"(flashblocks|make) up\b")
 OTHER_PROGRAMS = {"docker": "needs Docker", "cast": "needs Foundry", "forge": "needs Foundry"}
 NEEDS_HOSTS = "needs OpenSSH and seven hosts; tests/hosts runs its equivalent on emulated ones"
 NEEDS_OP_NODE = "needs upstream's op-node; see tests/system/test_external_binaries.py"
+NEEDS_ROLLUP_BOOST = "needs upstream's rollup-boost; see tests/system/test_external_binaries.py"
 EXEMPT = {
     "make test": "runs the test suite itself, as CI does",
     'sudo .venv/bin/pytest -m "hosts and not slow" tests/hosts': "runs the test suite itself, as `make test-all` does",
@@ -35,6 +37,13 @@ EXEMPT = {
     "flashblocks up --detach --op-node ./op-node": NEEDS_OP_NODE,
     "flashblocks up --op-node '0=./op-node --l1={l1_url} --l2={engine_url} --l2.jwt-secret={jwt_secret_path} "
     "--rollup.config={rollup_config} …'": NEEDS_OP_NODE,
+    "flashblocks up --groups 3 --rollup-boost ./rollup-boost --detach": NEEDS_ROLLUP_BOOST,
+    "flashblocks run conductor --raft-peers $RAFT_PEERS --raft-password-path raft-password "
+    "--start-block $NUMBER:$HASH": NEEDS_ROLLUP_BOOST,
+    'flashblocks audit --stream "$STREAM_URL" --rpc "$RPC_URL" --key-file KEY --tps 10 '
+    '--fault "docker kill sequencer-0" --recover "docker start sequencer-0" --count 10 --report out.html': (
+        "needs Docker; see tests/cli/test_audit_drill.py"
+    ),
     "ray up -y cluster.yaml": NEEDS_HOSTS,
     "ray exec cluster.yaml 'flashblocks up --address auto --wait 300 --detach --data-dir /var/lib/flashblocks'": (
         NEEDS_HOSTS
@@ -55,11 +64,11 @@ UNTIL_INTERRUPTED = {
 }
 """The examples that run until Ctrl-C, with the output after which it is pressed."""
 
-EXIT_STATUSES = {"flashblocks drill simulate --seeds 40 --mutant no-fence": 1}
+EXIT_STATUSES = {"flashblocks drill simulate --seeds 5 --mutant no-fence": 1}
 
 EXPECTED_OUTPUT = {
     'op_node = Web3(Web3.HTTPProvider("http://127.0.0.1:9545"))': "'result'",
-    "flashblocks drill simulate --seeds 40 --mutant no-fence": "stale epoch",
+    "flashblocks drill simulate --seeds 5 --mutant no-fence": "stale epoch",
     "ray list actors": "sequencer-0/conductor",
 }
 """Text that an example must print, where its exit status says too little."""
@@ -79,6 +88,10 @@ def serve_live_chain(terminal: Terminal) -> None:
 def start_network_to_audit(terminal: Terminal) -> None:
     start_cluster(terminal)
     terminal.variables |= {"STREAM_URL": "ws://127.0.0.1:8550/ws", "RPC_URL": "http://127.0.0.1:8545"}
+
+
+def write_key_file(terminal: Terminal) -> None:
+    (terminal.home / "KEY").write_text(TEST_ACCOUNTS[0].private_key.hex())
 
 
 def wait_for_block_42(terminal: Terminal) -> None:
@@ -106,6 +119,7 @@ PREPARATIONS: dict[tuple[str, str], Callable[[Terminal], None]] = {
     ("drills.md", 'flashblocks audit --stream "$STREAM_URL" --rpc "$RPC_URL" --duration 20 --report audit.html'): (
         start_network_to_audit
     ),
+    ("drills.md", 'flashblocks load --rpc "$RPC_URL" --key-file KEY --tps 20 --duration 10'): write_key_file,
     ("operators.md", "flashblocks incident --save incident/"): start_cluster,
     ("operators.md", 'flashblocks rewind 41 --reason "block 42 cannot be executed" --yes'): wait_for_block_42,
     ("operators.md", "flashblocks rollout --python ~/new-venv/bin/python"): install_new_release,
@@ -116,7 +130,11 @@ PREPARATIONS: dict[tuple[str, str], Callable[[Terminal], None]] = {
 }
 """What a page's text tells or assumes the reader to have done before the first occurrence of an example."""
 
-PROGRAM_FILES = {'@drill(expect="unnoticed")': "my_drills.py", "def test_my_app_survives(flashblocks):": "test_app.py"}
+PROGRAM_FILES = {
+    '@drill(expect="unnoticed")': "my_drills.py",
+    "def test_my_app_survives(flashblocks):": "test_app.py",
+    "def test_my_app_retries(flashblocks):": "test_retries.py",
+}
 MY_APP = """
 
 def run_my_app(url):
