@@ -112,7 +112,10 @@ def test_last_release_is_upgraded_to_one_with_a_new_flashblock_field_and_back(tm
     edit_source(python, "wire/flashblock.py", RECEIPTS_FIELD, f'{RECEIPTS_FIELD}"new field",\n')
     try:
         up = ["up", "--name", NAME, "--groups", "3", "--detach"]
-        subprocess.run([released, "-P", "-m", "flashblocks.cli.main", *up], check=True, capture_output=True)
+        # That release's components import from the directory in which `up` ran, so it must not be this repository.
+        subprocess.run(
+            [released, "-P", "-m", "flashblocks.cli.main", *up], cwd=tmp_path, check=True, capture_output=True
+        )
         with open_chain(RunDirectory(NAME)) as chain, chain.checked(tps=5) as report:
             urls = chain.target.endpoints().stream
             command = [released, "-P", "-c", RELEASED_SUBSCRIBER, *urls]
