@@ -88,7 +88,9 @@ class RpcSender:
         self._forwarder = TransactionForwarder(self._ingresses, peers, sent, self._on_dropped, secret, log, platform)
         self._pacer = SendPacer()
         self._overload = OverloadGuard(follower, self._pacer, platform.monotonic)
-        self._lookup = PoolLookup(sent, self._ingresses, peers)
+        self._lookup = PoolLookup(
+            sent, self._ingresses, peers, lambda: follower.streams_up() > 0 and follower.stream_age_s() is None
+        )
         self._waiters = InclusionWaiters()
         self._nonce_queried_at = OrderedDict[bytes, float]()  # account → time of its last nonce query
         follower.listeners.append(self._on_update)
