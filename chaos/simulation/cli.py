@@ -131,7 +131,9 @@ def configure(parser: argparse.ArgumentParser) -> None:
         default="",
         help="simulate a system with this safety defect, which the checker must catch (default: no defect)",
     )
-    parser.add_argument("--execution", choices=EXECUTION_CHOICES, help="no effect; accepted for earlier scripts")
+    parser.add_argument(
+        "--execution", choices=EXECUTION_CHOICES, help="no effect; accepted for earlier scripts (default: none)"
+    )
     parser.add_argument(
         "--jobs", type=int, default=os.cpu_count() or 1, help="number of worker processes (default: one per CPU)"
     )

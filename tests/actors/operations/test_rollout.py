@@ -66,7 +66,7 @@ class ModelCluster(ManagedCluster):
             now() - self.started_at[instance] >= after_s and self.installations.of(f"{instance}/builder") != "/broken"
         )
 
-    async def status(self, url, component=""):
+    async def status(self, url, component="", engine_url=""):
         each = self.by_url[url]
         if not self.is_up(each.instance):
             return None

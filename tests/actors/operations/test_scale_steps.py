@@ -45,7 +45,7 @@ class ModelCluster(ManagedCluster):
         groups = [{"name": name, "actors": {"conductor": {"rpc": name, "raft": name}}} for name in names]
         return make_endpoints(groups=groups)
 
-    async def status(self, url, component=""):
+    async def status(self, url, component="", engine_url=""):
         names = group_names(self.size.groups)
         role = "leader" if url == names[0] else "follower"
         peers = {"raft_peers": names[: self.size.voters], "raft_joining_peers": names[self.size.voters :]}
