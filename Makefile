@@ -28,7 +28,7 @@ WEBSOCKET_TESTS := $(addprefix tests/,actors/links actors/websocket_proxy actors
 # The Rust crate from which engine.wasm.gz is built.
 ENGINE := flashblocks/execution/evm/engine
 
-.PHONY: up test test-extended test-all stalls pythons web3-7 setup tools check compiled bench drill picture lock engine clean
+.PHONY: up test test-extended test-all stalls pythons web3-7 setup tools check compiled bench drill docs picture lock engine clean
 
 up: setup  ## start five sequencers on this machine and watch them
 	$(BIN)/flashblocks up
@@ -100,8 +100,11 @@ bench: tools  ## print the benchmarks as ratios (minutes); run benchmarks/hosts.
 drill: setup  ## kill the leader ten times and check what subscribers saw
 	$(BIN)/flashblocks drill kill-leader --count 10
 
+docs: tools  ## regenerate the reference of commands and settings
+	$(BIN)/python -m tests.docs.generate_reference
+
 picture: tools  ## update the screenshot of the live page; needs Chromium
-	$(BIN)/python -m tests.system.take_screenshot docs/live-page.webp
+	$(BIN)/python -m tests.system.take_screenshot docs/images/live-page.webp
 
 lock: tools  ## update both lock files; requirements-test.lock is a superset of requirements.lock
 	for more in "requirements-test.lock --extra test" "requirements.lock --constraints requirements-test.lock"; do \

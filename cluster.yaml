@@ -5,7 +5,7 @@
 #   ray up -y cluster.yaml                     # from this directory
 #   ray exec cluster.yaml 'flashblocks up --address auto --wait 300 --detach --data-dir /var/lib/flashblocks'
 #
-# Enter your addresses in the three places marked ADDRESS, and your SSH user and key under `auth`. docs/many-hosts.md
+# Enter your addresses in the three places marked ADDRESS, and your SSH user and key under `auth`. docs/tutorials/many-hosts.md
 # covers the steps, firewall rules, host and head failures, and shutdown. For AWS, see docs/cluster-aws.yaml.
 
 cluster_name: flashblocks

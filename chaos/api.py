@@ -1,4 +1,7 @@
-"""The public chaos API: `with connect() as chain`, or the pytest fixture `flashblocks`. See docs/drills.md."""
+"""The public chaos API: `with connect() as chain`, or the pytest fixture `flashblocks`.
+
+See docs/reference/python-api.md.
+"""
 
 from __future__ import annotations
 

@@ -20,7 +20,7 @@ from flashblocks.cli.output import INTERRUPTED_STATUS, CommandError, discard_std
 OPTION_FILE_DEPTH_MAX = 8
 LINUX_COMMANDS = ("up", "ray")
 SERVER_COMMANDS = ("up", "run")
-NEEDS_LINUX = "needs Linux; on macOS and Windows, use the container (see the Dockerfile, or docs/developers.md)"
+NEEDS_LINUX = "needs Linux; on macOS and Windows, use the container (see the Dockerfile, or docs/how-to/test-an-app.md)"
 OPTION_FILE_CHARACTERS_MAX = 100_000
 # Matches quoted or escaped text (group 1, which is kept) or a comment.
 _QUOTED_OR_COMMENT = re.compile(r"""('[^']*'|"(?:\\.|[^"\\])*"|\\.)|(?<!\S)#[^\n]*""", re.DOTALL)

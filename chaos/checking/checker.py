@@ -1,6 +1,6 @@
 """Check a recorded history against the system's guarantees. This module never contacts the cluster.
 
-Each rule covers a guarantee in docs/architecture.md (see `RULES_BY_GUARANTEE`):
+Each rule covers a guarantee in docs/design/architecture.md (see `RULES_BY_GUARANTEE`):
 
 1. Each (block, index) has one body.
 2. Streamed transactions are in the sealed block, in the same order.

@@ -13,12 +13,11 @@ from pathlib import Path
 
 import pytest
 
-from flashblocks.chaos.cli import parser as drill_parser
-from flashblocks.cli.host_ray import build_parser as ray_parser
 from flashblocks.cli.main import COMMANDS, main
+from tests.docs.generate_reference import STANDALONE_PARSERS, generate
 from tests.docs.pages import MANUAL, ROOT, code_blocks, prose
+from tests.docs.test_examples import PROGRAM_FILES
 
-STANDALONE_PARSERS = {"drill": drill_parser, "ray": ray_parser}
 PAGES = [*MANUAL, ROOT / "CONTRIBUTING.md", ROOT / "SECURITY.md", ROOT / "CHANGELOG.md"]
 
 
@@ -92,9 +91,15 @@ def test_the_docs_are_not_empty() -> None:
     assert len(commands()) > 10
 
 
-def test_readme_links_to_every_page() -> None:
-    linked = {ROOT / target for target in re.findall(r"\]\(([^)#]+)", (ROOT / "README.md").read_text())}
+def test_readme_and_index_link_to_every_page() -> None:
+    indexes = (ROOT / "README.md", ROOT / "docs" / "README.md")
+    linked = {each.parent / target for each in indexes for target in re.findall(r"\]\(([^)#]+)", each.read_text())}
     assert set(PAGES) - linked == {ROOT / "README.md"}
+
+
+def test_generated_pages_are_up_to_date() -> None:
+    for path, text in generate().items():
+        assert path.read_text() == text, "run `make docs`"
 
 
 def test_changelog_starts_with_the_current_version() -> None:
@@ -121,7 +126,7 @@ def anchors(page: Path) -> set[str]:
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
 def test_files_that_a_page_names_exist(page: Path) -> None:
     """A path in backticks may omit its leading directories."""
-    named = re.findall(r"`((?:\w+/)*\w+\.py)`", prose(page))
+    named = set(re.findall(r"`((?:\w+/)*\w+\.py)`", prose(page))) - set(PROGRAM_FILES.values())
     missing = [path for path in named if not any(f"/{file}".endswith(f"/{path}") for file in python_files())]
     assert not missing, f"{page.name}: {missing}"
 

@@ -32,7 +32,6 @@ NEEDS_OP_NODE = "needs upstream's op-node; see tests/system/test_external_binari
 NEEDS_ROLLUP_BOOST = "needs upstream's rollup-boost; see tests/system/test_external_binaries.py"
 EXEMPT = {
     "make test": "runs the test suite itself, as CI does",
-    'sudo .venv/bin/pytest -m "hosts and not slow" tests/hosts': "runs the test suite itself, as `make test-all` does",
     "flashblocks up --jaeger": "needs Jaeger; see tests/tracing/test_jaeger.py",
     "flashblocks up --detach --op-node ./op-node": NEEDS_OP_NODE,
     "flashblocks up --op-node '0=./op-node --l1={l1_url} --l2={engine_url} --l2.jwt-secret={jwt_secret_path} "
@@ -95,11 +94,13 @@ def write_key_file(terminal: Terminal) -> None:
 
 
 def wait_for_block_42(terminal: Terminal) -> None:
+    start_cluster(terminal)
     client = "web3.Web3(web3.HTTPProvider('http://127.0.0.1:8545'))"
     terminal.run(f'python -c "import time, web3\nwhile {client}.eth.block_number < 42: time.sleep(1)"')
 
 
 def install_new_release(terminal: Terminal) -> None:
+    start_cluster(terminal)
     create_installation(terminal.home / "new-venv", f"{version(DISTRIBUTION)}.post1", PROTOCOL)
 
 
@@ -113,35 +114,39 @@ def require_dashboard(_: Terminal) -> None:
 
 
 PREPARATIONS: dict[tuple[str, str], Callable[[Terminal], None]] = {
-    ("developers.md", "async def listen():"): start_cluster,
-    ("developers.md", 'flashblocks up --fork "$RPC_URL"'): serve_live_chain,
-    ("developers.md", 'op_node = Web3(Web3.HTTPProvider("http://127.0.0.1:9545"))'): start_cluster,
-    ("drills.md", 'flashblocks audit --stream "$STREAM_URL" --rpc "$RPC_URL" --duration 20 --report audit.html'): (
-        start_network_to_audit
-    ),
-    ("drills.md", 'flashblocks load --rpc "$RPC_URL" --key-file KEY --tps 20 --duration 10'): write_key_file,
-    ("operators.md", "flashblocks incident --save incident/"): start_cluster,
-    ("operators.md", 'flashblocks rewind 41 --reason "block 42 cannot be executed" --yes'): wait_for_block_42,
-    ("operators.md", "flashblocks rollout --python ~/new-venv/bin/python"): install_new_release,
-    ("operators.md", "flashblocks rotate-secrets --only jwt --new-jwt-secret FILE"): write_jwt_secret,
-    ("own-binaries.md", "flashblocks drill kill-leader --actor op-node --count 5 --report first-drill"): start_cluster,
-    ("ray.md", 'eval "$(flashblocks env)"'): start_cluster,
-    ("ray.md", "flashblocks up --dashboard --detach"): require_dashboard,
+    ("test-an-app.md", "async def listen():"): start_cluster,
+    ("fork-a-chain.md", 'flashblocks up --fork "$RPC_URL"'): serve_live_chain,
+    ("test-an-app.md", 'op_node = Web3(Web3.HTTPProvider("http://127.0.0.1:9545"))'): start_cluster,
+    (
+        "drill-your-own-chain.md",
+        'flashblocks audit --stream "$STREAM_URL" --rpc "$RPC_URL" --duration 20 --report audit.html',
+    ): (start_network_to_audit),
+    (
+        "drill-your-own-chain.md",
+        'flashblocks load --rpc "$RPC_URL" --key-file KEY --tps 20 --duration 10',
+    ): write_key_file,
+    ("move-leadership.md", "flashblocks leader show"): start_cluster,
+    ("scale.md", "flashblocks scale --groups 7 --proxies 3 --rpc-nodes 2"): start_cluster,
+    ("backup.md", "flashblocks backup BACKUP"): start_cluster,
+    ("rotate-secrets.md", "flashblocks rotate-secrets"): start_cluster,
+    ("troubleshoot.md", "flashblocks incident --save incident/"): start_cluster,
+    ("rewind.md", 'flashblocks rewind 41 --reason "block 42 cannot be executed" --yes'): wait_for_block_42,
+    ("upgrade-release.md", "flashblocks rollout --python ~/new-venv/bin/python"): install_new_release,
+    ("rotate-secrets.md", "flashblocks rotate-secrets --only jwt --new-jwt-secret FILE"): write_jwt_secret,
+    (
+        "external-binaries.md",
+        "flashblocks drill kill-leader --actor op-node --count 5 --report first-drill",
+    ): start_cluster,
+    ("use-ray.md", 'eval "$(flashblocks env)"'): start_cluster,
+    ("use-ray.md", "flashblocks up --dashboard --detach"): require_dashboard,
 }
 """What a page's text tells or assumes the reader to have done before the first occurrence of an example."""
 
 PROGRAM_FILES = {
     '@drill(expect="unnoticed")': "my_drills.py",
-    "def test_my_app_survives(flashblocks):": "test_app.py",
+    "def test_a_preconfirmation_survives_the_leader(flashblocks):": "test_failover.py",
     "def test_my_app_retries(flashblocks):": "test_retries.py",
 }
-MY_APP = """
-
-def run_my_app(url):
-    from web3 import Web3
-
-    assert Web3(Web3.HTTPProvider(url)).eth.chain_id == 901
-"""
 
 
 def is_exempt(example: Example) -> bool:
@@ -152,7 +157,7 @@ def save_program(terminal: Terminal, example: Example) -> str:
     """Write a Python example to a file, and return the command that runs it."""
     name = PROGRAM_FILES.get(example.key, "example.py")
     is_test = name.startswith("test_")
-    (terminal.home / name).write_text(example.text + MY_APP * is_test)
+    (terminal.home / name).write_text(example.text)
     return f"{'pytest' if is_test else 'python'} {name}"
 
 
@@ -196,10 +201,12 @@ def test_readme_runs_and_traces_the_failover_that_it_caused(tmp_path: Path) -> N
 @pytest.mark.cluster
 @pytest.mark.timeout(PAGE_S_MAX)
 @pytest.mark.parametrize(
-    "page", [page for page in MANUAL if page != README and examples(page)], ids=lambda page: page.stem
+    "page",
+    [page for page in MANUAL if page != README and not all(map(is_exempt, examples(page)))],
+    ids=lambda page: page.stem,
 )
 def test_page_runs(page: Path, tmp_path: Path) -> None:
-    assert run_page(page, tmp_path), "every example is exempt"
+    assert run_page(page, tmp_path)
 
 
 def test_tables_name_only_printed_examples() -> None:

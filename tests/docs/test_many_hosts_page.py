@@ -1,4 +1,4 @@
-"""Tests that the systemd units and ports in docs/many-hosts.md match the code."""
+"""Tests that the systemd units and ports in the manual match the code."""
 
 import re
 from pathlib import Path
@@ -10,7 +10,8 @@ from flashblocks.actors.hosts.ray_options import ray_ports
 from flashblocks.cli.host_ray import build_parser
 from tests.actors.hosts.test_spec import cluster_spec
 
-PAGE = (Path(__file__).parents[2] / "docs" / "many-hosts.md").read_text()
+DOCS = Path(__file__).parents[2] / "docs"
+PAGE = (DOCS / "reference/security.md").read_text() + (DOCS / "how-to/deploy.md").read_text()
 
 
 def documented_ports(where: str) -> set[int]:

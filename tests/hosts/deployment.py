@@ -24,7 +24,7 @@ CLUSTER_FILE = Path(os.environ.get("FLASHBLOCKS_CLUSTER_YAML", REPOSITORY / "clu
 EXAMPLE_EDGE_ADDRESS = "192.0.2.31"
 NAME = "hosts"
 RUN_DIRECTORY = f"/tmp/flashblocks-0/{NAME}"
-DATA_DIRECTORY = f"{HOME}/data"  # survives a reboot, as docs/many-hosts.md requires
+DATA_DIRECTORY = f"{HOME}/data"  # survives a reboot, as docs/runbooks/host-failure.md requires
 OPERATOR = "operator"
 HEAD = "head"
 EDGE = "edge"
@@ -165,7 +165,7 @@ class Deployment:
         return self.machines[self.machines.name_at(found["actors"]["conductor"]["host"])]
 
     def ray_start_command(self, machine: Machine) -> list[str]:
-        """Return the command that starts Ray on a rebooted host, for `subprocess`. See docs/many-hosts.md."""
+        """Return the command that starts Ray on a rebooted host, for `subprocess`. See docs/how-to/deploy.md."""
         config = yaml.safe_load(self._cluster_yaml())
         if machine.name == HEAD:
             command = config["head_start_ray_commands"][-1]

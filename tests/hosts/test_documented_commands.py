@@ -1,4 +1,4 @@
-"""Runs the commands of docs/many-hosts.md in order, as printed except for the example's addresses."""
+"""Runs the commands of the manual's pages on multiple hosts in order, as printed except for the example's addresses."""
 
 import asyncio
 import time
@@ -13,6 +13,7 @@ from tests.hosts.test_with_a_spare_host import wait_for_ray
 
 pytestmark = [pytest.mark.hosts, pytest.mark.timeout(1800)]
 
+PAGES = ("tutorials/many-hosts.md", "runbooks/host-failure.md", "runbooks/upgrade-with-a-stop.md")
 COMMAND_S_MAX = 600.0
 REPLACED = SEQUENCERS[2]
 EXAMPLE_HOSTS = {"192.0.2.13": REPLACED, "192.0.2.16": SPARE}
@@ -37,7 +38,7 @@ def run(machines: Machines, line: str) -> None:
 
 
 def test_page_deploys_replaces_a_host_and_upgrades() -> None:
-    commands = [each for each in examples(ROOT / "docs" / "many-hosts.md") if "pytest" not in each.key]
+    commands = [each for page in PAGES for each in examples(ROOT / "docs" / page)]
     with Machines(HOSTS) as machines:
         for machine in machines:  # a host's root file system is read-only
             machine.run("sh", "-c", "mount -t tmpfs tmpfs /var/lib && install -d -m 700 /var/lib/flashblocks")

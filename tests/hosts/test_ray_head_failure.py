@@ -10,7 +10,7 @@ from tests.hosts.host_faults import HeadKilled, HeadPartitioned
 
 pytestmark = [pytest.mark.hosts, pytest.mark.slow, pytest.mark.timeout(900)]
 
-PARTITION_S = 30.0  # too short for the Ray head to declare hosts dead; see docs/many-hosts.md
+PARTITION_S = 30.0  # too short for the Ray head to declare hosts dead; see docs/runbooks/host-failure.md
 DEAD_S = 20.0
 
 

@@ -41,7 +41,9 @@ BARE_NGINX = "server { listen 8000; location / { proxy_pass http://127.0.0.1:854
 
 
 def documented(language: str) -> str:
-    (block,) = re.findall(rf"^```{language}\n(.*?)^```", (ROOT / "docs/operators.md").read_text(), re.S | re.M)
+    (block,) = re.findall(
+        rf"^```{language}\n(.*?)^```", (ROOT / "docs/runbooks/reverse-proxy.md").read_text(), re.S | re.M
+    )
     return block
 
 
