@@ -125,6 +125,7 @@ PREPARATIONS: dict[tuple[str, str], Callable[[Terminal], None]] = {
         "drill-your-own-chain.md",
         'flashblocks load --rpc "$RPC_URL" --key-file KEY --tps 20 --duration 10',
     ): write_key_file,
+    ("telemetry.md", "flashblocks metrics"): start_cluster,
     ("move-leadership.md", "flashblocks leader show"): start_cluster,
     ("scale.md", "flashblocks scale --groups 7 --proxies 3 --rpc-nodes 2"): start_cluster,
     ("backup.md", "flashblocks backup BACKUP"): start_cluster,

@@ -122,3 +122,10 @@ def test_next_start_places_each_group_at_its_data(groups_by_host: dict[int, list
     assert spec.placement.groups == tuple(f"10.0.0.{host}" for host in expected)
     assert spec.options.size_revision == (spec.placement.groups != stored.groups)
     assert first.with_groups_at_their_data(hosts, None, dict.fromkeys(names, ())) == first
+
+
+def test_set_and_port_reach_every_host_through_the_stored_spec() -> None:
+    options = ClusterOptions(name="x", rpc_port=9000, overrides={"builder": {"max_gas_per_txn": "5000000"}})
+    plan = msgspec.json.decode(msgspec.json.encode(cluster_spec(options=options)), type=ClusterSpec).plan()
+    assert [each.settings["max_gas_per_txn"] for each in plan if each.component == "builder"] == ["5000000"] * 5
+    assert [each.settings["port"] for each in plan if each.component == "rpc-node"] == [9000]
