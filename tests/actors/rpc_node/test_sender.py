@@ -59,6 +59,8 @@ async def test_ingress_drop_fails_sync_call_and_frees_nonce(sequencer: SingleSeq
     async with following_rpc_node(sequencer, ingress_urls=[ingress.server.url], stale_after_ms=60_000) as node:
         wallet = RpcClient(node.server.url, timeout_s=30)
         raw = data(sequencer.forge.transfer(0, 0))
+        sequencer.start_block()
+        await until(node.follower.pending, "the node has a flashblock")
         await until(lambda: node._sender._forwarder.is_linked, "the link is connected")
         waiting = asyncio.create_task(wallet.call("eth_sendRawTransactionSync", raw))
         await until(lambda: ingress.received, "the ingress receives the transaction")
