@@ -228,7 +228,7 @@ class BlockSealer:
             self._require_accepted(await self._state_selector.propose(command, COMMIT_S_MAX), payload.block_number)
 
     async def _validate(self, envelope: Envelope) -> None:
-        """Require the engine to report a payload as VALID, whoever asks. An invalid block would halt the chain."""
+        """Require the engine to report a payload as VALID, for any caller. An invalid block would halt the chain."""
         try:
             await self._engine.new_payload(envelope)
         except (EngineRejected, EngineNoResponse) as error:
