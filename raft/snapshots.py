@@ -71,6 +71,7 @@ class SnapshotStore:
         first_index_to_keep: Callable[[], int],
         overlay: Callable[[int], MembershipOverlay],
         backlog_bytes: Callable[[str], int],
+        on_no_chunk: Callable[[Any], None],
         clock: Callable[[], float],
     ) -> None:
         self._path = path
@@ -78,6 +79,7 @@ class SnapshotStore:
         self._first_index_to_keep = first_index_to_keep
         self._overlay = overlay
         self._backlog_bytes = backlog_bytes
+        self._on_no_chunk = on_no_chunk
         self._clock = clock
         self._writer: threading.Thread | None = None
         self._write_status = IDLE
@@ -158,6 +160,12 @@ class SnapshotStore:
 
     def getTransmissionData(self, node: Any) -> tuple[bytes, bool, bool] | None:
         """Return the next (chunk, is_first, is_last) for a member, or None while its link or the writer is busy."""
+        chunk = self._next_chunk(node)
+        if chunk is None:
+            self._on_no_chunk(node)
+        return chunk
+
+    def _next_chunk(self, node: Any) -> tuple[bytes, bool, bool] | None:
         if self._write_status == WRITING or self._backlog_bytes(node.id) > LINK_BACKLOG_BYTES_MAX:
             return None
         sending = self._sending.get(node.id)

@@ -10,6 +10,7 @@ Differences from PySyncObj:
 - A follower rejects proposals instead of forwarding them.
 - A follower's log is truncated only at a real conflict (`replication.repair_append`).
 - A snapshot chunk commits nothing (the library commits whatever the follower's log holds at those indices).
+- While no snapshot chunk is ready, a member gets one heartbeat (the library sends them in a loop, for a whole period).
 - A position report from an earlier term is ignored, because it could count entries overwritten since.
 - Elections start with a pre-vote, and immediately when the leader's connection breaks (`elections.py`).
 - Membership follows the log across overlapping messages, truncations and snapshots (`membership.py`).
@@ -120,7 +121,7 @@ _REQUIRED_PRIVATE_NAMES: Final = (
     "setState",
 )
 """PySyncObj's private attributes and methods that `Consensus` uses, without the `_SyncObj__` prefix."""
-_OVERRIDDEN_PRIVATE_METHODS: Final = ("doApplyCommand", "loadDumpFile")
+_OVERRIDDEN_PRIVATE_METHODS: Final = ("doApplyCommand", "loadDumpFile", "sendAppendEntries")
 """PySyncObj's private methods that `Consensus` overrides. If one were renamed, its override would never be called."""
 
 GroupHead = tuple[int, bytes] | None
@@ -202,6 +203,7 @@ class Consensus(RejoinMixin, ElectionMixin, RestoreMixin, SyncObj):  # type: ign
         self.reported_heads: dict[str, GroupHead] = {}
         """The head that each member last reported to this node as leader. Earlier releases report none."""
         self._member_change_pending = False
+        self._skipped_next_indices: dict[Node, int] = {}
         self._nodes = {name: MemberNode(name, address) for name, address in settings.peers.items()}
         snapshot_path = settings.data_dir / SNAPSHOT_FILE
         conf = SyncObjConf(**library_options(settings), fullDumpFile=str(snapshot_path), journalFile=journal)
@@ -216,6 +218,7 @@ class Consensus(RejoinMixin, ElectionMixin, RestoreMixin, SyncObj):  # type: ign
             first_index_to_keep=self._first_index_to_keep,
             overlay=self.membership.overlay,
             backlog_bytes=self.transport.backlog_bytes,
+            on_no_chunk=self._skip_member,
             clock=monotonic,
         )
         self._SyncObj__serializer = self._snapshots
@@ -434,6 +437,16 @@ class Consensus(RejoinMixin, ElectionMixin, RestoreMixin, SyncObj):  # type: ign
         for change in changes:
             self._listener.on_change_applied(change, replayed)
         return result
+
+    def _SyncObj__sendAppendEntries(self) -> None:
+        super()._SyncObj__sendAppendEntries()
+        self._SyncObj__raftNextIndex.update(self._skipped_next_indices)
+        self._skipped_next_indices.clear()
+
+    def _skip_member(self, node: Node) -> None:
+        """End PySyncObj's loop over what a member lacks, by showing it an up-to-date member for this round."""
+        self._skipped_next_indices[node] = self._SyncObj__raftNextIndex[node]
+        self._SyncObj__raftNextIndex[node] = self._journal.last_index + 1
 
     def _checkCommandsToApply(self) -> None:
         if self._SyncObj__raftState == LEADER:

@@ -33,8 +33,6 @@ SWITCH_S_MIN: Final = 0.00002
 SWITCH_S_MAX: Final = 0.0005
 """The range of the time from one thread's request until the other thread runs."""
 SNAPSHOT_WRITE_S: Final = 0.005
-FREE_CLOCK_READS_MAX: Final = 1000
-SPIN_S: Final = 0.0001
 
 
 def raft_overrides(clock: VirtualClock) -> list[Override]:
@@ -43,7 +41,7 @@ def raft_overrides(clock: VirtualClock) -> list[Override]:
     return [
         *raft_links.OVERRIDES,
         (syncobj, "monotonic", clock.time),
-        (library, "monotonicTime", _SpinningClock(clock).time),
+        (library, "monotonicTime", clock.time),
         (journal, "time", SimpleNamespace(monotonic=clock.time)),
         *((module, "random", clock.random) for module in (library, syncobj, elections, rejoin)),
         *((module, "_log", NULL_LOGGER) for module in (syncobj, rejoin, rejections, snapshots)),
@@ -102,21 +100,6 @@ class SimulatedRaftNode(RaftNode):
         self._stop.set()
         if self._thread is not None:
             self._thread.join()
-
-
-class _SpinningClock:
-    """PySyncObj's clock. While a snapshot is being written, the library loops until a heartbeat period has passed."""
-
-    def __init__(self, clock: VirtualClock) -> None:
-        self._clock = clock
-        self._read_at = 0.0
-        self._reads = 0
-
-    def time(self) -> float:
-        now = self._clock.time()
-        self._reads = self._reads + 1 if now == self._read_at else 0
-        self._read_at = now
-        return now + max(0, self._reads - FREE_CLOCK_READS_MAX) * SPIN_S
 
 
 class _Poller:

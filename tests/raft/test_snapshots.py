@@ -39,6 +39,7 @@ def store_in(directory, machine=None, clock=None, backlog=lambda node: 0) -> Sna
         lambda: 5,
         lambda index: MembershipOverlay(),
         backlog,
+        lambda node: None,
         clock or Clock(),
     )
 

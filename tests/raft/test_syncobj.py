@@ -8,7 +8,7 @@ from flashblocks.raft import syncobj
 from flashblocks.replicated_state.commands import Accepted, Claim
 
 
-@pytest.mark.parametrize("method", ["doApplyCommand", "loadDumpFile"])
+@pytest.mark.parametrize("method", ["doApplyCommand", "loadDumpFile", "sendAppendEntries"])
 async def test_start_fails_if_library_lacks_overridden_method(make_group, monkeypatch, method):
     monkeypatch.delattr(syncobj.SyncObj, f"_SyncObj__{method}")
     with pytest.raises(syncobj.UnsupportedLibrary, match=method):
