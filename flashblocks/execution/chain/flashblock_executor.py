@@ -162,8 +162,11 @@ class FlashblockExecutor:
             if opened is None:
                 return ValidationResult(UNKNOWN_PARENT, 0)
             before = opened.steps[flashblock.index - 1] if flashblock.index else None
-            if shared_result.has_outcome_for(flashblock):
+            outcome = shared_result.outcome if shared_result.has_outcome_for(flashblock) else None
+            if outcome is not None and outcome.previous_hash == opened.hash_before(flashblock.index):
                 step = FlashblockStep(flashblock, None, shared_result=shared_result)
+            elif outcome is not None and before is not None and not before.committed:
+                return ValidationResult(GAP, opened.committed_index + 1)  # this client built other flashblocks
             else:
                 step = yield from self._execute(opened, flashblock, decoded, shared_result)
         except (ExecutionError, WireError) as error:

@@ -143,7 +143,12 @@ class FollowedBlock:
         if step.flashblock.diff.post_exec_tx is not None or sealed.state.is_forked:
             return None
         receipts = sealed.receipts[len(sealed.receipts) - len(step.transactions) :]
-        return FlashblockOutcome(sealed.header.rlp(), sealed.state.diff(before), tuple(map(pack_receipt, receipts)))
+        packed = tuple(map(pack_receipt, receipts))
+        return FlashblockOutcome(sealed.header.rlp(), sealed.state.diff(before), packed, self.hash_before(index))
+
+    def hash_before(self, index: int) -> bytes:
+        """Return the hash of the block before flashblock `index`; for index 0, the parent's."""
+        return self.steps[index - 1].block_hash if index else self.parent_hash
 
     def _open_block_at(self, index: int) -> OpenBlock:
         step = self.steps[index]

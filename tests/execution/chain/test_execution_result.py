@@ -161,6 +161,19 @@ def follow_with_full_results(forge, stream, full_results, materialize_at=()):
     return follower, bad_results
 
 
+def test_outcome_is_not_stacked_on_a_flashblock_that_only_this_client_has(block_factory, stream, full_results):
+    """The state diffs would often give the right root, and the block would be stored with other transactions."""
+    own = block_factory.flashblocks(block_factory.block.header, block_factory.state, [[]])
+    builder = FlashblockExecutor(block_factory.chain())
+    assert [builder.apply(each).status for each in own] == ["VALID"] * 2
+    result = run_to_completion(builder.apply_steps(stream[2], committed=True, shared_result=full_results[2]))
+    assert (result.status, result.expected_index) == ("GAP", 0)
+    for flashblock, each in zip(stream, full_results, strict=True):
+        run_to_completion(builder.apply_steps(flashblock, committed=True, shared_result=each))
+    expected = tuple(raw for flashblock in stream for raw in flashblock.diff.transactions)
+    assert builder.followed_block(stream[0].payload_id).sealed().transactions == expected
+
+
 @pytest.mark.parametrize("ask_at", [(), (0,), (1,), (0, 1, 2)])
 def test_shared_outcome_skips_execution_and_allows_building_on(
     block_factory, stream, validator, full_results, ask_at, monkeypatch
