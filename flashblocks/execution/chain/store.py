@@ -270,7 +270,7 @@ class ChainStore:
     def truncate_torn_tail(self, position: int = 0) -> None:
         """Check the records from `position` on, and truncate the log at the first bad one.
 
-        Only the last segment is truncated, or the last two if `position` is in them: a power loss can tear both.
+        Only the last segment is truncated, or the last two if `position` is in them: release 0.2.0 could tear both.
 
         Raises:
             StoreCorrupt: If the log ends before `position`.
@@ -327,10 +327,11 @@ class ChainStore:
             file = self._files[segment] = os.open(path, os.O_RDWR | os.O_CLOEXEC)
             self._segment = segment
             self._end = os.fstat(file).st_size
-            if os.pread(file, len(SEGMENT_MAGIC), 0) != SEGMENT_MAGIC:
-                if path != paths[-1] or self._end > len(SEGMENT_MAGIC):
+            if (magic := os.pread(file, len(SEGMENT_MAGIC), 0)) != SEGMENT_MAGIC:
+                if path != paths[-1] or (self._end > len(SEGMENT_MAGIC) and any(magic)):
                     raise StoreCorrupt(f"{path}: not a chain log")
-                self._end = _write_at(file, SEGMENT_MAGIC, 0)  # the process died just after creating the file
+                # The process died just after creating the file, or its first sector never reached the disk.
+                self._end = max(self._end, _write_at(file, SEGMENT_MAGIC, 0))
 
     def _start_segment(self) -> None:
         path = self.directory / _segment_name(self._segment + 1)
@@ -352,6 +353,7 @@ class ChainStore:
         if not self._files:
             raise StoreError(f"{self.directory}: the store is closed")
         if self._end >= self.segment_size_bytes_max:
+            self.sync()  # so that a power loss can tear only the last segment
             self._start_segment()
         position = self.end
         file = self._files[self._segment]

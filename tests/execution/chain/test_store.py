@@ -315,3 +315,26 @@ def test_advancing_the_head_takes_few_bytes(tmp_path: Path) -> None:
         store.close()
         sizes.append((tmp_path / str(choose) / "blocks-00000000.log").stat().st_size)
     assert sizes[1] - sizes[0] < 160 * 20
+
+
+def test_a_full_segment_is_flushed_before_the_next_one_is_created(tmp_path: Path, monkeypatch) -> None:
+    segments_at_flush = []
+    monkeypatch.setattr(os, "fdatasync", lambda file: segments_at_flush.append(len(list(tmp_path.glob("*.log")))))
+    store = reopen(tmp_path, segment_size_bytes_max=20)
+    for number in range(4):
+        store.append_block(block(number))
+    store.close()
+    assert set(segments_at_flush) == {1, 2, 3}
+
+
+def test_last_segment_whose_first_sector_was_lost_is_dropped(tmp_path: Path) -> None:
+    store = reopen(tmp_path, segment_size_bytes_max=20)
+    positions = [store.append_block(block(number)) for number in range(3)]
+    store.close()
+    last = max(tmp_path.glob("*.log"))
+    last.write_bytes(bytes(32) + last.read_bytes()[32:])
+    again = ChainStore(tmp_path)
+    again.truncate_torn_tail(positions[1])
+    again.append_block(block(2, fork=1))
+    assert records(again) == [block(0), block(1), block(2, fork=1)]
+    again.close()
