@@ -147,6 +147,7 @@ class WebsocketProxy:
         self._last_flashblock_at: float | None = None
         self._early_positions: set[tuple[int, int]] = set()
         """Where subscribers have resumed before the first flashblock. Only that one shows whether they have a gap."""
+        self._announced_gaps: list[AnnounceGapFrame] = []  # since the last delivered flashblock
         self._fan_outs = 0
         self._fan_out_s = 0.0
         self._closing = False
@@ -323,7 +324,8 @@ class WebsocketProxy:
                 case AnnounceGapAction(number=number, index_from=index_from, index_to=index_to):
                     self._log.warning("gap announced", block=number, index=index_from, index_to=index_to)
                     self._predecessors.record(number, index_to)
-                    self._subscribers.announce(AnnounceGapFrame(number, index_from, index_to))
+                    self._announced_gaps.append(AnnounceGapFrame(number, index_from, index_to))
+                    self._subscribers.announce(self._announced_gaps[-1])
                 case RequestReplayAction(upstream=number, start=start):
                     self._start_replay(number, start)
                 case RewindAction(rewind):
@@ -343,6 +345,7 @@ class WebsocketProxy:
 
     def _deliver(self, arrival: FlashblockEvent) -> None:
         outgoing = self._build_outgoing(arrival)
+        outgoing.gaps_before, self._announced_gaps = self._announced_gaps, []
         started_at = time.perf_counter()
         if self._last_flashblock_at is None:
             self._history.start(arrival)
@@ -450,16 +453,22 @@ class WebsocketProxy:
         wanted = self.core.ordering.next_position
         return wanted is not None and wanted < start
 
-    def _initial_messages(self, query: Query) -> tuple[list[OutgoingFlashblock], list[AnnouncementFrame]]:
+    def _initial_messages(self, query: Query) -> list[OutgoingFlashblock | AnnouncementFrame]:
         if self._closing:
             # The subscriber is about to be disconnected and must not be told of gaps that the next proxy lacks.
-            return [], []
+            return []
         start = self._start_position(query)
         if start and self._last_flashblock_at is None and len(self._early_positions) < EARLY_POSITIONS_MAX:
             self._early_positions.add(start)
         catch_up = self._backlog.catch_up_from(start)
-        missing = [AnnounceGapFrame(*catch_up.missing, catch_up.missing[1])] if catch_up.missing is not None else []
-        return catch_up.items, [*self._rewinds, *missing]
+        messages: list[OutgoingFlashblock | AnnouncementFrame] = [*self._rewinds]
+        if catch_up.missing is not None:
+            messages.append(AnnounceGapFrame(*catch_up.missing, catch_up.missing[1]))
+        for position, each in enumerate(catch_up.items):
+            if position or (start is not None and start < each.position and catch_up.missing is None):
+                messages += each.gaps_before
+            messages.append(each)
+        return messages
 
     def _age_s(self) -> float | None:
         return self._now() - self._last_flashblock_at if self._last_flashblock_at is not None else None

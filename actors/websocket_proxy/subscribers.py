@@ -78,6 +78,8 @@ class OutgoingFlashblock:
         self._previous = previous
         self._traced = traced
         self._encoded: dict[Format, bytes] = {}
+        self.gaps_before: Sequence[AnnounceGapFrame] = ()
+        """The gaps that were announced just before this flashblock, for subscribers that get it from the backlog."""
 
     @property
     def position(self) -> FlashblockPosition:
@@ -212,7 +214,7 @@ class ProxyConnection(SubscriberConnection):
             self.on_lost(self)
 
 
-InitialMessages = Callable[[Query], tuple[list[OutgoingFlashblock], list[AnnouncementFrame]]]
+InitialMessages = Callable[[Query], list[OutgoingFlashblock | AnnouncementFrame]]
 ResumeWaiter = Callable[[Query], Awaitable[None]]
 
 
@@ -416,16 +418,16 @@ class SubscriberServer:
     def _register(self, connection: ProxyConnection, query: Query) -> None:
         # No await between computing the initial messages and registering, so that no flashblock can be missed.
         self.counters.new_connections += 1
-        flashblocks, announcements = self._initial_messages(query)
         stream_filter = connection.stream_request.filter
-        messages = [
-            each.message(connection.message_format)
-            for each in flashblocks
-            if stream_filter is None or stream_filter.matches(each.filter_index)
-        ]
         if connection.message_format in FRAME_FORMATS or connection.stream_request.announcements:
             self._announcement_subscribers[connection] = None
-            messages = [*(_announcement_message(each, connection.message_format) for each in announcements), *messages]
+        messages = []
+        for each in self._initial_messages(query):
+            if not isinstance(each, OutgoingFlashblock):
+                if connection in self._announcement_subscribers:
+                    messages.append(_announcement_message(each, connection.message_format))
+            elif stream_filter is None or stream_filter.matches(each.filter_index):
+                messages.append(each.message(connection.message_format))
         connection.send_backlog(messages)
         if stream_filter is None and connection.faults is None:
             self._unfiltered[connection.message_format].add(connection)

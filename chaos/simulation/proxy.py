@@ -71,9 +71,8 @@ class Subscribers:
         await self._resume_waiter(query)
         if peer.broken:
             return
-        backlog, announcements = self._greeting(query)
-        for frame in (*announcements, *(each.frame() for each in backlog)):
-            peer.to_client(frame)
+        for each in self._greeting(query):
+            peer.to_client(each.frame() if isinstance(each, OutgoingFlashblock) else each)
         self._peers.append(peer)
 
     def on_peer_lost(self, peer: Connection) -> None:

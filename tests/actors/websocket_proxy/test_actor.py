@@ -192,6 +192,10 @@ async def test_unfillable_gap_is_announced_to_opted_in_subscribers():
         gap = {"gap": {"block_number": 7, "index_from": 1, "index_to": 2}}
         assert orjson.loads(await opted_in.recv()) == gap
         assert [position_of(await plain.recv()) for _ in range(2)] == [(7, 0), (7, 3)]
+        for query, expected in (("", [(7, 0), gap, (7, 3)]), ("&from=7.1", [gap, (7, 3)]), ("&from=7.3", [(7, 3)])):
+            async with connect(cluster.url + "?announce=1" + query) as late:
+                replayed = [await late.recv() for _ in expected]
+            assert [gap if orjson.loads(each) == gap else position_of(each) for each in replayed] == expected
 
 
 async def test_joining_mid_block_and_resuming():
