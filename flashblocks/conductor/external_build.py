@@ -7,6 +7,7 @@ block if it has the same base and begins with all committed transactions. What i
 
 from __future__ import annotations
 
+from contextlib import suppress
 from functools import lru_cache
 from typing import Final
 
@@ -27,8 +28,9 @@ from flashblocks.wire.flashblock import (
     encode_body,
 )
 from flashblocks.wire.frames import FlashblockFrame, build_frame
+from flashblocks.wire.hexadecimal import WireError
 from flashblocks.wire.keccak import keccak256
-from flashblocks.wire.payload_id import with_payload_era
+from flashblocks.wire.payload_id import payload_id, with_payload_era
 
 PAYLOAD_ID_BYTES: Final = 8
 DECODED_BODIES_MAX: Final = 16  # the open block's are read again for each flashblock
@@ -84,7 +86,11 @@ def from_payload(envelope: Envelope) -> PartialBlock:
         payload.blob_gas_used,
         payload.transactions[-1] if has_refunds else None,
     )
-    return PartialBlock(payload.block_hash[:PAYLOAD_ID_BYTES], base, diff, FlashblockMetadata(payload.block_number))
+    metadata = FlashblockMetadata(payload.block_number)
+    first = Flashblock(payload.block_hash[:PAYLOAD_ID_BYTES], 0, base, diff, metadata)
+    with suppress(WireError):  # before Holocene, a header does not hold all attributes
+        first = replace(first, payload_id=payload_id(payload.parent_hash, attributes_from_flashblock(first)))
+    return PartialBlock(first.payload_id, base, diff, metadata)
 
 
 def next_frame(state: ReplicatedState, block: PartialBlock) -> FlashblockFrame | None:

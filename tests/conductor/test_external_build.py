@@ -7,6 +7,7 @@ from flashblocks.conductor.external_build import extend, from_payload, next_fram
 from flashblocks.conductor.proposals import append_command, seal_command
 from flashblocks.replicated_state.commands import Accepted, Claim, Rewind, Seal
 from flashblocks.replicated_state.state_machine import StateMachine
+from flashblocks.rpc_node.decoding import payload_id_matches_attributes
 from flashblocks.wire.assembly import assemble
 from flashblocks.wire.dialects import OMITTED_HASH
 from flashblocks.wire.flashblock import (
@@ -103,3 +104,8 @@ def test_last_flashblock_supplies_the_hashes_and_the_tail_of_a_payload(machine, 
     assert isinstance(seal_command(machine.state, 1, "a", envelope), Seal)
     assert prefix_attributes(machine.open_block, no_tx_pool=True).transactions == (DEPOSIT, b"a", *tail)
     assert REFUNDS not in prefix_attributes(machine.open_block, no_tx_pool=False).transactions
+
+
+def test_rpc_node_accepts_the_flashblock_of_a_block_that_was_never_streamed(machine):
+    frame = next_frame(machine.state, from_payload(assemble(build([DEPOSIT, b"a"]))))
+    assert payload_id_matches_attributes(decode_body(frame.body))
