@@ -155,11 +155,16 @@ class ExecutionLayer:
 
         def create(process: Process, _: object) -> Wallets:
             platform = create_platform(self._network, process, [float(GENESIS_TIME_S)])
-            return Wallets(
-                self._network, platform, [_url(name) for name in RPC_NODES], _url(INGRESS), record, self._rewindable
-            )
+            urls = [_url(name) for name in RPC_NODES]
+            return Wallets(self._network, platform, urls, _url(INGRESS), record, self._rewindable, self._pools_version)
 
         self._network.add(CLIENTS, EDGE, create)
+
+    def _pools_version(self) -> object:
+        """Return a value that changes when a builder stops or starts, and when the chain is rewound."""
+        builders = [self._network.slots[name] for name in self._clients if name.endswith("/builder")]
+        eras = [slot.component.client.live.era for slot in builders if slot.component]
+        return [slot.process for slot in builders], max(eras, default=0)
 
     def _add(
         self,

@@ -19,6 +19,8 @@ STATES_IN_MEMORY: Final = 4
 """The depth that is 128 in production. The others keep about their proportion to it."""
 KEEP_BLOCKS: Final = 2 * STATES_IN_MEMORY
 FINALIZED_DEPTH_L1_BLOCKS: Final = 2
+ENGINE_SYNC_STALL_S: Final = 2.0
+"""Ten seconds in production. The chain stands still for this long if every client has lost the same blocks."""
 
 _MODULES: Final = (
     view,
@@ -55,4 +57,5 @@ def small_limits(*, is_pruned: bool) -> list[Override]:
         (module, name, value) for name, value in _LIMITS.items() for module in _MODULES if hasattr(module, name)
     ]
     assert {name for _, name, _ in found} == _LIMITS.keys(), "a limit has been renamed or moved"
+    found.append((engine_sync, "STALL_S_MAX", ENGINE_SYNC_STALL_S))
     return [*found, (safety_labels, "FINALIZED_DEPTH_L1_BLOCKS", FINALIZED_DEPTH_L1_BLOCKS)] if is_pruned else found

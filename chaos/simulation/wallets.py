@@ -7,10 +7,10 @@ libraries do.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Container, Iterator, Sequence
+from collections.abc import Callable, Container, Iterator, Sequence
 from contextlib import suppress
 from itertools import count, cycle
-from typing import Final
+from typing import Final, NamedTuple
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import call_batch
@@ -47,11 +47,23 @@ RECEIPT_SHARE: Final = 0.2
 FINAL_REJECTIONS: Final = ("nonce too low", "underpriced")
 
 
+class _Accepted(NamedTuple):
+    """A transaction, with the ingress's process and the pools' version at the time it was sent."""
+
+    raw: bytes
+    hash: str
+    ingress: object
+    pools_version: object
+
+
 class Wallets:
     """Sends signed transfers through the rpc-nodes in turn, reads `pending`, and listens for drop notices.
 
     On a rewindable chain it also reverts to snapshots. A rewind there discards transactions and frees their nonces by
     design, so the wallets' rules do not apply.
+
+    The ingress and the pools back each other up. If both may have lost a transaction, its nonce can be offered again,
+    and the wallet resends it. `pools_version` changes whenever the pools may have lost one.
     """
 
     def __init__(
@@ -62,6 +74,7 @@ class Wallets:
         ingress_url: str,
         record: EventRecorder,
         rewindable: bool,
+        pools_version: Callable[[], object],
     ) -> None:
         self.sending = True
         """Whether the wallets start new transactions."""
@@ -69,6 +82,8 @@ class Wallets:
         self._platform = platform
         self._record = record
         self._rewindable = rewindable
+        self._ingress = network.slots[split_url(ingress_url)[0]]
+        self._pools_version = pools_version
         self._nodes = [platform.rpc_client(url, timeout_s=CALL_S_MAX) for url in rpc_urls]
         self._drop_notices = platform.forwarding_client(ingress_url, lambda up: None, on_dropped=self._on_dropped)
         self._accepted: dict[str, str] = {}  # transaction hash → description
@@ -102,7 +117,7 @@ class Wallets:
     async def _run_wallet(self, account: FundedAccount) -> None:
         draw = self._platform.random_float
         now = self._platform.monotonic
-        used: dict[int, str] = {}  # nonce → hash of the accepted transaction
+        used: dict[int, _Accepted] = {}  # by nonce
         nodes = cycle(self._nodes)
         values = count(1)  # makes two transactions with one nonce differ
         while self.sending:
@@ -112,20 +127,25 @@ class Wallets:
                 nonce = to_int(await node.call("eth_getTransactionCount", data(account.address), "pending"))
             except (RpcNoResponse, RpcRejected):
                 continue
-            if nonce in used and used[nonce] not in self._dropped:
-                text = f"at {now():.3f} s {_name_of(node)} offered the nonce of {self._accepted[used[nonce]]}"
-                self._reuses.append((used[nonce], text))
+            if (earlier := used.get(nonce)) is not None and earlier.hash not in self._dropped:
+                has_ingress_lost_it = earlier.ingress is None or earlier.ingress is not self._ingress.process
+                if has_ingress_lost_it and earlier.pools_version != self._pools_version():
+                    await self._send(earlier.raw, node)
+                else:
+                    text = f"at {now():.3f} s {_name_of(node)} offered the nonce of {self._accepted[earlier.hash]}"
+                    self._reuses.append((earlier.hash, text))
                 continue
             raw = sign_transaction(
                 account.private_key, chain_id=DEFAULT_CHAIN_ID, nonce=nonce, to=account.address, value=next(values)
             )
             tx_hash = data(keccak256(raw))
             self._record(TransactionSent(now(), tx_hash))
+            sent = _Accepted(raw, tx_hash, self._ingress.process, self._pools_version())
             accepted_by = await self._send(raw, node)
             if accepted_by is None:
                 continue
             if not self._rewindable:
-                used[nonce] = tx_hash
+                used[nonce] = sent
                 self._accepted[tx_hash] = (
                     f"{tx_hash} (nonce {nonce} of {data(account.address)[:8]}, "
                     f"accepted by {_name_of(accepted_by)} at {now():.3f} s)"
