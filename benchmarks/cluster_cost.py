@@ -101,6 +101,12 @@ class Cluster:
         """Return the current leader epoch, or None if there is no leader."""
         return (self._json("status")["leader"] or {}).get("epoch")
 
+    def leader_pid(self) -> int:
+        """Return the process id of the leader's conductor."""
+        leader = self._json("status")["leader"]["group"]
+        groups = json.loads(self.stdout)["groups"]
+        return next(int(group["actors"]["conductor"]["pid"]) for group in groups if group["name"] == leader)
+
     def cpu_seconds(self) -> Counter[str]:
         """Return the CPU seconds used so far, by kind of process."""
         used: Counter[str] = Counter()

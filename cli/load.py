@@ -7,7 +7,7 @@ import asyncio
 from typing import Any
 
 from flashblocks.cli.discovery import add_name_option, find_cluster, load_endpoints
-from flashblocks.cli.output import CommandError, print_json, print_line
+from flashblocks.cli.output import CommandError, print_json, print_line, print_notice
 from flashblocks.cli.remote_load import add_key_options, confirm_load
 
 LOST_STATUS = 1
@@ -28,7 +28,7 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
     parser.add_argument(
         "--mix",
         metavar="KINDS",
-        help="comma-separated transaction kinds to send in rotation: transfer, erc20 (default: transfer)",
+        help="comma-separated transaction kinds to send in rotation: transfer, erc20, swap (default: transfer)",
     )
     remote = parser.add_argument_group("any other node", "Load a node that `flashblocks up` did not start.")
     remote.add_argument("--rpc", metavar="URL", help="JSON-RPC URL of the node (default: the cluster's rpc-node)")
@@ -41,7 +41,7 @@ def run(options: argparse.Namespace) -> int:
     """Send the load and print the report. Exit with 0 if every accepted transaction was sealed."""
     import msgspec
 
-    from flashblocks.chaos.clients.load import LoadError, LoadGenerator, LoadOptions, LoadTarget
+    from flashblocks.chaos.clients.load import SWAP, LoadError, LoadGenerator, LoadOptions, LoadTarget
 
     tps, duration = _rate_and_duration(options)
     mix = tuple(part.strip() for part in (options.mix or "transfer").split(",") if part.strip())
@@ -52,7 +52,10 @@ def run(options: argparse.Namespace) -> int:
         target = (
             confirm_load(options, wanted) if options.rpc else LoadTarget.of(load_endpoints(find_cluster(options.name)))
         )
-        report = asyncio.run(_run(LoadGenerator(target, wanted)))
+        load = LoadGenerator(target, wanted)
+        if SWAP in mix:
+            print_notice("deploying the exchange and funding its traders")
+        report = asyncio.run(load.run())
     except LoadError as error:
         raise CommandError(str(error)) from None
     table = msgspec.to_builtins(report)
@@ -78,15 +81,11 @@ def _rate_and_duration(options: argparse.Namespace) -> tuple[float, float]:
     return options.tps, options.duration
 
 
-async def _run(load: Any) -> Any:
-    return await load.run()
-
-
 def _print_report(report: dict[str, Any], *, has_stream: bool) -> None:
     preconfirmed = f"preconfirmed {report['preconfirmed']}, " if has_stream else ""
     print_line(
         f"sent {report['sent']} of {report['due']} scheduled (target {report['tps_wanted']:g}/s), "
-        f"{preconfirmed}sealed {report['sealed']} ({report['tps_sealed']:g}/s)"
+        f"{preconfirmed}sealed {report['sealed']} ({report['tps_sealed']:g}/s), {report['mgas_per_s_sealed']:g} Mgas/s"
     )
     for key, label in (
         ("accepted_ms", "scheduled → accepted"),

@@ -9,10 +9,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
+import os
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from functools import partial
+from itertools import cycle
 from typing import Any
 
 import msgspec
@@ -21,7 +23,8 @@ from flashblocks.actors.cluster.endpoints import AccountEntry, Endpoints
 from flashblocks.actors.links.backoff import Backoff
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.actors.links.stream_reader import stream_messages
-from flashblocks.chaos.clients import erc20
+from flashblocks.chaos.clients import erc20, exchange
+from flashblocks.chaos.clients.gas_meter import GasMeter
 from flashblocks.chaos.clients.senders import LOCAL_FEES, Fees, Sender, SenderPool
 from flashblocks.chaos.clients.subscribers import transactions_of
 from flashblocks.chaos.history import (
@@ -31,13 +34,19 @@ from flashblocks.chaos.history import (
     TransactionPreconfirmed,
     TransactionSent,
 )
+from flashblocks.execution.primitives.signing import address_of
 from flashblocks.wire.external_stream import ExternalFlashblock
 from flashblocks.wire.frames import FlashblockFrame
 from flashblocks.wire.keccak import keccak256
 
 TRANSFER = "transfer"
 ERC20 = "erc20"
-MIXES = (TRANSFER, ERC20)
+SWAP = "swap"
+MIXES = (TRANSFER, ERC20, SWAP)
+TRADERS_MAX = 2_000
+"""Each swap has its own sender, up to this many. That is more than two full blocks hold."""
+ENDLESS_FUNDS_S = 3_600
+"""A load without a duration funds its traders for this long."""
 CONCURRENT_SENDS_MAX = 4_096
 OVERDUE_SENDS_MAX = 64  # started at once, before responses are read again
 CONNECTIONS_MAX = 900
@@ -95,13 +104,15 @@ class LoadTarget(msgspec.Struct, frozen=True):
     chain_id: int
     accounts: Sequence[AccountEntry]
     fees: Fees = LOCAL_FEES
+    has_free_ether: bool = False
+    """Whether the load may fund throwaway accounts. Otherwise only `accounts` send swaps."""
 
     @classmethod
     def of(cls, endpoints: Endpoints) -> LoadTarget:
         """Return the target in one of our clusters. Raises LoadError if it has no rpc-node."""
         if endpoints.rpc is None:
             raise LoadError("the cluster has no rpc-node to send to")
-        return cls(endpoints.rpc.http, endpoints.stream, endpoints.chain_id, endpoints.accounts)
+        return cls(endpoints.rpc.http, endpoints.stream, endpoints.chain_id, endpoints.accounts, has_free_ether=True)
 
 
 class TransactionTiming(msgspec.Struct):
@@ -137,6 +148,8 @@ class LoadReport(msgspec.Struct, frozen=True, kw_only=True):
     sealed: int
     tps_wanted: float
     tps_sealed: float
+    gas_sealed: int = 0
+    mgas_per_s_sealed: float = 0.0
     accepted_ms: dict[str, float]
     preconfirmed_ms: dict[str, float]
     sealed_ms: dict[str, float]
@@ -155,7 +168,7 @@ class LoadGenerator:
         options.validate()
         self._options = options
         self._record = record
-        self._streams = target.streams
+        self._target = target
         connections_max = CONNECTIONS_MAX + CONCURRENT_RECEIPT_POLLS_MAX + 1
         self._rpc = RpcClient(target.rpc_url, timeout_s=SEND_S_MAX, connections_max=connections_max)
         self._connection_slots = asyncio.Semaphore(CONNECTIONS_MAX)
@@ -166,7 +179,11 @@ class LoadGenerator:
         self._counts: Counter[str] = Counter()
         self._errors: Counter[str] = Counter()
         self._tasks: set[asyncio.Task[None]] = set()
+        self._gas_meter = GasMeter(self._rpc)
+        self._is_prepared = False
         self._token: bytes | None = None
+        self._exchange: exchange.Exchange | None = None
+        self._traders: Iterator[Sender] = iter(())
         self._sealed_up_to = self._receipts_awaited = 0
         self._stopped = False
 
@@ -174,9 +191,11 @@ class LoadGenerator:
         """Send for the configured duration, wait for outstanding transactions, and return the report."""
         watchers = []
         try:
-            await self._prepare()
-            watchers = [asyncio.create_task(self._watch_stream(url)) for url in self._streams]
+            if not self._is_prepared:
+                await self.prepare()
+            watchers = [asyncio.create_task(self._watch_stream(url)) for url in self._target.streams]
             watchers.append(asyncio.create_task(self._watch_sealed()))
+            watchers.append(asyncio.create_task(self._gas_meter.run()))
             if self._options.resends:
                 watchers.append(asyncio.create_task(self._resend_overdue()))
             duration_s = await self._send_all()
@@ -189,14 +208,17 @@ class LoadGenerator:
             await asyncio.gather(*watchers, *self._tasks, return_exceptions=True)
             await self._rpc.close()
 
-    async def _prepare(self) -> None:
-        """Fetch the account nonces. For ERC-20 load, also deploy the token and fund every account."""
+    async def prepare(self) -> None:
+        """Fetch the nonces, and deploy and fund what the mix needs. `run` does so unless this was called."""
         self._sealed_up_to = int(await self._call_with_retries(lambda: self._rpc.call("eth_blockNumber")), 16)
         for sender in self._senders.all:
             request = partial(self._rpc.call, "eth_getTransactionCount", sender.address, "pending")
             sender.nonce = int(await self._call_with_retries(request), 16)
         if ERC20 in self._options.mix:
             self._token = await self._deploy_token()
+        if SWAP in self._options.mix:
+            await self._deploy_exchange()
+        self._is_prepared = True
 
     async def _call_with_retries(self, call: Callable[[], Awaitable[Any]]) -> Any:
         """Retry a call until it succeeds, because a drill may start its load during a fault.
@@ -204,36 +226,59 @@ class LoadGenerator:
         Raises LoadError at the limit.
         """
         for _ in range(RPC_ATTEMPTS_MAX):
-            with contextlib.suppress(RpcNoResponse, RpcRejected):
+            try:
                 return await call()
+            except RpcNoResponse:
+                failure = "is not responding"
+            except RpcRejected as error:
+                failure = f"rejects the load's preparation: {error}"
             await asyncio.sleep(RETRY_S)
-        raise LoadError(f"the RPC endpoint at {self._rpc.url} is not responding")
+        raise LoadError(f"the RPC endpoint at {self._rpc.url} {failure}")
 
     async def _deploy_token(self) -> bytes:
         first = self._senders.all[0]
         raw, _ = first.sign(to=None, data=erc20.deployment_code(), gas_limit=erc20.DEPLOY_GAS)
-        receipt = await self._send_and_wait(raw)
+        (receipt,) = await self._confirm([raw])
         token = bytes.fromhex(receipt["contractAddress"][2:])
         share = erc20.SUPPLY // len(self._senders.all)
         for other in self._senders.all[1:]:
             data = erc20.transfer_calldata(bytes.fromhex(other.address[2:]), share)
             raw, _ = first.sign(to=token, data=data, gas_limit=erc20.TRANSFER_GAS)
-            await self._send_and_wait(raw)
+            await self._confirm([raw])
         return token
 
-    async def _send_and_wait(self, raw: bytes) -> dict[str, Any]:
-        await self._call_with_retries(lambda: self._submit(raw, is_resend=True))
+    async def _deploy_exchange(self) -> None:
+        target, options = self._target, self._options
+        traders = self._senders.all
+        owner, wei_each = traders[0], 0
+        if target.has_free_ether:
+            share = options.mix.count(SWAP) / len(options.mix)
+            swaps = math.ceil(options.tps * (options.duration_s or ENDLESS_FUNDS_S) * share) + len(options.mix)
+            keys = [os.urandom(32) for _ in range(min(swaps, TRADERS_MAX))]
+            traders = [Sender(target.chain_id, _hex(address_of(key)), key.hex(), target.fees) for key in keys]
+            wei_each = (math.ceil(swaps / len(traders)) + 1) * exchange.SWAP_GAS * target.fees.max_fee_wei
+        self._exchange = await exchange.deploy_exchange(owner, self._confirm)
+        await exchange.prepare_traders(self._exchange, owner, traders, wei_each, self._confirm)
+        self._traders = cycle(traders)
+
+    async def _confirm(self, transactions: Sequence[bytes]) -> list[dict[str, Any]]:
+        """Send the transactions that prepare the load, and return their receipts. Raises LoadError if one fails."""
+        await asyncio.gather(
+            *(self._call_with_retries(partial(self._submit, raw, is_resend=True)) for raw in transactions)
+        )
+        return [await self._wait_for_receipt(raw) for raw in transactions]
+
+    async def _wait_for_receipt(self, raw: bytes) -> dict[str, Any]:
+        transaction = _hex(keccak256(raw))
         deadline = time.monotonic() + DEPLOY_S_MAX
         while time.monotonic() < deadline:
-            receipt = await self._call_with_retries(
-                lambda: self._rpc.call("eth_getTransactionReceipt", _hex(keccak256(raw)))
-            )
+            receipt = await self._call_with_retries(partial(self._rpc.call, "eth_getTransactionReceipt", transaction))
             if receipt is not None:
                 if int(receipt["status"], 16) != 1:
-                    raise LoadError("preparing the ERC-20 token failed: its transaction was reverted")
+                    raise LoadError(f"preparing the load's contracts failed: {transaction} was reverted")
                 return dict(receipt)
             await asyncio.sleep(POLL_RECEIPT_S)
-        raise LoadError(f"no receipt within {DEPLOY_S_MAX:.0f} s while preparing the ERC-20 token")
+        raise LoadError(f"no receipt within {DEPLOY_S_MAX:.0f} s while preparing the load's contracts")
 
     async def _submit(self, raw: bytes, *, is_resend: bool) -> None:
         """Submit a transaction once. It counts as accepted if the node has it, or an earlier attempt used its nonce."""
@@ -271,18 +316,23 @@ class LoadGenerator:
         async with self._connection_slots:
             await self._sign_and_submit(number, due)
 
-    def _sign(self, number: int, sender: Sender, recipient: bytes) -> tuple[bytes, int]:
+    def _sign(self, kind: str, sender: Sender, recipient: bytes) -> tuple[bytes, int]:
         """Return the sender's next transaction and its nonce. A rejected one is reused, because signing is costly."""
         if sender.lowest_released_nonce is not None:
             nonce = sender.take_nonce()
             return self._rejected.pop((sender, nonce)), nonce
-        if self._token is not None and self._options.mix[number % len(self._options.mix)] == ERC20:
+        if self._exchange is not None and kind == SWAP:
+            return self._exchange.sign_swap(sender)
+        if self._token is not None and kind == ERC20:
             return sender.sign(to=self._token, data=erc20.transfer_calldata(recipient, 1), gas_limit=erc20.TRANSFER_GAS)
         return sender.sign(to=recipient, value=1)
 
     async def _sign_and_submit(self, number: int, due: float) -> None:
         sender, other = self._senders.sender_and_recipient(number)
-        raw, nonce = self._sign(number, sender, bytes.fromhex(other.address[2:]))
+        kind = self._options.mix[number % len(self._options.mix)]
+        if kind == SWAP:
+            sender = next(self._traders)
+        raw, nonce = self._sign(kind, sender, bytes.fromhex(other.address[2:]))
         transaction = keccak256(raw)
         timing = self._timings[transaction] = TransactionTiming(sender, nonce, due)
         self._record_event(TransactionSent(time.time(), _hex(transaction)))
@@ -370,6 +420,8 @@ class LoadGenerator:
 
     def _on_sealed(self, block: Mapping[str, Any], at: float) -> None:
         self._sealed_up_to = int(block["number"], 16)
+        if self._options.duration_s:  # an endless load has no report
+            self._gas_meter.add_block(block["transactions"], self._timings)
         for text in block["transactions"]:
             timing = self._timings.get(bytes.fromhex(text[2:]))
             if timing is not None:
@@ -415,6 +467,7 @@ class LoadGenerator:
         timings = list(self._timings.values())
         sealed = [timing for timing in timings if timing.sealed]
         seen = [timing for timing in timings if timing.seen]
+        gas = await self._gas_meter.total(SEND_S_MAX)
         return LoadReport(
             due=self._counts["due"],
             sent=self._counts["sent"],
@@ -426,6 +479,8 @@ class LoadGenerator:
             sealed=len(sealed),
             tps_wanted=self._options.tps,
             tps_sealed=round(len(sealed) / duration_s, 2) if duration_s else 0.0,
+            gas_sealed=gas,
+            mgas_per_s_sealed=round(gas / 1e6 / duration_s, 2) if duration_s else 0.0,
             accepted_ms=quantiles([(timing.sent - timing.due) * 1000 for timing in timings if timing.sent]),
             preconfirmed_ms=quantiles([(timing.seen - timing.due) * 1000 for timing in seen]),
             sealed_ms=quantiles([(timing.sealed - timing.due) * 1000 for timing in sealed]),

@@ -10,8 +10,8 @@ from typing import Final
 
 from flashblocks.actors.cluster.endpoints import AccountEntry
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
-from flashblocks.chaos.clients import erc20
-from flashblocks.chaos.clients.load import ERC20, LoadError, LoadOptions, LoadTarget
+from flashblocks.chaos.clients import erc20, exchange
+from flashblocks.chaos.clients.load import ERC20, SWAP, LoadError, LoadOptions, LoadTarget
 from flashblocks.chaos.clients.senders import TIP_WEI, TRANSFER_GAS, Fees
 from flashblocks.execution.evm.assembler import selector
 from flashblocks.execution.primitives.signing import address_of
@@ -74,6 +74,11 @@ async def prepare_load(
     if ERC20 in options.mix:
         count += len(accounts)  # the deployment, and a share of the tokens for every other account
         gas = erc20.DEPLOY_GAS + (count - 1) * erc20.TRANSFER_GAS
+    if SWAP in options.mix:
+        setup = exchange.DEPLOY_TRANSACTIONS + 2 * len(accounts)  # and at most two transactions per trader
+        gas += count * exchange.SWAP_GAS + exchange.DEPLOY_TRANSACTIONS * exchange.DEPLOY_GAS
+        gas += len(accounts) * (2 * exchange.FUND_GAS + exchange.APPROVE_GAS)
+        count += setup
     senders = accounts[0].address if len(accounts) == 1 else f"{len(accounts)} accounts"
     statement = (
         f"This sends up to {count:,} transactions from {senders} on chain {chain_id}, and spends at most "

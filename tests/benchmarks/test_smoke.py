@@ -11,6 +11,7 @@ RUN_S_MAX = 170.0
 SHORT_RUN_ARGUMENTS = {
     "cluster_cost": "--groups 1 --tps 5 --seconds 3 --rates 5 --memory-minutes 0.1",
     "fork": "--delay-ms 1 --groups 1",
+    "full_blocks": "--mgas 2 --rates 1 --seconds 2",
     "idle": "--block-times 0.2 --groups 1 --seconds 3",
     "long_transactions": "--groups 1 --tps 5 --duration 12",
     "receipts": "--groups 1 --tps 1 --count 2 --only web3.py --block-times 0.2",

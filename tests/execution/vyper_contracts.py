@@ -1,34 +1,26 @@
-"""A test token exchange (token, pair, factory, router), compiled from the Vyper sources in `contracts/`."""
+"""The load generator's exchange for web3.py. After changing a contract, run this module to compile them again."""
 
-import hashlib
 import json
-import os
-from functools import cache
-from importlib.metadata import version
 from pathlib import Path
 from typing import Any
 
 from web3 import Web3
 
-SOURCES = Path(__file__).parent / "contracts"
+from flashblocks.chaos.clients import exchange
+from flashblocks.chaos.clients.exchange import compiled
+
+SOURCES = Path(exchange.__file__).with_name("contracts")
 
 
-@cache
-def compiled(name: str) -> dict[str, Any]:
-    """Return a contract's ABI and bytecode, cached on disk for all test processes."""
-    source = (SOURCES / f"{name}.vy").read_text()
-    key = hashlib.sha256((source + version("vyper")).encode()).hexdigest()[:16]
-    cache_file = SOURCES / "__pycache__" / f"{name}-{key}.json"
-    if not cache_file.exists():
-        import vyper
+def compile_all() -> str:
+    """Return the contents of compiled.json."""
+    import vyper
 
-        found = vyper.compile_code(source, output_formats=["abi", "bytecode", "blueprint_bytecode"])
-        cache_file.parent.mkdir(exist_ok=True)
-        temporary = cache_file.with_suffix(f".{os.getpid()}")  # another process may be compiling it too
-        temporary.write_text(json.dumps(found))
-        temporary.rename(cache_file)
-    read: dict[str, Any] = json.loads(cache_file.read_text())
-    return read
+    lines = []
+    for path in sorted(SOURCES.glob("*.vy")):
+        formats = ["abi", "bytecode", *(["blueprint_bytecode"] if path.stem == "pair" else [])]
+        lines.append(f' "{path.stem}": {json.dumps(vyper.compile_code(path.read_text(), output_formats=formats))}')
+    return "{\n" + ",\n".join(lines) + "\n}\n"
 
 
 def interface(name: str, address: str | None = None) -> Any:
@@ -44,3 +36,7 @@ def deployment(name: str, *arguments: Any) -> bytes:
 def blueprint(name: str) -> bytes:
     """Return initcode that deploys the contract as an ERC-5202 blueprint."""
     return bytes.fromhex(compiled(name)["blueprint_bytecode"].removeprefix("0x"))
+
+
+if __name__ == "__main__":
+    (SOURCES / "compiled.json").write_text(compile_all())

@@ -92,6 +92,10 @@ class FakeNode:
         """Return a sealed block, or the open block with the transactions received so far, as an rpc-node does."""
         return {"number": number, "transactions": [*self.sealed, self.open()][to_int(number) - 1]}
 
+    async def receipt(self, tx_hash: str) -> dict[str, Any]:
+        position = next(block.index(tx_hash) for block in self.sealed if tx_hash in block)
+        return {"gasUsed": hex(21_000), "cumulativeGasUsed": hex(21_000 * (position + 1))}
+
     async def find(self, _hash: str) -> dict[str, Any] | None:
         return None
 
@@ -107,6 +111,7 @@ async def serving(node: FakeNode) -> AsyncIterator[dict[str, Any]]:
         "eth_sendRawTransaction": node.transaction,
         "eth_getBlockByNumber": node.block,
         "eth_getTransactionByHash": node.find,
+        "eth_getTransactionReceipt": node.receipt,
     }
     server = RpcServer("127.0.0.1", 0, methods, name="node", log=structlog.get_logger())
     await server.start()
@@ -141,6 +146,24 @@ async def test_never_answered_transaction_is_reported_as_unknown(monkeypatch: py
     async with serving(FakeNode(silent=10**6)) as endpoints:
         report = await LoadGenerator(LoadTarget.of(endpoints), LoadOptions(tps=50, duration_s=0.1)).run()
     assert (report.due, report.sent, report.sealed, report.unknown) == (5, 0, 0, 5)
+
+
+class SharedNode(FakeNode):
+    """A fake node that seals another sender's transaction after every third one."""
+
+    async def transaction(self, raw: Any) -> str:
+        if len(self.hashes) % 4 == 3:
+            self.hashes.append(data(len(self.hashes).to_bytes(32)))
+        return await super().transaction(raw)
+
+
+@pytest.mark.usefixtures("short_timeouts")
+async def test_gas_of_other_senders_is_not_counted(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(load, "SEALED_POLL_S", 0.15)
+    async with serving(SharedNode()) as endpoints:
+        report = await LoadGenerator(LoadTarget.of(endpoints), LoadOptions(tps=50, duration_s=0.4)).run()
+    assert (report.sealed, report.gas_sealed) == (20, 20 * 21_000)
+    assert report.mgas_per_s_sealed == pytest.approx(report.tps_sealed * 0.021, abs=0.01)
 
 
 @pytest.mark.usefixtures("short_timeouts")

@@ -1,0 +1,220 @@
+"""Measure gas per second, latency and CPU time under swaps from many senders, beside another release and anvil.
+
+    python benchmarks/full_blocks.py [--baseline OTHER/.venv/bin/flashblocks] [--anvil PATH] [--turns 3]
+
+One group gets 90 % of the gas limit; on two cores it stands for a deployment with a host per group. Five groups get
+increasing rates until one is not sustained, and then lose their leader's conductor at the highest sustained rate.
+The releases take turns on new clusters, and the table has the medians. This release's load generator drives all of
+them, and its own CPU time is not counted. The CPU time per swap includes what the processes use at rest.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import itertools
+import math
+import os
+import shutil
+import signal
+import statistics
+import subprocess
+import sys
+import time
+from collections import Counter, defaultdict
+from collections.abc import Callable
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).parents[1]))
+
+from cluster_cost import FLASHBLOCKS, LATENCY_LIMITS_MS, Cluster, format_breakdown
+from execution_workloads import create_chain
+from helpers import CpuSpeedProbe, cpu_s
+
+from flashblocks.actors.cluster.endpoints import AccountEntry, decode_endpoints
+from flashblocks.actors.links.stream_reader import stream_messages
+from flashblocks.builder.budget import BlockLimits, flashblock_budget
+from flashblocks.builder.bundles import BundlePool
+from flashblocks.builder.flashblock_builder import FlashblockBuilder
+from flashblocks.chaos.clients.load import SWAP, LoadGenerator, LoadOptions, LoadReport, LoadTarget
+from flashblocks.execution.accounts import TEST_ACCOUNTS
+from flashblocks.execution.pool.pool import TransactionPool
+from flashblocks.execution.pool.validation import PoolHead
+from flashblocks.execution.primitives.transaction import decode_transaction
+from flashblocks.wire.flashblock import encode_body
+from flashblocks.wire.frames import FlashblockFrame
+from tests.ports import free_ports
+
+GAS_PER_SWAP = 124_000
+"""What a swap uses on average. It only converts the offered gas to a rate; the results come from receipts."""
+ANVIL_CHAIN_ID = 31_337
+ANVIL_BLOCK_GAS = 30_000_000
+TRANSFERS_PER_FLASHBLOCK = 100
+FLASHBLOCKS_BUILT = 50
+THIS_RELEASE = "this release"
+
+Figures = dict[str, float]
+
+
+def send_swaps(
+    target: LoadTarget, mgas_per_s: float, seconds: float, cpu_seconds: Callable[[], Counter[str]]
+) -> tuple[LoadReport, Counter[str]]:
+    """Return the load's report, and the CPU milliseconds per sealed swap by kind of process."""
+
+    async def send() -> tuple[LoadReport, Counter[str]]:
+        load = create_load(target, mgas_per_s, seconds)
+        await load.prepare()
+        before = cpu_seconds()
+        report = await load.run()
+        used = cpu_seconds() - before
+        return report, Counter({kind: 1000 * each / max(1, report.sealed) for kind, each in used.items()})
+
+    return asyncio.run(send())
+
+
+def create_load(target: LoadTarget, mgas_per_s: float, seconds: float) -> LoadGenerator:
+    return LoadGenerator(target, LoadOptions(tps=mgas_per_s * 1e6 / GAS_PER_SWAP, duration_s=seconds, mix=(SWAP,)))
+
+
+def describe(report: LoadReport) -> str:
+    latency = "".join(f", {rank} {report.preconfirmed_ms.get(rank, math.inf):.0f} ms" for rank in LATENCY_LIMITS_MS)
+    return f"{report.sealed} of {report.due} sealed, {report.mgas_per_s_sealed:.1f} Mgas/s{latency}"
+
+
+def measure_one_group(command: Path, mgas_per_s: float, seconds: float) -> Figures:
+    with Cluster(1, command) as cluster:
+        target = LoadTarget.of(decode_endpoints(cluster.stdout))
+        report, cost_ms = send_swaps(target, mgas_per_s, seconds, cluster.cpu_seconds)
+    print(f"  one group: {describe(report)}; {format_breakdown(cost_ms, 'ms per swap')}", file=sys.stderr)
+    return {
+        "one group: sealed Mgas/s": report.mgas_per_s_sealed,
+        **{f"one group: {rank} ms": report.preconfirmed_ms.get(rank, math.inf) for rank in LATENCY_LIMITS_MS},
+        "one group: CPU ms per swap": cost_ms.total(),
+    }
+
+
+def measure_five_groups(command: Path, rates: list[float], seconds: float) -> Figures:
+    highest = sealed = 0.0
+    with Cluster(5, command) as cluster:
+        target = LoadTarget.of(decode_endpoints(cluster.stdout))
+        for rate in rates:
+            report, cost_ms = send_swaps(target, rate, seconds, cluster.cpu_seconds)
+            print(f"  five groups: {describe(report)}; {format_breakdown(cost_ms, 'ms per swap')}", file=sys.stderr)
+            seen = report.preconfirmed_ms
+            if report.sealed < report.due or any(seen[rank] > most for rank, most in LATENCY_LIMITS_MS.items()):
+                break
+            highest, sealed = rate, report.mgas_per_s_sealed
+        gap_s = asyncio.run(gap_after_kill(target, highest or rates[0], seconds, cluster.leader_pid))
+    return {"five groups: highest sustained Mgas/s": sealed, "five groups: longest gap at a kill, ms": 1000 * gap_s}
+
+
+async def gap_after_kill(target: LoadTarget, mgas_per_s: float, seconds: float, leader_pid: Callable[[], int]) -> float:
+    """Kill the leader's conductor halfway through a load, and return the longest gap between flashblocks from then."""
+    arrivals: list[float] = []
+
+    async def watch() -> None:
+        async for message in stream_messages(target.streams):
+            if isinstance(message, FlashblockFrame):
+                arrivals.append(time.monotonic())
+
+    load = create_load(target, mgas_per_s, seconds)
+    await load.prepare()
+    pid = await asyncio.to_thread(leader_pid)
+    watching, sending = asyncio.create_task(watch()), asyncio.create_task(load.run())
+    await asyncio.sleep(seconds / 2)
+    del arrivals[:-1]
+    os.kill(pid, signal.SIGKILL)
+    await sending
+    watching.cancel()
+    return max(later - earlier for earlier, later in itertools.pairwise([*arrivals, time.monotonic()]))
+
+
+def measure_anvil(anvil: str, mgas_per_s: float, seconds: float) -> Figures:
+    (port,) = free_ports(1)
+    options = f"--port {port} --block-time 0.2 --gas-limit {ANVIL_BLOCK_GAS} --silent".split()
+    account = AccountEntry("0x" + TEST_ACCOUNTS[0].address.hex(), TEST_ACCOUNTS[0].private_key.hex())
+    target = LoadTarget(f"http://127.0.0.1:{port}", [], ANVIL_CHAIN_ID, [account], has_free_ether=True)
+    process = subprocess.Popen([anvil, *options], start_new_session=True)
+
+    def cpu_seconds() -> Counter[str]:  # npm's anvil is a script that starts the binary
+        children = Path(f"/proc/{process.pid}/task/{process.pid}/children").read_text().split()
+        return Counter(anvil=sum(cpu_s(int(pid)) for pid in (process.pid, *children)))
+
+    try:
+        report, cost_ms = send_swaps(target, mgas_per_s, seconds, cpu_seconds)
+    finally:
+        os.killpg(process.pid, signal.SIGKILL)
+        process.wait()
+    return {"one group: sealed Mgas/s": report.mgas_per_s_sealed, "one group: CPU ms per swap": cost_ms.total()}
+
+
+def measure_building() -> Figures:
+    """Time this release's builder from the scan of the pool to the encoded flashblock, in this process."""
+    speed = CpuSpeedProbe()
+    chain = create_chain()
+    took_s = []
+    for _ in range(FLASHBLOCKS_BUILT):
+        pool = TransactionPool(chain.spec, PoolHead.from_header(chain.spec, chain.head, chain.state))
+        for number in range(TRANSFERS_PER_FLASHBLOCK):
+            pool.add(decode_transaction(chain.send(number % len(TEST_ACCOUNTS), os.urandom(20), value=1)), 0.0)
+        block = chain.open()
+        budget = flashblock_budget(BlockLimits(gas_limit=block.gas_limit), 1, 1)
+        started_at = time.thread_time()
+        builder = FlashblockBuilder(bytes(8), 1, block, pool, BundlePool(), budget, time.time)
+        builder.refresh_candidates()
+        builder.run(math.inf, math.inf)
+        built = builder.seal()
+        encode_body(built.flashblock)
+        took_s.append(time.thread_time() - started_at)
+        assert len(built.transactions) == TRANSFERS_PER_FLASHBLOCK
+        chain.head, chain.state = built.sealed.header, built.sealed.state
+    median_s = statistics.median(took_s)
+    label = f"building {TRANSFERS_PER_FLASHBLOCK} transfers"
+    return {f"{label}: CPU ms": 1000 * median_s, f"{label}: signature recoveries": median_s / speed.recovery_s()}
+
+
+def print_table(results: dict[str, list[Figures]]) -> None:
+    """Print each figure's median by subject, and each CPU time per swap relative to anvil's."""
+    rows: dict[str, dict[str, float]] = defaultdict(dict)
+    for subject, turns in results.items():
+        for label in dict.fromkeys(label for figures in turns for label in figures):
+            rows[label][subject] = statistics.median(figures[label] for figures in turns if label in figures)
+    cost = rows["one group: CPU ms per swap"]
+    if "anvil" in cost:
+        rows["one group: CPU time ÷ anvil's"] = {subject: ms / cost["anvil"] for subject, ms in cost.items()}
+    print(" " * 48 + "".join(f"{subject:>14}" for subject in results))
+    for label, row in rows.items():
+        print(f"{label:48}" + "".join(f"{row[each]:14.1f}" if each in row else " " * 14 for each in results))
+
+
+def main() -> None:
+    """Run the benchmark and print the table."""
+    parser = argparse.ArgumentParser(description=__doc__.partition("\n\n")[0])
+    parser.add_argument("--baseline", type=Path, help="the flashblocks command of another release (default: none)")
+    parser.add_argument("--anvil", default=shutil.which("anvil"), help="path to anvil (default: found on PATH)")
+    parser.add_argument("--mgas", type=float, default=63, help="Mgas/s offered to one group (default: %(default)s)")
+    parser.add_argument(
+        "--rates",
+        default="8,12,16,20,24,32,40",
+        help="comma-separated Mgas/s to offer five groups; empty to skip (default: %(default)s)",
+    )
+    parser.add_argument("--seconds", type=float, default=15, help="duration of each load (default: %(default)s)")
+    parser.add_argument("--turns", type=int, default=1, help="measurements per release (default: %(default)s)")
+    options = parser.parse_args()
+    rates = sorted(float(each) for each in options.rates.split(",") if each)
+    releases = {THIS_RELEASE: FLASHBLOCKS} | ({"baseline": options.baseline} if options.baseline else {})
+    results: dict[str, list[Figures]] = defaultdict(list)
+    for turn in range(1, options.turns + 1):
+        for name, command in releases.items():
+            print(f"{name}, turn {turn}", file=sys.stderr)
+            results[name].append(measure_one_group(command, options.mgas, options.seconds))
+            if rates:
+                results[name].append(measure_five_groups(command, rates, options.seconds))
+        if options.anvil:
+            results["anvil"].append(measure_anvil(options.anvil, options.mgas, options.seconds))
+    results[THIS_RELEASE].append(measure_building())
+    print_table(results)
+
+
+if __name__ == "__main__":
+    main()
