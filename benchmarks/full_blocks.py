@@ -45,8 +45,8 @@ from flashblocks.wire.flashblock import encode_body
 from flashblocks.wire.frames import FlashblockFrame
 from tests.ports import free_ports
 
-GAS_PER_SWAP = 124_000
-"""What a swap uses on average. It only converts the offered gas to a rate; the results come from receipts."""
+GAS_PER_SWAP = 139_000
+"""What a swap uses. It only converts the offered gas to a rate; the results come from receipts."""
 ANVIL_CHAIN_ID = 31_337
 ANVIL_BLOCK_GAS = 30_000_000
 TRANSFERS_PER_FLASHBLOCK = 100

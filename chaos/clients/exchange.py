@@ -18,10 +18,10 @@ from flashblocks.execution.evm.assembler import selector
 SWAP_GAS: Final = 220_000
 APPROVE_GAS: Final = 60_000
 DEPLOY_GAS: Final = 2_000_000
-DEPLOY_TRANSACTIONS: Final = 13
+DEPLOY_TRANSACTIONS: Final = 14
 """The number of transactions that `deploy_exchange` sends, each with a limit of DEPLOY_GAS."""
 FUNDED_PER_TRANSACTION: Final = 100
-FUND_GAS: Final = 100_000
+FUND_GAS: Final = 110_000
 """The gas limit for funding one trader."""
 SUPPLY: Final = 10**33
 LIQUIDITY: Final = 10**30
@@ -71,7 +71,7 @@ async def deploy_exchange(owner: Sender, confirm: Confirm) -> Exchange:
     )
     (factory,) = await create(_initcode("factory", blueprint))
     (router,) = await create(_initcode("router", factory))
-    allowances = [(tokens[0], faucet), *((token, router) for token in tokens)]
+    allowances = [(tokens[0], faucet), (tokens[-1], faucet), *((token, router) for token in tokens)]
     approvals = [call(token, "approve(address,uint256)", spender, UNLIMITED) for token, spender in allowances]
     signature = "addLiquidity(address,address,uint256,uint256,address,uint256)"
     terms = (LIQUIDITY, LIQUIDITY, _address(owner.address), UNLIMITED)
@@ -82,14 +82,17 @@ async def deploy_exchange(owner: Sender, confirm: Confirm) -> Exchange:
 async def prepare_traders(
     exchange: Exchange, owner: Sender, traders: Sequence[Sender], wei_each: int, confirm: Confirm
 ) -> None:
-    """Give each trader `wei_each` and tokens, and let the router spend those tokens."""
-    sold = exchange.tokens[0]
+    """Give each trader `wei_each` and tokens, and let the router spend those tokens.
+
+    Traders get some of the token that they buy, so that their first swap uses as much gas as the later ones.
+    """
+    sold, *_, bought = exchange.tokens
     approval = _calldata("approve(address,uint256)", exchange.router, UNLIMITED)
     approvals: list[bytes] = []
     for start in range(0, len(traders), FUNDED_PER_TRANSACTION):
         batch = traders[start : start + FUNDED_PER_TRANSACTION]
         receivers = [_address(trader.address) for trader in batch]
-        data = _calldata("fund(address,uint256,address[])", sold, TRADER_TOKENS, receivers)
+        data = _calldata("fund(address[2],uint256,address[])", sold, bought, TRADER_TOKENS, receivers)
         gas_limit = FUND_GAS * (len(batch) + 1)
         funding, _ = owner.sign(to=exchange.faucet, value=wei_each * len(batch), data=data, gas_limit=gas_limit)
         await confirm([funding, *approvals])

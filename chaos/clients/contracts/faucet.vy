@@ -9,7 +9,8 @@ interface Token:
 
 @external
 @payable
-def fund(token: address, amount: uint256, receivers: DynArray[address, 100]):
+def fund(tokens: address[2], amount: uint256, receivers: DynArray[address, 100]):
     for receiver: address in receivers:
         send(receiver, msg.value // len(receivers))
-        assert extcall Token(token).transferFrom(msg.sender, receiver, amount)
+        for token: address in tokens:
+            assert extcall Token(token).transferFrom(msg.sender, receiver, amount)
