@@ -58,7 +58,6 @@ from flashblocks.wire.hexadecimal import WireError
 from flashblocks.wire.jwt import derive_stream_secret, has_valid_token
 from flashblocks.wire.keys import Secret
 
-EARLY_POSITIONS_MAX = 256
 RESUME_POLL_S = 0.01
 
 
@@ -145,8 +144,7 @@ class WebsocketProxy:
         self._stages = platform.stages("websocket-proxy", settings.name, settings.data_dir, self._registry)
         self._predecessors = PredecessorTracker()
         self._last_flashblock_at: float | None = None
-        self._early_positions: set[tuple[int, int]] = set()
-        """Where subscribers have resumed before the first flashblock. Only that one shows whether they have a gap."""
+        self._has_delivered = asyncio.Event()
         self._announced_gaps: list[AnnounceGapFrame] = []  # since the last delivered flashblock
         self._fan_outs = 0
         self._fan_out_s = 0.0
@@ -349,8 +347,7 @@ class WebsocketProxy:
         started_at = time.perf_counter()
         if self._last_flashblock_at is None:
             self._history.start(arrival)
-            for start in sorted(each for each in self._early_positions if each < arrival.key):
-                self._subscribers.announce(AnnounceGapFrame(*start, start[1]))
+            self._has_delivered.set()
         self._last_flashblock_at = self._now()
         self._subscribers.publish(outgoing)
         duration_s = time.perf_counter() - started_at
@@ -434,11 +431,15 @@ class WebsocketProxy:
         return min([query.start, *rebuilt])
 
     async def _wait_until_resumable(self, query: Query) -> None:
-        """Briefly delay a resuming subscriber until the history is fetched and the proxy has reached its position."""
-        start = self._start_position(query)
-        oldest = self._backlog.oldest
-        if start is None:
+        """Delay a resuming subscriber until the history is fetched and the proxy has reached its position.
+
+        Only the first flashblock shows whether the subscriber is behind or ahead, so the time limit starts with it.
+        """
+        if query.start is None:
             return
+        await self._has_delivered.wait()
+        start = self._start_position(query) or query.start
+        oldest = self._backlog.oldest
         try:
             async with asyncio.timeout(self._settings.resume_wait_ms / 1000):
                 if oldest is None or start < oldest:
@@ -458,8 +459,6 @@ class WebsocketProxy:
             # The subscriber is about to be disconnected and must not be told of gaps that the next proxy lacks.
             return []
         start = self._start_position(query)
-        if start and self._last_flashblock_at is None and len(self._early_positions) < EARLY_POSITIONS_MAX:
-            self._early_positions.add(start)
         catch_up = self._backlog.catch_up_from(start)
         messages: list[OutgoingFlashblock | AnnouncementFrame] = [*self._rewinds]
         if catch_up.missing is not None:

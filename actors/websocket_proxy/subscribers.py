@@ -1,5 +1,6 @@
 """The websocket-proxy's public server: admits subscribers, encodes flashblocks and writes once per subscriber."""
 
+import asyncio
 import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Container, Sequence
@@ -402,7 +403,13 @@ class SubscriberServer:
         connection.message_format = named or connection.stream_request.format or self._options.default_format
         try:
             query = parse_query(connection.request.path)
-            await self._wait_until_resumable(query)
+            if query.start is not None:
+                waits = [*map(asyncio.ensure_future, (self._wait_until_resumable(query), connection.wait_closed()))]
+                try:
+                    await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
+                finally:
+                    for each in waits:
+                        each.cancel()
             self._register(connection, query)
             async for _ in connection:
                 pass  # subscribers are not expected to send anything; discard what they do send

@@ -241,10 +241,24 @@ async def test_subscriber_that_resumed_before_the_first_flashblock_is_told_of_it
         ProxyHarness(resume_wait_ms=1) as cluster,
         connect(cluster.url + "?from=3.2", subprotocols=["flashblocks.frame.v1"]) as client,
     ):
-        await until(lambda: cluster.proxy._early_positions, "the proxy has stopped waiting for its history")
+        await asyncio.sleep(0.02)  # longer than the proxy waits for its history
         cluster.conductors[0].publish(flashblock_frame(7, 0))
         assert decode_frame(await client.recv()) == AnnounceGapFrame(3, 2, 2)
         assert decode_frame(await client.recv()).key == (7, 0)
+
+
+async def test_subscriber_that_resumed_at_a_new_proxy_does_not_get_republished_flashblocks():
+    async with ProxyHarness() as cluster, connect(cluster.url + "?from=7.2") as client:
+        await asyncio.sleep(cluster.proxy._settings.resume_wait_ms / 1000 + 0.05)
+        cluster.conductors[0].publish(*(flashblock_frame(7, index) for index in range(3)))
+        assert position_of(await client.recv()) == (7, 2)
+
+
+async def test_subscriber_that_leaves_before_the_first_flashblock_is_released():
+    async with ProxyHarness() as cluster:
+        async with connect(cluster.url + "?from=7.2"):
+            pass
+        await until(lambda: cluster.proxy._subscribers.counters.closed_connections == 1, "its handler has ended")
 
 
 async def test_subscriber_resuming_ahead_of_proxy_gets_no_duplicates():
