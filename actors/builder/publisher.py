@@ -56,6 +56,8 @@ class FlashblockPublisher:
         known = follower.followed_block(flashblock.payload_id)
         if flashblock.index != (0 if known is None else known.last_index + 1):
             return False  # already adopted (no_tx_pool), or the chain has passed this block and pruned it
+        if flashblock.base is not None and follower.header_and_state(flashblock.base.parent_hash) is None:
+            return False  # a rewind has discarded the parent
         follower.adopt(flashblock.payload_id, flashblock, built.sealed, built.working, transactions=built.transactions)
         self._block_hashes[flashblock.index] = flashblock.diff.block_hash
         return True
