@@ -250,8 +250,14 @@ class Ingress:
         link = CALLER.get()
         for each in transactions:
             caller = Caller(link.address, each.client_address, link.traceparent)
-            sender = each.sender if trusted else b""
-            self._admission.receive(each.raw, caller, partial(reply, each.number), traced=each.traced, sender=sender)
+            self._admission.receive(
+                each.raw,
+                caller,
+                partial(reply, each.number),
+                traced=each.traced,
+                sender=each.sender if trusted else b"",
+                is_executable=trusted and each.is_executable,
+            )
 
     def _enqueue(self, transaction: Transaction) -> None:
         """Journal and enqueue a transaction. Those that arrive in one event loop iteration are forwarded together."""

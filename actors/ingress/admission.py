@@ -1,7 +1,7 @@
 """Admission of transactions at the ingress: rate limits, validation, enqueuing and the reply to the sender.
 
-If the sender's account is cached, the only wait is for the first pool's response. No task or timer is created per
-transaction on that path, because it would cost more than all the checks.
+If the sender's account is cached or an rpc-node has checked it, the only wait is for the first pool's response. No task
+or timer is created per transaction on that path, because it would cost more than all the checks.
 """
 
 from __future__ import annotations
@@ -87,7 +87,14 @@ class AdmissionController:
         )
 
     def receive(
-        self, raw: bytes, caller: Caller, reply: ReplyCallback, *, traced: bool = False, sender: bytes = b""
+        self,
+        raw: bytes,
+        caller: Caller,
+        reply: ReplyCallback,
+        *,
+        traced: bool = False,
+        sender: bytes = b"",
+        is_executable: bool = False,
     ) -> None:
         """Start admitting a raw transaction.
 
@@ -97,6 +104,8 @@ class AdmissionController:
             reply: Called once with the outcome, possibly before this method returns.
             traced: Whether an rpc-node records the root span of the transaction's trace.
             sender: The sender's address from a trusted peer; empty to recover it from the signature.
+            is_executable: Whether a trusted peer has checked the nonce and the balance. The account of a new sender
+                is then not fetched; the pool checks it again before it responds.
         """
         started_at = time.time()
         client_ip = caller.client_ip(self.trusted_proxies)
@@ -113,7 +122,7 @@ class AdmissionController:
         request = _Request(transaction, started_at, traceparent, client_ip, reply)
         parameters = self._chain.block_parameters
         account = self._chain.cached_account(transaction.sender)
-        if parameters is None or account is None:
+        if parameters is None or (account is None and not is_executable):
             self._tasks.spawn(self._fetch_state_and_validate(request), "validate")
         else:
             self._validate_and_enqueue(request, parameters, account)

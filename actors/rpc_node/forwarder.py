@@ -41,6 +41,7 @@ class TransactionForwarder:
 
     Args:
         ingresses: HTTP clients of the ingresses, in order of preference. Each is used while its link is down.
+        is_executable: Returns whether a transaction has its sender's next nonce, and the sender can pay for it.
         on_dropped: Called with the hash and the reason when an ingress drops a transaction that it had accepted.
         secret: The JWT secret, with which an ingress trusts the sender addresses that this node has recovered.
     """
@@ -50,6 +51,7 @@ class TransactionForwarder:
         ingresses: Sequence[RpcClient],
         peers: ExecutionPeers,
         sent: SentTransactions,
+        is_executable: Callable[[Transaction], bool],
         on_dropped: Callable[[bytes, str], None],
         secret: Secret | None,
         log: Logger,
@@ -58,6 +60,7 @@ class TransactionForwarder:
         self._ingresses = ingresses
         self._pools = _DirectForwarder(peers)
         self._sent = sent
+        self._is_executable = is_executable
         self._log = log
         self._now = platform.monotonic
         self._links = {
@@ -119,7 +122,8 @@ class TransactionForwarder:
             await ingress.call("eth_sendRawTransaction", data(transaction.raw), headers=headers)
             return
         try:
-            response = link.forward([(transaction.raw, transaction.sender, client_ip, True)])
+            is_executable = self._is_executable(transaction)
+            response = link.forward([(transaction.raw, transaction.sender, client_ip, True, is_executable)])
             (outcome,) = await self._deadlines.wait(response, self._now() + LINK_RESPONSE_S_MAX)
         except TimeoutError:
             raise RpcNoResponse(f"{ingress.url}: no response") from None

@@ -81,11 +81,14 @@ class RpcSender:
         self._receipt_s_max = receipt_s_max
         self._trusted_proxies = trusted_proxies
         self._view = view
+        self._follower = follower
         self._sent = sent
         self._publish = publish
         self._trace = trace
         self._ingresses = [platform.rpc_client(url, timeout_s=INGRESS_RESPONSE_S_MAX) for url in ingress_urls]
-        self._forwarder = TransactionForwarder(self._ingresses, peers, sent, self._on_dropped, secret, log, platform)
+        self._forwarder = TransactionForwarder(
+            self._ingresses, peers, sent, self._is_executable, self._on_dropped, secret, log, platform
+        )
         self._pacer = SendPacer()
         self._overload = OverloadGuard(follower, self._pacer, platform.monotonic)
         self._lookup = PoolLookup(
@@ -254,6 +257,13 @@ class RpcSender:
         if not is_sealed and self._sent.drop_reason(transaction.hash) is None:
             self._sent.add(transaction, self._now())
         self._publish(TransactionAccepted(transaction))
+
+    def _is_executable(self, transaction: Transaction) -> bool:
+        """Return whether the sender has the transaction's nonce, and the funds for its gas and value, at `pending`."""
+        state = (self._follower.pending() or self._view.chain.head).state
+        account = None if state is None else state.stored_account(transaction.sender)
+        cost = transaction.gas_limit * transaction.max_fee_per_gas + transaction.value
+        return account is not None and account.nonce == transaction.nonce and account.balance >= cost
 
     async def _wait_for_receipt(self, tx_hash: bytes, sent_at: float) -> None:
         """Wait until the transaction is preconfirmed, or until it should have been."""

@@ -32,6 +32,7 @@ class ForwardedTransaction(msgspec.Struct, frozen=True, array_like=True):
     sender: bytes = b""  # as recovered by the forwarding component
     client_address: str = ""  # IP address of the client that submitted it
     traced: bool = False  # whether the forwarding component records the root span of its trace
+    is_executable: bool = False  # in the forwarding component's state, the sender has this nonce and the funds
 
 
 class ForwardResult(msgspec.Struct, frozen=True, array_like=True):

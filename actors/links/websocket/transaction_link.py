@@ -46,8 +46,8 @@ IN_FLIGHT_MAX = 8_192  # unacknowledged transactions per link, enforced at both 
 PLACEHOLDER_OUTCOME = ForwardResult(0)
 BUSY_MESSAGE = f"busy: {IN_FLIGHT_MAX} transactions are already in flight on this link"
 
-OutgoingTransaction = tuple[bytes, bytes, str, bool]
-"""A raw transaction, its sender if known, the client's IP address if known, and whether it is traced."""
+OutgoingTransaction = tuple[bytes, bytes, str, bool] | tuple[bytes, bytes, str, bool, bool]
+"""The fields of a `ForwardedTransaction` after its number."""
 
 BatchHandler = Callable[
     [tuple[ForwardedTransaction, ...], bool, Callable[[Sequence[ForwardResult]], None]], Awaitable[None]
