@@ -182,6 +182,7 @@ class FlashblockBuilder:
         self._pool = pool
         self._bundles = bundles
         self._first_transaction = block.transaction_count - len(forced)
+        self._hashes_before = frozenset([receipt.tx_hash for receipt in block.receipts])
         self._clock = clock
         self._prefetcher = prefetcher
         self._guard = guard or CrashGuard()
@@ -340,7 +341,8 @@ class FlashblockBuilder:
         bundled = self._bundles.candidates(block.number, block.timestamp, block.base_fee)
         nonce_of = partial(_nonce_of, block, self._pool)  # a bound method would keep the block in a reference cycle
         waiting = [candidate for candidate in bundled if candidate.nonce >= nonce_of(candidate.sender)]
-        best = self._pool.best(block.base_fee, nonce_of)
+        included = self._hashes_before.union([candidate.hash for candidate in self.packer.included])
+        best = self._pool.best(block.base_fee, nonce_of, included)
         return MergedBestTransactions(best, CandidateQueue(waiting), block.base_fee)
 
     def _best_new_candidate(self) -> CandidateTransaction | None:

@@ -1,6 +1,6 @@
 """Iterate over pooled transactions by effective tip, keeping each sender's in nonce order."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator
 from heapq import heapify, heappop, heappush
 
 import msgspec
@@ -24,13 +24,21 @@ SenderQueue = dict[int, PooledTransaction]  # one sender's transactions, by nonc
 class BestTransactions:
     """An iterator over a pool by descending effective tip. `invalidate` skips a sender's remaining transactions."""
 
-    def __init__(self, queues: dict[bytes, SenderQueue], base_fee: int, nonce_of: Callable[[bytes], int]) -> None:
+    def __init__(
+        self,
+        queues: dict[bytes, SenderQueue],
+        base_fee: int,
+        nonce_of: Callable[[bytes], int],
+        included: Container[bytes],
+    ) -> None:
         self._queues = queues
         self._base_fee = base_fee
         self._heap: list[tuple[int, int, PooledTransaction]] = []
         self._nonce_of = nonce_of
         self._nonce_checked: set[bytes] = set()  # senders whose heap entry is known to have the next nonce
         for queue in queues.values():
+            if queue[max(queue)].tx.hash in included:
+                continue
             pooled = queue[min(queue)]
             if (tip := effective_tip(pooled.tx, base_fee)) >= 0:
                 self._heap.append((-tip, pooled.arrival_index, pooled))

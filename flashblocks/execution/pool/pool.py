@@ -5,7 +5,7 @@ run, and skips its sender. All limits are in `PoolLimits`, and a full pool evict
 """
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from heapq import heappop, heappush
 from typing import NamedTuple
 
@@ -161,14 +161,17 @@ class TransactionPool:
         validate_size(tx.raw, self.limits.transaction_size_bytes_max)
         validate_stateless(tx, self._spec.chain_id, self.head, self.limits.tip_wei_min)
 
-    def best(self, base_fee: int, nonce_of: Callable[[bytes], int]) -> BestTransactions:
+    def best(
+        self, base_fee: int, nonce_of: Callable[[bytes], int], included: Container[bytes] = ()
+    ) -> BestTransactions:
         """Iterate by descending tip at `base_fee` (wei), each sender's transactions from `nonce_of(sender)` on.
 
         The iterator is a snapshot; transactions that arrive meanwhile appear in the next one. `nonce_of` is called only
         when a sender comes up, so a sender whose first transaction is already in the block is ranked by that
-        transaction's tip.
+        transaction's tip. A transaction stays in the pool until its block is sealed, so `included` names the hashes in
+        the open block: senders that have nothing else are left out at once.
         """
-        return BestTransactions(self._queues, base_fee, nonce_of)
+        return BestTransactions(self._queues, base_fee, nonce_of, included)
 
     def set_head(self, head: PoolHead, now: float, senders: Iterable[bytes] = ()) -> list[Transaction]:
         """Move to a new head, and drop and return the transactions that can no longer be included.
