@@ -41,9 +41,13 @@ from flashblocks.execution.primitives.header import Block
 from flashblocks.execution.state.world import WorldState
 
 CHECKPOINT_EVERY_BLOCKS = 128
-CHECKPOINT_EVERY_CHANGES = 2_048
-"""A checkpoint is due after this many blocks, or written accounts and slots. A restart repeats the work since then."""
-CHECKPOINT_EVERY_NODES = 4_096  # comes first in a large state, where repeating a change loads more trie nodes
+CHECKPOINT_EVERY_CHANGES = 16_384
+"""A checkpoint is due after this many blocks, or written accounts and slots. A restart repeats the work since then.
+
+Full blocks write 2,000 each. A checkpoint after each of them would take a fifth of a client's time, because it rewrites
+the upper trie nodes and then drops the others from memory.
+"""
+CHECKPOINT_EVERY_NODES = 32_768  # comes first in a large state, where repeating a change loads more trie nodes
 INDEX_ENTRIES_PER_CHANGE = 2  # cost about as much to repeat
 PRUNE_EVERY_BLOCKS_MIN = 16
 BYTES_PER_CHANGE = 700  # the trie nodes that one changed account or slot adds to a state in memory
