@@ -16,6 +16,7 @@ from flashblocks.actors.builder.metrics import observe_with_gauge, record_candid
 from flashblocks.actors.component import fault_points
 from flashblocks.actors.execution.live_chain import LiveChain
 from flashblocks.builder.actions import BuildFlashblockAction
+from flashblocks.builder.announcements import CandidateAnnouncer
 from flashblocks.builder.budget import BlockLimits, flashblock_budget
 from flashblocks.builder.events import BuildFailedEvent, CandidateBuiltEvent, Event
 from flashblocks.builder.flashblock_builder import (
@@ -41,6 +42,7 @@ from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.tracing.upstream_metrics import UpstreamMetrics
 from flashblocks.wire.engine import PayloadAttributes
 from flashblocks.wire.flashblock import encode_body
+from flashblocks.wire.frames import CandidateFrame
 
 FILL_AFTER_LONG_RUNNING_S_MIN = 0.040
 """The fill time granted after a long-running transaction, so that transactions that arrived meanwhile fit too."""
@@ -170,6 +172,7 @@ class CandidateBuilder:
     Args:
         on_event: Receives a `CandidateBuiltEvent` or a `BuildFailedEvent`, and may call `take` and `start` at once.
         on_busy: Called once per flashblock interval while a long-running transaction executes.
+        on_candidate: Receives the transactions so far, whenever enough have been added.
         on_bug: Receives an unexpected exception of the build task.
     """
 
@@ -182,6 +185,7 @@ class CandidateBuilder:
         *,
         on_event: Callable[[Event], None],
         on_busy: Callable[[], None],
+        on_candidate: Callable[[CandidateFrame], None],
         on_bug: Callable[[BaseException], None],
     ) -> None:
         self.allowance = ExecutionAllowance(timing)
@@ -193,6 +197,7 @@ class CandidateBuilder:
         self._metrics = metrics
         self._on_event = on_event
         self._on_busy = on_busy
+        self._on_candidate = on_candidate
         self._on_bug = on_bug
         self._task: asyncio.Task[None] | None = None
         self._builder: FlashblockBuilder | None = None  # the task ends once this is no longer its own builder
@@ -241,6 +246,7 @@ class CandidateBuilder:
         now = self._platform.schedule_time
         due_s = await self._run_long_running(builder, build.due_s) if build.may_be_late else build.due_s
         pacer = BuildPacer(now(), due_s, self.allowance.seconds(last=build.last), self._costs, last=build.last)
+        announcer = CandidateAnnouncer(builder)
         while self._builder is builder:
             began_s = now()
             revision = self._factory.revision
@@ -249,6 +255,8 @@ class CandidateBuilder:
                     if rescan:
                         self._scan(builder, pacer, began_s, revision)
                     self._fill(builder, pacer, until_s, deadline_s)
+                    if (frame := announcer.next_frame()) is not None:
+                        self._on_candidate(frame)
                     await asyncio.sleep(0)
                 case SealStep() if required_tx and all(each.hash != required_tx for each in builder.packer.included):
                     self._on_event(BuildFailedEvent(build.payload_id, build.index))

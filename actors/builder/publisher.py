@@ -13,7 +13,8 @@ from flashblocks.builder.flashblock_builder import BuiltFlashblock
 from flashblocks.rollup_boost.health import HEALTHY
 from flashblocks.tracing.upstream_metrics import UpstreamMetrics
 from flashblocks.wire.flashblock import Flashblock
-from flashblocks.wire.frames import FlashblockFrame, HealthFrame, build_frame
+from flashblocks.wire.frames import CandidateFrame, FlashblockFrame, HealthFrame, build_frame
+from flashblocks.wire.protocol import CANDIDATE_FRAMES
 
 BUSY_FRAME = HealthFrame(HEALTHY, "a transaction needs longer than a flashblock", stream_idle=True)
 
@@ -82,6 +83,12 @@ class FlashblockPublisher:
         """Send a new binary-frame subscriber the open block's flashblocks that it has missed."""
         if peer.frames:
             for frame in self.published:
+                self._stream.send(peer, frame)
+
+    def announce_candidate(self, frame: CandidateFrame) -> None:
+        """Tell rollup-boost which transactions the next flashblock has so far."""
+        for peer in self._stream.peers:
+            if peer.protocol >= CANDIDATE_FRAMES:
                 self._stream.send(peer, frame)
 
     def announce_busy(self) -> None:

@@ -78,7 +78,14 @@ class FlashblockSource:
         self.core = BuilderCore(timing, extra_deadline_s)
         self.publisher = publisher
         self._candidates = CandidateBuilder(
-            live, factory, timing, metrics, on_event=self._dispatch, on_busy=publisher.announce_busy, on_bug=on_bug
+            live,
+            factory,
+            timing,
+            metrics,
+            on_event=self._dispatch,
+            on_busy=publisher.announce_busy,
+            on_candidate=publisher.announce_candidate,
+            on_bug=on_bug,
         )
         self._live = live
         self._now = live.platform.schedule_time

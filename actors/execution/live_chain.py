@@ -227,7 +227,7 @@ class LiveChain:
                 await self.restore_state(flashblock.base.parent_hash)
             try:
                 skip_decoding = shared_result.outcome is not None or self._is_duplicate(flashblock)
-                decoded = None if skip_decoding else await self.decode(flashblock.diff.transactions, shared_result)
+                decoded = None if skip_decoding else await self._decode_flashblock(flashblock, shared_result)
             except InvalidTransaction as error:
                 followed = self.follower.followed_block(flashblock.payload_id)
                 expected = followed.last_index + 1 if followed else 0
@@ -252,6 +252,23 @@ class LiveChain:
         elif result.status == "UNKNOWN_PARENT" and flashblock.base is not None:
             self._request_block(flashblock.base.parent_hash)
         return result, took
+
+    async def _decode_flashblock(
+        self, flashblock: Flashblock, shared_result: ExecutionResult
+    ) -> tuple[Transaction, ...]:
+        raws = flashblock.diff.transactions
+        if known := self.follower.executed_prefix(flashblock.payload_id, flashblock.index, raws):
+            return known + await self.decode(raws[len(known) :])
+        return await self.decode(raws, shared_result)
+
+    async def execute_candidate(self, payload_id: bytes, index: int, raws: Sequence[bytes]) -> None:
+        """Execute the transactions that the builder has chosen so far for the next flashblock. Errors are ignored."""
+        async with self.apply_lock:
+            known = self.follower.executed_prefix(payload_id, index, raws)
+            if known is not None:
+                with suppress(InvalidTransaction):
+                    transactions = known + await self.decode(raws[len(known) :])
+                    await run_in_slices(self.follower.candidate_steps(payload_id, index, transactions))
 
     def _on_bad_shared_result(self, number: int, error: str) -> None:
         self.log.warning("shared execution result failed verification", error=error, number=number)

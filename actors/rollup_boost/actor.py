@@ -23,6 +23,7 @@ from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.actors.links.stories import story_lines
 from flashblocks.actors.links.websocket.frame_server import Peer
 from flashblocks.actors.rollup_boost.builder_stream import BuilderStream, ConnectionTimeouts
+from flashblocks.actors.rollup_boost.candidate_relay import CandidateRelay
 from flashblocks.actors.rollup_boost.clients import ClientCalls, UpstreamClient
 from flashblocks.actors.rollup_boost.engine import EngineProxy
 from flashblocks.actors.rollup_boost.metrics import METRICS_PREFIX, MissingFlashblocksMeter, create_metrics
@@ -190,6 +191,7 @@ class RollupBoost:
             platform.frame_client,
             self.dispatch,
             lambda up: self._on_client_connection(EngineTarget.BUILDER, up),
+            CandidateRelay(self.clients[EngineTarget.FALLBACK_EL], self._tasks).on_candidate,
             self.metrics,
             ConnectionTimeouts(
                 settings.builder_ws_initial_reconnect_ms / 1000,

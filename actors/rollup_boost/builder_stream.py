@@ -13,7 +13,7 @@ from flashblocks.rollup_boost.events import BuilderBusyEvent, Event, FlashblockR
 from flashblocks.tracing.upstream_metrics import UpstreamMetrics
 from flashblocks.wire.external_stream import ExternalStreamDecoder
 from flashblocks.wire.flashblock import decode_body
-from flashblocks.wire.frames import FlashblockFrame, Frame, HealthFrame
+from flashblocks.wire.frames import CandidateFrame, FlashblockFrame, Frame, HealthFrame
 from flashblocks.wire.hexadecimal import WireError
 
 RESEND_CONNECT_S_MAX = 0.5
@@ -38,6 +38,7 @@ class BuilderStream:
         frame_client: type[FrameClient],
         dispatch: Callable[[Event], object],
         on_link: Callable[[bool], None],
+        on_candidate: Callable[[CandidateFrame], None],
         metrics: UpstreamMetrics,
         timeouts: ConnectionTimeouts,
         tasks: Tasks,
@@ -46,6 +47,7 @@ class BuilderStream:
         self._frame_client = frame_client
         self._dispatch = dispatch
         self._on_link = on_link
+        self._on_candidate = on_candidate
         self._metrics = metrics
         self._timeouts = timeouts
         self._tasks = tasks
@@ -112,6 +114,9 @@ class BuilderStream:
             self._on_link(up)
 
     def _on_frame(self, frame: Frame) -> None:
+        if isinstance(frame, CandidateFrame):
+            self._on_candidate(frame)
+            return
         self._metrics.count("flashblocks_ws_inbound_messages_received")
         self.report_malformed()
         if isinstance(frame, HealthFrame) and frame.stream_idle:

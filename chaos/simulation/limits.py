@@ -10,6 +10,7 @@ from typing import Final
 from flashblocks.actors.execution.rpc import view
 from flashblocks.actors.execution.sync import state_sync
 from flashblocks.actors.links.jsonrpc import block_fetcher
+from flashblocks.builder import announcements
 from flashblocks.chaos.simulation.kernel import Override
 from flashblocks.conductor import op_node_sync
 from flashblocks.execution.chain import chain, checkpoints, persistence, pruning, recovery, sync_pivot
@@ -23,6 +24,7 @@ ENGINE_SYNC_STALL_S: Final = 2.0
 """Ten seconds in production. The chain stands still for this long if every client has lost the same blocks."""
 
 _MODULES: Final = (
+    announcements,
     view,
     state_sync,
     block_fetcher,
@@ -37,6 +39,7 @@ _MODULES: Final = (
     sync_pivot,
 )
 _LIMITS: Final = {
+    "ANNOUNCE_EVERY_GAS": 21_000,
     "STATES_IN_MEMORY_MAX": STATES_IN_MEMORY,
     "BLOCKS_IN_MEMORY_MAX": 2 * STATES_IN_MEMORY + 1,
     "RECENT_BLOCKS_MIN": STATES_IN_MEMORY + 1,

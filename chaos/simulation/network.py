@@ -17,6 +17,7 @@ from flashblocks.chaos.simulation.kernel import Process, VirtualClock, fail_futu
 from flashblocks.execution.chain.persistence import REWOUND_BELOW_OLDEST_STATE
 from flashblocks.execution.chain.store import StoreCorrupt
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
+from flashblocks.wire.protocol import PROTOCOL
 
 LOCAL_S_MIN = 0.0002
 LOCAL_S_SPREAD = 0.0006
@@ -339,6 +340,7 @@ class Connection:
 
     frames = True
     """Every simulated peer uses the binary frame protocol."""
+    protocol = PROTOCOL.highest
 
     def __init__(self, network: Network, client: Process, server: Process, endpoint: Any, link: Any) -> None:
         self.network = network

@@ -205,6 +205,11 @@ class FlashblockBuilder:
         sealed = self.candidate is not None and self._sealed_mark is not None
         return not sealed or len(self.packer.included) != self._sealed_count
 
+    @property
+    def transactions(self) -> tuple[Transaction, ...]:
+        """The flashblock's transactions so far."""
+        return (*self._leading_transactions, *(candidate.transaction for candidate in self.packer.included))
+
     def refresh_candidates(self) -> None:
         """Take a new snapshot of the pool and the bundles for ``run``.
 
@@ -293,7 +298,7 @@ class FlashblockBuilder:
     def seal(self) -> BuiltFlashblock:
         """Seal the current transactions, even if there are none, as the new candidate."""
         packer = self.packer
-        transactions = (*self._leading_transactions, *(candidate.transaction for candidate in packer.included))
+        transactions = self.transactions
         counts = Counter(packer.counts)
         try:
             self.candidate = self.run_marked(

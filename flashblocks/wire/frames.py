@@ -20,9 +20,10 @@ SUBPROTOCOL = FRAME_SUBPROTOCOLS.names[0]  # the newest
 FRAME_SIZE_BYTES_MAX = 9 * 1024 * 1024
 REWINDS_KEPT_MAX = 32
 
-# Extra HTTP paths on the Engine port of our execution clients: execute a flashblock frame, fetch a payload as
-# flashblock frames, and build a flashblock in place of the builder.
+# Extra HTTP paths on the Engine port of our execution clients: execute a flashblock frame or a candidate frame, fetch a
+# payload as flashblock frames, and build a flashblock in place of the builder.
 APPLY_PATH = "/flashblocks/v1/apply"
+CANDIDATE_PATH = "/flashblocks/v1/candidate"
 PAYLOAD_PATH = "/flashblocks/v1/payload"
 FALLBACK_BUILD_PATH = "/flashblocks/v1/stand-in"
 
@@ -66,6 +67,14 @@ class CommittedFrame(msgspec.Struct, frozen=True, array_like=True):
 
     frame: FlashblockFrame
     execution_result: bytes = b""
+
+
+class CandidateFrame(msgspec.Struct, frozen=True, array_like=True):
+    """Builder to fallback EL, through rollup-boost: the transactions that the next flashblock has so far."""
+
+    payload_id: bytes
+    index: int
+    transactions: tuple[bytes, ...]
 
 
 class RejectedFrame(msgspec.Struct, frozen=True, array_like=True):
@@ -133,6 +142,7 @@ class AnnounceGapFrame(msgspec.Struct, frozen=True, array_like=True):
 Frame = (
     FlashblockFrame
     | CommittedFrame
+    | CandidateFrame
     | RejectedFrame
     | SealedFrame
     | LeadershipFrame
@@ -144,6 +154,7 @@ Frame = (
 FRAME_TYPES: dict[str, type[Frame]] = {
     "flashblock": FlashblockFrame,
     "committed": CommittedFrame,
+    "candidate": CandidateFrame,
     "refused": RejectedFrame,
     "sealed": SealedFrame,
     "leadership": LeadershipFrame,

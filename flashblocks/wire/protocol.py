@@ -28,6 +28,8 @@ PROTOCOL = VersionRange(1, 2)
 """The versions that this release speaks."""
 EXTENSIBLE_BODIES = 2
 """The first version whose receivers ignore fields that were appended to a flashblock's body."""
+CANDIDATE_FRAMES = 2
+"""The first version whose receivers know `CandidateFrame`."""
 LIMIT_PROTOCOL_METHOD = "flashblocks_limitProtocol"
 
 

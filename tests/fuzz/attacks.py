@@ -20,6 +20,7 @@ from flashblocks.raft.channel import Channel, ChannelError
 from flashblocks.wire.flashblock import body_digest
 from flashblocks.wire.frames import (
     APPLY_PATH,
+    CANDIDATE_PATH,
     FALLBACK_BUILD_PATH,
     PAYLOAD_PATH,
     SUBPROTOCOL,
@@ -40,7 +41,7 @@ from tests.fuzz.whole_group import Arity, RpcPort
 
 RESPONSE_S_MAX = 30.0
 PAUSE_S = 0.05  # wait for a response that is optional
-ROUTES = (APPLY_PATH, PAYLOAD_PATH, FALLBACK_BUILD_PATH)
+ROUTES = (APPLY_PATH, CANDIDATE_PATH, PAYLOAD_PATH, FALLBACK_BUILD_PATH)
 DISRUPTIVE_METHODS = frozenset(
     {  # valid calls to these would halt the chain under test, so they get only meaningless parameters
         "conductor_overrideLeader",

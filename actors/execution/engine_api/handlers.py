@@ -52,8 +52,10 @@ from flashblocks.wire.engine import (
 from flashblocks.wire.flashblock import Flashblock, decode_body, encode_body
 from flashblocks.wire.frames import (
     APPLY_PATH,
+    CANDIDATE_PATH,
     FALLBACK_BUILD_PATH,
     PAYLOAD_PATH,
+    CandidateFrame,
     CommittedFrame,
     FlashblockFrame,
     build_frame,
@@ -109,6 +111,7 @@ class EngineApi:
         """Return the handlers of the binary POST endpoints, which share the engine port and its JWT."""
         return {
             APPLY_PATH: self.apply_flashblock,
+            CANDIDATE_PATH: self.execute_candidate,
             PAYLOAD_PATH: self.payload_flashblocks,
             FALLBACK_BUILD_PATH: self.build_fallback_flashblock,
         }
@@ -313,6 +316,17 @@ class EngineApi:
             get_result = follower.full_execution_result if result.status == VALID else follower.execution_result
             response["found"] = get_result(frame.payload_id, frame.index).to_bytes()
         return PostResponse(msgpack.packb(response))
+
+    async def execute_candidate(self, body: bytes) -> PostResponse:
+        """Execute the candidate frame in the body ahead of its flashblock. Respond 400 if it is malformed."""
+        try:
+            frame = decode_frame(body)
+        except WireError as error:
+            return PostResponse.text(400, str(error))
+        if not isinstance(frame, CandidateFrame):
+            return PostResponse.text(400, "expected a candidate frame")
+        await self._live.execute_candidate(frame.payload_id, frame.index, frame.transactions)
+        return PostResponse(b"")
 
     async def payload_flashblocks(self, body: bytes) -> PostResponse:
         """Respond with a payload as a MessagePack list of flashblock frames, or 404 if it is unknown.

@@ -7,6 +7,7 @@ flashblock can replace an uncommitted one and the finished block joins the chain
 """
 
 from collections.abc import Callable, Generator, Mapping, Sequence
+from contextlib import suppress
 from copy import copy
 from typing import TypeVar
 
@@ -21,13 +22,13 @@ from flashblocks.execution.block.claimed_results import (
 from flashblocks.execution.block.import_block import check_header
 from flashblocks.execution.block.open_block import BuiltBlock, OpenBlock
 from flashblocks.execution.chain.chain import Chain, ImportResult
-from flashblocks.execution.chain.execution_result import EMPTY_RESULT, ExecutionResult, should_share_run
+from flashblocks.execution.chain.execution_result import EMPTY_RESULT, ExecutionResult
+from flashblocks.execution.chain.flashblock_run import FlashblockRun
 from flashblocks.execution.chain.followed_block import FlashblockStep, FollowedBlock
 from flashblocks.execution.errors import ExecutionError, InvalidBlock, InvalidTransaction
 from flashblocks.execution.primitives.header import Block, Header
 from flashblocks.execution.primitives.post_exec import block_refunds, decode_post_exec
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction
-from flashblocks.execution.state.fork_import import is_import_deposit
 from flashblocks.execution.state.world import WorldState
 from flashblocks.wire.assembly import attributes_from_flashblock
 from flashblocks.wire.engine import ExecutionPayload
@@ -104,6 +105,7 @@ class FlashblockExecutor:
         self.chain = chain
         self._hashes_optional = hashes_optional
         self._followed: dict[bytes, FollowedBlock] = {}
+        self._candidate: FlashblockRun | None = None
         self.on_bad_shared_result: Callable[[int, str], None] = lambda number, error: None
         """Called with the block number and the error when a shared execution result fails verification."""
 
@@ -183,6 +185,30 @@ class FlashblockExecutor:
         step.committed = committed
         self._record_step(opened, step)
         return ValidationResult(VALID, step.flashblock.index + 1, step.block_hash)
+
+    def executed_prefix(self, payload_id: bytes, index: int, raws: Sequence[bytes]) -> tuple[Transaction, ...] | None:
+        """Return those of a flashblock's transactions that `candidate_steps` has executed; None unless it is next."""
+        followed = self._followed.get(payload_id)
+        if followed is None or index != followed.last_index + 1:
+            return None
+        run = self._candidate
+        return tuple(run.transactions) if run is not None and run.leads_to(followed.steps[-1], raws) else ()
+
+    def candidate_steps(self, payload_id: bytes, index: int, transactions: Sequence[Transaction]) -> Steps[None]:
+        """Execute the transactions with which the next flashblock will probably begin.
+
+        `apply` continues from there if the flashblock does begin with them, and otherwise starts again.
+        """
+        executed = self.executed_prefix(payload_id, index, [tx.raw for tx in transactions])
+        if executed is None:
+            return
+        followed = self._followed[payload_id]
+        run, self._candidate = self._candidate, None
+        with suppress(ExecutionError):  # `apply` reports it if the flashblock has that transaction
+            if run is None or not executed:
+                run = FlashblockRun(followed.steps[-1], _open_block_after(followed, index - 1, {}))
+            yield from run.extend(transactions, {})
+            self._candidate = run
 
     def max_transaction_gas(self, flashblock: Flashblock) -> int:
         """Return the gas used by the flashblock's heaviest transaction, or by all of them if it has no receipts."""
@@ -361,32 +387,21 @@ class FlashblockExecutor:
                 # An empty flashblock leaves the block as it was, so there is nothing to copy or hash.
                 self._validate(flashblock, last.sealed, last.working, last.working.transaction_count)
                 return FlashblockStep(flashblock, last.sealed, (), last.working)
-        working = _open_block_after(
-            followed, flashblock.index - 1, {} if post_exec is None else decode_post_exec(post_exec).refunds
-        )
-        before = working.transaction_count
-        runs: dict[int, bytes] = {}
-        for position, tx in enumerate(decoded):
-            if tx.is_deposit and flashblock.index > 0 and not (working.state.base.is_forked and is_import_deposit(tx)):
-                raise RejectedFlashblock(f"tx {position}: deposits are only allowed at index 0")
-            known = shared_result.runs.get(position)
-            yield tx.gas_limit if known is None else None
-            try:
-                receipt = working.append(tx, precomputed=known)
-            except InvalidTransaction as error:
-                raise RejectedFlashblock(f"could not apply tx {position} [0x{tx.hash.hex()}]: {error}") from error
-            if working.last_revm_result is not None and should_share_run(
-                receipt.gas_used, working.last_revm_result, runs
-            ):
-                runs[position] = working.last_revm_result
+        previous = followed.steps[flashblock.index - 1] if flashblock.index else None
+        run, self._candidate = self._candidate, None
+        if run is None or post_exec is not None or not run.leads_to(previous, flashblock.diff.transactions):
+            refunds = {} if post_exec is None else decode_post_exec(post_exec).refunds
+            run = FlashblockRun(previous, _open_block_after(followed, flashblock.index - 1, refunds))
+        yield from run.extend(decoded, shared_result.runs)
+        working = run.block
         end = working.checkpoint()
         if post_exec is not None:
             working.append(post_exec)
         sealed = working.seal()
         if post_exec is not None:  # the next flashblock brings its own post-exec transaction, or none
             working.rollback(end)
-        self._validate(flashblock, sealed, working, before)
-        return FlashblockStep(flashblock, sealed, tuple(decoded), working, runs=runs)
+        self._validate(flashblock, sealed, working, run.first_position)
+        return FlashblockStep(flashblock, sealed, tuple(decoded), working, runs=run.evm_runs)
 
     def _validate(self, flashblock: Flashblock, sealed: BuiltBlock, working: OpenBlock, before: int) -> None:
         """Raise RejectedFlashblock unless the flashblock extends a block of `before` transactions to `sealed`."""

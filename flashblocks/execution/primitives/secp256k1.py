@@ -9,7 +9,7 @@ import sys
 import warnings
 from functools import lru_cache
 
-KEY_CACHE_ENTRIES = 256
+KEY_CACHE_ENTRIES = 2_048  # more than a load of swaps has senders
 
 if sys.version_info < (3, 13):
     from coincurve import GLOBAL_CONTEXT, PrivateKey
