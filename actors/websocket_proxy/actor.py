@@ -444,15 +444,17 @@ class WebsocketProxy:
             async with asyncio.timeout(self._settings.resume_wait_ms / 1000):
                 if oldest is None or start < oldest:
                     await self._history.done.wait()
-                while not self._rewinds and self._is_behind(start):  # noqa: ASYNC110 – rare and brief
+                while self._is_behind(query):  # noqa: ASYNC110 – rare and brief
                     await asyncio.sleep(RESUME_POLL_S)
         except TimeoutError:
             pass
 
-    def _is_behind(self, start: tuple[int, int]) -> bool:
-        """Return whether the proxy's next flashblock precedes `start`, so a resuming subscriber already has it."""
-        wanted = self.core.ordering.next_position
-        return wanted is not None and wanted < start
+    def _is_behind(self, query: Query) -> bool:
+        """Return whether a resuming subscriber already has the proxy's next flashblock."""
+        if self._rewinds and query.rewind_epoch is None:
+            return False  # its position may be on a discarded branch
+        wanted, start = self.core.ordering.next_position, self._start_position(query)
+        return wanted is not None and start is not None and wanted < start
 
     def _initial_messages(self, query: Query) -> list[OutgoingFlashblock | AnnouncementFrame]:
         if self._closing:

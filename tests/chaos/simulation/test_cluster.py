@@ -16,7 +16,25 @@ from flashblocks.chaos.simulation.cli import Selection, run_seed
 from flashblocks.chaos.simulation.cluster import GENESIS_TIME_S, ClusterShape, SimulationOptions, simulate
 
 QUICK_SEEDS = (0, 2, 4)  # a plain chain, a pruned one and a development chain
-SEEDS_THAT_FOUND_FAULTS = (157, 265, 321, 1031, 1101, 1106, 2008, 2231, 2283, 2361, 2520, 2526, 2563, 2720, 3354, 3490)
+SEEDS_THAT_FOUND_FAULTS = (
+    157,
+    265,
+    321,
+    1031,
+    1101,
+    1106,
+    2008,
+    2231,
+    2283,
+    2361,
+    2520,
+    2526,
+    2563,
+    2720,
+    3354,
+    3490,
+    4069,
+)
 LONG_SEEDS = 120
 SEEDS_PER_TEST = 8
 MANY_SEEDS = 2000
