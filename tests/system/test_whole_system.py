@@ -65,7 +65,8 @@ def test_one_group_leads_and_all_are_healthy(cluster: Cluster) -> None:
 
 
 def test_load_is_preconfirmed_and_sealed(cluster: Cluster) -> None:
-    report = cluster.json("load", "--tps", "20", "--duration", "3", "--mix", "transfer,erc20")
+    report = cluster.json("load", "--tps", "20", "--duration", "3", "--mix", "transfer,erc20,swap")
+    assert report["gas_sealed"] > 20 * (21_000 + 30_000 + 130_000) and report["mgas_per_s_sealed"] > 0
     assert report["sent"] == report["preconfirmed"] == report["sealed"] == 60
 
 

@@ -23,6 +23,7 @@ from flashblocks.wire.flashblock import (
 from flashblocks.wire.flashblock_json import decode_json, encode_json
 from flashblocks.wire.frames import (
     AnnounceGapFrame,
+    CandidateFrame,
     CommittedFrame,
     FlashblockFrame,
     HealthFrame,
@@ -151,6 +152,7 @@ FRAME = FlashblockFrame(3, 100, 0, b"\1" * 8, b"\2" * 32, b"\3" * 32, body_diges
         CommittedFrame(FRAME),
         CommittedFrame(msgspec.structs.replace(FRAME, previous=(98, 10))),
         RejectedFrame(100, 4, b"\1" * 8, "stale_epoch"),
+        CandidateFrame(b"\1" * 8, 4, (b"first", b"second")),
         SealedFrame(100, b"\3" * 32),
         LeadershipFrame(3, True),
         HealthFrame(206, "builder down"),

@@ -28,7 +28,7 @@ from flashblocks.tracing.reader import read_files
 from flashblocks.wire.assembly import assemble, attributes_from_flashblock
 from flashblocks.wire.engine import Envelope
 from flashblocks.wire.flashblock import decode_body
-from flashblocks.wire.frames import PAYLOAD_PATH, decode_frame
+from flashblocks.wire.frames import PAYLOAD_PATH, SealedFrame, decode_frame, encode_frame
 from flashblocks.wire.hexadecimal import data, to_bytes
 from flashblocks.wire.payload_id import payload_id
 from tests.actors.execution.execution_driver import running_fallback_el
@@ -354,6 +354,10 @@ async def test_validates_flashblocks_and_imports_their_block(tmp_path: Path) -> 
         with pytest.raises(RpcRejected) as rejected:
             await driver.engine.post_binary("/flashblocks/v1/apply", b"no frame")
         assert rejected.value.code == 400
+        for body in (b"no frame", encode_frame(SealedFrame(1, bytes(32)))):
+            with pytest.raises(RpcRejected) as rejected:
+                await driver.engine.post_binary("/flashblocks/v1/candidate", body)
+            assert rejected.value.code == 400
 
 
 @on_virtual_clock

@@ -231,6 +231,29 @@ async def test_claimed_sender_is_trusted_only_with_jwt_secret(
     await ingress.close()
 
 
+@pytest.mark.parametrize(("has_secret", "is_executable"), [(True, True), (True, False), (False, True)])
+async def test_account_is_fetched_unless_a_trusted_rpc_node_has_checked_it(
+    clients: list[FakeExecutionClient], tmp_path: Path, has_secret: bool, is_executable: bool
+) -> None:
+    (tmp_path / "jwt").write_text("11" * 32)
+    urls = [client.server.url for client in clients]
+    ingress = Ingress(Settings(name="ingress-0", port=0, target_urls=urls, jwt_secret_path=str(tmp_path / "jwt")), LOG)
+    await ingress.start()
+    running = asyncio.create_task(ingress.run())
+    link = ForwardingClient(ingress.server.url, lambda _: None, secret=b"\x11" * 32 if has_secret else None)
+    link.start()
+    await until(lambda: link.connected and ingress._chain.block_parameters, "the ingress is linked and knows the chain")
+    sender = TEST_ACCOUNTS[0].address
+    too_costly = to_bytes(signed_transfer_hex(value=10**30))
+    (outcome,) = await link.forward([(too_costly, sender, "", True, is_executable)])
+    assert "insufficient funds" in outcome.message, "the pool refuses what the ingress has not checked"
+    assert (ingress._chain.cached_account(sender) is None) == (has_secret and is_executable)
+    await link.close()
+    running.cancel()
+    await asyncio.gather(running, return_exceptions=True)
+    await ingress.close()
+
+
 async def test_unincludable_transaction_is_dropped_everywhere_and_reported(
     wallet: RpcClient, ingress: Ingress, clients: list[FakeExecutionClient], linked: bool
 ) -> None:

@@ -270,6 +270,9 @@ def test_best_starts_at_nonce_of_open_block() -> None:
     for nonce in range(4):
         pool.add(signed(0, nonce), 0.0)
     assert [tx.nonce for tx in pool.best(GWEI, lambda _sender: 2)] == [2, 3]
+    hashes = [tx.hash for tx in sorted(pool.transactions(), key=lambda tx: tx.nonce)]
+    assert [tx.nonce for tx in pool.best(GWEI, lambda _sender: 2, hashes[:2])] == [2, 3]
+    assert list(pool.best(GWEI, lambda _sender: pytest.fail("nothing of this sender is left"), hashes)) == []
 
 
 def test_full_pool_evicts_cheapest_transaction() -> None:
