@@ -56,7 +56,7 @@ from flashblocks.raft.node import RaftNode
 from flashblocks.raft.settings import RaftSettings, read_password, scale_for_round_trip
 from flashblocks.tracing.logs import Logger, last_warning
 from flashblocks.wire.frames import Frame
-from flashblocks.wire.hexadecimal import to_bytes, to_int
+from flashblocks.wire.hexadecimal import to_bytes
 from flashblocks.wire.jwt import derive_stream_secret
 
 EXECUTION_S_MAX = 0.5
@@ -391,7 +391,9 @@ def _start_block(settings: Settings) -> tuple[int, bytes]:
         return read_genesis_number(path), read_genesis_hash(settings.genesis_hash, path)
     try:
         number, block_hash = settings.start_block.split(":")
-        return to_int(hex(int(number, 0))), to_bytes(block_hash, 32)
+        if not 0 <= int(number, 0) < 1 << 64:
+            raise ValueError(number)
+        return int(number, 0), to_bytes(block_hash, 32)
     except ValueError:
         raise ValueError(f"--start-block must be NUMBER:HASH, not {settings.start_block!r}") from None
 

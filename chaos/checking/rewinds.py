@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
-from flashblocks.chaos.history import FlashblockSeen, HistoryEvent, RewindAnnounced
+from flashblocks.chaos.history import FlashblockSeen, HistoryEvent, PendingRead, RewindAnnounced
 
 NOTIFY_DELAY_S_MAX = 5.0
 """How long after the first subscriber an rpc-node may learn of a rewind."""
@@ -24,8 +24,7 @@ class RewindIndex:
                 first.setdefault(event.epoch, event)
         self._rewinds = list(first.values())
         self._highest_seen = {
-            rewind.epoch: max((one.number for one in _seen_before(events, rewind)), default=rewind.number)
-            for rewind in self._rewinds
+            rewind.epoch: max(_numbers_seen_before(events, rewind), default=rewind.number) for rewind in self._rewinds
         }
         self._streams: dict[str, list[FlashblockSeen | RewindAnnounced]] = {}
         announced_epochs: dict[str, int] = {}
@@ -59,5 +58,9 @@ class RewindIndex:
         )
 
 
-def _seen_before(events: Sequence[HistoryEvent], rewind: RewindAnnounced) -> Iterable[FlashblockSeen]:
-    return (event for event in events if isinstance(event, FlashblockSeen) and event.epoch < rewind.epoch)
+def _numbers_seen_before(events: Sequence[HistoryEvent], rewind: RewindAnnounced) -> Iterable[int]:
+    for event in events:
+        if isinstance(event, FlashblockSeen) and event.epoch < rewind.epoch:
+            yield event.number
+        elif isinstance(event, PendingRead) and event.at <= rewind.at:  # a block need not have been streamed
+            yield event.number or event.latest

@@ -17,23 +17,8 @@ from flashblocks.chaos.simulation.cluster import GENESIS_TIME_S, ClusterShape, S
 
 QUICK_SEEDS = (0, 2, 4)  # a plain chain, a pruned one and a development chain
 SEEDS_THAT_FOUND_FAULTS = (
-    157,
-    265,
-    321,
-    1031,
-    1101,
-    1106,
-    2008,
-    2231,
-    2283,
-    2361,
-    2520,
-    2526,
-    2563,
-    2720,
-    3354,
-    3490,
-    4069,
+    *(157, 265, 321, 1031, 1101, 1106, 2008, 2231, 2283),
+    *(2361, 2520, 2526, 2563, 2720, 3354, 3490, 4069, 5034, 5055),
 )
 LONG_SEEDS = 120
 SEEDS_PER_TEST = 8
