@@ -23,7 +23,7 @@ def test_forwarded_transactions_round_trip() -> None:
 
 
 def test_encoding_matches_golden_bytes() -> None:
-    expected = "919507c4020102c400a0c2"
+    expected = "919607c4020102c400a0c2c2"
     assert encode((ForwardedTransaction(7, b"\x01\x02"),)).hex() == expected
     assert encode((ForwardResult(7), ForwardResult(8, -32000, "no"))).hex() == "92940700a0c4009408d18300a26e6fc400"
 

@@ -18,6 +18,7 @@ def test_a_json_flashblock_with_a_malformed_lazy_field_is_reported_not_raised() 
         lambda *_, **options: link.update(options),
         events.append,
         lambda up: None,
+        lambda candidate: None,
         create_metrics(),
         ConnectionTimeouts(1, 1, 1, 1, 1),
         Tasks(),
