@@ -11,6 +11,8 @@ from flashblocks.chaos.simulation.cluster import ClusterParts, ClusterShape, Sim
 from flashblocks.chaos.simulation.schedule import LEADER, FaultPlan
 from flashblocks.raft.leader_loss import NO_HEARTBEAT
 
+pytestmark = pytest.mark.extended
+
 NEVER_S = 10**6
 SHAPE = ClusterShape(3, 2, 200, -110, 3.0, 1)
 SILENT = ("leader lost", "conductor", NO_HEARTBEAT.reason)

@@ -13,6 +13,8 @@ from flashblocks.chaos.simulation.evaluation import STALLED
 from flashblocks.chaos.simulation.schedule import LEADER, FaultPlan
 from flashblocks.wire.jsonrpc import RpcError
 
+pytestmark = pytest.mark.extended
+
 FORKCHOICE = "engine_forkchoiceUpdatedV3"
 L2_TIMEOUT_S = 1.0
 FAULT_AT_S = 4.35

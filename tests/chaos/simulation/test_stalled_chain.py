@@ -1,11 +1,15 @@
 """A leader that stalls the chain or its stream is replaced, however long the stall has lasted."""
 
+import pytest
+
 from flashblocks.chaos.simulation import schedule as faults
 from flashblocks.chaos.simulation.cluster import ClusterShape, SimulatedCluster, SimulationOptions
 from flashblocks.chaos.simulation.schedule import FaultPlan
 from flashblocks.conductor.health import Readiness
 from flashblocks.rollup_boost.events import ExecutionModeSetEvent
 from flashblocks.rollup_boost.selection import ExecutionMode
+
+pytestmark = pytest.mark.extended
 
 NEVER = 1 << 40
 

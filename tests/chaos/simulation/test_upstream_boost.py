@@ -14,6 +14,8 @@ from flashblocks.chaos.simulation.upstream_boost import UpstreamRollupBoost
 from flashblocks.wire.flashblock import decode_body, encode_body
 from flashblocks.wire.frames import FlashblockFrame, build_frame
 
+pytestmark = pytest.mark.extended
+
 NEVER = 1 << 40
 FLEETS = {"upstream": ("flashblocks",), "no hashes": ("subblocks",), "mixed": ("flashblocks", None, "subblocks")}
 long = pytest.mark.long

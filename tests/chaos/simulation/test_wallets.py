@@ -11,6 +11,8 @@ from flashblocks.chaos.simulation.wallets import NONCE_REUSED, VANISHED_TRANSACT
 from flashblocks.wire.hexadecimal import data, to_bytes
 from flashblocks.wire.keccak import keccak256
 
+pytestmark = pytest.mark.extended
+
 NEVER = 1 << 40
 SHAPE = ClusterShape(3, 1, 250, -70, 1.0, 0)
 
