@@ -6,6 +6,7 @@ One group gets 90 % of the gas limit; on two cores it stands for a deployment wi
 increasing rates until one is not sustained, and then lose their leader's conductor at the highest sustained rate.
 The releases take turns on new clusters, and the table has the medians. This release's load generator drives all of
 them, and its own CPU time is not counted. The CPU time per swap includes what the processes use at rest.
+Shared cores vary in speed, so it is also given in multiples of one signature recovery during the same load.
 """
 
 from __future__ import annotations
@@ -52,6 +53,7 @@ ANVIL_BLOCK_GAS = 30_000_000
 TRANSFERS_PER_FLASHBLOCK = 100
 FLASHBLOCKS_BUILT = 50
 THIS_RELEASE = "this release"
+SPEED = CpuSpeedProbe()
 
 Figures = dict[str, float]
 
@@ -64,6 +66,7 @@ def send_swaps(
     async def send() -> tuple[LoadReport, Counter[str]]:
         load = create_load(target, mgas_per_s, seconds)
         await load.prepare()
+        SPEED.reset()
         before = cpu_seconds()
         report = await load.run()
         used = cpu_seconds() - before
@@ -81,6 +84,13 @@ def describe(report: LoadReport) -> str:
     return f"{report.sealed} of {report.due} sealed, {report.mgas_per_s_sealed:.1f} Mgas/s{latency}"
 
 
+def cost_figures(cost_ms: Counter[str]) -> Figures:
+    return {
+        "one group: CPU ms per swap": cost_ms.total(),
+        "one group: signature recoveries per swap": cost_ms.total() / 1000 / SPEED.recovery_s(),
+    }
+
+
 def measure_one_group(command: Path, mgas_per_s: float, seconds: float) -> Figures:
     with Cluster(1, command) as cluster:
         target = LoadTarget.of(decode_endpoints(cluster.stdout))
@@ -89,7 +99,7 @@ def measure_one_group(command: Path, mgas_per_s: float, seconds: float) -> Figur
     return {
         "one group: sealed Mgas/s": report.mgas_per_s_sealed,
         **{f"one group: {rank} ms": report.preconfirmed_ms.get(rank, math.inf) for rank in LATENCY_LIMITS_MS},
-        "one group: CPU ms per swap": cost_ms.total(),
+        **cost_figures(cost_ms),
     }
 
 
@@ -145,12 +155,12 @@ def measure_anvil(anvil: str, mgas_per_s: float, seconds: float) -> Figures:
     finally:
         os.killpg(process.pid, signal.SIGKILL)
         process.wait()
-    return {"one group: sealed Mgas/s": report.mgas_per_s_sealed, "one group: CPU ms per swap": cost_ms.total()}
+    return {"one group: sealed Mgas/s": report.mgas_per_s_sealed, **cost_figures(cost_ms)}
 
 
 def measure_building() -> Figures:
     """Time this release's builder from the scan of the pool to the encoded flashblock, in this process."""
-    speed = CpuSpeedProbe()
+    SPEED.reset()
     chain = create_chain()
     took_s = []
     for _ in range(FLASHBLOCKS_BUILT):
@@ -170,7 +180,7 @@ def measure_building() -> Figures:
         chain.head, chain.state = built.sealed.header, built.sealed.state
     median_s = statistics.median(took_s)
     label = f"building {TRANSFERS_PER_FLASHBLOCK} transfers"
-    return {f"{label}: CPU ms": 1000 * median_s, f"{label}: signature recoveries": median_s / speed.recovery_s()}
+    return {f"{label}: CPU ms": 1000 * median_s, f"{label}: signature recoveries": median_s / SPEED.recovery_s()}
 
 
 def print_table(results: dict[str, list[Figures]]) -> None:
