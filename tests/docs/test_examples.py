@@ -38,7 +38,7 @@ EXEMPT = {
     "--rollup.config={rollup_config} …'": NEEDS_OP_NODE,
     "flashblocks up --groups 3 --rollup-boost ./rollup-boost --detach": NEEDS_ROLLUP_BOOST,
     "flashblocks run conductor --raft-peers $RAFT_PEERS --raft-password-path raft-password "
-    "--start-block $NUMBER:$HASH": NEEDS_ROLLUP_BOOST,
+    "--start-block $NUMBER:$HASH --jwt-secret-path jwt.hex --host $ADDRESS": NEEDS_ROLLUP_BOOST,
     'flashblocks audit --stream "$STREAM_URL" --rpc "$RPC_URL" --key-file KEY --tps 10 '
     '--fault "docker kill sequencer-0" --recover "docker start sequencer-0" --count 10 --report out.html': (
         "needs Docker; see tests/cli/test_audit_drill.py"
