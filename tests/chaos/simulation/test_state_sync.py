@@ -30,7 +30,7 @@ def test_group_and_rpc_node_sync_while_the_chain_grows(seed, upstream_share, mon
     synced = []
 
     def install_pivot(storage, *arguments):
-        synced.append(storage.store.directory.parent.parent.name)
+        synced.append(storage.store.directory.parent.name)
         return sync_pivot.install_pivot(storage, *arguments)
 
     monkeypatch.setattr(state_sync, "install_pivot", install_pivot)

@@ -77,5 +77,6 @@ def test_flashblock_that_cannot_be_executed_is_withdrawn(fleet, is_leader_killed
 
     parts = ClusterParts(overrides=((UpstreamRollupBoost, "_on_frame", spoil_once),))
     kill = FaultPlan(3.5, faults.CRASH, LEADER, "conductor", 1.0, 0.0)
-    run = simulate(*[kill] * is_leader_killed, fleet=fleet, parts=parts)
-    assert spoiled and len(rewinds(run)) == 1
+    runs = (simulate(*[kill] * is_leader_killed, fleet=fleet, seed=seed, parts=parts) for seed in range(10))
+    run = next(each for each in runs if spoiled)  # in a mixed fleet, the leader may have our rollup-boost
+    assert len(rewinds(run)) == 1
