@@ -202,12 +202,16 @@ async def test_reads_and_filters_agree_while_a_block_becomes_the_head(
     sealed = await sequencer.seal()
     sequencer.start_block()
     await until(paused.is_set, "the block is being sealed")
-    receipt = await rpc["eth_getTransactionReceipt"](data(keccak256(TRANSFER_TX)))
-    polls = [rpc["eth_getFilterChanges"](name) for name in (logs, blocks)]
-    in_flight = asyncio.gather(*polls, rpc["eth_blockNumber"](), rpc["eth_newBlockFilter"]())
-    await asyncio.sleep(0)  # every call runs until it waits
+
+    async def read_after_receipt() -> list[Any]:
+        receipt = await rpc["eth_getTransactionReceipt"](data(keccak256(TRANSFER_TX)))
+        polls = [rpc["eth_getFilterChanges"](name) for name in (logs, blocks)]
+        return [receipt, *await asyncio.gather(*polls, rpc["eth_blockNumber"](), rpc["eth_newBlockFilter"]())]
+
+    in_flight = asyncio.create_task(read_after_receipt())
+    await asyncio.wait([in_flight], timeout=0.1)  # every call runs until it waits
     resumed.set()
-    (log,), (block_hash,), number, later_filter = await in_flight
+    receipt, (log,), (block_hash,), number, later_filter = await in_flight
     assert receipt["blockHash"] == log["blockHash"] == block_hash == data(sealed.header.hash)
     assert number == "0x1"
     assert await rpc["eth_getFilterChanges"](later_filter) == [], "a new filter reports only later blocks"

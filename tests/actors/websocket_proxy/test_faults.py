@@ -27,7 +27,7 @@ async def publish(cluster):
     ],
 )
 async def test_fault_changes_what_one_subscriber_receives(fault, expected):
-    async with ProxyHarness() as cluster, connect(f"{cluster.url}?faults={fault}&rate=1") as client:
+    async with ProxyHarness() as cluster, connect(f"{cluster.url}?faults={fault}&rate=1", max_queue=None) as client:
         await publish(cluster)
         assert [position_of(await client.recv()) for _ in expected] == expected
 
