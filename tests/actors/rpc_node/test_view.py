@@ -10,6 +10,7 @@ import pytest
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import call_batch
 from flashblocks.actors.rpc_node.actor import RpcNode
+from flashblocks.actors.rpc_node.local_chain import LocalChain
 from flashblocks.chaos.clients.erc20 import DEPLOY_GAS, deployment_code, transfer_calldata
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.primitives.signing import sign_transaction
@@ -196,22 +197,19 @@ async def test_reads_and_filters_agree_while_a_block_becomes_the_head(
         resumed.wait(WAIT_S_MAX)
         return result
 
+    monkeypatch.setattr(LocalChain, "_is_idle", False)  # or a brief step would run on the event loop, and pause that
     monkeypatch.setattr(node.follower.chain, paused_after, step_and_pause)
     sequencer.start_block()
     sequencer.publish_flashblock(DEPLOY_TX, TRANSFER_TX)
     sealed = await sequencer.seal()
     sequencer.start_block()
     await until(paused.is_set, "the block is being sealed")
-
-    async def read_after_receipt() -> list[Any]:
-        receipt = await rpc["eth_getTransactionReceipt"](data(keccak256(TRANSFER_TX)))
-        polls = [rpc["eth_getFilterChanges"](name) for name in (logs, blocks)]
-        return [receipt, *await asyncio.gather(*polls, rpc["eth_blockNumber"](), rpc["eth_newBlockFilter"]())]
-
-    in_flight = asyncio.create_task(read_after_receipt())
-    await asyncio.wait([in_flight], timeout=0.1)  # every call runs until it waits
+    receipt = await rpc["eth_getTransactionReceipt"](data(keccak256(TRANSFER_TX)))
+    polls = [rpc["eth_getFilterChanges"](name) for name in (logs, blocks)]
+    in_flight = asyncio.gather(*polls, rpc["eth_blockNumber"](), rpc["eth_newBlockFilter"]())
+    await asyncio.sleep(0)  # every call runs until it waits
     resumed.set()
-    receipt, (log,), (block_hash,), number, later_filter = await in_flight
+    (log,), (block_hash,), number, later_filter = await in_flight
     assert receipt["blockHash"] == log["blockHash"] == block_hash == data(sealed.header.hash)
     assert number == "0x1"
     assert await rpc["eth_getFilterChanges"](later_filter) == [], "a new filter reports only later blocks"

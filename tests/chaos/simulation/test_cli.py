@@ -49,6 +49,7 @@ def test_faults_replace_those_of_a_mutant():
     assert Selection(mutant="careless-seal", kinds=("clock",)).options_for(0).kinds == ("clock",)
 
 
+@pytest.mark.extended
 def test_replay_hint_repeats_the_options_that_determine_the_run(capsys):
     options = "--faults unlink --mutant careless-seal"
     assert app(["simulate", "--seeds", "1", *options.split()]) == 1

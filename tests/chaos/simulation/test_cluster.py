@@ -78,6 +78,7 @@ def test_a_healthy_cluster_streams_every_flashblock_of_every_block():
     assert all(sizes[number] == 11 for number in whole), "index 0 and ten flashblocks of 200 ms"
 
 
+@pytest.mark.extended
 def test_fork_activation_block_is_not_streamed_and_causes_no_failover():
     run = simulate(1, SimulationOptions(shape=ClusterShape(5, 2, 200, -110, 6.0, 0), schedule=(), fork_s=4))
     assert run.passed and run.leaders == 1, "a leader that has nothing to stream is not stuck"
@@ -90,6 +91,7 @@ def test_fork_activation_block_is_not_streamed_and_causes_no_failover():
     assert streamed[3] < 4.5, "the next block is streamed from its beginning"
 
 
+@pytest.mark.extended
 def test_upgrade_to_200_ms_blocks_causes_no_failover():
     shape = ClusterShape(3, 2, 200, -110, 3.0, 0)
     run = simulate(2, SimulationOptions(shape=shape, schedule=(), single_flashblock_from=GENESIS_TIME_S + 4))
