@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 import structlog
 
+from flashblocks.actors.ingress import admission
 from flashblocks.actors.ingress.actor import Ingress, Settings
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
 from flashblocks.actors.links.websocket.frame_server import FrameServer
@@ -233,8 +234,13 @@ async def test_claimed_sender_is_trusted_only_with_jwt_secret(
 
 @pytest.mark.parametrize(("has_secret", "is_executable"), [(True, True), (True, False), (False, True)])
 async def test_account_is_fetched_unless_a_trusted_rpc_node_has_checked_it(
-    clients: list[FakeExecutionClient], tmp_path: Path, has_secret: bool, is_executable: bool
+    clients: list[FakeExecutionClient],
+    tmp_path: Path,
+    has_secret: bool,
+    is_executable: bool,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
+    monkeypatch.setattr(admission, "FIRST_RESPONSE_S_MAX", 60.0)  # after that, the ingress accepts without a pool
     (tmp_path / "jwt").write_text("11" * 32)
     urls = [client.server.url for client in clients]
     ingress = Ingress(Settings(name="ingress-0", port=0, target_urls=urls, jwt_secret_path=str(tmp_path / "jwt")), LOG)
