@@ -39,7 +39,9 @@ def call(url, method, *params):
     body = json.dumps({"jsonrpc": "2.0", "id": 1, "method": method, "params": params}).encode()
     request = urllib.request.Request(url, body, {"Content-Type": "application/json"})
     with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=60) as response:
-        return json.load(response)["result"]
+        reply = json.load(response)
+    assert "error" not in reply, reply["error"]
+    return reply["result"]
 
 
 def wait_for_status(condition):

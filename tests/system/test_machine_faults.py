@@ -2,7 +2,6 @@
 
 import json
 import os
-import re
 import resource
 import signal
 import tempfile
@@ -30,6 +29,19 @@ if "flashblocks.actors.cluster.fork_server" in sys.orig_argv:
 
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     precompiles.p256_verify = lambda data: {fault}
+"""
+SMALL_WASM_MEMORY = """
+import sys
+
+if "flashblocks.actors.cluster.fork_server" in sys.orig_argv:
+    import wasmtime
+
+    class SmallStore(wasmtime.Store):
+        def __init__(self, engine):
+            super().__init__(engine)
+            self.set_limits(memory_size=8 << 20)
+
+    wasmtime.Store = SmallStore
 """
 POLICY_WITHOUT_ED25519 = """
 openssl_conf = init
@@ -88,21 +100,16 @@ def test_transaction_that_crashes_a_builder_twice_is_dropped(tmp_path, monkeypat
 
 
 @pytest.mark.extended
-def test_trap_in_revm_falls_back_and_a_crash_is_still_reported(tmp_path):
-    def call_code(source):
-        overrides = {CONTRACT: {"code": "0x" + assemble(source).hex()}}
-        return call(url, "eth_call", {"to": CONTRACT}, "latest", overrides)
-
-    with cluster(tmp_path, "--groups", 1, "--proxies", 1) as (endpoints, _):
+def test_trap_in_revm_falls_back_and_a_crash_is_still_reported(tmp_path, monkeypatch):
+    (tmp_path / "sitecustomize.py").write_text(SMALL_WASM_MEMORY)
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path))
+    with cluster(tmp_path / "data", "--groups", 1, "--proxies", 1) as (endpoints, _):
         url = endpoints["rpc"]["http"]
         pid = endpoints["rpc_nodes"][0]["pid"]
-        call(url, "debug_traceCall", {"to": CONTRACT}, "latest")  # loads the interpreter
-        call_code("stop")
-        used = int(re.search(r"VmData:\s*(\d+)", Path(f"/proc/{pid}/status").read_text())[1]) << 10
-        # revm keeps doubling its buffer, needs 15 MB, and traps when its memory cannot grow. Python needs 6 MB.
-        resource.prlimit(pid, resource.RLIMIT_DATA, (used + (10 << 20), resource.RLIM_INFINITY))
+        # revm keeps doubling its buffer, needs 15 MB, and traps when its memory cannot grow.
         writes = " ".join(f"7 {at} mstore" for at in (1_000_000, 2_000_000, 3_000_000, 4_000_000, 4_000_256))
-        assert int(call_code(f"{writes} 32 4000000 return"), 16) == 7
+        overrides = {CONTRACT: {"code": "0x" + assemble(f"{writes} 32 4000000 return").hex()}}
+        assert int(call(url, "eth_call", {"to": CONTRACT}, "latest", overrides), 16) == 7
         assert "unreachable" in logged(endpoints, "wasm EVM failed")[0]["error"]
         resource.prlimit(pid, resource.RLIMIT_CORE, (0, 0))
         os.kill(pid, signal.SIGSEGV)
