@@ -10,6 +10,7 @@ from tests.docs.pages import ROOT, examples
 from tests.hosts.deployment import EDGE, HEAD, HOSTS, OPERATOR, SEQUENCERS, SOURCES, SPARE, Deployment
 from tests.hosts.machines import Machines
 from tests.hosts.test_with_a_spare_host import wait_for_ray
+from tests.system.test_data_directory import call
 
 pytestmark = [pytest.mark.hosts, pytest.mark.timeout(1800)]
 
@@ -18,37 +19,47 @@ COMMAND_S_MAX = 600.0
 REPLACED = SEQUENCERS[2]
 EXAMPLE_HOSTS = {"192.0.2.13": REPLACED, "192.0.2.16": SPARE}
 WORKERS_AFTER_REPLACEMENT = (*(name for name in SEQUENCERS if name != REPLACED), SPARE, EDGE)
-HOSTS_BY_COMMENT = {
-    "": (OPERATOR,),
-    "on your machine, from the new source tree": (OPERATOR,),
-    "on the head": (HEAD,),
-    "on each host once updated, head first": (HEAD, *WORKERS_AFTER_REPLACEMENT),
-}
+NEW_HEAD = "new-head"
 
 
-def run(machines: Machines, line: str) -> None:
+def run(machines: Machines, line: str, head: str) -> None:
     """Run a line on the hosts that its comment names."""
+    hosts_by_comment = {
+        "": (OPERATOR,),
+        "on your machine, from the new source tree": (OPERATOR,),
+        "on the head": (head,),
+        "on each worker": WORKERS_AFTER_REPLACEMENT,
+        "on each host once updated, head first": (head, *WORKERS_AFTER_REPLACEMENT),
+    }
     for address, name in EXAMPLE_HOSTS.items():
         line = line.replace(address, machines.address(name))
-    for name in HOSTS_BY_COMMENT[line.partition(" # ")[2]]:
+    for name in hosts_by_comment[line.partition(" # ")[2]]:
         started = time.monotonic()
         script = f"cd {SOURCES} && {line}" if name == OPERATOR else line
         done = machines[name].run("bash", "-c", script, timeout_s=COMMAND_S_MAX)
         print(f"{name}$ {line}  ({time.monotonic() - started:.0f} s)\n{done.stdout}")
 
 
-def test_page_deploys_replaces_a_host_and_upgrades() -> None:
+def test_page_deploys_replaces_a_host_and_the_head_and_upgrades() -> None:
     commands = [each for page in PAGES for each in examples(ROOT / "docs" / page)]
-    with Machines(HOSTS) as machines:
+    with Machines((*HOSTS, NEW_HEAD)) as machines:
         for machine in machines:  # a host's root file system is read-only
             machine.run("sh", "-c", "mount -t tmpfs tmpfs /var/lib && install -d -m 700 /var/lib/flashblocks")
         deployment = Deployment(machines)
         deployment.copy_sources()
+        url = f"http://{machines.address(EDGE)}:8545"
+        head = HEAD
         for command, following in zip(commands, [*commands[1:], None], strict=True):
             if following is not None and following.key == "ray exec cluster.yaml 'flashblocks ray restart'":
                 machines[REPLACED].kill()
                 deployment.edit_address(machines.address(REPLACED), machines.address(SPARE))
             if "replace-host" in command.key:
                 asyncio.run(wait_for_ray(machines[SPARE]))
-            run(machines, command.text)
-        assert first_transactions(f"http://{machines.address(EDGE)}:8545", count=5)["transfers"] == 5
+            if command.key == "flashblocks ray stop":
+                machines[HEAD].kill()
+                deployment.edit_address(machines.address(HEAD), machines.address(NEW_HEAD))
+                head = NEW_HEAD
+                sealed = call(url, "eth_getBlockByNumber", "latest", False)
+            run(machines, command.text, head)
+        assert first_transactions(url, count=5)["transfers"] == 5
+        assert call(url, "eth_getBlockByNumber", sealed["number"], False)["hash"] == sealed["hash"]
