@@ -1,4 +1,4 @@
-"""``flashblocks restore DEST --data-dir DIR``: make a data directory from a backup."""
+"""``flashblocks restore BACKUP --data-dir DIR``: make a data directory from a backup."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from flashblocks.cli.output import INTERRUPTED_STATUS, CommandError, print_json,
 
 def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
     """Add the options of ``flashblocks restore`` to *parser*."""
-    parser.add_argument("backup", metavar="DEST", type=Path, help="a directory that 'flashblocks backup' wrote")
+    parser.add_argument("backup", metavar="BACKUP", type=Path, help="a directory that 'flashblocks backup' wrote")
     parser.add_argument(
         "--data-dir", metavar="DIR", type=Path, required=True, help="a new or empty directory, for 'up --data-dir'"
     )

@@ -52,6 +52,7 @@ EXEMPT = {
     "ray exec cluster.yaml 'flashblocks replace-host --address auto 192.0.2.13 192.0.2.16'": NEEDS_HOSTS,
     "flashblocks down --address auto": NEEDS_HOSTS,
     "flashblocks ray restart": NEEDS_HOSTS,
+    "flashblocks ray stop": NEEDS_HOSTS,
     "flashblocks up --address auto --wait 300 --detach --data-dir /var/lib/flashblocks": NEEDS_HOSTS,
 }
 """The examples that are not run, with the reason."""
@@ -146,7 +147,7 @@ PREPARATIONS: dict[tuple[str, str], Callable[[Terminal], None]] = {
 PROGRAM_FILES = {
     '@drill(expect="unnoticed")': "my_drills.py",
     "def test_a_preconfirmation_survives_the_leader(flashblocks):": "test_failover.py",
-    "def test_my_app_retries(flashblocks):": "test_retries.py",
+    "def test_my_app_reports_a_rate_limit(flashblocks):": "test_rate_limit.py",
 }
 
 
