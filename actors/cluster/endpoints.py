@@ -36,7 +36,7 @@ class Process(Addresses, frozen=True, kw_only=True):
     host: str = ""  # empty on a single machine
     pid: int = msgspec.field(default_factory=int)  # 0 while there is no process
     restarts: int = msgspec.field(default_factory=int)
-    planned_restarts: int = msgspec.field(default_factory=int)
+    planned_restarts: int | None = None  # None if release 0.2.0 supervises the cluster, even after a rollout
     out_of_memory_kills: int = msgspec.field(default_factory=int)
 
     @property
@@ -46,8 +46,8 @@ class Process(Addresses, frozen=True, kw_only=True):
 
     @property
     def unplanned_restarts(self) -> int:
-        """How often the component was restarted after it crashed or was killed."""
-        return self.restarts - self.planned_restarts
+        """How often the component was restarted, other than by a known operation."""
+        return self.restarts - (self.planned_restarts or 0)
 
 
 class Group(msgspec.Struct, frozen=True):

@@ -29,7 +29,8 @@ def seen_flashblock(number: int, index: int, *, at: float, transactions: int = 0
 
 
 def entry(status: dict[str, Any] | None, restarts: int = 0, **counts: int) -> dict[str, Any]:
-    return {"status": status, "restarts": restarts, **counts, **dict.fromkeys(("http", "rpc", "debug"), "http://h:1")}
+    counts = {"restarts": restarts, "planned_restarts": 0, **counts}
+    return {"status": status, **counts, **dict.fromkeys(("http", "rpc", "debug"), "http://h:1")}
 
 
 def snapshot() -> dict[str, Any]:
@@ -98,6 +99,13 @@ def test_only_unplanned_restarts_are_reported() -> None:
         "sequencer-1/builder: restarted once after the kernel killed it for lack of memory",
     ]
     assert status_line(make_snapshot(cluster), StreamView(), 0).endswith("restarts 3")
+
+
+def test_restarts_are_not_blamed_on_a_crash_if_an_earlier_release_counted_them() -> None:
+    cluster = snapshot()
+    cluster["groups"][0]["actors"] = {"conductor": entry({}, 1)}
+    del cluster["groups"][0]["actors"]["conductor"]["planned_restarts"]
+    assert describe_problems(make_snapshot(cluster)) == ["sequencer-0: restarted once after a crash, kill or rollout"]
 
 
 def test_the_live_view_counts_user_transactions_and_gaps() -> None:
