@@ -10,6 +10,7 @@ from flashblocks.actors.links.deadlines import Deadlines
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import call_batch
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
+from flashblocks.actors.links.websocket.transaction_link import OutgoingTransaction
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.ingress.actions import PoolResult
 from flashblocks.ingress.rejections import Rejection
@@ -106,7 +107,7 @@ class PoolTarget:
 
     async def _forward_over_link(self, transactions: Sequence[Transaction]) -> dict[bytes, PoolResult]:
         try:
-            response = self._link.forward([(tx.raw, tx.sender, "", True) for tx in transactions])
+            response = self._link.forward([OutgoingTransaction(tx.raw, tx.sender, traced=True) for tx in transactions])
             outcomes = await self._deadlines.wait(response, self._now() + LINK_RESPONSE_S_MAX)
         except TimeoutError:
             await self._link.reconnect()

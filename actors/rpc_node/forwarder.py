@@ -12,6 +12,7 @@ from flashblocks.actors.links.deadlines import Deadlines
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import ExecutionPeers
 from flashblocks.actors.links.platform import Platform
+from flashblocks.actors.links.websocket.transaction_link import OutgoingTransaction
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.rpc_node.sent_transactions import SentTransactions
 from flashblocks.tracing.context import transaction_root
@@ -122,8 +123,14 @@ class TransactionForwarder:
             await ingress.call("eth_sendRawTransaction", data(transaction.raw), headers=headers)
             return
         try:
-            is_executable = self._is_executable(transaction)
-            response = link.forward([(transaction.raw, transaction.sender, client_ip, True, is_executable)])
+            outgoing = OutgoingTransaction(
+                transaction.raw,
+                transaction.sender,
+                client_ip,
+                traced=True,
+                is_executable=self._is_executable(transaction),
+            )
+            response = link.forward([outgoing])
             (outcome,) = await self._deadlines.wait(response, self._now() + LINK_RESPONSE_S_MAX)
         except TimeoutError:
             raise RpcNoResponse(f"{ingress.url}: no response") from None
@@ -140,7 +147,7 @@ class TransactionForwarder:
     async def _forward_bypassed(self, url: str, transactions: Sequence[Transaction]) -> None:
         for transaction in transactions:
             try:
-                await self._links[url].forward([(transaction.raw, transaction.sender, "", True)])
+                await self._links[url].forward([OutgoingTransaction(transaction.raw, transaction.sender, traced=True)])
             except RpcNoResponse:
                 self._bypassed[transaction.hash] = transaction
 

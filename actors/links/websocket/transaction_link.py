@@ -13,6 +13,7 @@ import asyncio
 import itertools
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import NamedTuple
 
 import aiohttp
 from aiohttp import WSCloseCode, WSMsgType, web
@@ -46,9 +47,6 @@ IN_FLIGHT_MAX = 8_192  # unacknowledged transactions per link, enforced at both 
 PLACEHOLDER_OUTCOME = ForwardResult(0)
 BUSY_MESSAGE = f"busy: {IN_FLIGHT_MAX} transactions are already in flight on this link"
 
-OutgoingTransaction = tuple[bytes, bytes, str, bool] | tuple[bytes, bytes, str, bool, bool]
-"""The fields of a `ForwardedTransaction` after its number."""
-
 BatchHandler = Callable[
     [tuple[ForwardedTransaction, ...], bool, Callable[[Sequence[ForwardResult]], None]], Awaitable[None]
 ]
@@ -56,6 +54,16 @@ BatchHandler = Callable[
 
 The handler reports at most one outcome per transaction, and returns once it has started on all of them, in order.
 """
+
+
+class OutgoingTransaction(NamedTuple):
+    """The fields of a `ForwardedTransaction` after its number, which the link assigns."""
+
+    raw: bytes
+    sender: bytes
+    client_address: str = ""
+    traced: bool = False
+    is_executable: bool = False
 
 
 class _PendingBatch:

@@ -23,7 +23,7 @@ SECRET = secrets.token_bytes(32)
 
 
 def outgoing(raw: bytes = b"raw") -> OutgoingTransaction:
-    return raw, b"\x11" * 20, "", False
+    return OutgoingTransaction(raw, b"\x11" * 20)
 
 
 class Receiver:
