@@ -80,11 +80,9 @@ class RpcAccounts:
         needed = max(intrinsic_and_floor_gas(fields.get("data", b""), fields.get("to") is None, (), 0))
         if fields["gas_limit"] < needed:
             raise RpcError(SERVER_ERROR, f"intrinsic gas too low: gas {fields['gas_limit']}, minimum needed {needed}")
-        balance = to_int(await self._reads.balance(data(filled.sender), "pending"))
-        if balance < fields.get("value", 0):
-            text = (
-                f"insufficient funds for transfer: address {data(filled.sender)} have {balance} want {fields['value']}"
-            )
+        value = fields.get("value", 0)
+        if value and (balance := to_int(await self._reads.balance(data(filled.sender), "pending"))) < value:
+            text = f"insufficient funds for transfer: address {data(filled.sender)} have {balance} want {value}"
             raise RpcError(SERVER_ERROR, text)
 
     async def send_impersonated(self, filled: FilledTransaction, timestamp: int = 0) -> str:
