@@ -37,7 +37,7 @@ def run_example(name, url, key):
     [
         ("swap", "stale-state", "the swap failed|execution reverted"),
         ("indexer", "lagging-node", "never indexed"),
-        ("sender", "lost-response", "paid 3 times"),
+        ("sender", "lost-response", "paid 2 times|paid 3 times"),  # the last one may not be preconfirmed yet
     ],
 )
 def test_naive_program_fails_under_its_fault_and_its_twin_does_not(flashblocks, program, fault, failure):

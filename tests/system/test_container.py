@@ -67,7 +67,7 @@ def test_container_serves_its_neighbour_and_stops_on_sigterm() -> None:
             try:
                 assert engine.stdout is not None
                 output = ""
-                while "after the command" not in output and (line := engine.stdout.readline()):
+                while "development methods" not in output and (line := engine.stdout.readline()):
                     output += line
                 assert "WARNING: development methods are on for anyone" in output, output
                 init = descendants(engine.pid)[0]
