@@ -93,7 +93,7 @@ def stores(tmp_path: Path):
         return made[0]
 
     yield make
-    for model in made[0].models:
+    for model in (model for each in made for model in each.models):
         model.storage.close()
     assert not backup_source._readers
 
