@@ -15,7 +15,6 @@ import sys
 import time
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import closing, contextmanager
-from functools import partial
 from pathlib import Path
 
 import msgspec
@@ -24,9 +23,11 @@ from flashblocks.actors.cluster import reaper
 from flashblocks.actors.cluster.jaeger import JAEGER, choose_jaeger_ports
 from flashblocks.actors.cluster.placement import LOOPBACK
 from flashblocks.actors.cluster.plan import ClusterOptions, ComponentPlan, OptionsError, build_plan
+from flashblocks.actors.cluster.port_reservation import is_reserved, try_reserve
 from flashblocks.actors.cluster.ports import (
     RPC_PORT,
     ClusterPorts,
+    NoFreePorts,
     can_listen,
     choose_ports,
     cluster_ports,
@@ -72,6 +73,7 @@ DETACH_MESSAGE = b"detach"
 STOP_S_MAX = 20.0
 KILL_S_MAX = 10.0
 STOP_POLL_S = 0.05
+PORT_CHOICES_MAX = 32  # more than there are blocks of ports
 
 
 class LaunchSpec(msgspec.Struct, frozen=True, kw_only=True):
@@ -154,6 +156,7 @@ def start(
     if options.dashboard and (remedy := missing_dashboard_extra()):
         raise OptionsError(remedy)
     data_lock = None if data_dir is None else lock_data_directory(data_dir)
+    held = [] if data_lock is None else [data_lock]  # the reaper inherits these descriptors
     try:
         stored = read_stored_cluster(data_dir, wants_dev_chain=options.rewindable) if data_dir else StoredCluster()
         if custom is not None and is_dev_genesis(custom.genesis):
@@ -166,7 +169,10 @@ def start(
         data = (data_dir or claim.directory.temporary_data).absolute()
         try:
             check_disk_space(data, claim.directory.path)
-            ports = _reserve_ports(claim, options, data, temporary)
+            with ports_lock():
+                ports, reservation = _reserve_ports(options)
+                held += reservation
+                write_state(claim, data, temporary, ports.all_ports())
             notes = [*notes, *describe_moved_ports(options, ports)]
             plan = build_plan(options, ports, data)
             if install_chain is not None:
@@ -175,40 +181,47 @@ def start(
                 prepare_data_directory(data, options, int(command_at), custom, progress)
             spec = LaunchSpec(options=options, plan=plan, data_dir=str(data), command_at=command_at, ports=ports)
             make_directory(data)
-            if data_lock is None and not temporary:
-                data_lock = lock_data_directory(data)
+            if data_lock is None and not temporary and (data_lock := lock_data_directory(data)) is not None:
+                held.append(data_lock)
             write_file(data / SIZE_FILE, encode_size(options))
             with closing(ProgressWriter(claim.directory.progress, command_at)) as events:
                 for note in notes:
                     events.emit(NOTE_EVENT, text=note)
-            return launch(claim, spec, [] if temporary else [data / ENDPOINTS_FILE], data_lock)
+            return launch(claim, spec, [] if temporary else [data / ENDPOINTS_FILE], held)
         except BaseException:
             claim.directory.remove()
             raise
         finally:
             claim.release()
     finally:
-        if data_lock is not None:
-            os.close(data_lock)
+        for descriptor in held:
+            os.close(descriptor)
 
 
-def _reserve_ports(claim: NameClaim, options: ClusterOptions, data_dir: Path, temporary: bool) -> ClusterPorts:
-    """Choose free ports and record them in ``state.json`` before another starter can choose the same."""
-    with ports_lock():
-        reserved = ports_of_running_clusters()
-        ports = choose_ports(
-            **options.counts,
-            standard_first=options.is_default,
-            reserved=reserved,
-            is_free=partial(is_port_free, options.host),
-            rpc_port=options.rpc_port,
-        )
-        if options.jaeger:
-            taken = {*reserved, *ports.all_ports(), *(() if options.is_default else standard_ports())}
-            jaeger = choose_jaeger_ports(taken, lambda port: can_listen(LOOPBACK, port))
-            ports = msgspec.structs.replace(ports, jaeger=jaeger)
-        write_state(claim, data_dir, temporary, ports.all_ports())
-    return ports
+def _reserve_ports(options: ClusterOptions) -> tuple[ClusterPorts, list[int]]:
+    """Choose and reserve free ports, and return them with the descriptors that hold the reservation."""
+    for _ in range(PORT_CHOICES_MAX):
+        ports = _choose_ports(options)
+        if (reservation := try_reserve(ports.all_ports())) is not None:
+            return ports, reservation
+    raise NoFreePorts(f"other clusters took the chosen ports {PORT_CHOICES_MAX} times; start fewer clusters at once")
+
+
+def _choose_ports(options: ClusterOptions) -> ClusterPorts:
+    # Only state.json names the ports of an earlier release's cluster, and those that `scale` has added.
+    reserved = ports_of_running_clusters()
+    ports = choose_ports(
+        **options.counts,
+        standard_first=options.is_default,
+        reserved=reserved,
+        is_free=lambda port: not is_reserved(port) and is_port_free(options.host, port),
+        rpc_port=options.rpc_port,
+    )
+    if not options.jaeger:
+        return ports
+    taken = {*reserved, *ports.all_ports(), *(() if options.is_default else standard_ports())}
+    jaeger = choose_jaeger_ports(taken, lambda port: not is_reserved(port) and can_listen(LOOPBACK, port))
+    return msgspec.structs.replace(ports, jaeger=jaeger)
 
 
 def describe_moved_ports(options: ClusterOptions, ports: ClusterPorts) -> list[str]:
@@ -256,13 +269,13 @@ def write_state(claim: NameClaim, data_dir: Path, temporary: bool, ports: Sequen
 
 
 def launch(
-    claim: NameClaim, spec: LaunchSpec, remove_at_exit: Sequence[Path] = (), data_lock: int | None = None
+    claim: NameClaim, spec: LaunchSpec, remove_at_exit: Sequence[Path] = (), held: Sequence[int] = ()
 ) -> LocalClusterHandle:
     """Start the reaper, which starts the supervisor. ``state.json`` must already be written.
 
     Args:
         remove_at_exit: Paths that the reaper removes in addition to the run directory.
-        data_lock: Descriptor of the data directory's lock, which the reaper keeps open.
+        held: Descriptors that the reaper keeps open: the data directory's lock and the reservation of the ports.
     """
     directory = claim.directory
     directory.options.write_bytes(msgspec.json.encode(spec))
@@ -291,7 +304,7 @@ def launch(
             stdout=log,
             stderr=log,
             start_new_session=True,
-            pass_fds=(claim.descriptor, read_end, *(() if data_lock is None else (data_lock,))),
+            pass_fds=(claim.descriptor, read_end, *held),
         )
     os.close(read_end)
     return LocalClusterHandle(directory, process, write_end)
@@ -334,7 +347,7 @@ def _signal_supervisor(directory: RunDirectory, number: signal.Signals) -> bool:
 
 @contextmanager
 def ports_lock() -> Iterator[None]:
-    """Serialize port selection across starters. The lock is on the run root itself, so no file is left."""
+    """Serialize this user's changes to the ports in ``state.json``. The lock is on the run root, so no file is left."""
     descriptor = os.open(run_root(), os.O_RDONLY | os.O_DIRECTORY)
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX)

@@ -1,7 +1,9 @@
 """A shared cluster for the system tests, started with the real command on real Ray."""
 
 import json
+import tempfile
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
@@ -10,8 +12,20 @@ from tests.system.command_line import NAME, Cluster, flashblocks
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Run the system tests last: their cluster lives until the session ends, so tests that start their own go first."""
-    items.sort(key=lambda item: item.nodeid.startswith("tests/system/"))
+    """Run the tests that share a cluster last: it lives until the session ends, and would slow down the others."""
+
+    def rank(item: pytest.Item) -> tuple[bool, bool]:
+        fixtures = getattr(item, "fixturenames", ())
+        return item.nodeid.startswith("tests/system/") and "cluster" in fixtures, "flashblocks" in fixtures
+
+    items.sort(key=rank)
+
+
+@pytest.fixture
+def private_run_root() -> Iterator[Path]:
+    """Yield a run root in which no other test has a cluster. It is short enough for Ray's socket paths."""
+    with tempfile.TemporaryDirectory(prefix="fb-", dir="/tmp") as directory:
+        yield Path(directory)
 
 
 @pytest.fixture(scope="session")

@@ -1,11 +1,14 @@
-"""The ports that a cluster, Ray included, opens on a machine with a default route."""
+"""The ports that a cluster, Ray included, opens on a machine with a default route, and next to another cluster."""
 
+import json
 import re
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.system.command_line import FLASHBLOCKS
-from tests.system.namespaces import machine_and_neighbour
+from flashblocks.actors.cluster.run_directory import ROOT_VARIABLE
+from tests.system.command_line import FLASHBLOCKS, flashblocks
+from tests.system.namespaces import loopback_only, machine_and_neighbour
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
@@ -23,3 +26,21 @@ def test_only_documented_ports_listen_beyond_loopback(options: tuple[str, ...], 
             assert machine.exposed_ports() == {port + offset for port in exposed}
         finally:
             machine.run(FLASHBLOCKS, "down", "--name", "listens", check=False)
+
+
+@pytest.mark.parametrize("name", ["default", "named"])
+def test_clusters_of_two_run_roots_that_start_together_get_different_ports(name, private_run_root):
+    roots = [private_run_root / each for each in "ab"]  # as two users have
+    options = ("--detach", "--json", "--no-page", "--groups", "1", "--proxies", "1")
+
+    def run(root, *words):
+        return machine.run("env", f"{ROOT_VARIABLE}={root}", FLASHBLOCKS, *words, "--name", name)
+
+    with loopback_only() as machine:
+        try:
+            with ThreadPoolExecutor() as threads:
+                started = list(threads.map(lambda root: json.loads(run(root, "up", *options)), roots))
+        finally:
+            for root in roots:
+                flashblocks("down", "--name", name, root=root, check=False)
+    assert started[0]["rpc"]["http"] != started[1]["rpc"]["http"]
