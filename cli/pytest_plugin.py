@@ -42,6 +42,15 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addini("flashblocks_up", f"options for `flashblocks up`, which add to the test chain's {UP_DEFAULT}")
 
 
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:
+    """Say which defaults `flashblocks_up` was added to. A warning would fail the suites that treat those as errors."""
+    configured = config.getini("flashblocks_up")
+    if configured and up_arguments(configured) != shlex.split(configured):
+        terminalreporter.write_line(
+            f"flashblocks_up was added to {UP_DEFAULT}; with --dev=false or --dev in it, only its own options apply"
+        )
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_call(item: pytest.Item) -> Iterator[None]:
     """Undo the faults that a test leaves behind, before its fixtures are torn down."""
@@ -107,7 +116,7 @@ def _chooses_kind_of_chain(words: list[str]) -> bool:
     except (SystemExit, CommandError):
         return False  # `up` reports the mistake
     return bool(
-        options.rewindable
+        options.rewindable is not None
         or options.no_dev_methods
         or options.keep_blocks
         or options.address

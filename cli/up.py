@@ -22,6 +22,7 @@ from flashblocks.actors.cluster.plan import GENESIS_FILE, ClusterOptions, Option
 from flashblocks.actors.cluster.ports import INSTANCE_STEP, RPC_PORT, NoFreePorts
 from flashblocks.actors.cluster.run_directory import AlreadyRunning
 from flashblocks.actors.cluster.storage.data_directory import ChainMismatch, CustomGenesis, read_custom_genesis
+from flashblocks.actors.cluster.storage.own_files import own_paths
 from flashblocks.actors.cluster.storage.preflight import DirectoryInUse
 from flashblocks.actors.cluster.storage.stored_cluster import undo_first_start
 from flashblocks.actors.component.aliases import RAFT_ALWAYS_SYNCS, parse_duration_s
@@ -56,7 +57,7 @@ SNAPSHOT_INTERVAL_S = 1.0
 DRAW_INTERVAL_S = 0.2
 STATUS_LINE_INTERVAL_S = 5.0
 LIVE_ROWS_MIN = 2
-STORED_FIELDS = ("groups", "proxies", "rpc_nodes", "ingresses", "keep_blocks")
+STORED_FIELDS = ("groups", "proxies", "rpc_nodes", "ingresses", "keep_blocks", "rewindable")
 """The options whose default is what the data directory has stored."""
 EXTERNAL_BINARY_HELP = {
     "op-node": "op-node binary or command to run, or the URL of a running op-node",
@@ -202,9 +203,12 @@ def _add_chain_options(group: argparse._ArgumentGroup, defaults: ClusterOptions)
         "--dev",
         "--rewindable",
         dest="rewindable",
-        action="store_true",
+        type=_parse_boolean,
+        nargs="?",
+        const=True,
+        metavar="false",
         help="run a development chain, with anvil's test methods for snapshots, mining, time and state; "
-        "--data-dir remembers it",
+        "--dev=false runs a stored one without them (default: as before in --data-dir, else false)",
     )
     group.add_argument(
         "--keep-blocks",
@@ -298,6 +302,13 @@ def _parse_upgrade(text: str) -> tuple[str, int]:
         return fork, round(time.time() + parse_duration_s(after, "s"))
     except ValueError as error:
         raise argparse.ArgumentTypeError(str(error)) from None
+
+
+def _parse_boolean(text: str) -> bool:
+    try:
+        return msgspec.convert(text, bool, strict=False)
+    except msgspec.ValidationError:
+        raise argparse.ArgumentTypeError(f"expected true or false, got {text!r}") from None
 
 
 def _parse_log_level(text: str) -> str:
@@ -403,12 +414,12 @@ def _with_overrides(wanted: ClusterOptions, assignments: list[str]) -> ClusterOp
 @contextmanager
 def _undone_if_start_fails(data_dir: Path | None) -> Iterator[None]:
     """Remove the new chain from *data_dir* after `StartFailed`, so that the next start may have other options."""
-    entries_before = [] if data_dir is None else [path.name for path in data_dir.glob("*")]
+    paths_before = [] if data_dir is None else [*data_dir.glob("*"), *own_paths(data_dir)]
     try:
         yield
     except StartFailed:
         if data_dir is not None:
-            undo_first_start(data_dir, entries_before)
+            undo_first_start(data_dir, paths_before)
         raise
 
 

@@ -18,6 +18,8 @@ from flashblocks.wire.keys import Secret
 
 CHAIN_FILE = "chain.json"
 FORK_FILE = "fork.json"
+GENESIS_OUTLINE_FILE = ".genesis-outline.json"
+GENESIS_STATE_PREFIX = "genesis-state-"
 """Holds the settings that a process needs to read the live chain from which this chain was forked."""
 RUN_ID_BYTES = 8
 

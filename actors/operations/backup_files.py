@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import hashlib
 import os
-import shutil
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path, PurePath
@@ -24,6 +23,7 @@ from flashblocks.actors.cluster.storage.data_directory import (
     INCOMPLETE_FILE,
     PRIVATE_DIRECTORY_MODE,
 )
+from flashblocks.actors.cluster.storage.own_files import own_paths, remove_tree
 from flashblocks.execution.chain.store import sync_path
 from flashblocks.wire.durable import PRIVATE_MODE
 
@@ -126,9 +126,9 @@ class NewDirectory:
     owner: str = field(default_factory=token_hex)
 
     def begin(self) -> None:
-        """Create the directory, or empty one that an interrupted command has left. Refuse any other content."""
+        """Create the directory, or remove what an interrupted command has left in it. Refuse any other content."""
         marker = self.path / INCOMPLETE_FILE
-        if self.path.exists() and not marker.exists() and (not self.path.is_dir() or self._entries()):
+        if self.path.exists() and not marker.exists() and not self._is_empty():
             raise ClusterError(f"{self.path} is not an empty directory; choose a new or empty one")
         was_created = not self.path.exists() or CREATED in self._marker_words()
         self.path.mkdir(parents=True, exist_ok=True)
@@ -158,7 +158,7 @@ class NewDirectory:
     def flush(self) -> None:
         """Make everything private, and flush it to disk."""
         self._check_owner()
-        for entry in self._entries():
+        for entry in self._own_entries():
             for path in (*entry.rglob("*"), entry):
                 path.chmod(PRIVATE_DIRECTORY_MODE if path.is_dir() else PRIVATE_MODE)
                 sync_path(path)
@@ -178,18 +178,19 @@ class NewDirectory:
         if self.owner in words:
             self._clear()
             (self.path / INCOMPLETE_FILE).unlink()
-            if CREATED in words:
+            if CREATED in words and self._is_empty():
                 self.path.rmdir()
 
-    def _entries(self) -> list[Path]:
-        return [path for path in self.path.iterdir() if path.name not in (INCOMPLETE_FILE, IGNORED_ENTRY)]
+    def _is_empty(self) -> bool:
+        return self.path.is_dir() and all(path.name == IGNORED_ENTRY for path in self.path.iterdir())
+
+    def _own_entries(self) -> list[Path]:
+        of_backup = (self.path / name for name in (FILES_DIRECTORY, BACKUP_MANIFEST_FILE))
+        return [*own_paths(self.path), *(path for path in of_backup if path.exists())]
 
     def _clear(self) -> None:
-        for path in self._entries():
-            if path.is_dir() and not path.is_symlink():
-                shutil.rmtree(path)
-            else:
-                path.unlink()
+        for path in self._own_entries():
+            remove_tree(path)
 
     def _marker_words(self) -> list[str]:
         marker = self.path / INCOMPLETE_FILE

@@ -13,8 +13,8 @@ from flashblocks.cli.pytest_plugin import up_arguments
 EXAMPLES = Path(__file__).parents[2] / "examples"
 
 
-def run_example(name: str, directory: Path, **environment: str) -> str:
-    command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-c", "/dev/null", str(EXAMPLES / name)]
+def run_example(example: Path, directory: Path, **environment: str) -> str:
+    command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-c", "/dev/null", str(example)]
     done = subprocess.run(
         command, cwd=directory, env=os.environ | environment, capture_output=True, text=True, timeout=380, check=False
     )
@@ -25,7 +25,7 @@ def run_example(name: str, directory: Path, **environment: str) -> str:
 @pytest.mark.cluster
 @pytest.mark.timeout(400)
 def test_the_pytest_example_passes(tmp_path: Path) -> None:
-    assert "3 passed" in run_example("pytest", tmp_path)
+    assert "3 passed" in run_example(EXAMPLES / "pytest", tmp_path)
 
 
 @pytest.mark.cluster
@@ -34,7 +34,7 @@ def test_the_pytest_example_passes(tmp_path: Path) -> None:
 def test_the_chaos_examples_pass(tmp_path: Path) -> None:
     """The limit on the gap is raised, because no test may depend on the machine's speed."""
     expected = "3 passed" if os.geteuid() == 0 and shutil.which("nft") else "2 passed, 1 skipped"
-    assert expected in run_example("chaos", tmp_path, GAP_MS_MAX="60000")
+    assert expected in run_example(EXAMPLES / "chaos", tmp_path, GAP_MS_MAX="60000")
 
 
 def test_loading_the_plugin_does_not_import_the_chaos_api() -> None:
@@ -52,7 +52,16 @@ def test_options_add_to_the_defaults(options: str, tmp_path: Path, monkeypatch: 
 
 @pytest.mark.parametrize(
     "options",
-    ["--dev", "--no-dev-methods", "--keep-blocks=64", "@pruned", "--data-dir .", "--builder 4=b", "--address auto"],
+    [
+        "--dev",
+        "--dev=false",
+        "--no-dev-methods",
+        "--keep-blocks=64",
+        "@pruned",
+        "--data-dir .",
+        "--builder 4=b",
+        "--address auto",
+    ],
 )
 def test_options_that_choose_the_kind_of_chain_replace_the_defaults(
     options: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -60,3 +69,13 @@ def test_options_that_choose_the_kind_of_chain_replace_the_defaults(
     monkeypatch.chdir(tmp_path)
     (tmp_path / "pruned").write_text("--keep-blocks 64")
     assert up_arguments(options) == options.split()
+
+
+@pytest.mark.parametrize(("options", "is_said"), [("--groups 1", True), ("--groups 1 --dev=false", False)])
+def test_one_line_says_when_the_defaults_were_added(options: str, is_said: bool, tmp_path: Path) -> None:
+    (tmp_path / "pytest.ini").write_text(f"[pytest]\nflashblocks_up = {options}\nfilterwarnings = error\n")
+    (tmp_path / "test_app.py").write_text("def test_app(): pass")
+    command = [sys.executable, "-m", "pytest", "-q", "--disable-plugin-autoload", "-p", "flashblocks"]
+    lines = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=True).stdout.splitlines()
+    said = [line for line in lines if "--groups 3 --dev --no-page" in line and "--dev=false" in line]
+    assert len(said) == is_said

@@ -6,6 +6,7 @@ import signal
 import subprocess
 import time
 import urllib.request
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -14,6 +15,7 @@ import pytest
 from flashblocks.actors.cluster.run_directory import run_root
 from flashblocks.chaos.faults.full_disk import fill_file_system
 from tests.system.command_line import flashblocks
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
 
@@ -81,8 +83,12 @@ def test_directory_keeps_its_voters_and_kind_and_status_explains_a_stall(tmp_pat
 @pytest.mark.long
 def test_failed_first_start_leaves_nothing_in_the_way(tmp_path):
     options = ("--groups", 2, "--chain-id", 7, "--fallback-el", "/bin/false", "--detach", "--no-page")
-    assert run("up", "--data-dir", tmp_path, *options, check=False).returncode == 1
-    assert [path.name for path in tmp_path.iterdir()] == ["logs"]
+    with ThreadPoolExecutor() as threads:
+        up = threads.submit(run, "up", "--data-dir", tmp_path, *options, check=False)
+        wait_until((tmp_path / "size.json").exists, "the start has begun to write")
+        (tmp_path / "notes.txt").write_text("another program's")
+    assert up.result().returncode == 1
+    assert sorted(path.name for path in tmp_path.iterdir()) == ["logs", "notes.txt"]
     upgrades = ("--upgrade", "jovian@+6s", "--upgrade", "karst@+8s")
     with cluster(tmp_path, "--groups", 1, *upgrades) as (endpoints, _):
         assert (endpoints["chain_id"], len(endpoints["groups"])) == (901, 1)

@@ -7,7 +7,6 @@ releases wrote ``size.json`` only when scaling, so the rest is inferred from the
 from __future__ import annotations
 
 import os
-import shutil
 import tomllib
 from collections.abc import Collection, Sequence
 from contextlib import ExitStack, closing, suppress
@@ -17,8 +16,9 @@ from typing import Any
 import msgspec
 
 from flashblocks.actors.cluster.operator_config import OPERATOR_CONFIG_FILE
-from flashblocks.actors.cluster.plan import GENESIS_FILE, LOG_DIRECTORY, ClusterOptions, OptionsError
+from flashblocks.actors.cluster.plan import GENESIS_FILE, ClusterOptions, OptionsError
 from flashblocks.actors.cluster.size import ClusterSize, StoredSize, read_stored_size, with_stored_size
+from flashblocks.actors.cluster.storage.own_files import own_paths, remove_tree
 from flashblocks.actors.cluster.storage.preflight import DirectoryInUse, lock_data_directory
 from flashblocks.actors.component.chain_files import read_block_time_s, read_chain_id, read_genesis_number
 from flashblocks.actors.component.dev_chain import is_dev_genesis
@@ -212,8 +212,12 @@ def _with_kind(
             options = msgspec.structs.replace(options, keep_blocks=0)
         if options.dev_access == "off":
             notes.append("--no-dev-methods: the development chain in the data directory runs as an ordinary one")
-            return options
-        return msgspec.structs.replace(options, rewindable=True)
+        elif "rewindable" in omitted:
+            notes.append(
+                "--dev is applied, because the genesis is that of a development chain; --dev=false turns it off"
+            )
+            return msgspec.structs.replace(options, rewindable=True)
+        return options
     keep_blocks = (stored.keep_blocks or 0) if "keep_blocks" in omitted else options.keep_blocks
     if options.rewindable and (stored.is_pruned or (keep_blocks and "keep_blocks" in omitted)):
         raise OptionsError(
@@ -227,6 +231,10 @@ def _with_kind(
             "the chain is pruned, but an earlier release did not store how many blocks it keeps; "
             "to go on pruning, start it once with: flashblocks up --keep-blocks N"
         )
+    if keep_blocks and "keep_blocks" in omitted:
+        notes.append(
+            f"--keep-blocks {keep_blocks} is applied, as stored in the data directory; --keep-blocks 0 turns it off"
+        )
     if stored.keep_blocks is not None and keep_blocks != stored.keep_blocks:
         notes.append(
             f"the chain had --keep-blocks {stored.keep_blocks}, and from now on has --keep-blocks {keep_blocks}"
@@ -234,19 +242,25 @@ def _with_kind(
     return msgspec.structs.replace(options, keep_blocks=keep_blocks)
 
 
-def undo_first_start(data_dir: Path, entries_before: Collection[str]) -> None:
+def undo_first_start(data_dir: Path, paths_before: Collection[Path]) -> None:
     """Remove what a failed first start has added to *data_dir*, except its logs.
 
     Nothing is removed if a client has stored a block, or another cluster is using the directory.
+
+    Args:
+        paths_before: The entries and the `own_paths` of *data_dir* before the start.
     """
     with suppress(DirectoryInUse, OptionsError), ExitStack() as stack:
         if (lock := lock_data_directory(data_dir)) is not None:
             stack.callback(os.close, lock)
-        if all(map(_ends_with_genesis, data_dir.glob(f"*/*/chain/{SEGMENT_PATTERN}"))):
-            for path in data_dir.glob("*"):
-                if path.name not in entries_before and path.name != LOG_DIRECTORY:
-                    remove = shutil.rmtree if path.is_dir() else os.unlink
-                    remove(path)
+        if not all(map(_ends_with_genesis, data_dir.glob(f"*/*/chain/{SEGMENT_PATTERN}"))):
+            return
+        added = [path for path in own_paths(data_dir) if path not in paths_before]
+        for path in added:
+            remove_tree(path)
+        for instance in {path.parent for path in added} - {data_dir, *paths_before}:
+            with suppress(OSError):  # another program has a file in it
+                instance.rmdir()
 
 
 def _ends_with_genesis(block_log: Path) -> bool:

@@ -11,6 +11,7 @@ from itertools import count
 from pathlib import Path
 from typing import Any
 
+from flashblocks.actors.component.chain_files import GENESIS_OUTLINE_FILE, GENESIS_STATE_PREFIX
 from flashblocks.actors.component.startup_progress import component_progress
 from flashblocks.actors.execution.store.chain_loader import Genesis
 from flashblocks.execution.block.genesis import build_alloc_state, load_genesis
@@ -22,8 +23,6 @@ from flashblocks.execution.state.world import WorldState
 from flashblocks.tracing.logs import Logger
 from flashblocks.wire.genesis_outline import GenesisOutline, is_large_file, read_outline
 
-NAME_PREFIX = "genesis-state-"
-OUTLINE_FILE = ".genesis-outline.json"
 DIGEST_DIGITS = 24
 NODES_PER_LEAF = 1.4  # in a trie with random keys; only for the progress
 
@@ -68,7 +67,7 @@ def _cached_outline(path: Path) -> GenesisOutline | None:
         return None
     status = path.stat()
     identity = [status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns]
-    saved = path.with_name(OUTLINE_FILE)
+    saved = path.with_name(GENESIS_OUTLINE_FILE)
     with suppress(OSError, ValueError, TypeError):  # missing, or another client is writing it
         known, document, digest = json.loads(saved.read_bytes())
         if known == identity:
@@ -82,7 +81,7 @@ def _cached_outline(path: Path) -> GenesisOutline | None:
 
 def _name(path: Path, outline: GenesisOutline) -> str:
     """Return the name of an import, which covers everything that its content depends on."""
-    return NAME_PREFIX + outline.alloc_digest[:DIGEST_DIGITS] + ("v1" if is_legacy_genesis(path) else "v2")
+    return GENESIS_STATE_PREFIX + outline.alloc_digest[:DIGEST_DIGITS] + ("v1" if is_legacy_genesis(path) else "v2")
 
 
 def _find_import(directory: Path, path: Path, outline: GenesisOutline) -> ImportedState | None:

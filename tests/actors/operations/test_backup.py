@@ -257,6 +257,17 @@ def test_directory_of_a_killed_command_is_unusable_until_another_takes_over(tmp_
     assert not list(tmp_path.iterdir())
 
 
+def test_failed_command_spares_the_files_that_another_program_has_added(tmp_path: Path):
+    directory = NewDirectory(tmp_path / "new")
+    directory.begin()
+    for name in ("files/chain.json", "backup.json", "genesis.json", "restored/size.json"):
+        directory.append(name, b"{")
+    (directory.path / "notes.txt").write_text("mine")
+    NewDirectory(directory.path, directory.owner).begin()  # as before the next source of a backup
+    directory.discard()
+    assert [path.name for path in directory.path.iterdir()] == ["notes.txt"]
+
+
 @pytest.mark.parametrize("table", [BLOCKS, ACCOUNT_NODES])
 def test_verification_finds_missing_rows(stores, tmp_path: Path, table):
     (model,) = stores(blocks=6).models

@@ -8,8 +8,11 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from flashblocks.actors.cluster.plan import ClusterOptions, OptionsError
+from flashblocks.actors.cluster.jaeger import JaegerPorts
+from flashblocks.actors.cluster.plan import ClusterOptions, OptionsError, build_plan
+from flashblocks.actors.cluster.ports import cluster_ports
 from flashblocks.actors.cluster.size import SIZE_FILE, ClusterSize, encode_size, resized_options
+from flashblocks.actors.cluster.storage.own_files import own_paths
 from flashblocks.actors.cluster.storage.preflight import lock_data_directory
 from flashblocks.actors.cluster.storage.stored_cluster import (
     REJOINING_MARKER,
@@ -24,9 +27,10 @@ from flashblocks.execution.chain.database import MANIFEST, Database
 from flashblocks.execution.chain.store import KIND_BLOCK, NO_FORKCHOICE, SEGMENT_MAGIC, frame_record
 from flashblocks.raft.journal import REJOINING_FILE
 
-STORED = ("groups", "proxies", "rpc_nodes", "ingresses", "keep_blocks", "chain_id", "block_time_s")
+STORED = ("groups", "proxies", "rpc_nodes", "ingresses", "keep_blocks", "rewindable", "chain_id", "block_time_s")
 EDGE = ("proxy-0/websocket-proxy", "rpc-0/rpc-node", "ingress-0/ingress")
 THREE = ClusterOptions(groups=3, proxies=1)
+KEEPS_64 = "--keep-blocks 64 is applied, as stored in the data directory; --keep-blocks 0 turns it off"
 
 
 def write_directory(path, options=None, *, groups=range(3), not_joined=(), last_groups=0, dev=False):
@@ -73,7 +77,8 @@ def test_empty_directory_takes_the_options(tmp_path):
 
 def test_directory_alone_continues_the_cluster(tmp_path):
     first = ClusterOptions(groups=3, proxies=1, rpc_nodes=2, ingresses=2, keep_blocks=64)
-    assert up(write_directory(tmp_path, first)) == (replace(first, chain_id=7, block_time_s=0.2), "")
+    assert up(write_directory(tmp_path, first)) == (replace(first, chain_id=7, block_time_s=0.2), KEEPS_64)
+    assert up(tmp_path, keep_blocks=64)[1] == ""
 
 
 @pytest.mark.parametrize("groups", [1, 2, 5])
@@ -137,7 +142,12 @@ def test_hosts_use_the_newest_size_and_keep_more_blocks_when_in_doubt(tmp_path):
 @pytest.mark.parametrize("stored", [THREE, None])
 def test_development_chain_stays_one(tmp_path, stored):
     write_directory(tmp_path, stored, last_groups=3, dev=True)
-    assert up(tmp_path)[0].rewindable
+    options, notes = up(tmp_path)
+    assert options.rewindable
+    assert notes == "--dev is applied, because the genesis is that of a development chain; --dev=false turns it off"
+    for given in (True, False):
+        options, notes = up(tmp_path, rewindable=given)
+        assert (options.rewindable, options.dev_access, notes) == (given, "local", "")
     options, notes = up(tmp_path, keep_blocks=64)
     assert (options.rewindable, options.keep_blocks, "--keep-blocks is ignored" in notes) == (True, 0, True)
     options, notes = up(tmp_path, dev_access="off")
@@ -173,7 +183,7 @@ def test_pruned_chain_of_an_earlier_release_is_recognized_and_loses_no_more_bloc
 def test_restored_chain_keeps_pruning_at_any_size(tmp_path):
     (tmp_path / "restored").mkdir()
     (tmp_path / "restored" / SIZE_FILE).write_bytes(encode_size(replace(THREE, keep_blocks=64)))
-    assert up(tmp_path, groups=1) == (ClusterOptions(groups=1, keep_blocks=64), "")
+    assert up(tmp_path, groups=1) == (ClusterOptions(groups=1, keep_blocks=64), KEEPS_64)
 
 
 def test_failed_first_start_is_undone_unless_a_block_is_stored_or_the_directory_is_in_use(tmp_path):
@@ -182,12 +192,36 @@ def test_failed_first_start_is_undone_unless_a_block_is_stored_or_the_directory_
     log = tmp_path / "sequencer-0/builder/chain/blocks-00000000.log"
     log.parent.mkdir(parents=True)
     log.write_bytes(SEGMENT_MAGIC + frame_record(KIND_BLOCK, b"genesis") + frame_record(KIND_BLOCK, b"block 1"))
-    undo_first_start(tmp_path, ["genesis.json"])
+    undo_first_start(tmp_path, [tmp_path / "genesis.json"])
     assert log.exists()
     log.write_bytes(SEGMENT_MAGIC + frame_record(KIND_BLOCK, b"genesis"))
     lock = lock_data_directory(tmp_path)
-    undo_first_start(tmp_path, ["genesis.json"])
+    undo_first_start(tmp_path, [tmp_path / "genesis.json"])
     os.close(lock)
     assert log.exists()
-    undo_first_start(tmp_path, ["genesis.json"])
+    undo_first_start(tmp_path, [tmp_path / "genesis.json"])
     assert sorted(path.name for path in tmp_path.iterdir()) == ["genesis.json", "logs"]
+
+
+def test_undoing_a_first_start_spares_what_others_wrote_before_and_meanwhile(tmp_path):
+    (tmp_path / "sequencer-2").mkdir()  # a disk that the operator has mounted
+    (tmp_path / "jwt.hex").write_text("the operator's")
+    before = list(tmp_path.iterdir())
+    write_directory(tmp_path, THREE, last_groups=3)
+    foreign = ["notes.txt", "photos/a.jpg", "photos/builder", "sequencer-1/notes.txt", "sequencer-notes/conductor"]
+    for name in foreign:
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).touch()
+    undo_first_start(tmp_path, before)
+    directories = ["photos", "sequencer-1", "sequencer-2", "sequencer-notes"]
+    assert {str(path.relative_to(tmp_path)) for path in tmp_path.rglob("*")} == {"jwt.hex", *foreign, *directories}
+
+
+def test_every_components_directory_counts_as_our_own(tmp_path):
+    seats = {"op-node": ["op-node"], "batcher": ["op-batcher"]}
+    options = ClusterOptions(groups=9, proxies=9, rpc_nodes=9, ingresses=9, seats=seats, jaeger="jaeger")
+    ports = replace(cluster_ports(**options.counts), jaeger=JaegerPorts(1, 2))
+    directories = {tmp_path / each.actor_name for each in build_plan(options, ports, tmp_path)}
+    for path in directories:
+        path.mkdir(parents=True)
+    assert set(own_paths(tmp_path)) == directories
