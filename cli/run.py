@@ -41,15 +41,16 @@ def _add_flags(parser: argparse.ArgumentParser, component: str) -> None:
     import msgspec
 
     from flashblocks.actors.component.process import settings_type
-    from flashblocks.actors.component.settings import flag_name
+    from flashblocks.actors.component.settings import field_types, flag_name
 
+    types = field_types(settings_type(component))
     upstream: dict[str, list[str]] = {}
     for flag, alias in flag_aliases(component).items():
         upstream.setdefault(alias.field, []).append(flag)
     for field in msgspec.structs.fields(settings_type(component)):
         own = flag_name(field.name)
         # As upstream, a boolean flag without a value means true.
-        bare: dict[str, Any] = {"nargs": "?", "const": "true"} if isinstance(field.default, bool) else {}
+        bare: dict[str, Any] = {"nargs": "?", "const": "true"} if types[field.name] in (bool, bool | None) else {}
         parser.add_argument(own, dest=field.name, default=None, metavar="VALUE", help=_help(field), **bare)
         for flag in upstream.get(field.name, []):
             if f"--{flag}" != own:

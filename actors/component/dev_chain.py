@@ -1,7 +1,8 @@
 """What tells a component that its chain is a development chain, and how old such a chain's head is.
 
 The fact is `devChain` in the genesis config. The setting `rewindable` says the same to a component that has no genesis,
-or whose genesis lacks the key. Only actors know it: they give their cores another clock, or other times.
+or whose genesis lacks the key; without it, rollup-boost asks its fallback EL.
+Only actors know it: they give their cores another clock, or other times.
 """
 
 from __future__ import annotations

@@ -233,6 +233,7 @@ class ExecutionClient:
             "index": followed[-1].last_index if followed else None,
             "following": followed[-1].number if followed else None,
             "pool": len(self.live.pool),
+            "dev_chain": self.live.is_dev_chain,
             "last_warning": last_warning(self.live.log),
             **self.sync.describe(),
             "switches": self.live.miner.switches.describe(),

@@ -24,6 +24,7 @@ from flashblocks.actors.links.stories import story_lines
 from flashblocks.actors.links.websocket.frame_server import Peer
 from flashblocks.actors.rollup_boost.builder_stream import BuilderStream, ConnectionTimeouts
 from flashblocks.actors.rollup_boost.candidate_relay import CandidateRelay
+from flashblocks.actors.rollup_boost.chain_kind import ChainKind
 from flashblocks.actors.rollup_boost.clients import ClientCalls, UpstreamClient
 from flashblocks.actors.rollup_boost.engine import EngineProxy
 from flashblocks.actors.rollup_boost.metrics import METRICS_PREFIX, MissingFlashblocksMeter, create_metrics
@@ -121,6 +122,7 @@ class RollupBoost:
             EngineTarget.BUILDER: UpstreamClient(EngineTarget.BUILDER, builder),
         }
         self._cluster_protocol = PROTOCOL.highest  # until a conductor reports that of the Raft members
+        self._chain_kind = ChainKind(settings.rewindable, l2)
         self._miner = MinerSettings(self.switches, self.clients, log)
         registry = CollectorRegistry()
         registry.register(self.metrics)
@@ -136,7 +138,7 @@ class RollupBoost:
             log,
             self.metrics,
             self.core.has_executed,
-            is_dev_chain=settings.rewindable,
+            self._chain_kind,
         )
         self.engine_server = platform.rpc_server(
             settings.host,
@@ -338,7 +340,7 @@ class RollupBoost:
 
         async def poll(target: EngineTarget) -> None:
             event = await self.calls.poll_head(target)
-            if self.settings.rewindable and not event.failure:
+            if not event.failure and await self._chain_kind.resolve():
                 seen_at = arrivals[target].seen_at(event.number, self._beat_time())
                 event = msgspec.structs.replace(event, timestamp_s=seen_at)
             self.dispatch(event)
@@ -353,6 +355,8 @@ class RollupBoost:
         self.dispatch(ClientConnectionEvent(target, up))
         if up:
             self._miner.on_connected(target)
+        if up and target is EngineTarget.FALLBACK_EL:
+            self._chain_kind.invalidate()
 
     # The conductor and public subscribers
 
@@ -365,7 +369,7 @@ class RollupBoost:
             case SealedFrame():
                 self.dispatch(BlockSealedEvent(frame.number))
             case RewindFrame():
-                target = frame.block_hash if self.settings.rewindable else b""  # whose clients then empty their pools
+                target = frame.block_hash if self._chain_kind.is_dev_chain else b""  # whose clients empty their pools
                 self.dispatch(RewindEvent(frame.epoch, frame.number, frame.era, target))
             case LeadershipFrame():
                 self._cluster_protocol = frame.protocol

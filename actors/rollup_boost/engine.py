@@ -16,6 +16,7 @@ import msgspec
 from flashblocks.actors.component.switches import MINER_METHODS
 from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
+from flashblocks.actors.rollup_boost.chain_kind import ChainKind
 from flashblocks.actors.rollup_boost.clients import NO_RESPONSE_ERROR_CODE, UpstreamClient
 from flashblocks.actors.rollup_boost.switches import MinerSettings
 from flashblocks.rollup_boost.actions import (
@@ -110,11 +111,10 @@ class EngineProxy:
         on_served: OnServed,
         log: Logger,
         metrics: UpstreamMetrics,
-        has_executed: Callable[[EngineTarget, bytes], bool | None] = lambda target, block_hash: None,
-        *,
-        is_dev_chain: bool = False,
+        has_executed: Callable[[EngineTarget, bytes], bool | None],
+        chain_kind: ChainKind,
     ) -> None:
-        self._read_attributes = partial(PayloadAttributes.from_json, is_dev_chain=is_dev_chain)
+        self._chain_kind = chain_kind
         self._l2 = l2
         self._builder = builder
         self._miner = miner
@@ -235,7 +235,9 @@ class EngineProxy:
 
     async def _forkchoice_updated(self, state: Any, attributes: Any = None) -> Any:
         forkchoice = ForkchoiceState.from_json(state)
-        requested = None if attributes is None else self._read_attributes(attributes)
+        requested = None if attributes is None else PayloadAttributes.from_json(attributes, is_dev_chain=True)
+        if requested is not None and requested.is_on_demand and not await self._chain_kind.resolve():
+            requested = msgspec.structs.replace(requested, is_on_demand=False)  # the mark means nothing on this chain
         identifier = b"" if requested is None else payload_id(forkchoice.head, requested)
         token = next(self._tokens)
         self._dispatch(ForkchoiceUpdatedEvent(token, forkchoice.head, requested, identifier))

@@ -122,12 +122,12 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
         int, Meta(description="Time to wait for the builder's pong before reconnecting, in milliseconds")
     ] = 3000
     rewindable: Annotated[
-        bool,
+        bool | None,
         Meta(
-            description="Required on a development chain: accept blocks on demand, and measure a head's age from its "
-            "arrival"
+            description="Whether this is a development chain, with blocks on demand and a head whose age counts from "
+            "its arrival; without this setting, the fallback EL is asked"
         ),
-    ] = False
+    ] = None
 
 
 def build_core_config(settings: Settings) -> CoreConfig:
