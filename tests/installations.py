@@ -1,10 +1,9 @@
-"""Creates installations of the last release or of a made-up next one, next to the running one."""
+"""Creates installations of an earlier release or of a made-up next one, next to the running one."""
 
-import io
 import shutil
 import subprocess
 import sysconfig
-import tarfile
+import tempfile
 import venv
 from pathlib import Path
 
@@ -13,8 +12,9 @@ import pytest
 import flashblocks
 from flashblocks.tracing.upstream_metrics import DISTRIBUTION
 from flashblocks.wire.protocol import PROTOCOL, VersionRange
+from tests.archives import unpack
 
-RELEASED_COMMIT = "77b6e22d"
+RELEASES = {"0.2.0": "77b6e22d", "0.3.0": "ac7aa048"}
 
 
 def _create_environment(directory: Path, package: Path, release: str) -> Path:
@@ -28,16 +28,20 @@ def _create_environment(directory: Path, package: Path, release: str) -> Path:
     return python
 
 
-def create_released_installation(directory: Path) -> Path:
-    """Install the last release from the repository's history, and return its interpreter. Skip the test without one."""
-    archive = subprocess.run(
-        ["git", "archive", RELEASED_COMMIT], cwd=Path(__file__).parents[1], capture_output=True, check=False
-    )
-    if archive.returncode:
-        pytest.skip(f"needs a clone that has commit {RELEASED_COMMIT}")
-    with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
-        files.extractall(directory / "source", filter="data")
-    return _create_environment(directory, directory / "source" / "flashblocks", "0.2.0")
+def check_out_release(release: str, directory: Path, *paths: str) -> Path:
+    """Put a release's files, or only its *paths*, into *directory* and return it. Skip the test without its commit."""
+    commit = RELEASES[release]
+    with tempfile.NamedTemporaryFile() as archive:
+        command = ["git", "-C", Path(__file__).parents[1], "archive", f"--output={archive.name}", commit, *paths]
+        if shutil.which("git") is None or subprocess.run(command, capture_output=True, check=False).returncode:
+            pytest.skip(f"needs git and a clone that has commit {commit}")
+        unpack(Path(archive.name), directory)
+    return directory
+
+
+def create_released_installation(release: str, directory: Path) -> Path:
+    """Install a release from the repository's history, and return its interpreter."""
+    return _create_environment(directory, check_out_release(release, directory / "source") / "flashblocks", release)
 
 
 def create_installation(directory: Path, release: str, protocol: VersionRange) -> Path:

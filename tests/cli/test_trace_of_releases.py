@@ -1,7 +1,6 @@
 """`flashblocks trace` finds the traces in the stored data directories of earlier releases."""
 
 import json
-import tarfile
 from pathlib import Path
 
 import pytest
@@ -11,6 +10,7 @@ from flashblocks.cli.trace import read_trace
 from flashblocks.tracing import names
 from flashblocks.tracing.context import run_name, set_run_name
 from flashblocks.tracing.reader import TRACE_FILES, read_files
+from tests.archives import unpack
 
 STORED = Path(__file__).parents[1] / "promises" / "stored"
 WITHOUT_TRACES = {"backup-77b6e22.tar.xz", "data-7b23bf9.tar.xz", "data-format4-200ms.tar.xz"}
@@ -22,8 +22,7 @@ def test_transactions_blocks_and_failovers_are_found(
 ) -> None:
     run = run_name()
     request.addfinalizer(lambda: set_run_name(run))
-    with tarfile.open(STORED / archive) as file:
-        file.extractall(tmp_path, filter="data")
+    unpack(STORED / archive, tmp_path)
     roots = {span.name: span for span in read_files(tmp_path) if not span.parent_id}
     transaction = roots[names.SEND]
     block = roots[names.BLOCK]

@@ -102,9 +102,11 @@ def test_generated_pages_are_up_to_date() -> None:
         assert path.read_text() == text, "run `make docs`"
 
 
-def test_changelog_starts_with_the_current_version() -> None:
+def test_changelog_starts_with_the_policy_and_dates_every_release() -> None:
     version = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
-    assert re.findall(r"^## (.*)$", (ROOT / "CHANGELOG.md").read_text(), re.M)[0] == version
+    policy, *releases = re.findall(r"^## (?!Unreleased$)(.*)$", (ROOT / "CHANGELOG.md").read_text(), re.M)
+    assert (policy, releases[0].split()[0]) == ("Compatibility", version)
+    assert all(re.fullmatch(r"[\d.]+ \(\d{4}-\d\d-\d\d\)", each) for each in releases), releases
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)

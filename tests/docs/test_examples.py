@@ -114,7 +114,8 @@ def require_dashboard(_: Terminal) -> None:
         pytest.skip("the earlier examples passed; the rest of the page needs ray[default]")
 
 
-PREPARATIONS: dict[tuple[str, str], Callable[[Terminal], None]] = {
+Preparations = dict[tuple[str, str], Callable[[Terminal], None]]
+PREPARATIONS: Preparations = {
     ("test-an-app.md", "async def listen():"): start_cluster,
     ("fork-a-chain.md", 'flashblocks up --fork "$RPC_URL"'): serve_live_chain,
     ("test-an-app.md", 'op_node = Web3(Web3.HTTPProvider("http://127.0.0.1:9545"))'): start_cluster,
@@ -157,7 +158,7 @@ def is_exempt(example: Example) -> bool:
 
 def save_program(terminal: Terminal, example: Example) -> str:
     """Write a Python example to a file, and return the command that runs it."""
-    name = PROGRAM_FILES.get(example.key, "example.py")
+    name = PROGRAM_FILES.get(example.key, "test_example.py" if example.key.startswith("def test_") else "example.py")
     is_test = name.startswith("test_")
     (terminal.home / name).write_text(example.text)
     return f"{'pytest' if is_test else 'python'} {name}"
@@ -176,13 +177,15 @@ def run_example(terminal: Terminal, example: Example) -> str:
 
 def run_page(page: Path, home: Path) -> dict[str, str]:
     """Run a page's examples, and return the output of each."""
+    return run_examples(page.name, [each for each in examples(page) if not is_exempt(each)], home, PREPARATIONS)
+
+
+def run_examples(page_name: str, printed: list[Example], home: Path, preparations: Preparations) -> dict[str, str]:
     outputs: dict[str, str] = {}
     with open_terminal(home) as terminal:
-        for example in examples(page):
-            if is_exempt(example):
-                continue
-            if (page.name, example.key) in PREPARATIONS and example.key not in outputs:
-                PREPARATIONS[page.name, example.key](terminal)
+        for example in printed:
+            if (page_name, example.key) in preparations and example.key not in outputs:
+                preparations[page_name, example.key](terminal)
             started = time.monotonic()
             output = outputs[example.key] = run_example(terminal, example)
             print(f"$ {example.key}  ({time.monotonic() - started:.0f} s)\n{output}")

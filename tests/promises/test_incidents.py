@@ -1,12 +1,12 @@
 """Incident files that a release saved load and print in this one.
 
-`incidents/COMMIT.tar.xz` has a directory per incident: one from a real cluster, the others from the simulator.
+`incidents/COMMIT.tar.xz` has a directory per incident: `leader-killed` is from a real cluster, the others from the
+simulator.
 """
 
 import json
 import pkgutil
 import re
-import tarfile
 from enum import Enum
 from pathlib import Path
 
@@ -15,6 +15,7 @@ import pytest
 
 from flashblocks import story
 from flashblocks.cli.main import main
+from tests.archives import unpack
 from tests.promises.survey import keys, missing
 
 ARCHIVES = sorted(Path(__file__).with_name("incidents").glob("*.tar.xz"))
@@ -23,8 +24,7 @@ ARCHIVES = sorted(Path(__file__).with_name("incidents").glob("*.tar.xz"))
 @pytest.fixture(scope="module", params=ARCHIVES, ids=lambda path: path.name.removesuffix(".tar.xz"))
 def incidents(request, tmp_path_factory):
     directory = tmp_path_factory.mktemp("incidents")
-    with tarfile.open(request.param) as archive:
-        archive.extractall(directory, filter="data")
+    unpack(request.param, directory)
     found = sorted(directory.iterdir())
     assert found
     return found

@@ -4,7 +4,6 @@ import asyncio
 import json
 import os
 import re
-import tarfile
 import time
 import urllib.request
 from collections.abc import Iterator
@@ -16,6 +15,7 @@ import pytest
 
 from flashblocks.actors.cluster.run_directory import run_root
 from flashblocks.wire.jwt import create_token, read_secret
+from tests.archives import unpack
 from tests.promises.survey import keys, known_methods, missing, released, servers
 from tests.system.command_line import flashblocks
 from tests.waiting import wait_until
@@ -65,8 +65,7 @@ class StoredCluster(NamedTuple):
 )
 def cluster(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[StoredCluster]:
     data_dir = tmp_path_factory.mktemp("stored")
-    with tarfile.open(STORED / f"{request.param}.tar.xz") as archive:
-        archive.extractall(data_dir, filter="data")
+    unpack(STORED / f"{request.param}.tar.xz", data_dir)
     root = run_root()
     if request.param.startswith("backup"):
         backup, data_dir = data_dir, tmp_path_factory.mktemp("restored")

@@ -106,13 +106,14 @@ def test_upgrade_and_rollback_lose_nothing(chain: Chain, tmp_path: Path) -> None
     print(f"longest gap: {max(after[2] - before[2] for before, after in pairwise(seen)) * 1000:.0f} ms")
 
 
-def test_last_release_is_upgraded_to_one_with_a_new_flashblock_field_and_back(tmp_path: Path) -> None:
-    released = create_released_installation(tmp_path / "released")
+@pytest.mark.parametrize(("release", "protocol"), [("0.2.0", VersionRange(1, 1)), ("0.3.0", VersionRange(1, 2))])
+def test_release_is_upgraded_to_one_with_a_new_flashblock_field_and_back(release, protocol, tmp_path: Path) -> None:
+    released = create_released_installation(release, tmp_path / "released")
     python = create_installation(tmp_path / "next", NEXT.release, PROTOCOL)
     edit_source(python, "wire/flashblock.py", RECEIPTS_FIELD, f'{RECEIPTS_FIELD}"new field",\n')
     try:
         up = ["up", "--name", NAME, "--groups", "3", "--detach"]
-        # That release's components import from the directory in which `up` ran, so it must not be this repository.
+        # In 0.2.0, components import from the directory in which `up` ran, so it must not be this repository.
         subprocess.run(
             [released, "-P", "-m", "flashblocks.cli.main", *up], cwd=tmp_path, check=True, capture_output=True
         )
@@ -126,7 +127,7 @@ def test_last_release_is_upgraded_to_one_with_a_new_flashblock_field_and_back(tm
                     with connect(urls[0], subprotocols=[SUBPROTOCOL]) as stream_of_next:
                         assert b"new field" in stream_of_next.recv(60)
                     run("rollout", "--python", released)
-                    assert {str(each) for each in versions().values()} == {"0.2.0 (protocol 1)"}
+                    assert {str(each) for each in versions().values()} == {f"{release} (protocol {protocol})"}
                     assert subscriber.poll() is None
                 finally:
                     subscriber.kill()

@@ -1,0 +1,99 @@
+"""The examples of earlier releases, taken from the repository's history, run with today's code."""
+
+from pathlib import Path
+
+import pytest
+
+from tests.cli.test_pytest_plugin import run_example
+from tests.docs import test_examples as today
+from tests.docs.pages import MANUAL, Example, examples
+from tests.installations import RELEASES, check_out_release
+
+PAGES = {
+    "0.2.0": [
+        "README.md",
+        *(f"docs/{name}.md" for name in ("developers", "drills", "many-hosts", "operators", "own-binaries")),
+        *(f"docs/{name}.md" for name in ("ray", "simulation", "tracing")),
+    ],
+    "0.3.0": ["README.md"],
+}
+"""The pages that are run. `tests/docs` runs the others, for as long as today's manual has the same examples."""
+
+FILLED_IN = {
+    "--fork https://…": '--fork "$RPC_URL"',
+    "--fork-block 154000000": '--fork-block "$BLOCK"',
+    "wss://op.example/ws --rpc https://op.example": '"$STREAM_URL" --rpc "$RPC_URL" --duration 20',
+    "/opt/new/bin/python": "~/new-venv/bin/python",
+    "--data-dir DIR --upgrade": "--data-dir NEW --upgrade",  # the page restores into DIR later
+    "run_my_app(flashblocks.url)": 'flashblocks.call("eth_getBlockByNumber", "pending", False)',
+    # The rest are shortened, or would depend on the machine's speed.
+    "report.gap_ms_max < 1000": "report.gap_ms_max > 0",
+    "'kill-*' 'hang-*' --count 3": "'kill-at-f*' 'hang-op-*' --count 1",
+    "run all --report": "run transfer --report",
+    "--seeds 1000": "--seeds 2",
+    "--seeds 500 ": "--seeds 2 ",
+    "--seeds 40 --mutant": "--seeds 5 --mutant",
+}
+"""Replacements for the placeholders in the examples of 0.2.0."""
+
+PREPARATIONS = today.PREPARATIONS | {
+    ("developers.md", "async def listen():"): today.start_cluster,
+    ("developers.md", 'flashblocks up --fork "$RPC_URL"'): today.serve_live_chain,
+    ("developers.md", 'op_node = Web3(Web3.HTTPProvider("http://127.0.0.1:9545"))'): today.start_cluster,
+    (
+        "drills.md",
+        'flashblocks audit --stream "$STREAM_URL" --rpc "$RPC_URL" --duration 20 --report op.html',
+    ): today.start_network_to_audit,
+    ("operators.md", "flashblocks incident --save incident/"): today.start_cluster,
+    ("operators.md", 'flashblocks rewind 41 --reason "block 42 cannot be executed" --yes'): today.wait_for_block_42,
+    ("operators.md", "flashblocks rollout --python ~/new-venv/bin/python"): today.install_new_release,
+    ("operators.md", "flashblocks rotate-secrets --only jwt --new-jwt-secret FILE"): today.write_jwt_secret,
+    (
+        "own-binaries.md",
+        "flashblocks drill kill-leader --actor op-node --count 5 --report first-drill",
+    ): today.start_cluster,
+    ("ray.md", 'eval "$(flashblocks env)"'): today.start_cluster,
+    ("ray.md", "flashblocks up --dashboard --detach"): today.require_dashboard,
+    ("tracing.md", "flashblocks metrics"): today.start_cluster,
+}
+
+
+def runnable(page: Path) -> list[Example]:
+    return [each for each in examples(page) if not today.is_exempt(each) and not each.key.startswith("sudo ")]
+
+
+def fill_in(example: Example) -> Example:
+    text = example.text
+    for placeholder, value in FILLED_IN.items():
+        text = text.replace(placeholder, value)
+    return example._replace(text=text)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("release", RELEASES)
+def test_every_page_of_a_release_is_run_here_or_unchanged(release: str, tmp_path: Path) -> None:
+    source = check_out_release(release, tmp_path, "README.md", "docs")
+    current = [[], *map(runnable, MANUAL)]
+    changed = {str(page.relative_to(source)) for page in source.rglob("*.md") if runnable(page) not in current}
+    assert changed <= set(PAGES[release]), "add the pages to PAGES"
+
+
+@pytest.mark.long
+@pytest.mark.cluster
+@pytest.mark.timeout(today.PAGE_S_MAX)
+@pytest.mark.parametrize(("release", "page"), [(release, page) for release in PAGES for page in PAGES[release]])
+def test_released_page_runs(release: str, page: str, tmp_path: Path) -> None:
+    path = check_out_release(release, tmp_path / "source", page) / page
+    (home := tmp_path / "home").mkdir()
+    printed = [fill_in(each) if release == "0.2.0" else each for each in runnable(path)]
+    assert today.run_examples(path.name, printed, home, PREPARATIONS)
+
+
+@pytest.mark.long
+@pytest.mark.cluster
+@pytest.mark.timeout(400)
+@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("name", ["pytest", "chaos"])
+def test_released_pytest_example_passes(release: str, name: str, tmp_path: Path) -> None:
+    source = check_out_release(release, tmp_path / "source", "examples")
+    assert " passed" in run_example(source / "examples" / name, tmp_path, GAP_MS_MAX="60000")
