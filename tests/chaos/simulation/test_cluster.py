@@ -22,6 +22,9 @@ SEEDS_THAT_FOUND_FAULTS = (
 )
 LONG_SEEDS = 120
 SEEDS_PER_TEST = 8
+SHORT_STREAMS = {34: 7}
+"""The seeds that stream few flashblocks, with their number. In 34, a revert makes the chain build an upgrade block
+again, which has none."""
 MANY_SEEDS = 2000
 
 encode = msgspec.json.Encoder().encode
@@ -43,9 +46,10 @@ def test_guarantees_hold_under_random_schedules(first):
     outcomes = [run_seed(seed, Selection()) for seed in range(first, first + SEEDS_PER_TEST)]
     assert not failures(outcomes)
     assert sum(outcome.leaders > 1 for outcome in outcomes) > SEEDS_PER_TEST / 4, "most schedules must move leadership"
-    # A run may stream little: an upgrade block has no flashblocks, and a revert can make a chain build it again.
-    counts = sorted(outcome.flashblocks for outcome in outcomes)
-    assert counts[0] > 0 and counts[1] > 10, "the stream must continue in every run"
+    short = {outcome.seed: outcome.flashblocks for outcome in outcomes if outcome.flashblocks <= 10}
+    assert short == {seed: count for seed, count in SHORT_STREAMS.items() if seed - first in range(SEEDS_PER_TEST)}, (
+        "the stream must continue in every run"
+    )
 
 
 @pytest.mark.long
