@@ -16,6 +16,15 @@ PARALLEL = -n $(shell expr 3 \* $$(nproc)) --dist worksteal
 # Two clusters saturate two cores. The tests of one directory share a cluster.
 CLUSTERS := -n 2 --dist loadgroup
 
+EXTENDED := extended and not long and not slow
+LONG := long and not slow and not soak
+
+# These tests take minutes, so each is named as it starts.
+ONE_BY_ONE := -o verbosity_test_cases=2 -o console_output_style=times
+
+# With FAIL_ON_SKIP=1, as in CI, a skipped test counts as failed.
+SUMMARY = $(BIN)/python -m tests.summary $(if $(FAIL_ON_SKIP),--fail-on-skip)
+
 # The seed of `make stalls`.
 SEED ?= 1
 
@@ -28,23 +37,25 @@ WEBSOCKET_TESTS := $(addprefix tests/,actors/links actors/websocket_proxy actors
 # The Rust crate from which engine.wasm.gz is built.
 ENGINE := flashblocks/execution/evm/engine
 
-.PHONY: up test test-extended test-all stalls pythons web3-7 setup tools check compiled bench drill docs picture lock engine clean
+.PHONY: up test test-extended test-part test-all stalls pythons web3-7 setup tools check compiled bench drill docs picture lock engine clean
 
 up: setup  ## start five sequencers on this machine and watch them
 	$(BIN)/flashblocks up
 
 test: tools  ## format, lint, types, import contracts; unit and component tests, then cluster tests
 	@$(MAKE) --no-print-directory --jobs 2 --output-sync check compiled
-	@$(BIN)/python -m tests.summary '$(PARALLEL) -m "$(QUICK) and not cluster"' '$(CLUSTERS) --files-with cluster -m "$(QUICK) and cluster"'
+	@$(SUMMARY) '$(PARALLEL) -m "$(QUICK) and not cluster"' '$(CLUSTERS) --files-with cluster -m "$(QUICK) and cluster"'
 
-test-extended: tools  ## costly variants of those tests, and short runs of the benchmarks; CI runs them after `make test`
-	@$(BIN)/python -m tests.summary '$(PARALLEL) --files-with extended -m "extended and not cluster"' '$(CLUSTERS) --files-with extended -m "extended and cluster"'
-	$(BIN)/pytest -m long tests/benchmarks
+test-extended: tools  ## costly variants of those tests, and the tests that need root or other programs
+	@$(SUMMARY) '$(PARALLEL) --files-with extended -m "$(EXTENDED) and not cluster"' '$(CLUSTERS) --files-with extended -m "$(EXTENDED) and cluster"'
 
-test-all: test test-extended stalls pythons web3-7  ## also the long tests: event loop stalls, other Pythons, web3.py 7, more seeds, differential runs, Jaeger, drills, many hosts (as root)
-	$(BIN)/pytest $(PARALLEL) -m "long and not cluster and not hosts and not slow and not soak" --ignore tests/benchmarks
-	$(BIN)/pytest -m "hosts and not slow" tests/hosts
-	$(BIN)/pytest -m "long and cluster and not slow and not soak" --ignore tests/benchmarks
+test-part: tools  ## a tenth of the long tests, the drills and the tests of many hosts (as root); choose it with PART=1 to 10
+	@test -n "$(PART)" || { echo "choose a part from 1 to 10, as in: make test-part PART=1"; exit 2; }
+	@$(SUMMARY) '$(PARALLEL) --part $(PART) -m "$(LONG) and not cluster"' \
+		'$(ONE_BY_ONE) --part $(PART) -m "$(LONG) and cluster"' '$(ONE_BY_ONE) --part $(PART) -m hosts tests/hosts'
+
+test-all: test test-extended stalls pythons web3-7  ## also event loop stalls, other Pythons, web3.py 7 and all ten parts
+	for part in $$(seq 10); do $(MAKE) --no-print-directory test-part PART=$$part || exit 1; done
 
 stalls: tools  ## the unit and component tests with random event loop stalls; choose others with SEED=2
 	$(BIN)/pytest $(PARALLEL) --stalls $(SEED) -m "$(QUICK) and not cluster"

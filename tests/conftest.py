@@ -17,6 +17,7 @@ from hypothesis import HealthCheck, settings
 
 from flashblocks.actors.cluster.reaper import descendants
 from tests.idle_clock import IdleClock
+from tests.rotation import PARTS, select_part
 from tests.stalls import Stalls, injected
 
 # The default profile is deterministic, so that a failure is due to a change and not to chance.
@@ -42,6 +43,12 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         "--stalls", metavar="SEED", help="stall the real event loop for up to 500 ms at random points chosen by SEED"
     )
     parser.addoption("--files-with", metavar="MARKER", help="import only the test files that mention this marker")
+    parser.addoption(
+        "--part",
+        type=int,
+        choices=range(1, PARTS + 1),
+        help=f"run only this one of {PARTS} parts of the selected tests",
+    )
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
@@ -125,6 +132,16 @@ def pytest_collection() -> Iterator[None]:
     finally:
         gc.freeze()
         gc.enable()
+
+
+@pytest.hookimpl(wrapper=True, specname="pytest_collection_modifyitems")
+def pytest_select_part(config: pytest.Config, items: list[pytest.Item]) -> Iterator[None]:
+    """With `--part`, keep that part of the tests that the other options have selected."""
+    yield
+    if (part := config.getoption("part")) is not None:
+        chosen = select_part([item.nodeid for item in items], part)
+        config.hook.pytest_deselected(items=[item for item in items if item.nodeid not in chosen])
+        items[:] = [item for item in items if item.nodeid in chosen]
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

@@ -3,6 +3,8 @@
 `make test` needs two runs, because cluster tests must not share the machine with the other tests.
 """
 
+import argparse
+import re
 import shlex
 import subprocess
 import sys
@@ -17,12 +19,18 @@ import pytest
 OUTCOME_BY_TAG = {"failure": "failed", "error": "error", "skipped": "skipped"}
 SUMMARY_ORDER = ("failed", "passed", "skipped", "xfailed", "error")
 LINE_WIDTH = 120
+NOT_IN_CI = re.compile(
+    r"no (op-[a-z]+|rollup-boost|jaeger)\b.* on the PATH|ETHEREUM_TESTS|rust-toolchain\.toml|ray\[default\]"
+    r"|has no IPv6|gateway on the internet"
+)
+"""The reasons to skip a test that `--fail-on-skip` accepts: what it needs cannot be installed from Debian."""
 
 
 class Summary:
     """The outcomes of all runs, with one line for each test that did not pass."""
 
-    def __init__(self) -> None:
+    def __init__(self, fail_on_skip: bool) -> None:
+        self._fail_on_skip = fail_on_skip
         self.counts = Counter[str]()
         self.lines: list[str] = []
 
@@ -54,14 +62,20 @@ class Summary:
         for result in results:
             outcome = "xfailed" if result.get("type") == "pytest.xfail" else OUTCOME_BY_TAG[result.tag]
             reason = result.get("message", "").partition("\n")[0][:LINE_WIDTH]
+            if outcome == "skipped" and self._fail_on_skip and not NOT_IN_CI.search(f"{reason} {result.text}"):
+                outcome, reason = "failed", f"skipped: {reason}"
             self.counts[outcome] += 1
             self.lines.append(f"{outcome.upper()} {case.get('file', '')}::{case.get('name', '')} - {reason}")
 
 
-def main(runs: list[str]) -> int:
+def main(words: list[str]) -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--fail-on-skip", action="store_true", help="count a skipped test as failed, as CI does")
+    parser.add_argument("runs", nargs="+", metavar="ARGS", help="the arguments of one pytest run")
+    options = parser.parse_args(words)
     started = time.monotonic()
-    summary = Summary()
-    for arguments in runs:
+    summary = Summary(options.fail_on_skip)
+    for arguments in options.runs:
         summary.run(arguments)
     for line in sorted(summary.lines, reverse=True):  # puts failures and errors next to the total
         print(line)

@@ -18,9 +18,6 @@ jobs:
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v6
-      - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
-          cache: pip
-          cache-dependency-path: requirements*.lock
-      - run: bash .ci/run
+          fetch-depth: 0 # the number of commits chooses the long tests, and some tests run earlier releases
+      - run: sudo bash .ci/run

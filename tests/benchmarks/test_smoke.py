@@ -1,4 +1,4 @@
-"""Every benchmark starts, and those of `make bench` complete a short run. `make test-all` and CI run these tests."""
+"""Every benchmark starts, and those of `make bench` complete a short run."""
 
 import subprocess
 import sys

@@ -1,4 +1,4 @@
-"""Drills on a real cluster: a short selection by default, and the full catalogue with `pytest -m slow`."""
+"""Drills on a real cluster: a short selection, and with `pytest -m slow` the catalogue on one cluster."""
 
 import json
 import os
@@ -36,11 +36,17 @@ def test_short_drills_pass_and_write_report(cluster: Cluster, tmp_path: Path) ->
 
 @pytest.mark.slow
 @pytest.mark.timeout(ALL_S_MAX)
-def test_the_whole_catalogue_passes(tmp_path: Path) -> None:
-    root = Path(f"/tmp/fb-all-{os.getpid()}")  # a short path, because Ray's socket paths are limited to 107 bytes
-    root.mkdir(mode=0o700)
+def test_the_whole_catalogue_passes(tmp_path: Path, private_run_root: Path) -> None:
     run = flashblocks(
-        "drill", "run", "all", "--json", "--report", str(tmp_path), root=root, check=False, timeout_s=ALL_S_MAX
+        "drill",
+        "run",
+        "all",
+        "--json",
+        "--report",
+        str(tmp_path),
+        root=private_run_root,
+        check=False,
+        timeout_s=ALL_S_MAX,
     )
     assert run.returncode == 0, run.stdout + run.stderr
     assert {one["verdict"] for one in json.loads(run.stdout)} == {"pass"}
