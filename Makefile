@@ -6,18 +6,20 @@ BIN := $(VENV)/bin
 unexport PYTHONDONTWRITEBYTECODE
 STAMP := $(VENV)/.installed
 TESTS_STAMP := $(VENV)/.installed-for-tests
+COMPILED_STAMP := $(VENV)/.compiled
 PIP := $(BIN)/pip install --quiet --disable-pip-version-check
 
-# What `make test` runs; the markers are explained in pyproject.toml.
+# What `make test`, `make test-extended` and `make test-part` run; the markers are explained in pyproject.toml.
 QUICK := not extended and not long and not hosts and not slow and not soak
-# Three workers per core, because component tests mostly wait.
-PARALLEL = -n $(shell expr 3 \* $$(nproc)) --dist worksteal
-
-# Two clusters saturate two cores. The tests of one directory share a cluster.
-CLUSTERS := -n 2 --dist loadgroup
-
 EXTENDED := extended and not long and not slow
 LONG := long and not slow and not soak
+UNIT_AND_COMPONENT := ($(QUICK) or $(EXTENDED)) and not cluster
+
+# Two workers per core, because component tests often wait. Each needs seconds to import the tests.
+PARALLEL = -n $(shell expr 2 \* $$(nproc)) --dist worksteal
+
+# A cluster saturates a core. The tests of one directory share a cluster.
+CLUSTERS = -n $(if $(filter 1,$(shell nproc)),1,2) --dist loadgroup
 
 # These tests take minutes, so each is named as it starts.
 ONE_BY_ONE := -o verbosity_test_cases=2 -o console_output_style=times
@@ -37,14 +39,14 @@ WEBSOCKET_TESTS := $(addprefix tests/,actors/links actors/websocket_proxy actors
 # The Rust crate from which engine.wasm.gz is built.
 ENGINE := flashblocks/execution/evm/engine
 
-.PHONY: up test test-extended test-part test-all stalls pythons web3-7 setup tools check compiled bench drill docs picture lock engine clean
+.PHONY: up test test-extended test-part test-all stalls pythons web3-7 setup tools check bench drill docs picture lock engine clean
 
 up: setup  ## start five sequencers on this machine and watch them
 	$(BIN)/flashblocks up
 
 test: tools  ## format, lint, types, import contracts; unit and component tests, then cluster tests
-	@$(MAKE) --no-print-directory --jobs 2 --output-sync check compiled
-	@$(SUMMARY) '$(PARALLEL) -m "$(QUICK) and not cluster"' '$(CLUSTERS) --files-with cluster -m "$(QUICK) and cluster"'
+	@$(MAKE) --no-print-directory --jobs 2 --output-sync check $(COMPILED_STAMP)
+	@$(SUMMARY) '$(PARALLEL) -m "$(QUICK) and not cluster"' '--files-with cluster -m "$(QUICK) and cluster"'
 
 test-extended: tools  ## costly variants of those tests, and the tests that need root or other programs
 	@$(SUMMARY) '$(PARALLEL) --files-with extended -m "$(EXTENDED) and not cluster"' '$(CLUSTERS) --files-with extended -m "$(EXTENDED) and cluster"'
@@ -58,14 +60,14 @@ test-all: test test-extended stalls pythons web3-7  ## also event loop stalls, o
 	for part in $$(seq 10); do $(MAKE) --no-print-directory test-part PART=$$part || exit 1; done
 
 stalls: tools  ## the unit and component tests with random event loop stalls; choose others with SEED=2
-	$(BIN)/pytest $(PARALLEL) --stalls $(SEED) -m "$(QUICK) and not cluster"
+	$(BIN)/pytest $(PARALLEL) --stalls $(SEED) -m "$(UNIT_AND_COMPONENT)"
 
 pythons: tools  ## the core tests on every other installed Python from 3.11 to 3.14
 	@PATH="$$(printf '%s:' $$HOME/.pyenv/versions/3.*/bin)$$PATH"; for version in $(filter-out $(shell $(BIN)/python -c "import sys; print('%d.%d' % sys.version_info[:2])"),3.11 3.12 3.13 3.14); do \
 		venv=$(CURDIR)/.venvs/$$version; install="$(BIN)/uv pip install --quiet --system-certs --python $$venv/bin/python"; \
 		$(BIN)/uv venv --quiet --allow-existing --no-python-downloads --python $$version $$venv 2>/dev/null || { echo "Python $$version: not on this machine"; continue; }; \
 		$$install --require-hashes -r requirements-test.lock && $$install --no-deps --no-build-isolation -e . || exit 1; \
-		echo "Python $$version:"; $$venv/bin/pytest -q $(PARALLEL) -m "$(QUICK) and not cluster" $(CORE_TESTS) || exit 1; \
+		echo "Python $$version:"; $$venv/bin/pytest -q $(PARALLEL) -m "$(UNIT_AND_COMPONENT)" $(CORE_TESTS) || exit 1; \
 	done
 
 web3-7: OTHER := $(CURDIR)/.venvs/web3-7/bin
@@ -102,8 +104,9 @@ check: tools
 	$(BIN)/lint-imports
 
 # Compile the tests and their imports once, in parallel with the type check, instead of once per test worker.
-compiled: tools
+$(COMPILED_STAMP): $(TESTS_STAMP)
 	@$(BIN)/pytest --collect-only -qq --no-header -m "long and not long" || test $$? = 5
+	@touch $@
 
 bench: tools  ## print the benchmarks as ratios (minutes); run benchmarks/hosts.py separately, as root
 	for file in $(filter-out benchmarks/hosts.py,$(wildcard benchmarks/*.py)); do $(BIN)/python $$file || exit 1; done

@@ -16,6 +16,7 @@ import pytest_asyncio
 from hypothesis import HealthCheck, settings
 
 from flashblocks.actors.cluster.reaper import descendants
+from flashblocks.tracing.context import run_name, set_run_name
 from tests.idle_clock import IdleClock
 from tests.rotation import PARTS, select_part
 from tests.stalls import Stalls, injected
@@ -92,6 +93,14 @@ def pytest_runtest_call(item: pytest.Item) -> Iterator[None]:
 
 def _forbidden(*_: Any, **__: Any) -> None:
     raise AssertionError("a unit test started Ray; mark it `cluster` or test the logic without Ray")
+
+
+@pytest.fixture(autouse=True)
+def run_name_is_restored() -> Iterator[None]:
+    """Undo `set_run_name`, which components and `flashblocks trace` call. It would change later tests' trace ids."""
+    name = run_name()
+    yield
+    set_run_name(name)
 
 
 @pytest.fixture(autouse=True)

@@ -23,6 +23,7 @@ def sample_suite(tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("selections", "status", "totals", "line"),
     [

@@ -3,6 +3,8 @@
 import asyncio
 from pathlib import Path
 
+import pytest
+
 from flashblocks.actors.links.jsonrpc.client import RpcClient
 from tests.actors.group_under_test import Group, cluster
 from tests.actors.rollup_boost.boost_harness import BoostHarness, running_harness
@@ -67,6 +69,7 @@ async def metrics(harness: BoostHarness, of: str) -> str:
         await rpc.close()
 
 
+@pytest.mark.extended
 async def test_upstream_metrics_exist_before_and_after_the_first_block(idle_clock: IdleClock, tmp_path: Path) -> None:
     async with running_harness(tmp_path, platform=idle_clock.platform) as harness:
         for nonce in range(2):
@@ -93,6 +96,7 @@ MINIMUM_VALUES = {
 }
 
 
+@pytest.mark.extended
 async def test_builder_metrics_count_activity(idle_clock: IdleClock, tmp_path: Path) -> None:
     async with running_harness(tmp_path, platform=idle_clock.platform) as harness:
         await harness.send(0, 0)
@@ -121,6 +125,7 @@ async def conductor_metrics(group: Group) -> str:
         await rpc.close()
 
 
+@pytest.mark.extended
 async def test_conductor_metrics_match_op_conductor(idle_clock: IdleClock, tmp_path: Path) -> None:
     async with cluster(tmp_path, platform=idle_clock.platform) as instance:
         group = instance.groups[0]

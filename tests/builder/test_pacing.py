@@ -156,6 +156,7 @@ def test_under_any_load_execution_stays_within_the_allowance_and_the_candidate_i
     assert ended < DUE
 
 
+@pytest.mark.extended
 @given(
     arrivals=st.lists(st.floats(0, DUE), max_size=60),
     transaction_s=st.floats(0.0001, 0.02),

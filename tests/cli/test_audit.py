@@ -31,6 +31,7 @@ async def stop(process: asyncio.subprocess.Process) -> None:
         await process.communicate()
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("dialect", ["flashblocks", "subblocks"])
 async def test_violations_are_printed_and_written_to_report(tmp_path: Path, dialect: Dialect) -> None:
     sequencer = SingleSequencer(tmp_path)
@@ -90,6 +91,7 @@ async def test_violations_are_printed_and_written_to_report(tmp_path: Path, dial
     assert "lost transaction" in report.read_text()
 
 
+@pytest.mark.extended
 async def test_exits_with_2_when_no_flashblock_is_received() -> None:
     arguments = [
         "audit",

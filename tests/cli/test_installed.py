@@ -122,6 +122,7 @@ def resolved_project(request: pytest.FixtureRequest, wheel: Path, tmp_path_facto
     return Project(create_user_project(tmp_path_factory.mktemp("project")), environment / "bin")
 
 
+@pytest.mark.extended
 def test_wheel_has_single_top_level_package(wheel: Path) -> None:
     names = {name.split("/")[0] for name in zipfile.ZipFile(wheel).namelist()}
     assert {name for name in names if not name.endswith(".dist-info")} == {"flashblocks"}

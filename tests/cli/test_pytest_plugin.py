@@ -22,6 +22,7 @@ def run_example(example: Path, directory: Path, **environment: str) -> str:
     return done.stdout
 
 
+@pytest.mark.extended
 @pytest.mark.cluster
 @pytest.mark.timeout(400)
 def test_the_pytest_example_passes(tmp_path: Path) -> None:

@@ -58,6 +58,7 @@ def test_key_in_place_of_its_file_is_not_printed(stack, capsys):
     assert "not the key itself" in error and KEY not in error
 
 
+@pytest.mark.extended
 def test_loads_a_node_without_a_stream_within_the_stated_cost(stack, key_file, capsys):
     def balance():
         return stack.run_on_loop(lambda: stack.node.follower.chain.head.state.balance(TEST_ACCOUNTS[0].address))

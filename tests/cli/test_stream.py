@@ -87,6 +87,7 @@ async def test_falls_back_to_next_proxy(server: FrameServer) -> None:
     assert isinstance(event, SeenFlashblock)
 
 
+@pytest.mark.extended
 async def test_watch_exits_cleanly_after_count(server: FrameServer) -> None:
     arguments = ["watch", "--url", f"ws://127.0.0.1:{server.port}/ws", "--count", "2"]
     watching = await asyncio.create_subprocess_exec(

@@ -17,7 +17,7 @@ from flashblocks.cli import last_failover, trace
 from flashblocks.cli.main import main
 from flashblocks.tracing import names
 from flashblocks.tracing.conductor_spans import BlockTrace
-from flashblocks.tracing.context import set_run_name, transaction_root
+from flashblocks.tracing.context import transaction_root
 from flashblocks.tracing.failover_spans import FailoverTrace
 from flashblocks.tracing.stages import StageRecorder
 from flashblocks.tracing.tracer import create_tracer
@@ -64,7 +64,6 @@ class Conductor:
 
 @pytest_asyncio.fixture
 async def conductor(tmp_path, monkeypatch):
-    set_run_name(b"")
     conductor = Conductor(tmp_path)
     methods = {"flashblocks_status": conductor.status, "flashblocks_story": conductor.story}
     server = RpcServer("127.0.0.1", 0, methods, name="conductor", log=structlog.get_logger())

@@ -8,20 +8,21 @@ import pytest
 from flashblocks.cli.main import main
 from flashblocks.cli.trace import read_trace
 from flashblocks.tracing import names
-from flashblocks.tracing.context import run_name, set_run_name
 from flashblocks.tracing.reader import TRACE_FILES, read_files
 from tests.archives import unpack
 
 STORED = Path(__file__).parents[1] / "promises" / "stored"
 WITHOUT_TRACES = {"backup-77b6e22.tar.xz", "data-7b23bf9.tar.xz", "data-format4-200ms.tar.xz"}
+WITHOUT_TRANSACTIONS = {"data-ac7aa04.tar.xz"}
 
 
-@pytest.mark.parametrize("archive", sorted({path.name for path in STORED.glob("*.tar.xz")} - WITHOUT_TRACES))
+@pytest.mark.extended
+@pytest.mark.parametrize(
+    "archive", sorted({path.name for path in STORED.glob("*.tar.xz")} - WITHOUT_TRACES - WITHOUT_TRANSACTIONS)
+)
 def test_transactions_blocks_and_failovers_are_found(
-    archive: str, tmp_path: Path, capsys: pytest.CaptureFixture[str], request: pytest.FixtureRequest
+    archive: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    run = run_name()
-    request.addfinalizer(lambda: set_run_name(run))
     unpack(STORED / archive, tmp_path)
     roots = {span.name: span for span in read_files(tmp_path) if not span.parent_id}
     transaction = roots[names.SEND]

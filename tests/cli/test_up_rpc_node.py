@@ -26,11 +26,13 @@ async def wait_for_fake_node(ready: tuple[int, str], heights: Iterator[int]) -> 
         await server.close()
 
 
+@pytest.mark.extended
 async def test_a_stuck_rpc_node_is_named_with_its_reason() -> None:
     with pytest.raises(CommandError, match=r"rpc-0 does not follow it \(no flashblock yet\)"):
         await wait_for_fake_node((503, "no flashblock yet"), itertools.repeat(4))
 
 
+@pytest.mark.extended
 async def test_a_node_that_is_ready_or_catching_up_is_accepted(capsys: pytest.CaptureFixture[str]) -> None:
     await wait_for_fake_node((200, "OK"), itertools.repeat(4))
     assert "catching up" not in capsys.readouterr().err

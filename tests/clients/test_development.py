@@ -71,6 +71,7 @@ class DeveloperSuite:
             self.rpc("evm_increaseTime", 3600)
 
 
+@pytest.mark.extended
 async def test_development_methods_on_a_running_group(tmp_path: Path) -> None:
     """The chain uses a custom genesis that funds no account."""
     (tmp_path / GENESIS_FILE).write_text(json.dumps(default_genesis(funded=())))

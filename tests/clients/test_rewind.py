@@ -78,6 +78,7 @@ class DeveloperSuite:
         self.deposit()
 
 
+@pytest.mark.extended
 async def test_snapshot_revert_and_reset_on_rewindable_chain(tmp_path: Path) -> None:
     async with running_group(tmp_path, rewindable=True) as group:
         (port,) = (port.port for port in group.listening.rpc if port.name == "rpc-node")
@@ -85,6 +86,7 @@ async def test_snapshot_revert_and_reset_on_rewindable_chain(tmp_path: Path) -> 
         assert group.log_problems() == []
 
 
+@pytest.mark.extended
 async def test_revert_restores_deposits_bundles_and_queued_transactions(tmp_path: Path) -> None:
     async with running_group(tmp_path, rewindable=True) as group:
         urls = {port.name: f"http://127.0.0.1:{port.port}" for port in group.listening.rpc if not port.secret}

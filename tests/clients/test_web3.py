@@ -10,7 +10,7 @@ import pytest
 from web3 import AsyncWeb3, Web3, WebSocketProvider
 from web3.exceptions import Web3RPCError
 
-from tests.clients.first_transaction import WalletSession, first_transactions
+from tests.clients.first_transaction import WalletSession
 from tests.clients.rpc_stack import RpcStack, running_rpc_stack
 
 SECOND_KEY = "0x59c6995e998f97a5a0044966f0945389dc9e86dae88c7a8412f4603b6b78690d"
@@ -22,13 +22,6 @@ THIRD_KEY = "0x5de4111afa1a4b94908f83103eb1f1706367c2e68ca870fc3fb9a804cdab365a"
 def stack(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RpcStack]:
     with running_rpc_stack(tmp_path_factory.mktemp("edge")) as started:
         yield started
-
-
-def test_a_new_users_first_transactions(stack: RpcStack) -> None:
-    report = first_transactions(stack.url, count=8)
-    print(report)
-    assert report["chain_id"] == 901
-    assert report["sealed_blocks"] >= 1
 
 
 def test_standard_web3_queries(stack: RpcStack) -> None:
@@ -69,6 +62,7 @@ def test_wallet_is_unaffected_by_leader_failure(stack: RpcStack) -> None:
     assert len(seconds) == 8
 
 
+@pytest.mark.extended
 async def test_subscriptions_over_a_websocket(stack: RpcStack) -> None:
     seen: list[Any] = []
     async with AsyncWeb3(WebSocketProvider(stack.ws_url)) as web3:

@@ -9,6 +9,7 @@ import pytest
 CASES = Path(__file__).with_name("alerts.yml")
 
 
+@pytest.mark.extended
 def test_the_rules_fire_when_they_should() -> None:
     promtool = shutil.which("promtool")
     if promtool is None:

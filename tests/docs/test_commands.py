@@ -50,7 +50,7 @@ def test_documented_command_parses(page: str, line: str) -> None:
         return
     if program == "make":
         targets = re.findall(r"^([a-z-]+):", (ROOT / "Makefile").read_text(), re.M)
-        assert set(tokens) <= set(targets)
+        assert {word for word in tokens if "=" not in word} <= set(targets)
         return
     assert program == "flashblocks", f"{page}: unknown program {program}"
     module = importlib.import_module(COMMANDS[tokens[0]][0])

@@ -343,6 +343,7 @@ class TestDifferential:
         for seed in range(50):
             assert_engines_agree(fork, seed)
 
+    @pytest.mark.extended
     @settings(max_examples=20, deadline=None)
     @given(seed=st.integers(1_000, 2**32))
     def test_random_seeds(self, fork: EelsFork, seed: int) -> None:

@@ -115,6 +115,7 @@ def assert_engines_agree(chain: Any, raws: list[bytes], sealed: BuiltBlock) -> N
     assert stock.seal() == sealed.header
 
 
+@pytest.mark.extended
 def test_forks_activate_on_running_chain(holocene_chain: Any) -> None:
     headers = [holocene_chain.head]
     paid: dict[int, Any] = {}

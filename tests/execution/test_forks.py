@@ -169,6 +169,7 @@ def recorded_block(request: pytest.FixtureRequest, new_chain: Any, tmp_path: Pat
     return fixture_file(tmp_path / "block.json.gz", chain, raws, attributes, sealed.header.hash), sealed
 
 
+@pytest.mark.extended
 @pytest.mark.filterwarnings("ignore:SELFDESTRUCT opcode:DeprecationWarning")  # from stock py-evm
 def test_both_engines_agree_with_one_or_many_seals(recorded_block: tuple[Path, Any]) -> None:
     path, _ = recorded_block

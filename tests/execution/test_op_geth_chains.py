@@ -38,6 +38,7 @@ TRACERS: list[dict[str, Any]] = [
 KNOWN_OP_GETH_DIFFERENCES = {("isthmus-to-jovian", block, tracer) for block in (31, 67) for tracer in (0, 1)}
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("chain", ["isthmus", "isthmus-to-jovian"])
 def test_blocks_and_traces_match_op_geth(chain: str) -> None:
     recording = json.loads(gzip.decompress((CHAINS_DIRECTORY / f"{chain}.json.gz").read_bytes()))

@@ -125,6 +125,7 @@ def compare(new_chain: Any, fork: str, seed: int, count: int) -> None:
     assert fast.seal().header == stock.seal()
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("fork", list(FORKS))
 @pytest.mark.parametrize("seed", range(1))
 def test_blocks_match_stock_py_evm(new_chain: Any, fork: str, seed: int) -> None:

@@ -20,7 +20,7 @@ from tests.execution.test_forks import STORE_CODE
 from tests.fork.fake_endpoint import FakeEndpoint
 from tests.fork.test_system import forked_cluster
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.extended, pytest.mark.cluster]
 
 STORE = b"\x7a" * 20
 HASH_LOGGER = b"\x7b" * 20

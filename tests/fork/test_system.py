@@ -119,6 +119,7 @@ async def assert_clients_agree(user: User, number: int) -> None:
     assert len(set(blocks[0]["transactions"])) == len(blocks[0]["transactions"])
 
 
+@pytest.mark.extended
 async def test_swap_on_a_forked_exchange(tmp_path: Path):
     exchange = live_exchange()
     async with exchange.live as live, forked_cluster(live, tmp_path) as user:
@@ -178,6 +179,7 @@ async def test_fork_of_single_flashblock_chain_keeps_gas_per_second(tmp_path: Pa
                 assert int(block["gasLimit"], 16) == int(source_block["gasLimit"], 16) * shares
 
 
+@pytest.mark.extended
 async def test_offline_fork_uses_only_the_cache(tmp_path: Path):
     """As in CI: the first run cached all that it needed, and other reads are rejected with the reason."""
     exchange = live_exchange()
@@ -211,6 +213,7 @@ async def test_swap_example_runs(tmp_path: Path):
         assert b"every swap kept its preconfirmed position" in output
 
 
+@pytest.mark.extended
 async def test_contracts_of_a_recorded_block_of_op_sepolia(block_vectors: list[Path], tmp_path: Path):  # noqa: F811
     """The recorded contracts return their original state and accept new transactions."""
     async with (
@@ -370,6 +373,7 @@ async def test_forks_a_flashblocks_chain(tmp_path: Path):
             assert await source.call_int("eth_call", balance_query, "latest") == before
 
 
+@pytest.mark.extended
 async def test_new_leader_needs_no_endpoint_for_imported_state(tmp_path: Path):
     """State fetched by the first leader is in the chain, so its successor continues while all endpoints fail."""
     exchange = live_exchange()
@@ -387,6 +391,7 @@ async def test_new_leader_needs_no_endpoint_for_imported_state(tmp_path: Path):
         assert (again["blockNumber"], again["transactionIndex"]) == (first["blockNumber"], first["transactionIndex"])
 
 
+@pytest.mark.extended
 async def test_other_transactions_are_preconfirmed_during_a_prefetch(tmp_path: Path):
     """A swap waits for a stalled endpoint, while transactions that need no fork state do not."""
     exchange = live_exchange()
@@ -403,6 +408,7 @@ async def test_other_transactions_are_preconfirmed_during_a_prefetch(tmp_path: P
         assert (await user.receipt(swap))["status"] == "0x1"
 
 
+@pytest.mark.extended
 async def test_snapshots_and_deposits_work_and_the_api_key_stays_private(tmp_path: Path):
     """A rewindable fork reverts snapshots and takes an L1 deposit to a new account. Only fork.json has the API key."""
     exchange = live_exchange()

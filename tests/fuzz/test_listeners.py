@@ -105,6 +105,7 @@ async def _run_round(victim: FuzzTarget, seed: int, count: int) -> None:
         assert observer.flashblocks > 0
 
 
+@pytest.mark.extended
 async def test_every_listener_survives_malformed_input(tmp_path: Path) -> None:
     async with running_group(tmp_path) as victim:
         await _run_round(victim, SEED, 3)

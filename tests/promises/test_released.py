@@ -31,6 +31,7 @@ def test_exit_status_is_unchanged(line: str, status: int, tmp_path: Path, monkey
     assert found == status
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(("command", "more"), [("drill list", []), ("drill simulate", ["--seeds", "1"])])
 def test_released_json_keys_are_printed(command: str, more: list[str], capsys: pytest.CaptureFixture[str]) -> None:
     assert main([*command.split(), *more, "--json"]) == 0

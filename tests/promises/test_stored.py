@@ -22,7 +22,6 @@ from tests.waiting import wait_until
 
 STORED = Path(__file__).with_name("stored")
 SAMPLES = sorted(path.name.removesuffix(".tar.xz") for path in STORED.glob("*.tar.xz"))
-QUICK_SAMPLES = ("data-224e1ef", "data-6bcfbdb")
 NAME = f"old-{os.getpid()}"
 OPTIONS = ("--rewindable", "--log-level", "warn", "--trusted-proxy-addresses", "10.0.0.9")
 EXTRA_OPTIONS = {
@@ -31,7 +30,7 @@ EXTRA_OPTIONS = {
     "data-6bcfbdb-200ms": ("--block-time", "0.2"),
     "data-format4-200ms": ("--block-time", "0.2"),  # with a checkpoint, and blocks after it
 }
-pytestmark = [pytest.mark.cluster, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.extended, pytest.mark.cluster, pytest.mark.timeout(400)]
 on_one_release = pytest.mark.parametrize("cluster", ["data-224e1ef"], indirect=True)
 """The interface does not depend on the data, so it is checked on one data directory."""
 
@@ -59,10 +58,7 @@ class StoredCluster(NamedTuple):
             return [json.loads(line) for line in text.splitlines()]
 
 
-@pytest.fixture(
-    scope="module",
-    params=[pytest.param(name, marks=() if name in QUICK_SAMPLES else pytest.mark.extended) for name in SAMPLES],
-)
+@pytest.fixture(scope="module", params=SAMPLES)
 def cluster(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[StoredCluster]:
     data_dir = tmp_path_factory.mktemp("stored")
     unpack(STORED / f"{request.param}.tar.xz", data_dir)
@@ -139,7 +135,6 @@ def test_released_json_keys_are_printed(cluster: StoredCluster, command: str) ->
     assert gone == {}
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("cluster", ["data-77b6e22"], indirect=True)
 def test_released_json_keys_of_operations_are_printed(cluster: StoredCluster, tmp_path: Path) -> None:
     operations = {

@@ -413,6 +413,7 @@ class TestDiskSpace:
         assert len(journal) == 2
         journal._destroy()
 
+    @pytest.mark.extended
     @pytest.mark.skipif(os.geteuid() != 0, reason="mounting a small file system needs root")
     def test_full_file_system_raises_error_instead_of_signal(self, tmp_path):
         with small_file_system(tmp_path):
@@ -438,6 +439,7 @@ class TestDiskSpace:
         assert status.st_blocks * 512 >= 1_000_000
         journal._destroy()
 
+    @pytest.mark.extended
     @pytest.mark.skipif(os.geteuid() != 0, reason="mounting a small file system needs root")
     def test_full_disk_fails_only_when_next_segment_is_needed(self, tmp_path):
         with small_file_system(tmp_path):

@@ -253,6 +253,7 @@ class TestNodes:
         assert isinstance(rejected, Rejected)
         assert rejected.reason == RejectionReason.MEMBERSHIP
 
+    @pytest.mark.extended
     async def test_member_replacement_survives_compaction_and_restart(self, make_group, until):
         group = make_group(compaction_entries=24, trailing_entries=8)
         await group.start()

@@ -115,6 +115,7 @@ def directions_to_cut(kind: str, leader: str, names: list[str]) -> set[tuple[str
     return {(one, two) for one in names for two in names if (one in side) != (two in side)}
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("kind", ["isolated", "deaf", "mute", "two of five"])
 async def test_majority_continues_and_minority_acknowledges_nothing(network, make_group, until, kind):
     group = make_group(

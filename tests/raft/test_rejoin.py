@@ -100,6 +100,7 @@ class TestDisk:
 
 
 class TestNodes:
+    @pytest.mark.extended
     @pytest.mark.parametrize("lose", [shutil.rmtree, quarantine_journal])
     async def test_node_with_lost_disk_does_not_vote_until_refilled_by_peers(self, lose, make_group, until):
         group = make_group()
@@ -122,6 +123,7 @@ class TestNodes:
         assert wiped.replicated_state.head == expected.head
         await append(again, await claim(again))
 
+    @pytest.mark.extended
     async def test_only_first_start_needs_all_members(self, make_group, until):
         group = make_group()
         await group.start("n0", "n1")

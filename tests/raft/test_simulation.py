@@ -183,6 +183,7 @@ def last_indices(world: World) -> set[int]:
     return {state.open_block.last_index if state.open_block is not None else -1 for state in states}
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("at_once", [True, False])
 def test_wiped_member_does_not_elect_leader_missing_committed_entries(at_once, tmp_path, monkeypatch):
     with create_world(tmp_path, 1, monkeypatch) as world:

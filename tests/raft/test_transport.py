@@ -371,6 +371,7 @@ OLD = b"o" * 32
 NEW = b"n" * 32
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("order", ["ab", "ba"])
 def test_password_rotation_replaces_the_link_without_reporting_peer_death(harness, order):
     passwords = dict.fromkeys("ab", Keys(OLD, (OLD,)))

@@ -235,6 +235,7 @@ def build_state_machine(samples: SimpleNamespace, commit_required: bool) -> type
     return Machine
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("commit_required", [True, False])
 def test_guarantees_hold_for_random_event_sequences(samples: SimpleNamespace, commit_required: bool) -> None:
     run_state_machine_as_test(

@@ -8,6 +8,7 @@ from tests.system.browser import CHROMIUM, browser
 from tests.system.command_line import Cluster
 
 pytestmark = [
+    pytest.mark.extended,
     pytest.mark.cluster,
     pytest.mark.timeout(300),
     pytest.mark.skipif(CHROMIUM is None, reason="no Chromium on this machine (apt-get install chromium)"),

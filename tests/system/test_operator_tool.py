@@ -10,7 +10,7 @@ import pytest
 from tests.system.command_line import NAME, Cluster
 from tests.system.operator_tool import Network, Rejected, Sequencer
 
-pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.extended, pytest.mark.cluster, pytest.mark.timeout(300)]
 
 T = TypeVar("T")
 WAIT_S_MAX = 60.0

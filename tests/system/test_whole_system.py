@@ -48,9 +48,10 @@ def test_endpoints_name_every_actor(cluster: Cluster) -> None:
 
 
 def test_a_new_users_transactions_are_preconfirmed_and_sealed(cluster: Cluster) -> None:
-    report = first_transactions(cluster.endpoints["rpc"]["http"], count=20)
+    report = first_transactions(cluster.endpoints["rpc"]["http"], count=8)
     print(json.dumps(report))
-    assert report["transfers"] == 20
+    assert (report["chain_id"], report["transfers"]) == (901, 8)
+    assert report["sealed_blocks"] >= 1
 
 
 def test_one_group_leads_and_all_are_healthy(cluster: Cluster) -> None:
@@ -64,6 +65,7 @@ def test_one_group_leads_and_all_are_healthy(cluster: Cluster) -> None:
     assert re.fullmatch(r"sequencer-[0-4]", active_leader(cluster)["group"])
 
 
+@pytest.mark.extended
 def test_load_is_preconfirmed_and_sealed(cluster: Cluster) -> None:
     report = cluster.json("load", "--tps", "20", "--duration", "3", "--mix", "transfer,erc20,swap")
     assert report["gas_sealed"] > 20 * (21_000 + 30_000 + 130_000) and report["mgas_per_s_sealed"] > 0
@@ -111,6 +113,7 @@ def ready_follower(cluster: Cluster) -> str:
         time.sleep(0.2)
 
 
+@pytest.mark.extended
 def test_leadership_can_be_transferred(cluster: Cluster) -> None:
     """On a saturated machine the new leader may hand over at once, so one transfer must eventually be seen to land."""
     epoch = active_leader(cluster)["epoch"]

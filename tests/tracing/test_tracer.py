@@ -117,6 +117,7 @@ async def test_a_collector_gets_the_spans_over_http(tmp_path):
     assert [each.name for each in read_files(tmp_path)] == ["failover"]
 
 
+@pytest.mark.extended
 def test_unreachable_collector_only_loses_spans(tmp_path):
     tracer = create_tracer(
         "conductor", "s", tmp_path, {"OTEL_EXPORTER_OTLP_ENDPOINT": f"http://{CLOSED_ADDRESS}", "OTEL_BSP": "x"}

@@ -193,6 +193,7 @@ async def test_late_subscriber_receives_the_open_block(world: World, tmp_path: P
         assert received == list(range(6))
 
 
+@pytest.mark.extended
 @on_virtual_clock
 async def test_long_running_transaction_delays_a_flashblock_after_a_health_frame(world: World, tmp_path: Path) -> None:
     async with running_builder(

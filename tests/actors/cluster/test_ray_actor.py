@@ -92,6 +92,7 @@ def test_serve_blocks_until_actors_are_woken(tmp_path: Path) -> None:
     assert events == ["serving", "ended"]
 
 
+@pytest.mark.extended
 def test_start_failure_logs_error_and_exits_after_pause(tmp_path: Path) -> None:
     started_at = time.monotonic()
     done = run_script(tmp_path, -1)
@@ -115,6 +116,7 @@ def test_pid_file_round_trips(tmp_path: Path, text: str, expected: tuple[int, bo
     assert read_pid_file(tmp_path / "none") is None
 
 
+@pytest.mark.extended
 def test_start_failure_writes_error_file(tmp_path: Path) -> None:
     run_script(tmp_path, -1)
     assert "port must be 0-65535" in start_error_path(tmp_path / "pid").read_text()

@@ -35,6 +35,7 @@ def start_reaper(tmp_path: Path, last: str, removed: list[Path]) -> "subprocess.
     return process
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("last", "status"), [("sys.exit(7)", 7), ("os.kill(os.getpid(), 9)", 128 + 9)], ids=["exits", "is killed"]
 )

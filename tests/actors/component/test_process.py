@@ -92,6 +92,7 @@ sys.exit(run_component("tiny_component:Tiny", {"port": "0", "data_dir": sys.argv
 """
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_standalone_process_exits_cleanly_on_signal(tmp_path: Path, number: signal.Signals) -> None:
     environment = {**os.environ, "PYTHONPATH": str(Path(__file__).parent)}

@@ -69,6 +69,7 @@ def test_second_crash_drops_the_transaction(tmp_path, transaction, fault, cause)
     assert drop_reasons(tmp_path) == {transaction.hash: f"it crashed an execution client 2 times ({cause})"}
 
 
+@pytest.mark.extended
 def test_long_transaction_survives_several_kills_but_cannot_loop(tmp_path):
     for _ in range(KILLS_MAX):
         assert drop_reasons(tmp_path) == {}

@@ -125,6 +125,7 @@ async def test_killing_leader_conductor_loses_no_flashblocks(tmp_path: Path) -> 
         await assert_nothing_lost(deployment, listener)
 
 
+@pytest.mark.extended
 async def test_chain_continues_after_all_conductors_restart(tmp_path: Path) -> None:
     async with cluster(tmp_path, 3) as deployment, StreamObserver(deployment) as listener:
         await until(lambda: len(listener.order) > 15, "flashblocks")
@@ -185,6 +186,7 @@ async def exercise_operator_rpc(deployment: Cluster, leader: Group, follower: Gr
         await until(lambda: follower.is_leader and follower.is_sequencing, "the transfer target leads")
 
 
+@pytest.mark.extended
 async def test_operator_rpc_matches_op_conductor(idle_clock: IdleClock, tmp_path: Path) -> None:
     async with cluster(tmp_path, 3, platform=idle_clock.platform) as deployment:
         leader = await wait_for_leader(deployment)

@@ -54,6 +54,7 @@ async def test_running_member_is_added_as_a_voter_in_one_call(pair):
     assert newcomer.conductor.component.raft.replicated_state.head_number >= 1
 
 
+@pytest.mark.extended
 async def test_wrong_address_is_rejected_without_a_change(pair):
     voter, call, newcomer, address = pair
     before = await call("clusterMembership")
@@ -90,6 +91,7 @@ async def test_member_whose_group_is_not_in_sync_gets_no_vote(pair, monkeypatch)
     assert await call("clusterMembership") == before
 
 
+@pytest.mark.extended
 async def test_block_status_compares_hashes(pair):
     voter, call, _, _ = pair
     number, block_hash = voter.conductor.component.raft.replicated_state.head

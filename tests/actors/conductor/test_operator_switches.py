@@ -36,6 +36,7 @@ async def wait_until_able_to_start(group: Group) -> None:
     await until(lambda: control.claimed and control.health.readiness.name != "UNKNOWN", "it leads and knows its health")
 
 
+@pytest.mark.extended
 async def test_a_halt_survives_restarts_until_the_conductor_is_resumed(tmp_path: Path) -> None:
     async with cluster(tmp_path) as deployment:
         group = await until(lambda: deployment.leader, "a leader")
@@ -52,6 +53,7 @@ async def test_a_halt_survives_restarts_until_the_conductor_is_resumed(tmp_path:
         await until(lambda: group.is_sequencing, "the resumed conductor starts the sequencer after a restart")
 
 
+@pytest.mark.extended
 async def test_a_stopped_conductor_stays_stopped_and_its_own_stop_of_the_sequencer_is_no_switch(tmp_path: Path) -> None:
     async with cluster(tmp_path) as deployment:
         group = await until(lambda: deployment.leader, "a leader")

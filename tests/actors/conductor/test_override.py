@@ -3,6 +3,8 @@
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from flashblocks.replicated_state.commands import EpochClaimed
 from tests.actors.group_under_test import Cluster, Group, StreamObserver, cluster
 from tests.idle_clock import IdleClock
@@ -108,6 +110,7 @@ async def test_upstream_manual_recovery_runbook_works(world: World, tmp_path: Pa
         await assert_converged(deployment, listener)
 
 
+@pytest.mark.extended
 async def test_override_ended_before_quorum_returns_keeps_its_blocks(idle_clock: IdleClock, tmp_path: Path) -> None:
     async with cluster(tmp_path, 3, platform=idle_clock.platform) as deployment, StreamObserver(deployment) as listener:
         standalone = await lose_quorum(deployment)

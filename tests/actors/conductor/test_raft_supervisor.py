@@ -76,6 +76,7 @@ async def test_leader_with_full_disk_steps_down_and_rejoins_when_space_is_freed(
             assert listener.violations == []
 
 
+@pytest.mark.extended
 @pytest.mark.timeout(60)
 async def test_conductor_starting_on_full_disk_serves_rpc_and_logs_remedy(tmp_path: Path) -> None:
     deployment = Cluster(tmp_path, 1)

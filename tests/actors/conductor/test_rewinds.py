@@ -139,6 +139,7 @@ def test_unpruned_chain_rewinds_beyond_the_states_in_memory_and_survives_a_resta
     run(scenario, groups=1)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("groups", [1, pytest.param(3, marks=extended)])
 def test_pruned_chain_refuses_what_it_cannot_do_also_in_a_second_rewind(monkeypatch, groups):
     prune(monkeypatch, "sequencer-0", "sequencer-1")
@@ -186,6 +187,7 @@ def test_client_without_the_method_is_probed_with_standard_ones():
     run(scenario, groups=1)
 
 
+@pytest.mark.extended
 def test_groups_of_the_previous_release_count_only_for_a_short_rewind():
     async def scenario(chain):
         await grow_to(chain, 3 * REACH_BLOCKS)
@@ -233,6 +235,7 @@ def test_reorg_is_followed_only_as_far_as_the_clients_can(monkeypatch):
     run(scenario, groups=1)
 
 
+@pytest.mark.extended
 def test_refused_reset_is_reported_at_once_and_keeps_the_queues(monkeypatch):
     prune(monkeypatch, "sequencer-0")
 

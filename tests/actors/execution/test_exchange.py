@@ -213,6 +213,7 @@ def _topic(signature: str) -> str:
     return "0x" + keccak256(signature.encode()).hex()
 
 
+@pytest.mark.extended
 async def test_an_exchange_is_deployed_funded_and_traded_on(tmp_path: Path) -> None:
     async with running_fallback_el(tmp_path, FORGE) as (component, driver):
         exchange = Exchange(component.client.rpc_server.url, driver, asyncio.get_running_loop())

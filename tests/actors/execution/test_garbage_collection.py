@@ -21,6 +21,7 @@ class ReferenceCycle:
         self.itself = self
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("frozen", [True, False])
 def test_objects_frozen_before_stay_frozen(frozen: bool) -> None:
     (gc.freeze if frozen else gc.unfreeze)()

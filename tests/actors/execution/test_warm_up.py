@@ -23,6 +23,7 @@ def test_warm_up_tolerates_a_head_that_cannot_be_built_on() -> None:
     warm_up(Chain(spec, ChainBlock(block.header, (), (), state)))
 
 
+@pytest.mark.extended
 def test_clients_start_without_py_evm() -> None:
     """Importing py-evm costs a second of CPU and 15 MB, and only the interpreter needs it."""
     pytest.importorskip("wasmtime")
@@ -37,6 +38,7 @@ def test_clients_start_without_py_evm() -> None:
     assert found.stdout == "False\n"
 
 
+@pytest.mark.extended
 def test_warm_up_loads_the_interpreter_without_wasmtime() -> None:
     code = (
         "import sys\n"
@@ -49,6 +51,7 @@ def test_warm_up_loads_the_interpreter_without_wasmtime() -> None:
     assert found.stdout == "True\n"
 
 
+@pytest.mark.extended
 def test_trap_without_memory_for_the_interpreter_fails_only_that_call() -> None:
     pytest.importorskip("wasmtime")
     code = """

@@ -116,6 +116,7 @@ def require_program(name: str) -> str:
     return path
 
 
+@pytest.mark.extended
 def test_peer_id_matches_op_node() -> None:
     result = subprocess.run(
         [require_program("op-node"), "p2p", "priv2id"],
@@ -127,6 +128,7 @@ def test_peer_id_matches_op_node() -> None:
     assert result.stdout.strip() == peer_id(node_key(0))
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("name", ["op-node", "op-geth", "op-conductor", "op-batcher"])
 def test_known_commands_use_only_supported_flags(name: str) -> None:
     path = require_program(name)

@@ -420,6 +420,7 @@ def no_space(*_: Any) -> int:
     raise OSError(28, "No space left on device")
 
 
+@pytest.mark.extended
 async def test_lagging_client_backfills_missing_blocks(tmp_path: Path) -> None:
     directories = [tmp_path / "a", tmp_path / "b"]
     for directory in directories:

@@ -130,6 +130,7 @@ async def test_drops_oversized_transaction_and_splits_the_rest_across_flashblock
             await driver.send(large)
 
 
+@pytest.mark.extended
 @on_virtual_clock
 async def test_long_running_transaction_times_out_once_and_is_included_in_the_next_block(
     world: World, tmp_path: Path
@@ -156,6 +157,7 @@ async def test_long_running_transaction_times_out_once_and_is_included_in_the_ne
         assert built[1].diff.transactions == (long,)
 
 
+@pytest.mark.extended
 @on_virtual_clock
 async def test_regular_block_includes_long_running_transaction(world: World, tmp_path: Path) -> None:
     async with running_fallback_el(tmp_path, FORGE, platform=with_slow_processor(world.platform)) as (_, driver):
@@ -194,6 +196,7 @@ def create(account: int, initcode: str, *, gas_limit: int = 20_000_000, max_prio
     )
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("method", ["append", "seal"])
 async def test_blocks_are_built_although_one_transaction_triggers_a_bug(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, method: str

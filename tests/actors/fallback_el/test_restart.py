@@ -70,6 +70,7 @@ async def build_until_included(driver: Driver, raw: bytes) -> Envelope:
     raise AssertionError("the transaction was not included")
 
 
+@pytest.mark.extended
 async def test_restart_after_kill_resumes_at_the_same_head(tmp_path: Path) -> None:
     ports = free_ports(2)
     driver = Driver(FORGE, f"http://127.0.0.1:{ports[0]}", f"http://127.0.0.1:{ports[1]}")

@@ -63,6 +63,7 @@ def test_environment_requires_token_and_tolerates_absent_head() -> None:
     assert "RAY_gcs_storage" not in found
 
 
+@pytest.mark.extended
 @pytest.mark.cluster  # imports Ray; starts nothing
 def test_python_patch_versions_may_differ(monkeypatch: pytest.MonkeyPatch) -> None:
     from ray._private.utils import check_version_info, compute_version_info

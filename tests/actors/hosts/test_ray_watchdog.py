@@ -76,6 +76,7 @@ def test_status_probe_does_not_pass_for_another_watchdog(tmp_path: Path, monkeyp
     os.close(descriptor)
 
 
+@pytest.mark.extended
 def test_restarts_killed_raylet(watched: WatchedRay) -> None:
     first = watched.raylet()
     os.kill(first, signal.SIGKILL)
@@ -120,6 +121,7 @@ sys.exit(run_in_foreground(WatchdogFiles("10.0.0.11"), config))
     return process
 
 
+@pytest.mark.extended
 def test_foreground_watchdog_waits_for_existing_one_and_exits_with_it(watched: WatchedRay) -> None:
     with start_foreground_watchdog(watched) as unit:
         watched.process.terminate()
@@ -128,6 +130,7 @@ def test_foreground_watchdog_waits_for_existing_one_and_exits_with_it(watched: W
     assert watched.starts.read_text().count("started") == 1
 
 
+@pytest.mark.extended
 def test_foreground_watchdog_replaces_killed_one(watched: WatchedRay) -> None:
     raylet = watched.raylet()
     with start_foreground_watchdog(watched) as unit:
@@ -140,6 +143,7 @@ def test_foreground_watchdog_replaces_killed_one(watched: WatchedRay) -> None:
     assert watched.starts.read_text().count("started") == 2
 
 
+@pytest.mark.extended
 def test_restart_reruns_command_under_new_watchdog(watched: WatchedRay) -> None:
     first = watched.raylet()
     restart, stop = (
@@ -188,6 +192,7 @@ def test_status_is_none_if_watchdog_exits_during_read(tmp_path: Path, monkeypatc
     assert WatchdogFiles("127.0.0.9").read_status() is None
 
 
+@pytest.mark.extended
 def test_restarts_ray_while_its_log_cannot_be_written(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setattr(WatchdogFiles, "open_log", lambda _: os.open("/dev/full", os.O_WRONLY))

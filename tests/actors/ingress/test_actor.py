@@ -138,6 +138,7 @@ async def test_restarted_pool_receives_all_transactions_again(
     await until(lambda: all(to_bytes(tx_hash) in clients[0].pool for tx_hash in hashes), "the new pool has all five")
 
 
+@pytest.mark.extended
 async def test_flashblock_updates_account_and_sealed_block_removes_transaction(
     wallet: RpcClient, ingress: Ingress, clients: list[FakeExecutionClient], stream: FrameServer
 ) -> None:

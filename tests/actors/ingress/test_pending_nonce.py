@@ -79,6 +79,7 @@ class Wallet:
             self.sent += 1
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(("fail", "recover"), [("kill", "start"), ("pause", "wake")])
 @on_virtual_clock
 async def test_ingress_fails_and_recovers(world: World, tmp_path: Path, fail: str, recover: str) -> None:

@@ -8,6 +8,8 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
+import pytest
+
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse
 from flashblocks.wire.hexadecimal import to_bytes
 from tests.actors.execution.fake_client import FakeExecutionClient, signed_transfer_hex
@@ -44,6 +46,7 @@ async def ingress_process(directory: Path, port: int, target_urls: list[str]) ->
         process.wait()
 
 
+@pytest.mark.extended
 async def test_accepted_transactions_survive_loss_of_ingress_and_pool(tmp_path: Path) -> None:
     first, late_port, port = FakeExecutionClient(), *free_ports(2)
     await first.server.start()

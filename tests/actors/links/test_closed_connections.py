@@ -33,7 +33,7 @@ from tests.actors.links.partial_requests import (
     send_post,
 )
 
-pytestmark = pytest.mark.usefixtures("idle_clock")
+pytestmark = [pytest.mark.extended, pytest.mark.usefixtures("idle_clock")]
 
 CONNECTIONS = 3
 RETAINED_BYTES_MAX = 256 * 1024  # per connection

@@ -153,6 +153,7 @@ def run_ray_user(directory: RunDirectory, access: str, *no_restart: str) -> None
     subprocess.run(command, check=True, timeout=WAIT_S_MAX)
 
 
+@pytest.mark.extended
 def test_cluster_starts_restarts_actors_and_stops() -> None:
     started = start_tiny_cluster("heals")
     directory = started.directory

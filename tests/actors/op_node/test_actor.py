@@ -168,6 +168,7 @@ async def test_a_late_chain_is_caught_up_back_to_back(world: World, tmp_path: Pa
         await until(lambda: harness.node.core.head.number >= 40, "more than a block a second", wait_s_max=10)
 
 
+@pytest.mark.extended
 async def test_blocks_go_on_when_the_wall_clock_jumps_back(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async with running_harness(tmp_path) as harness:
         await harness.start_sequencer()

@@ -157,12 +157,14 @@ async def test_backup_is_consistent_while_the_store_is_written_and_pruned(stores
     model.check(45)
 
 
+@pytest.mark.extended
 async def test_every_group_is_tried_until_a_copy_is_on_the_committed_chain(stores, tmp_path: Path):
     cluster = stores(groups=4, blocks=1)
     cluster.block_statuses = [BlockStatus.NOT_COMMITTED, BlockStatus.UNKNOWN, BlockStatus.NOT_COMMITTED]
     assert (await back_up(cluster, tmp_path / "backup"))["source"] == "sequencer-0/fallback-el"
 
 
+@pytest.mark.extended
 async def test_unconfirmed_copy_is_saved_only_if_the_chain_was_never_rewound(stores, tmp_path: Path):
     cluster = stores(blocks=1)
     cluster.block_statuses = [BlockStatus.UNKNOWN] * 2
@@ -279,6 +281,7 @@ def test_verification_finds_missing_rows(stores, tmp_path: Path, table):
         verify_store(tmp_path / "copy", lambda *_: None)
 
 
+@pytest.mark.extended
 async def test_backup_to_a_share_works_but_it_cannot_hold_a_data_directory(stores, tmp_path: Path):
     with without_shared_mappings(tmp_path / "share") as share:
         assert (await back_up(stores(), share / "backup"))["number"] == 8

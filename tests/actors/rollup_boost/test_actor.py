@@ -360,6 +360,7 @@ async def test_unforwardable_request_does_not_crash_the_process(tmp_path: Path) 
         assert await harness.rpc.call("eth_chainId") == "0x385"
 
 
+@pytest.mark.extended
 async def test_debug_port_sets_execution_mode(idle_clock: IdleClock, tmp_path: Path) -> None:
     async with running_harness(tmp_path, platform=idle_clock.platform) as harness:
         debug = RpcClient(harness.boost.debug_server.url)

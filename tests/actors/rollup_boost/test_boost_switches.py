@@ -26,6 +26,7 @@ async def test_the_execution_mode_survives_a_restart(tmp_path: Path) -> None:
             assert harness.boost.status()["switches"] == shown
 
 
+@pytest.mark.extended
 async def test_miner_settings_reach_a_builder_that_was_down_even_after_rollup_boost_restarted(tmp_path: Path) -> None:
     async with running_harness(tmp_path, data_dir=str(tmp_path / "boost")) as harness:
 

@@ -209,6 +209,7 @@ async def test_missed_flashblock_is_recovered_by_reconnecting(world: World, tmp_
         assert harness.boost.core.health.status == 200
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("message", [b"\x93garbage", '{"payload_id":"0x01"}'])
 async def test_malformed_message_is_counted_and_tolerated(
     idle_clock: IdleClock, tmp_path: Path, message: bytes | str
@@ -257,6 +258,7 @@ async def test_accepts_json_stream_from_external_builder(idle_clock: IdleClock, 
             assert envelope == prefix(harness.builder.source.built, FLASHBLOCKS_PER_BLOCK + 1)
 
 
+@pytest.mark.extended
 async def test_hung_builder_does_not_delay_blocks(idle_clock: IdleClock, tmp_path: Path) -> None:
     """The builder accepts connections but never responds. Calls to it time out while blocks continue."""
     writers: list[asyncio.StreamWriter] = []

@@ -2,6 +2,8 @@
 
 from pathlib import Path
 
+import pytest
+
 from flashblocks.actors.links.jsonrpc.engine_client import EngineNoResponse
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.primitives.signing import sign_transaction
@@ -42,6 +44,7 @@ async def produce_block(harness: BoostHarness) -> Envelope:
     return envelope
 
 
+@pytest.mark.extended
 async def test_long_transaction_is_included_along_with_others(tmp_path: Path) -> None:
     async with running_harness(tmp_path, block_time_s=2) as harness:
         long = long_transaction()

@@ -82,6 +82,7 @@ async def test_all_methods_see_a_pending_flashblock(
     assert (await wallet.get("/readyz"))[0] == 200
 
 
+@pytest.mark.extended
 async def test_next_block_seals_the_pending_block(node: RpcNode, wallet: RpcClient, sequencer: SingleSequencer) -> None:
     sequencer.start_block()
     sequencer.publish_flashblock(sequencer.forge.transfer(0, 0))
@@ -253,6 +254,7 @@ async def test_pending_block_remains_while_stream_is_stale(sequencer: SingleSequ
         await client.close()
 
 
+@pytest.mark.extended
 async def test_a_restart_finds_its_chain_on_disk(sequencer: SingleSequencer, tmp_path: Path) -> None:
     directory = str(tmp_path / "rpc")
     async with following_rpc_node(sequencer, data_dir=directory) as node:
@@ -282,6 +284,7 @@ async def test_forwards_to_execution_clients_when_ingress_is_down(sequencer: Sin
         await client.close()
 
 
+@pytest.mark.extended
 @pytest.mark.usefixtures("idle_clock")  # no forward may time out before all 40 have arrived
 async def test_direct_forwards_to_slow_clients_are_bounded(sequencer: SingleSequencer) -> None:
     connected: list[asyncio.StreamWriter] = []

@@ -60,6 +60,7 @@ async def wait_for_next_block(node: RpcNode, sequencer: RewindingSequencer) -> N
     await until(lambda: node.follower.rewind_epoch == sequencer.epoch, "the node reports the rewind as applied")
 
 
+@pytest.mark.extended
 async def test_restart_keeps_the_blocks_built_since_a_rewind(sequencer: RewindingSequencer, tmp_path: Path) -> None:
     async with following_rpc_node(sequencer, data_dir=str(tmp_path / "rpc")) as node:
         for _ in range(2):
@@ -75,6 +76,7 @@ async def test_restart_keeps_the_blocks_built_since_a_rewind(sequencer: Rewindin
         assert not any(isinstance(update, HeadChanged) and update.removed for update in updates)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("old_blocks", "new_blocks"), [(5, 1), (3, 3), (2, 5), (WALK_BACK_BLOCKS_MAX + 2, WALK_BACK_BLOCKS_MAX + 5)]
 )

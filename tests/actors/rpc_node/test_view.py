@@ -96,6 +96,7 @@ async def test_latest_state_reflects_receipt_only_for_its_client(client: RpcClie
             assert await client.call(method, *params, "latest", headers=OTHER_CLIENT) != pending, method
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("name", ["latest", "0x1"])
 async def test_block_reads_after_a_receipt_wait_for_the_seal(
     node: RpcNode,

@@ -247,6 +247,7 @@ async def test_subscriber_that_resumed_before_the_first_flashblock_is_told_of_it
         assert decode_frame(await client.recv()).key == (7, 0)
 
 
+@pytest.mark.extended
 async def test_subscriber_that_resumed_at_a_new_proxy_does_not_get_republished_flashblocks():
     async with ProxyHarness() as cluster, connect(cluster.url + "?from=7.2") as client:
         await asyncio.sleep(cluster.proxy._settings.resume_wait_ms / 1000 + 0.05)

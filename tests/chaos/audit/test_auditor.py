@@ -199,6 +199,7 @@ def test_rpc_outage_bounds_memory_and_audit_catches_up() -> None:
     assert audit.stats(0.0).blocks >= PENDING_FLASHBLOCKS_MAX // INDICES
 
 
+@pytest.mark.extended
 def test_long_audit_keeps_only_counts_and_recent_findings() -> None:
     audit = Audit("net", 0.0)
     audit.on_connection_change(0.0, True)

@@ -130,6 +130,7 @@ def short_timeouts(idle_clock: IdleClock, monkeypatch: pytest.MonkeyPatch) -> No
     monkeypatch.setattr(load, "SEALED_POLL_S", 0.01)
 
 
+@pytest.mark.extended
 @pytest.mark.usefixtures("short_timeouts")
 async def test_unanswered_transaction_is_resent_until_answered() -> None:
     """A single missing nonce would prevent all later transactions of the account from being sealed."""
@@ -233,6 +234,7 @@ class SlowNode(FakeNode):
         return await super().transaction(raw)
 
 
+@pytest.mark.extended
 @pytest.mark.usefixtures("short_timeouts")
 async def test_waiting_for_connection_does_not_count_towards_timeout(
     monkeypatch: pytest.MonkeyPatch,

@@ -89,6 +89,7 @@ def test_wipe_leaves_empty_directory(tmp_path):
         tear_last_record(tmp_path)
 
 
+@pytest.mark.extended
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root: it mounts")
 async def test_full_disk_fails_writes_until_lifted(target, tmp_path):
     data = tmp_path / "data"

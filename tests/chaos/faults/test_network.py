@@ -70,6 +70,7 @@ async def connection():
     return server, near, await accepted
 
 
+@pytest.mark.extended
 @pytest.mark.skipif(network.partition_skip_reason(None) is not None, reason="needs root and nft")
 async def test_cut_connection_is_silent_and_resumes_when_healed():
     server, near, far = await connection()

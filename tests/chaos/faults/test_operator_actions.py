@@ -62,6 +62,7 @@ async def test_paused_conductor_passes_on_transferred_leadership(
         await asyncio.to_thread(fault.abandon)
 
 
+@pytest.mark.extended
 async def test_rejected_operator_call_raises(idle_clock: IdleClock, tmp_path: Path, target: DrillTarget) -> None:
     async with closing(target), cluster(tmp_path, 3, platform=idle_clock.platform) as running:
         leader = await until(lambda: running.leader, "a leader")

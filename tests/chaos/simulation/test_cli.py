@@ -10,6 +10,7 @@ from flashblocks.chaos.history import read
 from flashblocks.chaos.simulation.cli import Selection, Summary, run_seeds
 
 
+@pytest.mark.extended
 def test_passing_seeds_print_summary_and_the_execution_option_only_a_note(capsys):
     assert app(["simulate", "--seeds", "1", "--execution", "model"]) == 0
     captured = capsys.readouterr()

@@ -35,6 +35,7 @@ def failures(outcomes):
     return {outcome.seed: outcome.crash or outcome.rules for outcome in outcomes if not outcome.passed}
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("seed", QUICK_SEEDS)
 def test_guarantees_hold_under_a_random_schedule(seed):
     assert Selection().create_cluster(seed).run().report.violations == ()

@@ -27,6 +27,7 @@ async def test_time_is_virtual_and_blocking_work_runs_inline(world: World):
     assert world.time() == START_UNIX_S + 600
 
 
+@pytest.mark.extended
 def test_a_test_that_never_ends_fails_with_the_place_where_it_waits():
     async def stuck():
         await asyncio.Event().wait()

@@ -43,6 +43,7 @@ def record_stories(kind, component):
     return {name: story.read_story(lines) for name, lines in files.items()}
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("scene", SCENARIOS)
 def test_failover_matches_transcript_and_replay_gives_same_actions(scene):
     found = record_stories(*SCENARIOS[scene])

@@ -42,6 +42,7 @@ async def check_load_without_effect(tab: Tab) -> None:
     assert "nothing was preconfirmed" in await tab.evaluate("document.querySelector('.stats .bad').textContent")
 
 
+@pytest.mark.extended
 async def test_connecting_then_load_without_effect_then_disconnected(tmp_path: Path) -> None:
     async def start_no_load() -> bool:
         return True

@@ -142,6 +142,7 @@ def test_a_reverting_deposit_keeps_its_mint(chain: Any) -> None:
     assert block.state.get_balance(b"\x55" * 20) == 9
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("jovian_time", [None, 0])
 def test_incremental_seals_match_single_seal_and_import(

@@ -4,6 +4,7 @@ import random
 from functools import lru_cache
 
 import msgspec
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -32,6 +33,7 @@ def streams() -> list[list[Flashblock]]:
 streams()  # the EVM raises the recursion limit on first use, which Hypothesis rejects inside a test
 
 
+@pytest.mark.extended
 @settings(max_examples=60, deadline=None)
 @given(st.integers(0, 2**32))
 def test_followed_block_is_always_a_valid_prefix_and_keeps_committed_flashblocks(seed: int) -> None:

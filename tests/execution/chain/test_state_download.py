@@ -76,6 +76,7 @@ def download_history(client, peer, chunks_max=None):
 SEEDS = [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 12))]
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize(("forked", "own_blocks"), [(False, 12), (True, 0)])
 def test_synced_archive_ends_with_every_block_and_state(models, seed, forked, own_blocks):

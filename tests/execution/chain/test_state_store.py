@@ -142,6 +142,7 @@ MODES = {
 }
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("mode", MODES)
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 4))])
 def test_random_histories_match_the_in_memory_trie(tmp_path: Path, mode, seed):
@@ -256,6 +257,7 @@ def fail_write(monkeypatch, nth, error):
     monkeypatch.setattr(Database, "write", failing)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("error", [Killed, StoreFull])
 def test_failure_at_every_write_of_a_checkpoint_or_pruning_loses_nothing(tmp_path: Path, monkeypatch, error):
     model = Model(tmp_path, keep_blocks=10, archive=True)

@@ -83,6 +83,7 @@ def bn_g2(k: int) -> bytes:
     return b"".join(word(c) for c in (x.coeffs[1], x.coeffs[0], y.coeffs[1], y.coeffs[0]))
 
 
+@pytest.mark.extended
 def test_bn254_addition_and_multiplication() -> None:
     rng = random.Random(4)
     scalars = [0, 1, 2, BN_ORDER - 1, rng.randrange(BN_ORDER)]

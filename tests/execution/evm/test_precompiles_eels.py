@@ -113,6 +113,7 @@ def compare_osaka(seed: int) -> None:
         assert run(precompiles.table(KARST), number, data) == expected, (seed, number, data.hex())
 
 
+@pytest.mark.extended
 def test_osaka_agrees_with_eels() -> None:
     for seed in range(300):
         compare_osaka(seed)

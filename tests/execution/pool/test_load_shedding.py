@@ -148,6 +148,7 @@ def active_shedder(included: int = 50) -> LoadShedder:
     return shedder
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(("coming", "taken"), [(400, 250), (800, 300), (320, 300), (1_000, 200)])
 def test_shedding_bounds_latency_and_keeps_throughput(coming: int, taken: int) -> None:
     found = simulate_waits(coming, taken, seconds=60)
@@ -157,6 +158,7 @@ def test_shedding_bounds_latency_and_keeps_throughput(coming: int, taken: int) -
     assert sum(map(len, later)) > 0.95 * taken * FLASHBLOCK_S * len(later)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("senders", [1, 10, 100])
 @pytest.mark.parametrize(("coming", "taken"), [(400, 350), (800, 300)])
 def test_shedding_keeps_throughput_with_pipelining_senders(senders: int, coming: int, taken: int) -> None:

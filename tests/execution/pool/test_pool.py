@@ -383,6 +383,7 @@ def test_operator_drop_is_tracked_until_new_head_or_resend() -> None:
     assert pool.operator_dropped == set()
 
 
+@pytest.mark.extended
 @settings(max_examples=60, deadline=None)
 @given(st.integers(0, 2**32), st.integers(3, 12))
 def test_random_operations_keep_invariants_and_order(seed: int, room: int) -> None:

@@ -29,6 +29,7 @@ def merged(content: dict[str, object], changes: dict[str, object]) -> dict[str, 
     return {key: value for key, value in {**content, **changes}.items() if value is not None}
 
 
+@pytest.mark.extended
 @settings(max_examples=60)
 @given(st.lists(st.dictionaries(KEYS, VALUES, max_size=12), max_size=6))
 def test_batches_match_py_trie_and_old_roots_stay_valid(batches: list[dict[str, object]]) -> None:
@@ -85,6 +86,7 @@ def test_ordered_root_is_same_when_built_incrementally(count: int) -> None:
     assert grown.root == tree.root_hash
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("size_max", [1, 300])
 def test_ordered_trie_matches_general_trie_at_shape_boundaries(size_max: int) -> None:
     rng = random.Random(size_max)

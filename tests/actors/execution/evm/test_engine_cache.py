@@ -43,6 +43,7 @@ def reload_engine(directory: Path) -> None:
     backend.warm_up()
 
 
+@pytest.mark.extended
 def test_engine_is_compiled_once(tmp_path: Path, compiled: list[int]) -> None:
     for _ in range(3):
         reload_engine(tmp_path / "cache")

@@ -197,6 +197,7 @@ async def test_peer_that_is_as_far_behind_does_not_prevent_a_sync(world, tmp_pat
     assert (await clients.follow())["state_sync_block"] > 26
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("is_rewound", [False, True])
 @on_virtual_clock
 async def test_pruned_store_without_a_database_is_synced_from_its_only_peer(world, tmp_path, source, is_rewound):
@@ -228,6 +229,7 @@ async def test_state_is_synced_from_the_only_peer_although_it_lacks_the_last_blo
         assert (await driver.new_payload(envelope_from_block(sealed.block)))["status"] == "VALID"
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("settings", [{}, {"keep_blocks": 10}])
 @on_virtual_clock
 async def test_copy_with_a_history_gap_that_no_peer_can_fill_is_valid(world, tmp_path, source, settings):

@@ -132,6 +132,7 @@ async def test_reads_request_split_across_packets(server):
     writer.close()
 
 
+@pytest.mark.extended
 async def test_reads_large_request_and_times_out_incomplete_one(server):
     text = "x" * 1_000_000
     (first,) = await send_requests(
@@ -178,6 +179,7 @@ async def test_caller_context_is_set(server):
     ]
 
 
+@pytest.mark.extended
 async def test_idle_timeout_does_not_interrupt_a_running_call(server):
     reader, writer = await asyncio.open_connection("127.0.0.1", server.port)
     writer.write(request(orjson.dumps({"jsonrpc": "2.0", "id": 1, "method": "wait", "params": [0.8]})))

@@ -67,6 +67,7 @@ async def test_one_address_cannot_take_every_connection():
     await server.close()
 
 
+@pytest.mark.extended
 async def test_incomplete_body_times_out():
     server = await serve({"add": add}, request_s_max=0.1)
     reader, writer = await asyncio.open_connection("127.0.0.1", server.port)
@@ -191,6 +192,7 @@ async def test_batch_stops_when_client_disconnects():
     await server.close()
 
 
+@pytest.mark.extended
 async def test_partial_websocket_message_is_budgeted_and_times_out():
     """This also holds for one-byte fragments with pings in between, and on every WebSocket path."""
     server = await serve({"add": add}, request_s_max=0.5)

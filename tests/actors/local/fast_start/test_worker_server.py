@@ -60,6 +60,7 @@ def run_worker(program: Path, socket_path: Path, **environment: str) -> dict[str
     return found
 
 
+@pytest.mark.extended
 def test_forked_worker_gets_its_own_arguments_and_environment(program: Path, socket_path: Path) -> None:
     first = run_worker(program, socket_path, RAY_X="1")
     second = run_worker(program, socket_path, RAY_X="1", SECRET="t")
@@ -70,6 +71,7 @@ def test_forked_worker_gets_its_own_arguments_and_environment(program: Path, soc
     assert first["pid"] != second["pid"]
 
 
+@pytest.mark.extended
 def test_different_ray_environment_falls_back_to_normal_start(program: Path, socket_path: Path) -> None:
     assert run_worker(program, socket_path, RAY_X="1")["warm"] is True
     assert run_worker(program, socket_path, RAY_X="2")["warm"] is False
@@ -126,6 +128,7 @@ def test_real_agent_runs_if_ray_renamed_its_options(tmp_path: Path) -> None:
     assert start_ray_agent("dashboard/agent.py", tmp_path, "--node").communicate()[0] == b"runs\n"
 
 
+@pytest.mark.extended
 def test_agent_stub_exits_with_its_parent(tmp_path: Path) -> None:
     agent = [sys.executable, "-I", "-S", worker_launcher.__file__, sys.executable, "/dashboard/agent.py"]
     agent += [f"--session-dir={tmp_path}", "--node-id=ab12"]

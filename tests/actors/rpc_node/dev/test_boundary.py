@@ -18,6 +18,7 @@ from tests.actors.rpc_node.dev.simulated_chain import run_on_dev_chain
 from tests.actors.rpc_node.dev.test_mining import flashblock_counts, send_raw
 
 
+@pytest.mark.extended
 def test_other_chain_ignores_the_mark_of_a_block_on_demand(monkeypatch):
     monkeypatch.setattr(l1, "beacon_root", lambda parent_hash: ON_DEMAND_PREFIX + parent_hash[8:])
 

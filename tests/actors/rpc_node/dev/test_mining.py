@@ -36,6 +36,7 @@ async def idle_until_next_block(chain):
     return head
 
 
+@pytest.mark.extended
 def test_automine_seals_one_block_per_transaction_without_waiting_for_a_slot():
     async def scenario(chain):
         assert await chain.call("hardhat_getAutomine") is True
@@ -83,6 +84,7 @@ def test_series_of_calls_makes_one_single_flashblock_block_each():
     run_on_dev_chain(scenario)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("is_corrupt", [False, True], ids=["valid", "wrong root"])
 def test_block_on_demand_is_neither_pending_nor_latest_before_its_commit(is_corrupt):
     async def scenario(chain):
@@ -108,6 +110,7 @@ def test_block_on_demand_is_neither_pending_nor_latest_before_its_commit(is_corr
     run_on_dev_chain(scenario)
 
 
+@pytest.mark.extended
 def test_send_or_mine_at_a_requested_time_makes_one_block():
     async def scenario(chain):
         await asyncio.sleep(1)  # the first leader may hand over while its peers start
@@ -145,6 +148,7 @@ def test_send_has_the_requested_time_whenever_a_part_of_the_leader_dies(victim):
     run_on_dev_chain(scenario, groups=3)
 
 
+@pytest.mark.extended
 def test_block_requested_for_a_rejected_transaction_is_abandoned():
     async def scenario(chain):
         await asyncio.sleep(1)  # the first leader may hand over while its peers start
@@ -198,6 +202,7 @@ def test_send_after_a_revert_makes_a_single_flashblock_block():
     run_on_dev_chain(scenario)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("delay_ms", [1, *(pytest.param(ms, marks=pytest.mark.long) for ms in range(2, 40, 2))])
 def test_send_after_a_revert_happens_once_if_the_leader_dies(delay_ms):
     async def scenario(chain):

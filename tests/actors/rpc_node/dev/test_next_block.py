@@ -30,6 +30,7 @@ async def deploy(chain, code):
     return (await receipt_of(chain, send_raw(chain.call, to=None, value="0x0", data=creation(code))))["contractAddress"]
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("rewindable", "subsecond"),
     [(True, False), *(pytest.param(*each, marks=pytest.mark.extended) for each in [(False, False), (False, True)])],
@@ -47,6 +48,7 @@ def test_estimate_covers_work_that_a_contract_does_once_per_block(rewindable, su
     run_on_dev_chain(scenario, rewindable=rewindable, subsecond=subsecond)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("idle_s", [0, 0.3], ids=["no open block", "open block"])
 def test_pending_block_and_calls_have_the_number_time_and_fee_of_the_next_send(idle_s):
     async def scenario(chain):

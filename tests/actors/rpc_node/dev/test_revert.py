@@ -10,6 +10,7 @@ from tests.actors.rpc_node.dev.simulated_chain import run_on_dev_chain
 LAG_S = 0.3
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("lagging", ["ingress", "follower"])
 def test_revert_waits_for_lagging_ingresses_and_clients(lagging):
     async def scenario(chain):
@@ -40,6 +41,7 @@ def test_revert_waits_for_lagging_ingresses_and_clients(lagging):
     run_on_dev_chain(scenario, groups=3)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("lagging", ["builder", "fallback-el"])
 def test_revert_with_one_group_waits_for_its_clients(lagging):
     async def scenario(chain):
