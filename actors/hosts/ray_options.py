@@ -31,10 +31,10 @@ WORKER_PORT_LAST = 20_999
 REDIS_PASSWORD_FLAG = "--redis-password="  # Ray and its GCS accept the password only on the command line
 CPUS = 1  # the number of prestarted workers; the actors request no CPUs
 
-# A killed raylet is detected after FAILURES · PERIOD = 20 s, an unresponsive host after FAILURES · (PERIOD + TIMEOUT) =
-# 60 s. Faster detection would not speed up recovery, because a group waits for its own host. It would do harm: after
-# any longer partition, Ray kills all actors on the hosts that lost the head (on every host, if the head itself was
-# isolated).
+# A killed raylet is detected after FAILURES · PERIOD = 20 s. A silent host takes up to FAILURES · (PERIOD + TIMEOUT) =
+# 60 s, and less if checks fail without waiting for the timeout. Faster detection would not speed up recovery, because a
+# group waits for its own host. It would do harm: after any longer partition, Ray kills all actors on the hosts that
+# lost the head (on every host, if the head itself was isolated).
 HEALTH_CHECK_INITIAL_DELAY_MS = 5_000
 HEALTH_CHECK_PERIOD_MS = 2_000
 HEALTH_CHECK_TIMEOUT_MS = 4_000

@@ -5,6 +5,7 @@ Needs Node.js and the npm registry, which provides forge, Hardhat, viem and the 
 
 import json
 import os
+import platform
 import shutil
 import subprocess
 import sys
@@ -91,7 +92,10 @@ def wait_for_output(running: subprocess.Popen[str], chain: Any = None) -> str:
 
 
 def test_foundry(tmp_path: Path, flashblocks: Any) -> None:
-    project = ExampleProject("foundry", tmp_path, "@foundry-rs/forge", "@foundry-rs/cast", f"solc@{SOLC[0]}")
+    # The packages with the binaries. As optional dependencies, npm would omit them before Node.js 20.
+    architecture = "arm64" if platform.machine() == "aarch64" else "amd64"
+    programs = (f"@foundry-rs/{name}-linux-{architecture}" for name in ("forge", "cast"))
+    project = ExampleProject("foundry", tmp_path, *programs, f"solc@{SOLC[0]}")
     rpc = ("--rpc-url", flashblocks.url, "--private-key", flashblocks.accounts[0].private_key)
     transfer = ("cast", "send", flashblocks.accounts[1].address, "--value", "1ether")
     assert "1 (success)" in wait_for_output(project.start(*transfer, *rpc, FOUNDRY_NETWORK="optimism"))

@@ -7,9 +7,13 @@ import pytest
 from tests.hosts.deployment import MEASUREMENTS, Deployment, deployed
 from tests.hosts.machines import missing_requirement
 
+LAST_FILES = ("test_ray_head_failure.py", "test_host_power_loss.py", "test_with_a_spare_host.py")
+"""They change the shared deployment for good: a rebooted head has no run directory, and a replaced host stays off."""
+
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Skip tests marked `hosts` if this machine cannot create hosts."""
+    """Put `LAST_FILES` last, and skip tests marked `hosts` if this machine cannot create hosts."""
+    items.sort(key=lambda item: LAST_FILES.index(item.path.name) if item.path.name in LAST_FILES else -1)
     marked = [item for item in items if item.get_closest_marker("hosts") is not None]
     reason = missing_requirement() if marked else None
     if reason is not None:

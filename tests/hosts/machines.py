@@ -23,7 +23,18 @@ ROOT = Path("/tmp")  # short, because Ray's socket paths are limited to 107 byte
 OUTSIDE = "outside"
 OUTSIDE_NUMBER = 1
 FIRST_NUMBER = 11
-REQUIRED_PROGRAMS = ("ip", "setpriv", "unshare", "nsenter", "mount", "ssh", "ssh-keygen", "/usr/sbin/sshd")
+REQUIRED_PROGRAMS = (
+    "ip",
+    "setpriv",
+    "unshare",
+    "nsenter",
+    "mount",
+    "ssh",
+    "ssh-keygen",
+    "/usr/sbin/sshd",
+    "curl",
+    "ps",
+)
 KEEP_LOGS_VARIABLE = "FLASHBLOCKS_HOSTS_KEEP"  # names a directory to which the hosts' logs are copied before removal
 
 
@@ -33,7 +44,7 @@ def missing_requirement() -> str | None:
         return "hosts need root, for network namespaces"
     lacking = [name for name in REQUIRED_PROGRAMS if shutil.which(name) is None]
     if lacking:
-        return f"hosts need {', '.join(lacking)} (Debian: iproute2, openssh-server, openssh-client, util-linux)"
+        return f"hosts need {', '.join(lacking)} (Debian: curl, iproute2, openssh-server, openssh-client, procps)"
     if not os.access("/dev/net/tun", os.R_OK | os.W_OK):
         return "hosts need /dev/net/tun"
     tried = subprocess.run(

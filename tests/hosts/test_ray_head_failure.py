@@ -2,6 +2,7 @@
 
 import pytest
 
+from flashblocks.actors.hosts.ray_options import HEALTH_CHECK_FAILURES, HEALTH_CHECK_PERIOD_MS
 from flashblocks.chaos.drills.definition import FaultContext
 from flashblocks.chaos.expectation import StreamExpectation
 from tests.hosts.deployment import Deployment
@@ -10,7 +11,8 @@ from tests.hosts.host_faults import HeadKilled, HeadPartitioned
 
 pytestmark = [pytest.mark.hosts, pytest.mark.slow, pytest.mark.timeout(900)]
 
-PARTITION_S = 30.0  # too short for the Ray head to declare hosts dead; see docs/runbooks/host-failure.md
+# Too short for the head to declare hosts dead, even if each of its health checks fails at once.
+PARTITION_S = (HEALTH_CHECK_FAILURES - 3) * HEALTH_CHECK_PERIOD_MS / 1000
 DEAD_S = 20.0
 
 
