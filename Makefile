@@ -16,10 +16,8 @@ LONG := long and not slow and not soak
 UNIT_AND_COMPONENT := ($(QUICK) or $(EXTENDED)) and not cluster
 
 # Two workers per core, because component tests often wait. Each needs seconds to import the tests.
+# Cluster tests run one at a time: a starting cluster takes every core, and would cause failovers in another.
 PARALLEL = -n $(shell expr 2 \* $$(nproc)) --dist worksteal
-
-# A cluster saturates a core. The tests of one directory share a cluster.
-CLUSTERS = -n $(if $(filter 1,$(shell nproc)),1,2) --dist loadgroup
 
 # These tests take minutes, so each is named as it starts.
 ONE_BY_ONE := -o verbosity_test_cases=2 -o console_output_style=times
@@ -49,7 +47,7 @@ test: tools  ## format, lint, types, import contracts; unit and component tests,
 	@$(SUMMARY) '$(PARALLEL) -m "$(QUICK) and not cluster"' '--files-with cluster -m "$(QUICK) and cluster"'
 
 test-extended: tools  ## costly variants of those tests, and the tests that need root or other programs
-	@$(SUMMARY) '$(PARALLEL) --files-with extended -m "$(EXTENDED) and not cluster"' '$(CLUSTERS) --files-with extended -m "$(EXTENDED) and cluster"'
+	@$(SUMMARY) '$(PARALLEL) --files-with extended -m "$(EXTENDED) and not cluster"' '--files-with extended -m "$(EXTENDED) and cluster"'
 
 test-part: tools  ## a tenth of the long tests, the drills and the tests of many hosts (as root); choose it with PART=1 to 10
 	@test -n "$(PART)" || { echo "choose a part from 1 to 10, as in: make test-part PART=1"; exit 2; }

@@ -154,13 +154,8 @@ def pytest_select_part(config: pytest.Config, items: list[pytest.Item]) -> Itera
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Make the task leak check the first fixture of each async test, so that it is torn down last.
-
-    Also group cluster tests by directory: they share clusters, so one worker must run them all (`--dist loadgroup`).
-    """
+    """Make the task leak check the first fixture of each async test, so that it is torn down last."""
     for item in items:
-        if item.get_closest_marker("cluster") is not None:
-            item.add_marker(pytest.mark.xdist_group(item.path.parent.name))
         if isinstance(item, pytest.Function) and inspect.iscoroutinefunction(item.obj):
             item.fixturenames.insert(0, "no_task_is_left_behind")
 
