@@ -53,7 +53,7 @@ class Story:
     Args:
         size_of: Returns the number of bytes that an event keeps in memory.
         random: Returns random numbers from 0 to 1.
-        omitted_fields: Fields that are not written to the file because the core never reads them.
+        omitted_fields: Fields whose bytes are not written to the file. A step that reads them cannot be replayed.
         segment_bytes_max: The total of `size_of` at which a new segment starts.
     """
 
@@ -245,7 +245,7 @@ class _Encoder:
         self._known[id(value)] = number, value
         if isinstance(value, msgspec.Struct):
             fields = {name: getattr(value, name) for name in value.__struct_fields__}
-            fields |= {name: b"" for name in self._omitted_fields if name in fields}
+            fields |= {name: b"" for name in self._omitted_fields if isinstance(fields.get(name), bytes)}
         else:
             fields = dict(_attributes(value))
         return {

@@ -22,7 +22,7 @@ from flashblocks.actors.component.secret_files import follow_secret
 from flashblocks.actors.component.switches import SwitchStore
 from flashblocks.actors.conductor.adoption import BlockAdopter
 from flashblocks.actors.conductor.control import ControlLoop, health_limits
-from flashblocks.actors.conductor.external_stream import ExternalStream
+from flashblocks.actors.conductor.engine_calls import EngineCalls
 from flashblocks.actors.conductor.metrics import ConductorMetrics
 from flashblocks.actors.conductor.miner_relay import MinerRelay
 from flashblocks.actors.conductor.op_node_client import QUERY_S_MAX, OpNodeClient
@@ -34,7 +34,6 @@ from flashblocks.actors.conductor.protocol_limit import ProtocolLimit
 from flashblocks.actors.conductor.raft_supervisor import RaftSupervisor
 from flashblocks.actors.conductor.rewinds import RewindRpc
 from flashblocks.actors.conductor.rpc import ConductorRpc
-from flashblocks.actors.conductor.sealing import BlockSealer
 from flashblocks.actors.conductor.settings import Settings
 from flashblocks.actors.conductor.state_selector import StateSelector
 from flashblocks.actors.conductor.stream import StreamOutput
@@ -133,6 +132,7 @@ class Conductor:
             self.state_selector,
             self.op_node,
             self.op_node_repair,
+            EngineCalls(self.engine, self.op_node, platform.schedule_time, log),
             self.stream,
             platform.rpc_client(settings.rollup_boost_url, timeout_s=settings.rollup_boost_healthcheck_timeout_s),
             self.execution,
@@ -191,21 +191,7 @@ class Conductor:
         )
         self.rewinds.peers = operator_clients
         self.control.may_follow_reorg = self.rewinds.may_follow_reorg
-        self._external_stream = ExternalStream(self.control.core, self.state_selector, self.stream, log)
-        self.sealer = BlockSealer(
-            settings,
-            self.state_selector,
-            self.control,
-            self._external_stream,
-            self.rewinds,
-            self.op_node,
-            self.engine,
-            platform.schedule_time,
-            self.trace,
-            log,
-        )
-        self.control.finish_open_block = self.sealer.finish_open_block
-        commit = {"conductor_commitUnsafePayload": self.sealer.commit_unsafe_payload}
+        commit = {"conductor_commitUnsafePayload": self.control.commit_unsafe_payload}
         self.server = platform.rpc_server(
             settings.host,
             settings.rpc_port,
@@ -243,7 +229,6 @@ class Conductor:
             "override reminder": self.override.run_reminder(),
             "supervise raft": self.journal.supervise(),
             "rollup-boost connection": self.rollup_boost.run(),
-            "external stream": self._external_stream.run(),
             "public stream": self.stream_server.run(),
         }.items():
             self.control.tasks.spawn(loop, name)
@@ -309,12 +294,10 @@ class Conductor:
         self.peers.on_leadership(leading)
 
     def _on_rollup_boost_connection(self, up: bool) -> None:
-        if up:
-            self.sealer.is_external = not self.rollup_boost.speaks_frames
-        self.control.on_rollup_boost_connection(up)
+        self.control.on_rollup_boost_connection(up, is_upstream=not self.rollup_boost.speaks_frames)
 
     def _on_rollup_boost_json(self, message: str | bytes) -> None:
-        self._external_stream.on_message(message)
+        self.control.on_rollup_boost_json(message)
 
     def _on_rollup_boost_frame(self, frame: Frame) -> None:
         self.control.on_rollup_boost_frame(frame)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import time
 from collections.abc import Awaitable, Callable
 
 import msgspec
@@ -12,6 +13,7 @@ from flashblocks.actors.component.dev_chain import HeadArrival
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.conductor.adoption import BlockAdopter
 from flashblocks.actors.conductor.diagnosis import FALLBACK_EL, OP_NODE, ROLLUP_BOOST, Diagnosis
+from flashblocks.actors.conductor.engine_calls import EngineCalls
 from flashblocks.actors.conductor.metrics import ConductorMetrics
 from flashblocks.actors.conductor.op_node_client import OpNodeClient, RewindOutcome
 from flashblocks.actors.conductor.op_node_repair import OpNodeRepair
@@ -19,6 +21,7 @@ from flashblocks.actors.conductor.settings import Settings
 from flashblocks.actors.conductor.state_selector import StateSelector
 from flashblocks.actors.conductor.stream import StreamOutput
 from flashblocks.actors.conductor.trace import ConductorTrace
+from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse
 from flashblocks.actors.links.jsonrpc.server import OWN_HEALTH_PATH
 from flashblocks.conductor.actions import (
@@ -27,9 +30,13 @@ from flashblocks.conductor.actions import (
     AnnounceRewindAction,
     BackfillOpNodeAction,
     CancelStopSequencerAction,
+    CompleteCommitRequestAction,
     CompleteTransferRequestAction,
+    EngineAction,
     FindCommonAncestorAction,
     FindRewindTargetAction,
+    GetPayloadAction,
+    Payload,
     ProposeAction,
     PublishAction,
     PushBlockAction,
@@ -42,9 +49,11 @@ from flashblocks.conductor.actions import (
     ScheduleTickAction,
     SendToRollupBoostAction,
     SetElectionPriorityAction,
+    StartBuildAction,
     StartSequencerAction,
     StopSequencerAction,
     TransferLeadershipAction,
+    ValidatePayloadAction,
 )
 from flashblocks.conductor.catch_up import envelope_of
 from flashblocks.conductor.context import NEVER
@@ -53,9 +62,11 @@ from flashblocks.conductor.core import ConductorCore
 from flashblocks.conductor.events import (
     AdoptBlocksResultEvent,
     BackfillFinishedEvent,
+    CommitRequestedEvent,
     CommonAncestorResultEvent,
     Event,
     FlashblockSubmittedEvent,
+    GetPayloadResultEvent,
     LeadershipChangedEvent,
     OpNodeConnectionEvent,
     OpNodeStatusEvent,
@@ -75,11 +86,16 @@ from flashblocks.conductor.events import (
 from flashblocks.conductor.health import HealthLimits, UnhealthyReason
 from flashblocks.conductor.health_poller import TICK_DELAY_S
 from flashblocks.conductor.operations import CONTROL_LOOP_TOKEN
+from flashblocks.conductor.proposals import to_payload
 from flashblocks.raft.leader_loss import Cause, LeaderLoss
 from flashblocks.raft.node import LeadershipTransferred
-from flashblocks.replicated_state.commands import Accepted, ChainRewound, EpochClaimed, StateChange
+from flashblocks.replicated_state.commands import Accepted, ChainRewound, Claim, EpochClaimed, Rewind, StateChange
 from flashblocks.tracing.logs import Logger
+from flashblocks.wire.engine import Envelope
+from flashblocks.wire.external_stream import ExternalStreamDecoder
 from flashblocks.wire.frames import FlashblockFrame, Frame, HealthFrame
+from flashblocks.wire.hexadecimal import WireError
+from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 
 TICK_EARLY_S_MAX = 0.01  # events come in bursts, and only the first of a burst needs to move the timer
 REQUESTED = "requested by an operator"
@@ -91,8 +107,6 @@ class ControlLoop:
 
     may_follow_reorg: Callable[[int, bytes], Awaitable[bool]]
     """Returns whether a quorum can rewind to a common ancestor. The conductor sets it before the loop runs."""
-    finish_open_block: Callable[[], Awaitable[str | None]]
-    """Prepares a start of the sequencer, and returns the error, if any. The conductor sets it too."""
 
     def __init__(
         self,
@@ -100,6 +114,7 @@ class ControlLoop:
         state_selector: StateSelector,
         op_node: OpNodeClient,
         op_node_repair: OpNodeRepair,
+        engine_calls: EngineCalls,
         stream: StreamOutput,
         rollup_boost: RpcClient,
         execution: RpcClient,
@@ -127,7 +142,10 @@ class ControlLoop:
         self._raft = state_selector.raft
         self._op_node = op_node
         self._op_node_repair = op_node_repair
+        self._engine_calls = engine_calls
+        self._settings = settings
         self._stream = stream
+        self._json_decoder = ExternalStreamDecoder()
         self._trace = trace
         self._metrics = metrics
         self._log = log
@@ -138,6 +156,7 @@ class ControlLoop:
         self._diagnosis = Diagnosis(self.core, probed, settings.flashblock_time_ms / 1000, self.tasks)
         self._tokens = itertools.count(1)
         self._transfers: dict[int, tuple[str, asyncio.Future[bool]]] = {}  # reason and result, by token
+        self._commits: dict[int, asyncio.Future[str | None]] = {}  # the error, by token
         self._stop_task: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._ticker: asyncio.TimerHandle | None = None  # set while `run_ticker` runs
@@ -211,6 +230,11 @@ class ControlLoop:
                 self._stream.announce_rewind(frame)
             case ProposeAction():
                 self.tasks.spawn(self._propose(action), "propose")
+            case StartBuildAction() | GetPayloadAction() | ValidatePayloadAction():
+                self.tasks.spawn(self._call_engine(action), "call engine")
+            case CompleteCommitRequestAction(token, error):
+                if not (response := self._commits.pop(token)).done():
+                    response.set_result(error)
             case StartSequencerAction():
                 self.tasks.spawn(self._start_sequencer(action), "start sequencer")
             case StopSequencerAction():
@@ -299,11 +323,13 @@ class ControlLoop:
     async def _propose(self, request: ProposeAction) -> None:
         if request.frame is not None:
             self._stream.on_proposing(request.frame)
+        elif isinstance(command := request.command, Rewind):
+            self._log.error("REWIND requested", block=command.number, reason=command.reason)
         outcome = await self._state_selector.propose(request.command, request.timeout_s)
         self.dispatch(ProposalResultEvent(request, outcome))
         if request.frame is not None:
             self._stream.on_proposal_result(request.frame, outcome)
-        elif not isinstance(outcome, Accepted):
+        elif isinstance(request.command, Claim | Rewind) and not isinstance(outcome, Accepted):
             self._log.info("epoch claim not accepted", epoch=request.command.epoch, outcome=str(outcome))
 
     def _explain_transfer(self, request: TransferLeadershipAction) -> LeaderLoss:
@@ -338,6 +364,34 @@ class ControlLoop:
         self.dispatch(TransferRequestedEvent(token, target))
         return await finished
 
+    # Sealing
+
+    async def commit_unsafe_payload(self, obj: object) -> None:
+        """Commit a payload. An error that starts with `prefix mismatch` asks our op-node to seal the block again."""
+        payload = to_payload(Envelope.from_json(obj), self._state_selector.replicated_state.open_block)
+        self._trace_seal(payload)
+        token = next(self._tokens)
+        response = self._commits[token] = asyncio.get_running_loop().create_future()
+        self.dispatch(CommitRequestedEvent(token, payload))
+        if (error := await response) is not None:
+            traceparent = CALLER.get().traceparent
+            self._log.warning("payload rejected", block=payload.number, reason=error, traceparent=traceparent)
+            raise RpcError(SERVER_ERROR, error)
+
+    async def _call_engine(self, request: EngineAction) -> None:
+        result = await self._engine_calls.execute(request)
+        if isinstance(result, GetPayloadResultEvent) and result.payload is not None:
+            self._trace_seal(result.payload)
+        self.dispatch(result)
+
+    def _trace_seal(self, payload: Payload) -> None:
+        if (
+            self.core.sealer.epoch is not None
+            and payload.number == self._state_selector.replicated_state.head_number + 1
+        ):
+            due_s = time.time() if self._settings.rewindable else payload.timestamp
+            self._trace.on_seal_requested(payload.number, due_s - self._settings.block_time_s)
+
     # Op-node
 
     def on_op_node_connection(self, up: bool) -> None:
@@ -355,10 +409,7 @@ class ControlLoop:
         self.dispatch(OpNodeStatusEvent(request, status))
 
     async def _start_sequencer(self, request: StartSequencerAction) -> None:
-        error, timed_out = await self.finish_open_block(), False
-        if error is None:
-            error, timed_out = await self._op_node.start(self._state_selector.replicated_state.head_hash)
-        self.dispatch(StartSequencerResultEvent(request, error, timed_out))
+        self.dispatch(StartSequencerResultEvent(request, *await self._op_node.start(request.block_hash)))
 
     async def _stop_sequencer(self, request: StopSequencerAction) -> None:
         self.dispatch(StopSequencerResultEvent(request, await self.stop_sequencer()))
@@ -426,10 +477,21 @@ class ControlLoop:
 
     # Rollup-boost
 
-    def on_rollup_boost_connection(self, up: bool) -> None:
+    def on_rollup_boost_connection(self, up: bool, *, is_upstream: bool) -> None:
         """Dispatch the opening or closing of the rollup-boost connection."""
         self._log.info("rollup-boost up" if up else "rollup-boost down")
-        self.dispatch(RollupBoostConnectionEvent(up))
+        self.dispatch(RollupBoostConnectionEvent(up, up and is_upstream))
+
+    def on_rollup_boost_json(self, message: str | bytes) -> None:
+        """Dispatch a flashblock from upstream's rollup-boost."""
+        if not message:
+            return
+        try:
+            frame = self._json_decoder.read(message).frame
+        except WireError as error:
+            self._log.warning("rollup-boost sent a message that is not a flashblock", error=str(error))
+        else:
+            self.dispatch(FlashblockSubmittedEvent(frame))
 
     def on_rollup_boost_frame(self, frame: Frame) -> None:
         """Dispatch a flashblock or health frame from rollup-boost."""

@@ -6,7 +6,6 @@ lacks every defence against one mistake, like a system designed without that ide
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 from weakref import WeakValueDictionary
@@ -33,6 +32,7 @@ from flashblocks.chaos.simulation import schedule as faults
 from flashblocks.chaos.simulation.cluster import CRASH, NO_RECOVERY, SHAPES, ClusterParts, SimulationOptions
 from flashblocks.chaos.simulation.evaluation import STALLED
 from flashblocks.chaos.simulation.raft_rules import FORGOTTEN_VOTE, UNFIT_VOTER
+from flashblocks.conductor import core as conductor_core
 from flashblocks.conductor.actions import PublishAction
 from flashblocks.conductor.flashblock_router import FlashblockRouter
 from flashblocks.conductor.proposals import COMMIT_S_MAX, NOT_LEADER, seal_with_payload_command
@@ -116,15 +116,11 @@ class _PublishBeforeCommitRouter(FlashblockRouter):
         super().on_submitted(frame, finalized_number, rewinding=rewinding)
 
 
-def _replace_router(router_class: type[FlashblockRouter]) -> Callable[[Conductor], None]:
-    def patch(conductor: Conductor) -> None:
-        core = conductor.control.core
-        core.router = router_class(core.context)
-
-    return patch
+def _with_router(router_class: type[FlashblockRouter]) -> ClusterParts:
+    return ClusterParts(overrides=((conductor_core, "FlashblockRouter", router_class),))
 
 
-_PublishBeforeCommit = ClusterParts(patches={"conductor": _replace_router(_PublishBeforeCommitRouter)})
+_PublishBeforeCommit = _with_router(_PublishBeforeCommitRouter)
 
 
 # Slow leader step-down, and votes that are not persisted
@@ -170,7 +166,7 @@ class _DeposedLeaderRouter(FlashblockRouter):
             super().on_submitted(frame, finalized_number, rewinding=rewinding)
 
 
-_DeposedLeaderPublishes = ClusterParts(patches={"conductor": _replace_router(_DeposedLeaderRouter)})
+_DeposedLeaderPublishes = _with_router(_DeposedLeaderRouter)
 
 
 # Resume at index 0
@@ -305,9 +301,7 @@ def _accept_any_epoch(proxy: WebsocketProxy) -> None:
     proxy.core.ordering = _AnyEpochMerger(OrderSettings())
 
 
-_ProxyAcceptsAnyEpoch = ClusterParts(
-    patches={"conductor": _replace_router(_DeposedLeaderRouter), "proxy": _accept_any_epoch}
-)
+_ProxyAcceptsAnyEpoch = ClusterParts(overrides=_DeposedLeaderPublishes.overrides, patches={"proxy": _accept_any_epoch})
 
 
 # Conductors that do not announce rewinds
@@ -318,7 +312,7 @@ class _UnannouncedRewindRouter(FlashblockRouter):
         """Skip the rewind announcement."""
 
 
-_UnannouncedRewind = ClusterParts(patches={"conductor": _replace_router(_UnannouncedRewindRouter)})
+_UnannouncedRewind = _with_router(_UnannouncedRewindRouter)
 
 
 # A rewind that is committed whether or not the execution clients can follow it

@@ -2,16 +2,35 @@
 
 from __future__ import annotations
 
+import msgspec
+
 from flashblocks.conductor.control_table import PlannedOperation
 from flashblocks.conductor.health import Health
 from flashblocks.core_types import BaseAction
 from flashblocks.replicated_state.commands import Command
-from flashblocks.replicated_state.state import SealedBlock
+from flashblocks.replicated_state.state import OpenBlock, SealedBlock
 from flashblocks.wire.frames import FlashblockFrame, Frame, RewindFrame
 
 
+class Payload(msgspec.Struct, frozen=True):
+    """A complete block that is to be sealed.
+
+    Attributes:
+        is_open_block: Whether it equalled the open block's flashblocks, field by field, when it arrived.
+        body: The envelope, as the Raft log stores it.
+    """
+
+    number: int
+    parent_hash: bytes
+    block_hash: bytes
+    timestamp: int
+    transaction_count: int
+    is_open_block: bool
+    body: bytes
+
+
 class ProposeAction(BaseAction, frozen=True):
-    """Propose a command to Raft. `frame` is set if the command appends a flashblock submitted by rollup-boost."""
+    """Propose a command to Raft. `frame` is set if the command appends a flashblock."""
 
     command: Command
     timeout_s: float
@@ -42,6 +61,36 @@ class AnnounceRewindAction(BaseAction, frozen=True):
     """Announce a committed rewind to all subscribers of the public stream, on leader and followers alike."""
 
     frame: RewindFrame
+
+
+class StartBuildAction(BaseAction, frozen=True):
+    """Start a build whose forced transactions are those of the open block. `no_tx_pool` allows no others."""
+
+    block: OpenBlock
+    no_tx_pool: bool
+
+
+class GetPayloadAction(BaseAction, frozen=True):
+    """End a build and fetch its payload. The block's timestamp selects the version of the Engine API."""
+
+    payload_id: bytes
+    timestamp: int
+
+
+class ValidatePayloadAction(BaseAction, frozen=True):
+    """Have the engine execute a payload."""
+
+    payload: Payload
+
+
+EngineAction = StartBuildAction | GetPayloadAction | ValidatePayloadAction
+
+
+class CompleteCommitRequestAction(BaseAction, frozen=True):
+    """Respond to the commit request with this token. Without an error, its payload is sealed."""
+
+    token: int
+    error: str | None
 
 
 class QueryOpNodeAction(BaseAction, frozen=True):
@@ -170,6 +219,8 @@ Action = (
     | PublishAction
     | SendToRollupBoostAction
     | AnnounceRewindAction
+    | EngineAction
+    | CompleteCommitRequestAction
     | QueryOpNodeAction
     | QueryRollupBoostAction
     | StartSequencerAction

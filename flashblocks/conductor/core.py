@@ -10,12 +10,14 @@ polls and detect timeouts (unresponsive components, the watchdog).
 1. `HealthMonitor`, `ProgressWatchdog` and `HealthPoller` notice that the leader's group is unhealthy.
 2. `ControlState` picks an operation from the control table, and `OperationRunner` transfers leadership.
 3. On the new leader, `EpochClaimer` commits a claim, and `FlashblockRouter` republishes and accepts flashblocks.
-4. `OpNodeSync` brings the op-node to the committed head, and `OperationRunner` starts the sequencer.
+4. `OpNodeSync` brings the op-node to the committed head, and `OperationRunner` starts the sequencer. Before that,
+   `Sealer` finishes the open block if the group's rollup-boost cannot resume it.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from typing import Final
 
 from flashblocks.conductor.actions import Action, ScheduleTickAction, SetElectionPriorityAction
 from flashblocks.conductor.candidates import PeerReports
@@ -26,12 +28,14 @@ from flashblocks.conductor.epoch_claim import EpochClaimer
 from flashblocks.conductor.events import (
     AdoptBlocksResultEvent,
     BackfillFinishedEvent,
+    CommitRequestedEvent,
     CommonAncestorResultEvent,
     ConductorPausedEvent,
     ConductorResumedEvent,
     ConductorStoppedEvent,
     Event,
     FlashblockSubmittedEvent,
+    GetPayloadResultEvent,
     LeadershipChangedEvent,
     OpNodeConnectionEvent,
     OpNodeStatusEvent,
@@ -47,12 +51,14 @@ from flashblocks.conductor.events import (
     RollupBoostConnectionEvent,
     RollupBoostHealthEvent,
     RunningChangedEvent,
+    StartBuildResultEvent,
     StartSequencerResultEvent,
     StateChangedEvent,
     StopSequencerResultEvent,
     TickEvent,
     TransferRequestedEvent,
     TransferResultEvent,
+    ValidatePayloadResultEvent,
 )
 from flashblocks.conductor.flashblock_router import FlashblockRouter
 from flashblocks.conductor.health import (
@@ -68,6 +74,7 @@ from flashblocks.conductor.lag import is_in_sync
 from flashblocks.conductor.op_node_sync import OpNodeSync, SyncResult
 from flashblocks.conductor.operations import OperationRunner, TransferQueue
 from flashblocks.conductor.reorgs import ReorgRecovery
+from flashblocks.conductor.sealing import Sealer
 from flashblocks.conductor.watchdog import ProgressWatchdog
 from flashblocks.replicated_state.commands import (
     BlockSealed,
@@ -78,6 +85,9 @@ from flashblocks.replicated_state.commands import (
     StateChange,
 )
 from flashblocks.story import Story
+
+STORY_OMITS: Final = ("body", "payload")
+"""The fields with the content of blocks. The core reads them only in front of upstream's rollup-boost."""
 
 
 class ConductorCore:
@@ -115,10 +125,11 @@ class ConductorCore:
         self.poller = HealthPoller(self.context, check_interval_s, limits.silence_s_max)
         self._epoch_claimer = EpochClaimer(self.context)
         self._sync = OpNodeSync(self.context, self.control)
-        self._operations = OperationRunner(self.context, self.control, self._sync)
+        self.sealer = Sealer(self.context, self.control, self.router, self._sync, cadence_s[1])
+        self._operations = OperationRunner(self.context, self.control, self._sync, self.sealer)
         self._reorgs = ReorgRecovery(self.context, enabled=follows_reorgs)
         # The replicated state holds the newest of these flashblocks anyway.
-        self.story = Story(self, _retained_bytes, random, omitted_fields=("body",), segment_bytes_max=2 << 20)
+        self.story = Story(self, _retained_bytes, random, omitted_fields=STORY_OMITS, segment_bytes_max=2 << 20)
         """The record of recent events and actions."""
         self._running = False
         self._rollup_boost_up = False
@@ -126,8 +137,6 @@ class ConductorCore:
         self.op_node_up = False
         self.fork_schedule = ""
         """The fork activation times of the op-node's configuration."""
-        self.finalized_number = 0
-        """The finalized block number to record in seals."""
         self._unadopted_head_number = 0
         """The op-node's head, if the quorum has rejected the blocks up to it; otherwise 0."""
         # The previous re-evaluation's results; an action is emitted only when one changes.
@@ -162,11 +171,6 @@ class ConductorCore:
         """The queue of leadership transfers."""
         return self._operations.transfers
 
-    @property
-    def sealing_epoch(self) -> int | None:
-        """The leader epoch in which the local op-node's payloads may be sealed, or None."""
-        return None if self._sync.rewind_pending else self.epoch
-
     def step(self, event: Event, raft_status: RaftStatus, now: float) -> list[Action]:
         """Handle one event at monotonic time `now` (seconds) and return the actions to execute, in order."""
         if self.story.is_full:
@@ -182,6 +186,7 @@ class ConductorCore:
         """Assert the invariants that hold between steps."""
         self._sync.check_invariants()
         self._operations.check_invariants()
+        self.sealer.check_invariants()
         assert self.epoch is None or self.epoch <= self.context.raft_status.replicated_state.epoch
 
     def _handle_event(self, event: Event, now: float) -> bool:
@@ -199,22 +204,21 @@ class ConductorCore:
             case RollupBoostHealthEvent():
                 self._on_rollup_boost_health(event, now)
             case FlashblockSubmittedEvent(frame):
-                self.router.on_submitted(frame, self.finalized_number, rewinding=self._sync.rewind_pending)
-                return False
-            case ProposalResultEvent(request, outcome):
-                if request.frame is not None:
-                    self.router.on_proposal_result(event)
-                    return False
-                if not self._reorgs.on_proposal_result(request):
-                    self._epoch_claimer.on_result(request, outcome)
+                return self.sealer.on_flashblock(frame)
+            case CommitRequestedEvent():
+                self.sealer.on_commit_requested(event)
+            case StartBuildResultEvent() | GetPayloadResultEvent() | ValidatePayloadResultEvent():
+                self.sealer.on_engine_result(event)
+            case ProposalResultEvent():
+                return self._on_proposal_result(event)
             case CommonAncestorResultEvent():
                 self._reorgs.on_common_ancestor(event, self.epoch)
             case LeadershipChangedEvent(leading):
                 self._on_leadership(leading)
             case OpNodeConnectionEvent(up):
                 self._on_op_node_connection(up, now)
-            case RollupBoostConnectionEvent(up):
-                self._on_rollup_boost_connection(up, now)
+            case RollupBoostConnectionEvent():
+                self._on_rollup_boost_connection(event, now)
             case (
                 StartSequencerResultEvent()
                 | StopSequencerResultEvent()
@@ -262,6 +266,15 @@ class ConductorCore:
                 self._sync.request_pass()
 
     # Replicated state and leadership
+
+    def _on_proposal_result(self, event: ProposalResultEvent) -> bool:
+        if self.sealer.on_proposal_result(event) or self._reorgs.on_proposal_result(event.request):
+            return True
+        if event.request.frame is not None:
+            self.router.on_proposal_result(event)
+            return False
+        self._epoch_claimer.on_result(event.request, event.outcome)
+        return True
 
     def _on_state_change(self, change: StateChange, replayed: bool, now: float) -> None:
         self.router.on_state_change(change, replayed)
@@ -336,7 +349,7 @@ class ConductorCore:
             if self.context.raft_status.replicated_state.is_canonical(*self.op_node_head):
                 self._unadopted_head_number = 0
             self.watchdog.on_head(head_s)
-            self.finalized_number = status.finalized_number
+            self.sealer.finalized_number = status.finalized_number
             self.fork_schedule = status.fork_schedule
             self._reorgs.on_op_node_status(status, self.epoch)
             if self.control.in_progress is None and event.request.operation_count == self.control.operation_count:
@@ -375,9 +388,10 @@ class ConductorCore:
 
     # Rollup-boost
 
-    def _on_rollup_boost_connection(self, up: bool, now: float) -> None:
-        self._rollup_boost_up = up
-        if up:
+    def _on_rollup_boost_connection(self, event: RollupBoostConnectionEvent, now: float) -> None:
+        self._rollup_boost_up = event.up
+        if event.up:
+            self.sealer.on_rollup_boost_connected(is_upstream=event.is_upstream)
             self.router.send_full_state()
         else:
             self.health.on_rollup_boost_health(now, None)
@@ -404,8 +418,15 @@ class ConductorCore:
         control.on_health(self._evaluate_health(now))
         self._update_election_priority()
         self._operations.advance_transfers()
-        if not self._running:
-            return
+        if self._running:
+            self._run_control_loop()
+        if (finished := self.sealer.advance()) is not None:  # a conductor that is shutting down still seals
+            self._operations.on_open_block_finished(finished.error)
+        if self._running:
+            self._update_timer()
+
+    def _run_control_loop(self) -> None:
+        control = self.control
         if self._epoch_claimer.needed:
             self._epoch_claimer.advance()
         self.poller.poll_op_node(
@@ -416,7 +437,6 @@ class ConductorCore:
         if self.op_node_up:
             self._sync.advance()
         self._operations.run_control_table()
-        self._update_timer()
 
     def _resume_after_rewind(self) -> None:
         if self._rewind_was_pending and not self._sync.rewind_pending:
@@ -472,10 +492,12 @@ class ConductorCore:
 
 
 def _retained_bytes(event: Event) -> int:
-    """Return the number of flashblock bytes that an event keeps in memory."""
+    """Return the number of flashblock and payload bytes that an event keeps in memory."""
     match event:
         case FlashblockSubmittedEvent(frame):
             return len(frame.body)
         case StateChangedEvent(FlashblockAppended(body=body)):
             return len(body)
+        case CommitRequestedEvent(payload=payload) | GetPayloadResultEvent(payload=payload) if payload is not None:
+            return len(payload.body)
     return 0

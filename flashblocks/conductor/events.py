@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from enum import Enum, auto
+
 import msgspec
 
 from flashblocks.conductor.actions import (
@@ -9,14 +11,18 @@ from flashblocks.conductor.actions import (
     BackfillOpNodeAction,
     FindCommonAncestorAction,
     FindRewindTargetAction,
+    GetPayloadAction,
+    Payload,
     ProposeAction,
     PushBlockAction,
     QueryOpNodeAction,
     QueryRollupBoostAction,
     RewindOpNodeAction,
+    StartBuildAction,
     StartSequencerAction,
     StopSequencerAction,
     TransferLeadershipAction,
+    ValidatePayloadAction,
 )
 from flashblocks.conductor.candidates import PeerReport, Voter
 from flashblocks.core_types import BaseEvent
@@ -182,9 +188,10 @@ class AdoptBlocksResultEvent(BaseEvent, frozen=True):
 
 
 class RollupBoostConnectionEvent(BaseEvent, frozen=True):
-    """The connection to rollup-boost opened or closed."""
+    """The connection to rollup-boost opened or closed. `is_upstream` means that it streams plain JSON."""
 
     up: bool
+    is_upstream: bool = False
 
 
 class RollupBoostHealthEvent(BaseEvent, frozen=True):
@@ -202,9 +209,61 @@ class RollupBoostHealthEvent(BaseEvent, frozen=True):
 
 
 class FlashblockSubmittedEvent(BaseEvent, frozen=True):
-    """Rollup-boost submitted a validated flashblock for commit."""
+    """Rollup-boost sent a flashblock. Only ours has validated it."""
 
     frame: FlashblockFrame
+
+
+class CommitRequestedEvent(BaseEvent, frozen=True):
+    """The op-node asks for a payload to be sealed. The core replies with a `CompleteCommitRequestAction`."""
+
+    token: int
+    payload: Payload
+
+
+class FailureKind(Enum):
+    """What a failed call to the engine says about the block."""
+
+    INVALID = auto()
+    """It cannot be built or executed."""
+    SYNCING = auto()
+    """The engine lacks its parent."""
+    UNKNOWN = auto()
+
+
+class EngineFailure(msgspec.Struct, frozen=True):
+    """Why a call to the engine failed."""
+
+    kind: FailureKind
+    message: str
+
+
+class StartBuildResultEvent(BaseEvent, frozen=True):
+    """The result of starting a build. `due_at` is the block's timestamp on the conductor's clock."""
+
+    request: StartBuildAction
+    failure: EngineFailure | None
+    payload_id: bytes = b""
+    timestamp: int = 0
+    due_at: float = 0.0
+
+
+class GetPayloadResultEvent(BaseEvent, frozen=True):
+    """The result of fetching a payload."""
+
+    request: GetPayloadAction
+    failure: EngineFailure | None
+    payload: Payload | None = None
+
+
+class ValidatePayloadResultEvent(BaseEvent, frozen=True):
+    """The result of executing a payload."""
+
+    request: ValidatePayloadAction
+    failure: EngineFailure | None
+
+
+EngineResultEvent = StartBuildResultEvent | GetPayloadResultEvent | ValidatePayloadResultEvent
 
 
 class PeersChangedEvent(BaseEvent, frozen=True):
@@ -284,6 +343,8 @@ Event = (
     | RollupBoostConnectionEvent
     | RollupBoostHealthEvent
     | FlashblockSubmittedEvent
+    | CommitRequestedEvent
+    | EngineResultEvent
     | PeersChangedEvent
     | PeerReportEvent
     | TransferRequestedEvent

@@ -123,9 +123,9 @@ class SyncSchedule:
         return max(self._not_before, self._in_sync_at + FOLLOWER_BATCH_INTERVAL_S) if batching else self._not_before
 
     def expedite(self) -> None:
-        """Make a pass due immediately after a rewind, without backoff, grace period or batching."""
+        """Make a pass due immediately, without backoff, grace period or batching."""
         self.needed = True
-        self.required_number = 0  # a height on the old chain proves nothing
+        self.required_number = 0  # after a rewind, a height on the old chain proves nothing
         self._grace_given = True
         self._not_before = self._in_sync_at = float("-inf")
 
@@ -222,6 +222,10 @@ class OpNodeSync:
     def request_pass(self) -> None:
         """Schedule a pass, because the op-node or the committed head may have changed."""
         self._schedule.needed = True
+
+    def expedite(self) -> None:
+        """Make a pass due immediately, even if the op-node is sequencing."""
+        self._schedule.expedite()
 
     def on_op_node_connection(self, up: bool) -> None:
         """Forget the head of an op-node that may have restarted, and schedule a pass once it is connected."""

@@ -25,10 +25,10 @@ from flashblocks.conductor.events import (
 )
 from flashblocks.conductor.health import Readiness, UnhealthyReason
 from flashblocks.conductor.op_node_sync import OpNodeSync, SyncPhase, SyncResult
+from flashblocks.conductor.sealing import ENGINE_BEHIND, Sealer
 
 ALREADY_RUNNING: Final = "sequencer already running"
 NOT_RUNNING: Final = "sequencer not running"
-ENGINE_BEHIND: Final = "the engine lacks the committed head"
 STALE_HEAD_ERRORS: Final = ("block hash does not match", "no prestate", ENGINE_BEHIND)
 TRANSFER_S_MAX: Final = 0.5
 CONTROL_LOOP_TOKEN: Final = 0
@@ -36,7 +36,10 @@ CONTROL_LOOP_TOKEN: Final = 0
 
 
 class StartPhase(Enum):
-    """Progress of a sequencer start. If the op-node is not at the committed head, it is synced and asked once more."""
+    """Progress of a sequencer start. If the op-node is not at the committed head, it is synced and asked once more.
+
+    Each request is preceded by finishing the open block, if the sequencer would not resume it.
+    """
 
     IDLE = auto()
     AWAITING_PUSH = auto()
@@ -49,11 +52,12 @@ class StartPhase(Enum):
 class OperationRunner:
     """Run one control operation at a time and report its outcome to `control`."""
 
-    def __init__(self, context: StepContext, control: ControlState, sync: OpNodeSync) -> None:
+    def __init__(self, context: StepContext, control: ControlState, sync: OpNodeSync, sealer: Sealer) -> None:
         self.transfers = TransferQueue(context)
         self._context = context
         self._control = control
         self._sync = sync
+        self._sealer = sealer
         self._start_phase = StartPhase.IDLE
         self._start_slot: RequestSlot[StartSequencerAction] = RequestSlot(context)
         self._stop_slot: RequestSlot[StopSequencerAction] = RequestSlot(context)
@@ -105,22 +109,35 @@ class OperationRunner:
 
     def _request_start(self, phase: StartPhase) -> None:
         self._start_phase = phase
-        self._start_slot.send(StartSequencerAction(self._context.raft_status.replicated_state.head_hash))
+        if self._sealer.must_finish_open_block:
+            self._sealer.finish_open_block()
+        else:
+            self._start_slot.send(StartSequencerAction(self._context.raft_status.replicated_state.head_hash))
+
+    def on_open_block_finished(self, error: str | None) -> None:
+        """Continue the start once the op-node has the block that the conductor has sealed."""
+        if error is None:
+            self._start_phase = StartPhase.AWAITING_PUSH
+            self._sync.sync_now()
+        else:
+            self._on_start_failed(error, timed_out=False)
 
     def on_start_result(self, event: StartSequencerResultEvent) -> None:
         """Finish the start, or sync the op-node if the first request found it at another head."""
         if not self._start_slot.complete(event.request):
             return
-        error = event.error
-        if error is None or ALREADY_RUNNING in error:
+        if event.error is None or ALREADY_RUNNING in event.error:
             self._finish(True)
-            return
-        stale_head = not event.timed_out and any(text in error for text in STALE_HEAD_ERRORS)
+        else:
+            self._on_start_failed(event.error, timed_out=event.timed_out)
+
+    def _on_start_failed(self, error: str, *, timed_out: bool) -> None:
+        stale_head = not timed_out and any(text in error for text in STALE_HEAD_ERRORS)
         if stale_head and self._start_phase is StartPhase.FIRST_REQUEST:
             self._start_phase = StartPhase.AWAITING_SYNC
             self._sync.sync_now()
         else:
-            self._finish(False, timed_out=event.timed_out)
+            self._finish(False, timed_out=timed_out)
 
     def on_sync_result(self, result: SyncResult) -> None:
         """Continue a start that is waiting for the op-node to reach the committed head."""

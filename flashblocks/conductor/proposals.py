@@ -6,6 +6,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from flashblocks.conductor.actions import Payload
 from flashblocks.replicated_state.commands import (
     TRACE_CONTEXT_CHARACTERS_MAX,
     Accepted,
@@ -90,8 +91,11 @@ def seal_command(state: ReplicatedState, epoch: int, node: str, envelope: Envelo
     open_block = state.open_block
     if open_block is None or open_block.number != payload.block_number:
         return seal_with_payload_command(envelope, epoch, node)
-    if not _matches_open_block(open_block, envelope):
-        return None
+    return seal_by_reference_command(open_block, epoch, node) if _matches_open_block(open_block, envelope) else None
+
+
+def seal_by_reference_command(open_block: OpenBlock, epoch: int, node: str) -> Seal:
+    """Build the command that seals exactly the committed flashblocks."""
     return Seal(
         epoch=epoch,
         node=node,
@@ -102,9 +106,18 @@ def seal_command(state: ReplicatedState, epoch: int, node: str, envelope: Envelo
     )
 
 
-def is_sealed(state: ReplicatedState, envelope: Envelope) -> bool:
-    """Return whether this exact payload is already sealed, as it is after an `AppendAndSeal`."""
-    return state.hash_at(envelope.payload.block_number) == envelope.payload.block_hash
+def to_payload(envelope: Envelope, open_block: OpenBlock | None) -> Payload:
+    """Return the core's form of an envelope that arrives while `open_block` is open."""
+    payload = envelope.payload
+    return Payload(
+        number=payload.block_number,
+        parent_hash=payload.parent_hash,
+        block_hash=payload.block_hash,
+        timestamp=payload.timestamp,
+        transaction_count=len(payload.transactions),
+        is_open_block=open_block is not None and _matches_open_block(open_block, envelope),
+        body=envelope_to_bytes(envelope),
+    )
 
 
 def _matches_open_block(open_block: OpenBlock, envelope: Envelope) -> bool:

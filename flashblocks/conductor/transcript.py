@@ -9,6 +9,7 @@ from typing import Any, Final
 import msgspec
 
 from flashblocks.conductor.actions import (
+    Payload,
     QueryOpNodeAction,
     QueryRollupBoostAction,
     RecordHealthCheckAction,
@@ -22,7 +23,7 @@ from flashblocks.conductor.events import (
     TickEvent,
 )
 from flashblocks.replicated_state.commands import Append, ChainRewound, EpochClaimed, FlashblockAppended
-from flashblocks.replicated_state.state import SealedBlock
+from flashblocks.replicated_state.state import OpenBlock, SealedBlock
 from flashblocks.story import Step
 from flashblocks.wire.frames import FlashblockFrame
 
@@ -37,9 +38,12 @@ ROUTINE_TYPES: Final = (
     ScheduleTickAction,
 )
 """Routine events and actions. Such an event is shown only if it caused a non-routine action."""
-OMITTED_FIELDS: Final = ("body", "digest", "traceparent", "timeout_s", "payload")
+OMITTED_FIELDS: Final = ("body", "digest", "traceparent", "timeout_s")
 NEGATABLE_FLAGS: Final = ("leading", "up", "ok", "running")
-UNLABELLED_FIELDS: Final = ("request", "frame", "change", "command", "planned", "health", "report", "status", "outcome")
+UNLABELLED_FIELDS: Final = (
+    *("request", "frame", "change", "command", "planned", "health", "report", "status", "outcome"),
+    *("payload", "failure"),
+)
 """Fields whose value is shown without the field name."""
 BYTES_SHOWN: Final = 4
 BEFORE_S: Final = 1.0
@@ -97,7 +101,7 @@ def describe(value: Any) -> str:
     match value:
         case FlashblockFrame():
             return f"{value.number}/{value.index}"
-        case SealedBlock():
+        case SealedBlock() | OpenBlock() | Payload():
             return f"block {value.number}"
         case Enum():
             return value.name.lower()
@@ -119,6 +123,7 @@ def _describe_fields(value: msgspec.Struct) -> Iterator[str]:
             yield f"not {name}"
         if (
             name in OMITTED_FIELDS
+            or (name == "payload" and isinstance(field, bytes))
             or field in (None, "", b"", (), False)
             or (name == "frame" and hasattr(value, "command"))
         ):

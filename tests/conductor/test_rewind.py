@@ -53,7 +53,7 @@ def test_leader_announces_rewind_and_rejects_submissions_until_op_node_rewinds()
         and SendToRollupBoostAction(rewind_frame) in harness.actions
     )
     assert SendToRollupBoostAction(LeadershipFrame(rewind_frame.epoch, True)) in harness.actions
-    assert (harness.core.epoch, harness.core.sealing_epoch) == (rewind_frame.epoch, None)
+    assert (harness.core.epoch, harness.core.sealer.epoch) == (rewind_frame.epoch, None)
     request = harness.last_action(QueryOpNodeAction)
     assert harness.dispatch(FlashblockSubmittedEvent(frame)) == [
         SendToRollupBoostAction(RejectedFrame(5, 0, frame.payload_id, "rewinding"))
@@ -62,7 +62,7 @@ def test_leader_announces_rewind_and_rejects_submissions_until_op_node_rewinds()
     op_node_rewind = harness.last_action(RewindOpNodeAction)
     assert (op_node_rewind.number, op_node_rewind.block_hash) == target
     harness.dispatch(RewindOpNodeResultEvent(op_node_rewind, ok=True))
-    assert harness.core.sealing_epoch == rewind_frame.epoch
+    assert harness.core.sealer.epoch == rewind_frame.epoch
     assert SendToRollupBoostAction(LeadershipFrame(rewind_frame.epoch, True)) in harness.actions, (
         "rejected flashblocks must be resubmitted"
     )

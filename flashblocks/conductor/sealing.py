@@ -1,0 +1,371 @@
+"""The commit path: every sealed block begins with the flashblocks that were published at its height.
+
+`Sealer` works on one block at a time, which is a payload that the op-node has submitted, or an open block that must be
+finished before the sequencer starts. A step that has nothing to do is skipped:
+
+    BUILDING -> AWAITING_TIMESTAMP -> FETCHING -> AWAITING_STREAM -> VALIDATING -> PROPOSING
+    (a block that the conductor builds begins here)  (a submitted payload begins here)
+
+A payload that is invalid, or lacks committed transactions, is replaced by a block of only the committed transactions.
+If those cannot be executed either, a rewind to the head withdraws them (WITHDRAWING).
+
+A `SealingStrategy` supplies the rules that depend on the kind of rollup-boost.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from dataclasses import dataclass
+from enum import Enum, auto
+from typing import Final
+
+from msgspec.structs import replace
+
+from flashblocks.conductor.actions import (
+    CompleteCommitRequestAction,
+    GetPayloadAction,
+    Payload,
+    ProposeAction,
+    StartBuildAction,
+    ValidatePayloadAction,
+)
+from flashblocks.conductor.context import RequestSlot, StepContext
+from flashblocks.conductor.control_table import ControlState
+from flashblocks.conductor.events import (
+    CommitRequestedEvent,
+    EngineFailure,
+    EngineResultEvent,
+    FailureKind,
+    GetPayloadResultEvent,
+    ProposalResultEvent,
+    StartBuildResultEvent,
+)
+from flashblocks.conductor.external_build import from_payload, next_frame
+from flashblocks.conductor.flashblock_router import APPEND_S_MAX, FlashblockRouter
+from flashblocks.conductor.op_node_sync import OpNodeSync
+from flashblocks.conductor.proposals import (
+    COMMIT_S_MAX,
+    NOT_LEADER,
+    append_command,
+    commit_error_message,
+    seal_by_reference_command,
+    seal_command,
+)
+from flashblocks.conductor.sealing_strategies import BuiltInStrategy, SealingStrategy, UpstreamStrategy
+from flashblocks.replicated_state.commands import Rewind, Seal, SealWithPayload
+from flashblocks.replicated_state.state import OpenBlock, ReplicatedState
+from flashblocks.wire.engine import envelope_from_bytes
+from flashblocks.wire.frames import FlashblockFrame
+
+JOBS_MAX: Final = 8
+"""An op-node has one commit request in flight, and repeats it after a second."""
+SEALING_S: Final = 0.08
+"""How long before its timestamp a resumed block is sealed. The op-node must import it and start by then."""
+STREAM_WAIT_S_MAX: Final = 0.05
+"""How long a payload waits for its last flashblocks, which travel on another connection."""
+PREFIX_BUILDS_MAX: Final = 2  # a client that restarts between two calls also reports an unknown payload
+ENGINE_BEHIND: Final = "the engine lacks the committed head"
+TOO_MANY_REQUESTS: Final = "too many commit requests are waiting"
+WITHDRAWAL_REASON: Final = "the flashblocks of the open block cannot be executed"
+
+
+class Phase(Enum):
+    """What the work on a block is waiting for."""
+
+    QUEUED = auto()
+    BUILDING = auto()
+    AWAITING_TIMESTAMP = auto()
+    FETCHING = auto()
+    AWAITING_STREAM = auto()
+    VALIDATING = auto()
+    PROPOSING = auto()
+    WITHDRAWING = auto()
+
+
+ENGINE_PHASES: Final = (Phase.BUILDING, Phase.FETCHING, Phase.VALIDATING)
+
+
+@dataclass(slots=True)
+class _Job:
+    """The work on one block. `request` is None if the open block is finished before a start of the sequencer."""
+
+    epoch: int | None
+    request: CommitRequestedEvent | None
+    payload: Payload | None
+    phase: Phase = Phase.QUEUED
+    deadline: float = 0.0
+    built_on: OpenBlock | None = None
+    """The open block from which the conductor is having the payload built; None for the op-node's payload."""
+    prefix_builds: int = 0
+    fetch: GetPayloadAction | None = None
+    has_appended: bool = False
+    rejection: str | None = None
+    """Why the op-node's payload is being replaced."""
+
+
+@dataclass(frozen=True, slots=True)
+class FinishResult:
+    """The result of `Sealer.finish_open_block`. Without an error, no block is open any more."""
+
+    error: str | None
+
+
+class Sealer:
+    """Commit flashblocks and payloads. `control` is only read."""
+
+    def __init__(
+        self,
+        context: StepContext,
+        control: ControlState,
+        router: FlashblockRouter,
+        sync: OpNodeSync,
+        block_time_s: float,
+    ) -> None:
+        self.strategy: SealingStrategy = BuiltInStrategy(router)
+        self.finalized_number = 0
+        """The finalized block number to record in seals."""
+        self._context = context
+        self._control = control
+        self._router = router
+        self._sync = sync
+        self._block_time_s = block_time_s
+        self._jobs: deque[_Job] = deque()
+        self._engine_call: RequestSlot[StartBuildAction | GetPayloadAction | ValidatePayloadAction]
+        self._engine_call = RequestSlot(context)
+        # Each proposal is fitted to the open block, so the next must wait for its outcome.
+        self._job_proposal: RequestSlot[ProposeAction] = RequestSlot(context)
+        self._stream_proposal: RequestSlot[ProposeAction] = RequestSlot(context)
+        self._finish_result: FinishResult | None = None
+
+    @property
+    def epoch(self) -> int | None:
+        """The leader epoch in which the local group's blocks may be committed, or None."""
+        return None if self._sync.rewind_pending else self._router.publisher.epoch
+
+    @property
+    def must_finish_open_block(self) -> bool:
+        """Whether there is an open block that the sequencer would not resume."""
+        block = self._state.open_block
+        return block is not None and not self.strategy.can_resume(block)
+
+    @property
+    def _state(self) -> ReplicatedState:
+        return self._context.raft_status.replicated_state
+
+    def check_invariants(self) -> None:
+        """Assert that only the first job is in progress, and that it awaits exactly the request of its phase."""
+        phase, *queued = [job.phase for job in self._jobs] or [Phase.QUEUED]
+        assert all(each is Phase.QUEUED for each in queued)
+        assert sum(job.request is not None for job in self._jobs) <= JOBS_MAX
+        assert self._engine_call.in_flight == (phase in ENGINE_PHASES)
+        assert not self._job_proposal.in_flight or phase in (Phase.PROPOSING, Phase.WITHDRAWING)
+        assert not (self._job_proposal.in_flight and self._stream_proposal.in_flight)
+
+    # Inputs
+
+    def on_rollup_boost_connected(self, *, is_upstream: bool) -> None:
+        """Choose the strategy for the rollup-boost that has connected. It may have been replaced by the other kind."""
+        self.strategy = UpstreamStrategy(self._context) if is_upstream else BuiltInStrategy(self._router)
+
+    def on_flashblock(self, frame: FlashblockFrame) -> bool:
+        """Handle a flashblock from rollup-boost, and return whether it waits for `advance`."""
+        return self.strategy.on_flashblock(frame, self.epoch, self.finalized_number)
+
+    def on_commit_requested(self, request: CommitRequestedEvent) -> None:
+        """Queue the op-node's payload."""
+        if len(self._jobs) >= JOBS_MAX:
+            self._context.emit(CompleteCommitRequestAction(request.token, TOO_MANY_REQUESTS))
+        else:
+            self._jobs.append(_Job(self.epoch, request, request.payload))
+
+    def finish_open_block(self) -> None:
+        """Seal or withdraw the open block. `advance` returns the result."""
+        self._jobs.append(_Job(self.epoch, None, None))
+
+    def on_engine_result(self, event: EngineResultEvent) -> None:
+        """Continue the job whose call to the engine has ended."""
+        if not self._engine_call.complete(event.request):
+            return
+        job = self._jobs[0]
+        if event.failure is not None:
+            self._on_engine_failure(job, event.failure)
+        elif isinstance(event, StartBuildResultEvent):
+            job.fetch = GetPayloadAction(event.payload_id, event.timestamp)
+            job.deadline = min(event.due_at, self._context.now + self._block_time_s) - SEALING_S
+            job.phase = Phase.AWAITING_TIMESTAMP
+        elif isinstance(event, GetPayloadResultEvent):
+            job.payload = event.payload
+            self._await_stream(job)
+        else:
+            job.phase = Phase.PROPOSING
+
+    def on_proposal_result(self, event: ProposalResultEvent) -> bool:
+        """Continue after a proposal, and return whether it was one of the sealer's."""
+        if self._stream_proposal.complete(event.request):
+            return True  # a flashblock is not retried, because the next one includes its transactions
+        if not self._job_proposal.complete(event.request):
+            return False
+        job = self._jobs[0]
+        error = commit_error_message(event.outcome)
+        if error is not None or event.request.frame is None:
+            self._end(job, error)
+        elif job.built_on is not None:
+            job.built_on = self._state.open_block
+        return True
+
+    def advance(self) -> FinishResult | None:
+        """Take every step that need not wait, and return the result of `finish_open_block` once it has one."""
+        self._propose_streamed()
+        while self._jobs and self._step(self._jobs[0]):
+            pass
+        result, self._finish_result = self._finish_result, None
+        return result
+
+    # Steps
+
+    @property
+    def _is_proposing(self) -> bool:
+        return self._job_proposal.in_flight or self._stream_proposal.in_flight
+
+    def _propose_streamed(self) -> None:
+        epoch = self.epoch
+        if epoch is None or self._is_proposing or (self._jobs and self._jobs[0].has_appended):
+            return
+        if (frame := self.strategy.next_flashblock(epoch)) is not None:
+            self._stream_proposal.send(self._append(epoch, frame))
+
+    def _step(self, job: _Job) -> bool:
+        """Take the job's next step. Return False if it must wait."""
+        if self._job_proposal.in_flight:
+            return False  # whatever has changed, the proposal may be committed
+        epoch = self.epoch
+        if epoch is None or epoch != job.epoch:
+            self._end(job, NOT_LEADER)
+        elif job.payload is not None and self._state.hash_at(job.payload.number) == job.payload.block_hash:
+            self._end(job, None)
+        elif job.phase is Phase.QUEUED and job.request is None:
+            self._build(job, no_tx_pool=not self.strategy.builder_resumes)
+        elif job.phase is Phase.QUEUED:
+            self._await_stream(job)
+        elif job.phase is Phase.AWAITING_TIMESTAMP:
+            # A group that fails does not wait, so that it can transfer leadership.
+            if not job.prefix_builds and self._control.health.healthy and self._waits_until(job.deadline):
+                return False
+            assert job.fetch is not None
+            job.phase = Phase.FETCHING
+            self._engine_call.send(job.fetch)
+        elif job.phase is Phase.AWAITING_STREAM:
+            assert job.payload is not None
+            is_streaming = not job.prefix_builds and not self.strategy.has_streamed(job.payload)
+            if is_streaming and self._waits_until(job.deadline):
+                return False
+            self._validate(job, job.payload, epoch)
+        elif job.phase is Phase.PROPOSING and not self._is_proposing:
+            assert job.payload is not None
+            self._propose(job, job.payload, epoch)
+        else:
+            return False
+        return True
+
+    def _waits_until(self, deadline: float) -> bool:
+        if self._context.now < deadline:
+            self._context.schedule_tick(deadline)
+        return self._context.now < deadline
+
+    def _build(self, job: _Job, *, no_tx_pool: bool) -> None:
+        """Have a block built from the open block's transactions; with `no_tx_pool`, from those alone."""
+        block = self._state.open_block
+        if block is None:
+            self._end(job, None)
+            return
+        job.phase = Phase.BUILDING
+        job.built_on = block
+        job.payload = None
+        job.has_appended = False
+        job.prefix_builds += no_tx_pool
+        self._engine_call.send(StartBuildAction(block, no_tx_pool))
+
+    def _await_stream(self, job: _Job) -> None:
+        job.phase = Phase.AWAITING_STREAM
+        job.deadline = self._context.now + STREAM_WAIT_S_MAX
+
+    def _validate(self, job: _Job, payload: Payload, epoch: int) -> None:
+        """Have the engine execute a payload unless it is known to be valid. An invalid block would halt the chain."""
+        if job.built_on is None and self.strategy.is_trusted(payload, self._state.open_block, epoch):
+            job.phase = Phase.PROPOSING
+        else:
+            job.phase = Phase.VALIDATING
+            self._engine_call.send(ValidatePayloadAction(payload))
+
+    def _propose(self, job: _Job, payload: Payload, epoch: int) -> None:
+        """Propose the seal, or first the flashblock that makes the open block equal to the payload."""
+        state = self._state
+        node = self._context.node
+        block = state.open_block
+        command: Seal | SealWithPayload | None = None
+        if job.built_on is not None or self.strategy.may_extend:
+            envelope = envelope_from_bytes(payload.body)
+            command = seal_command(state, epoch, node, envelope)
+            is_complete = isinstance(command, Seal) or job.has_appended
+            if not is_complete and (frame := next_frame(state, from_payload(envelope))) is not None:
+                job.has_appended = True
+                self._job_proposal.send(self._append(epoch, frame))
+                return
+        elif block is None or block.number != payload.number:
+            command = SealWithPayload(
+                epoch, node, payload.number, payload.parent_hash, payload.block_hash, payload.body
+            )
+        elif payload.is_open_block and payload.block_hash == block.block_hash:
+            command = seal_by_reference_command(block, epoch, node)
+        if command is None:
+            assert block is not None
+            self._on_unfit(
+                job, f"prefix mismatch: block {block.number} must consist of flashblocks 0..{block.last_index}"
+            )
+        else:
+            self._job_proposal.send(ProposeAction(replace(command, final=self.finalized_number), COMMIT_S_MAX))
+
+    def _append(self, epoch: int, frame: FlashblockFrame) -> ProposeAction:
+        return ProposeAction(append_command(epoch, self._context.node, frame), APPEND_S_MAX, frame)
+
+    # Failures and results
+
+    def _on_engine_failure(self, job: _Job, failure: EngineFailure) -> None:
+        message = f"payload validation failed: {failure.message}" if job.built_on is None else failure.message
+        if failure.kind is FailureKind.INVALID:
+            self._on_unfit(job, message)
+        else:
+            self._end(job, ENGINE_BEHIND if job.request is None and failure.kind is FailureKind.SYNCING else message)
+
+    def _on_unfit(self, job: _Job, message: str) -> None:
+        """Handle a payload that is invalid or lacks committed transactions."""
+        state = self._state
+        block = state.open_block
+        if job.built_on is None:
+            assert job.payload is not None
+            is_same_height = block is not None and block.parent_hash == job.payload.parent_hash
+            if not is_same_height or self.strategy.is_trusted(job.payload, block, job.epoch):
+                self._end(job, message)
+                return
+            job.rejection = message
+        if job.prefix_builds < PREFIX_BUILDS_MAX:
+            self._build(job, no_tx_pool=True)
+        elif block != job.built_on or self._is_proposing:  # it has grown, and is tried again with the next job
+            self._end(job, message)
+        elif self._context.raft_status.overridden or self.epoch != job.epoch:  # a rewind needs a quorum
+            self._end(job, NOT_LEADER)
+        else:
+            job.phase = Phase.WITHDRAWING
+            rewind = Rewind(state.epoch + 1, self._context.node, *state.head, WITHDRAWAL_REASON)
+            self._job_proposal.send(ProposeAction(rewind, COMMIT_S_MAX))
+
+    def _end(self, job: _Job, error: str | None) -> None:
+        self._jobs.popleft()
+        self._engine_call.abandon()
+        if job.request is None:
+            self._finish_result = FinishResult(error)
+            return
+        if job.rejection is not None and error is None:
+            self._sync.expedite()  # the op-node will not insert this block itself
+            self._sync.advance()
+        self._context.emit(CompleteCommitRequestAction(job.request.token, job.rejection or error))
