@@ -17,6 +17,9 @@ NEW_PAYLOAD_S_MAX = 8.0
 GET_PAYLOAD_S_MAX = 3.0
 READ_S_MAX = 2.0
 PARTS_S_MAX = 30.0  # a forked chain reads its state from a remote endpoint
+ROLLUP_BOOST_ERROR = 13
+ROLLUP_BOOST_INVALID = "Invalid payload"
+"""How upstream's rollup-boost reports the status INVALID. It uses the same code for timeouts."""
 
 
 class EngineRejected(Exception):
@@ -114,7 +117,10 @@ class EngineClient:
         try:
             return await self._client.call(method, *params, timeout_s=timeout_s, headers=headers)
         except RpcRejected as error:
-            raise EngineRejected(f"{method}: {error.message} ({error.code})", code=error.code) from None
+            invalid = error.code == ROLLUP_BOOST_ERROR and error.message.startswith(ROLLUP_BOOST_INVALID)
+            raise EngineRejected(
+                f"{method}: {error.message} ({error.code})", invalid=invalid, code=error.code
+            ) from None
         except RpcNoResponse as error:
             raise EngineNoResponse(f"{method}: {error}") from None
 

@@ -45,7 +45,10 @@ async def call_batch(
         {"jsonrpc": "2.0", "id": position, "method": method, "params": params}
         for position, (method, params) in enumerate(calls)
     ]
-    responses = await client.post_json(requests, timeout_s, headers)
+    if len(requests) == 1:  # upstream's rollup-boost closes the connection on any batch
+        responses: Any = [await client.post_json(requests[0], timeout_s, headers)]
+    else:
+        responses = await client.post_json(requests, timeout_s, headers)
     if not isinstance(responses, list):
         raise RpcNoResponse(f"batch at {client.url}: response is not a JSON array")
     by_id: list[BatchResponse | None] = [None] * len(requests)

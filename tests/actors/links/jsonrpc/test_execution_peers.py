@@ -87,7 +87,7 @@ def peers_of_five_groups(error: dict[str, Any], asked: list[str]) -> ExecutionPe
 
         async def post_json(self, *_):
             asked.append(self.url)
-            return [{"id": 0, "result": "block"} if self.url == "9" else {"id": 0, "error": error}]
+            return {"id": 0, "result": "block"} if self.url == "9" else {"id": 0, "error": error}
 
     return ExecutionPeers([str(number) for number in range(10)], Client, lambda: 0.0)
 
