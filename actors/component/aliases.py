@@ -117,6 +117,9 @@ _ALIASES: Mapping[str, Mapping[str, Alias]] = {
         "healthcheck.rollup-boost-partial-healthiness-tolerance-interval-seconds": Alias(
             "healthcheck_rollup_boost_partial_healthiness_tolerance_interval_s"
         ),
+        "metrics.enabled": Alias("metrics_enabled"),
+        "metrics.addr": Alias("metrics_host"),
+        "metrics.port": Alias("metrics_port"),
         "paused": Alias("paused"),
         "reorg-recovery.enabled": Alias("reorg_recovery_enabled"),
         **_LOG_LEVEL,
@@ -248,9 +251,6 @@ _FORKS = "canyon delta ecotone fjord granite holocene pectrablobschedule isthmus
 _OVERRIDES = {f"override.{name}": _CHAIN for name in (*_FORKS.split(), "keep-karst-upgrade-gas")}
 _SERVERS = {
     **_OVERRIDES,
-    "metrics.enabled": _METRICS_ALWAYS_SERVED,
-    "metrics.addr": _METRICS_ALWAYS_SERVED,
-    "metrics.port": _METRICS_ALWAYS_SERVED,
     "pprof.enabled": _NO_PPROF,
     "pprof.addr": _NO_PPROF,
     "pprof.port": _NO_PPROF,
@@ -287,6 +287,7 @@ _IGNORED_FLAGS: Mapping[str, Mapping[str, str]] = {
         "safedb.path": "this op-node does not derive from L1, so there are no safe heads to store",
         "syncmode": "missing blocks are fetched from the conductors and the other groups' execution clients",
         "l2.enginekind": "all kinds of execution client are treated the same",
+        **dict.fromkeys(("metrics.enabled", "metrics.addr", "metrics.port"), _METRICS_ALWAYS_SERVED),
         **_SERVERS,
     },
     "fallback-el": _EXECUTION_SERVERS,

@@ -9,6 +9,7 @@ import asyncio
 import contextlib
 import os
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -25,6 +26,7 @@ from flashblocks.actors.conductor.control import ControlLoop, health_limits
 from flashblocks.actors.conductor.engine_calls import EngineCalls
 from flashblocks.actors.conductor.metrics import ConductorMetrics
 from flashblocks.actors.conductor.miner_relay import MinerRelay
+from flashblocks.actors.conductor.neighbours import NeighbourCheck
 from flashblocks.actors.conductor.op_node_client import QUERY_S_MAX, OpNodeClient
 from flashblocks.actors.conductor.op_node_repair import OpNodeRepair
 from flashblocks.actors.conductor.override import LeaderOverride
@@ -33,6 +35,7 @@ from flashblocks.actors.conductor.peers import PeerPoller
 from flashblocks.actors.conductor.protocol_limit import ProtocolLimit
 from flashblocks.actors.conductor.raft_supervisor import RaftSupervisor
 from flashblocks.actors.conductor.rewinds import RewindRpc
+from flashblocks.actors.conductor.rollup_boost_client import RollupBoostClient
 from flashblocks.actors.conductor.rpc import ConductorRpc
 from flashblocks.actors.conductor.settings import Settings
 from flashblocks.actors.conductor.state_selector import StateSelector
@@ -50,6 +53,7 @@ from flashblocks.conductor.events import (
     PeersChangedEvent,
     RunningChangedEvent,
 )
+from flashblocks.conductor.sealing_strategies import UpstreamStrategy
 from flashblocks.raft.channel import check_tls_policy
 from flashblocks.raft.node import RaftNode
 from flashblocks.raft.settings import RaftSettings, read_password, scale_for_round_trip
@@ -127,6 +131,10 @@ class Conductor:
         own_blocks = platform.backfill([settings.execution_url] if settings.execution_url else [], log)
         self._peer_blocks = platform.backfill(settings.peer_execution_urls, log)
         self.op_node_repair = OpNodeRepair(self.op_node, self.engine, self.execution, self._peer_blocks, log)
+        query_client = partial(platform.rpc_client, timeout_s=settings.rollup_boost_healthcheck_timeout_s)
+        debug_client = query_client(settings.rollup_boost_debug_url) if settings.rollup_boost_debug_url else None
+        boost_client = RollupBoostClient(query_client(settings.rollup_boost_url, jwt_secret=secret), debug_client, log)
+        self.neighbours = NeighbourCheck(lambda: self.settings, self.op_node, boost_client, self.execution, log)
         self.control = ControlLoop(
             settings,
             self.state_selector,
@@ -134,7 +142,7 @@ class Conductor:
             self.op_node_repair,
             EngineCalls(self.engine, self.op_node, platform.schedule_time, log),
             self.stream,
-            platform.rpc_client(settings.rollup_boost_url, timeout_s=settings.rollup_boost_healthcheck_timeout_s),
+            boost_client,
             self.execution,
             BlockAdopter(self.raft, settings.name, own_blocks, log),
             platform.random_float,
@@ -160,7 +168,7 @@ class Conductor:
             log,
         )
         self._peer_tasks: list[asyncio.Task[None]] = []
-        self._lifeline = platform.lifeline(settings.op_node_url, self.control.on_op_node_connection)
+        self._lifeline = platform.lifeline(settings.op_node_url, self._on_op_node_connection)
         for callback in (self.trace.on_state_change, self.control.on_state_change):
             self.state_selector.on_state_change(callback)
         self.raft.on_leadership(self._on_leadership)
@@ -207,6 +215,15 @@ class Conductor:
             probes=self._probes,
             registry=registry,
         )
+        self.metrics_server = platform.rpc_server(
+            settings.metrics_host or settings.host,
+            settings.metrics_port,
+            {},
+            name="conductor metrics",
+            log=log,
+            probes=self._probes,
+            exposed_registry=registry,
+        )
 
     async def start(self) -> None:
         """Open the Raft journal, join the Raft cluster and bind the ports."""
@@ -217,6 +234,11 @@ class Conductor:
             self.control.dispatch(ConductorStoppedEvent())
         await self.stream_server.start()
         await self.server.start()
+        if self.settings.metrics_enabled:
+            try:
+                await self.metrics_server.start()
+            except OSError as error:  # the RPC port has the metrics too
+                self.log.warning("the metrics port is not served", port=self.settings.metrics_port, error=str(error))
         self.log.info("conductor started", rpc=self.server.url, ws=self.stream_server.port)
 
     async def run(self) -> None:
@@ -229,6 +251,7 @@ class Conductor:
             "override reminder": self.override.run_reminder(),
             "supervise raft": self.journal.supervise(),
             "rollup-boost connection": self.rollup_boost.run(),
+            "check neighbours": self.neighbours.run(),
             "public stream": self.stream_server.run(),
         }.items():
             self.control.tasks.spawn(loop, name)
@@ -248,6 +271,7 @@ class Conductor:
         await self._lifeline.close()
         await self.rollup_boost.close()
         await self.server.close()
+        await self.metrics_server.close()
         await self.stream_server.close()
         clients = (self.op_node, self.peers, self.execution, self.engine, self.op_node_repair, self.miner_relay)
         await asyncio.gather(*(client.close() for client in clients), self._rewind_execution.close())
@@ -293,7 +317,12 @@ class Conductor:
         self.control.on_leadership(leading, term)
         self.peers.on_leadership(leading)
 
+    def _on_op_node_connection(self, up: bool) -> None:
+        self.neighbours.on_connection()
+        self.control.on_op_node_connection(up)
+
     def _on_rollup_boost_connection(self, up: bool) -> None:
+        self.neighbours.on_connection()
         self.control.on_rollup_boost_connection(up, is_upstream=not self.rollup_boost.speaks_frames)
 
     def _on_rollup_boost_json(self, message: str | bytes) -> None:
@@ -342,11 +371,21 @@ class Conductor:
             "published": self.stream.published_count,
             "subscribers": len(self.stream_server.peers),
             "last_warning": last_warning(self.log),
+            "problems": [*self.neighbours.problems, *self._unused_builder()],
             "last_failover": self.trace.failover.last_summary,
             "raft": self.raft.status(),
             "raft_peers": sorted(self.settings.raft_peers),
             "raft_joining_peers": sorted(self.settings.raft_joining_peers),
         }
+
+    def _unused_builder(self) -> list[str]:
+        strategy = self.control.core.sealer.strategy
+        if not (isinstance(strategy, UpstreamStrategy) and strategy.withholds_flashblocks):
+            return []
+        cause = f"its execution mode is {strategy.execution_mode}"
+        if strategy.execution_mode in ("", "enabled"):
+            cause = "it prefers the fallback EL's blocks, as it does in dry_run or with --block-selection-policy"
+        return [f"only sealed blocks are published from rollup-boost, because {cause}"]
 
     def check(self) -> None:
         """Assert the invariants that hold between events."""

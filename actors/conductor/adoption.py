@@ -98,11 +98,6 @@ class BlockAdopter:
         """Fetch a block from the local execution client; None if it is not available."""
         return await self._blocks.fetch(number)
 
-    async def hash_at(self, number: int) -> bytes | None:
-        """Return the hash of the local execution client's block at that height, or None."""
-        envelope = await self._blocks.fetch(number)
-        return None if envelope is None else envelope.payload.block_hash
-
     async def close(self) -> None:
         """Close the connections."""
         await self._blocks.close()

@@ -6,6 +6,7 @@ import asyncio
 import itertools
 import time
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 
 import msgspec
 
@@ -17,13 +18,13 @@ from flashblocks.actors.conductor.engine_calls import EngineCalls
 from flashblocks.actors.conductor.metrics import ConductorMetrics
 from flashblocks.actors.conductor.op_node_client import OpNodeClient, RewindOutcome
 from flashblocks.actors.conductor.op_node_repair import OpNodeRepair
+from flashblocks.actors.conductor.rollup_boost_client import RollupBoostClient
 from flashblocks.actors.conductor.settings import Settings
 from flashblocks.actors.conductor.state_selector import StateSelector
 from flashblocks.actors.conductor.stream import StreamOutput
 from flashblocks.actors.conductor.trace import ConductorTrace
 from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse
-from flashblocks.actors.links.jsonrpc.server import OWN_HEALTH_PATH
 from flashblocks.conductor.actions import (
     Action,
     AdoptBlocksAction,
@@ -40,6 +41,7 @@ from flashblocks.conductor.actions import (
     ProposeAction,
     PublishAction,
     PushBlockAction,
+    QueryEngineHeadAction,
     QueryOpNodeAction,
     QueryRollupBoostAction,
     RecordHealthCheckAction,
@@ -64,7 +66,9 @@ from flashblocks.conductor.events import (
     BackfillFinishedEvent,
     CommitRequestedEvent,
     CommonAncestorResultEvent,
+    EngineHeadEvent,
     Event,
+    ExecutionModeEvent,
     FlashblockSubmittedEvent,
     GetPayloadResultEvent,
     LeadershipChangedEvent,
@@ -87,6 +91,7 @@ from flashblocks.conductor.health import HealthLimits, UnhealthyReason
 from flashblocks.conductor.health_poller import TICK_DELAY_S
 from flashblocks.conductor.operations import CONTROL_LOOP_TOKEN
 from flashblocks.conductor.proposals import to_payload
+from flashblocks.conductor.sealing_strategies import UpstreamStrategy
 from flashblocks.raft.leader_loss import Cause, LeaderLoss
 from flashblocks.raft.node import LeadershipTransferred
 from flashblocks.replicated_state.commands import Accepted, ChainRewound, Claim, EpochClaimed, Rewind, StateChange
@@ -116,7 +121,7 @@ class ControlLoop:
         op_node_repair: OpNodeRepair,
         engine_calls: EngineCalls,
         stream: StreamOutput,
-        rollup_boost: RpcClient,
+        rollup_boost: RollupBoostClient,
         execution: RpcClient,
         adopter: BlockAdopter,
         random: Callable[[], float],
@@ -150,7 +155,7 @@ class ControlLoop:
         self._metrics = metrics
         self._log = log
         self._rollup_boost = rollup_boost
-        probed = {ROLLUP_BOOST: rollup_boost, FALLBACK_EL: execution, OP_NODE: op_node.client}
+        probed = {ROLLUP_BOOST: rollup_boost.client, FALLBACK_EL: execution, OP_NODE: op_node.client}
         if not settings.execution_url:
             del probed[FALLBACK_EL]
         self._diagnosis = Diagnosis(self.core, probed, settings.flashblock_time_ms / 1000, self.tasks)
@@ -235,6 +240,29 @@ class ControlLoop:
             case CompleteCommitRequestAction(token, error):
                 if not (response := self._commits.pop(token)).done():
                     response.set_result(error)
+            case TransferLeadershipAction():
+                self.tasks.spawn(
+                    self._transfer_leadership(action, self._explain_transfer(action)), "transfer leadership"
+                )
+            case QueryRollupBoostAction():
+                self.tasks.spawn(self._query_rollup_boost(action), "query rollup-boost")
+            case QueryEngineHeadAction():
+                self.tasks.spawn(self._query_engine_head(action), "query engine head")
+            case SetElectionPriorityAction(low_priority):
+                self._raft.set_low_priority(low_priority)
+            case ScheduleTickAction(at_s):
+                self._schedule_tick(at_s)
+            case CompleteTransferRequestAction(token, ok):
+                _, waiting = self._transfers.pop(token)
+                if not waiting.done():
+                    waiting.set_result(ok)
+            case RecordOperationStartAction() | RecordOperationEndAction() | RecordHealthCheckAction():
+                self._record(action)
+            case _:
+                self._execute_on_op_node(action)
+
+    def _execute_on_op_node(self, action: Action) -> None:
+        match action:
             case StartSequencerAction():
                 self.tasks.spawn(self._start_sequencer(action), "start sequencer")
             case StopSequencerAction():
@@ -242,10 +270,6 @@ class ControlLoop:
             case CancelStopSequencerAction():
                 if self._stop_task is not None:
                     self._stop_task.cancel()
-            case TransferLeadershipAction():
-                self.tasks.spawn(
-                    self._transfer_leadership(action, self._explain_transfer(action)), "transfer leadership"
-                )
             case PushBlockAction():
                 self.tasks.spawn(self._push_block(action), "push block")
             case BackfillOpNodeAction():
@@ -260,18 +284,6 @@ class ControlLoop:
                 self.tasks.spawn(self._adopt_blocks(action), "adopt blocks")
             case QueryOpNodeAction():
                 self.tasks.spawn(self._query_op_node(action), "query op-node")
-            case QueryRollupBoostAction():
-                self.tasks.spawn(self._query_rollup_boost(action), "query rollup-boost")
-            case SetElectionPriorityAction(low_priority):
-                self._raft.set_low_priority(low_priority)
-            case ScheduleTickAction(at_s):
-                self._schedule_tick(at_s)
-            case CompleteTransferRequestAction(token, ok):
-                _, waiting = self._transfers.pop(token)
-                if not waiting.done():
-                    waiting.set_result(ok)
-            case RecordOperationStartAction() | RecordOperationEndAction() | RecordHealthCheckAction():
-                self._record(action)
 
     def _record(self, action: RecordOperationStartAction | RecordOperationEndAction | RecordHealthCheckAction) -> None:
         match action:
@@ -397,6 +409,7 @@ class ControlLoop:
     def on_op_node_connection(self, up: bool) -> None:
         """Dispatch the opening or closing of the op-node connection."""
         self._log.info("op-node up" if up else "op-node down")
+        self._op_node.forget()
         self.dispatch(OpNodeConnectionEvent(up))
 
     async def _query_op_node(self, request: QueryOpNodeAction) -> None:
@@ -406,7 +419,7 @@ class ControlLoop:
             safe_at = seen_at - (status.head_timestamp - status.safe_timestamp)
             # A development chain finalizes nothing, so that it can be rewound to any block.
             status = msgspec.structs.replace(status, head_timestamp=seen_at, safe_timestamp=safe_at, finalized_number=0)
-        self.dispatch(OpNodeStatusEvent(request, status))
+        self.dispatch(OpNodeStatusEvent(request, status, self._op_node.is_resetting))
 
     async def _start_sequencer(self, request: StartSequencerAction) -> None:
         self.dispatch(StartSequencerResultEvent(request, *await self._op_node.start(request.block_hash)))
@@ -437,10 +450,14 @@ class ControlLoop:
     async def _rewind_op_node(self, request: RewindOpNodeAction) -> None:
         outcome = await self._op_node.rewind(request.number, request.block_hash)
         if outcome is RewindOutcome.UNSUPPORTED:
-            outcome = await self._op_node_repair.rewind(request.number, request.block_hash)
+            outcome = await self._op_node_repair.rewind(request.number, request.block_hash, self._read_block)
         self.dispatch(
             RewindOpNodeResultEvent(request, outcome is RewindOutcome.DONE, outcome is RewindOutcome.TIMED_OUT)
         )
+
+    async def _read_block(self, number: int) -> Envelope | None:
+        block = self._state_selector.replicated_state.sealed_block(number)
+        return await self.adopter.fetch(number) if block is None else envelope_of(block)
 
     async def _find_rewind_target(self, request: FindRewindTargetAction) -> None:
         target = None
@@ -454,7 +471,9 @@ class ControlLoop:
         state = self._state_selector.replicated_state
         for number in range(request.number - 1, -1, -1):
             committed_hash = state.hash_at(number)
-            local_hash = None if committed_hash is None else await self.adopter.hash_at(number)
+            local_hash = None
+            with suppress(RpcNoResponse, WireError):
+                local_hash = await self._op_node_repair.execution_hash_at(number)
             if committed_hash is None or local_hash is None:
                 break
             if committed_hash == local_hash:
@@ -480,6 +499,8 @@ class ControlLoop:
     def on_rollup_boost_connection(self, up: bool, *, is_upstream: bool) -> None:
         """Dispatch the opening or closing of the rollup-boost connection."""
         self._log.info("rollup-boost up" if up else "rollup-boost down")
+        if up:
+            self._rollup_boost.is_upstream = is_upstream
         self.dispatch(RollupBoostConnectionEvent(up, up and is_upstream))
 
     def on_rollup_boost_json(self, message: str | bytes) -> None:
@@ -502,12 +523,19 @@ class ControlLoop:
             self.dispatch(RollupBoostHealthEvent(frame.status, no_flashblocks=frame.stream_idle))
 
     async def _query_rollup_boost(self, request: QueryRollupBoostAction) -> None:
-        status = None
-        try:
-            status, _ = await self._rollup_boost.get(OWN_HEALTH_PATH)
-        except RpcNoResponse as error:
-            self._log.debug("rollup-boost health query failed", error=str(error))
-        self.dispatch(RollupBoostHealthEvent(status, request))
+        if self._rollup_boost.is_upstream:
+            self.tasks.spawn(self._query_execution_mode(), "query execution mode")
+        self.dispatch(await self._rollup_boost.health(request))
+
+    async def _query_execution_mode(self) -> None:
+        mode = await self._rollup_boost.execution_mode()
+        strategy = self.core.sealer.strategy
+        if mode and isinstance(strategy, UpstreamStrategy) and mode != strategy.execution_mode:
+            self._log.info("rollup-boost execution mode", mode=mode)
+            self.dispatch(ExecutionModeEvent(mode))
+
+    async def _query_engine_head(self, request: QueryEngineHeadAction) -> None:
+        self.dispatch(EngineHeadEvent(request, await self._rollup_boost.engine_head_number()))
 
 
 MISSED_CHECKS_MAX = 3

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from enum import Enum, auto
 from typing import Any
 
 from flashblocks.actors.component.switches import CONDUCTOR_USER_AGENT
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
-from flashblocks.actors.links.jsonrpc.execution_peers import call_batch
+from flashblocks.actors.links.jsonrpc.execution_peers import BatchResponse, call_batch
 from flashblocks.conductor.candidates import format_fork_schedule
 from flashblocks.conductor.events import OpNodeStatus
 from flashblocks.conductor.operations import is_stopped
@@ -25,6 +26,8 @@ QUERY_S_MAX = 0.5
 PUSH_S_MAX = 10.0
 PEERS_METHOD = "opp2p_peerStats"
 STATUS_METHODS = ("optimism_syncStatus", "admin_sequencerActive", "optimism_rollupConfig", PEERS_METHOD)
+OWN_METHOD = "flashblocks_status"
+"""Upstream's op-node lacks it. It is called only until the kind of op-node is known."""
 
 
 class RewindOutcome(Enum):
@@ -44,7 +47,7 @@ class OpNodeClient:
     Args:
         headers: Returns the HTTP headers for a call about a payload, given its payload id and the payload.
         block_clock: Returns the current time on the clock of block timestamps.
-        on_imported: Called with the number of each block that the op-node accepts.
+        on_imported: Called with the number of each pushed block that the op-node has imported.
     """
 
     def __init__(
@@ -56,6 +59,12 @@ class OpNodeClient:
         on_imported: Callable[[int], None] = lambda number: None,
     ) -> None:
         self.client = client
+        self.is_upstream = False
+        self.is_resetting = False
+        """Whether the last status had no head. Upstream's op-node reports none at startup and during a reset."""
+        self._is_identified = False
+        self._queued_number: int | None = None
+        self._unfinalized_number = 1
         self._on_imported = on_imported
         self._headers = headers
         self._block_clock = block_clock
@@ -70,19 +79,33 @@ class OpNodeClient:
         await self.client.close()
 
     async def status(self) -> OpNodeStatus | None:
-        """Fetch head, peer count and sequencer state in one batch request; None if the op-node does not respond."""
+        """Fetch head, peer count and sequencer state in one batch request; None without a response or a head."""
+        identifies = not self._is_identified
+        methods = (*self._methods, OWN_METHOD) if identifies else self._methods
         try:
-            responses = await call_batch(self.client, [(method, ()) for method in self._methods])
-            status = _parse_status(
-                responses, asyncio.get_running_loop().time() - self._block_clock(), self._cached_fork_schedule
-            )
-            if status.peers is None:  # op-node logs every call of an unknown method
-                self._methods = STATUS_METHODS[:-1]
-            return status
+            responses = await call_batch(self.client, [(method, ()) for method in methods])
+            if identifies:
+                self.is_upstream = _is_unknown_method(responses.pop())
+                self._is_identified = True
+            clock_offset_s = asyncio.get_running_loop().time() - self._block_clock()
+            status = _parse_status(responses, clock_offset_s, self._cached_fork_schedule, self.is_upstream)
         except (RpcRejected, RpcNoResponse, WireError) as error:
-            self._methods = STATUS_METHODS  # it may be restarted with different flags
+            self.forget()
             self._log.debug("op-node status query failed", error=str(error))
             return None
+        if status.peers is None:  # op-node logs every call of an unknown method
+            self._methods = STATUS_METHODS[:-1]
+        if status.head_number == self._queued_number:
+            self._queued_number = None
+            self._on_imported(status.head_number)
+        self._unfinalized_number = max(status.head_number, status.finalized_number + 1)
+        self.is_resetting = not any(status.head_hash)
+        return None if self.is_resetting else status
+
+    def forget(self) -> None:
+        """Forget what is known about the op-node, which may be restarted with other flags or as the other kind."""
+        self._methods = STATUS_METHODS
+        self._is_identified = self.is_resetting = False
 
     def _cached_fork_schedule(self, rollup: Any) -> str:
         if rollup != self._rollup_config:
@@ -104,7 +127,17 @@ class OpNodeClient:
         except RpcNoResponse as error:
             self._log.warning("failed to start sequencer", error=str(error))
             return str(error), True
+        if self.is_upstream:
+            await self._wake_event_loop()
         return None, False
+
+    async def _wake_event_loop(self) -> None:
+        """Make upstream's op-node act on a start, which it otherwise notices at its next event, up to seconds later.
+
+        Its event loop handles this query for any block that is not finalized.
+        """
+        with suppress(RpcRejected, RpcNoResponse):
+            await self.client.call("optimism_outputAtBlock", quantity(self._unfinalized_number))
 
     async def stop(self) -> bool:
         """Stop the sequencer, with a timeout, and return whether it is stopped."""
@@ -144,7 +177,10 @@ class OpNodeClient:
             fields = {"block": envelope.payload.block_number, "error": str(error), **(headers or {})}
             self._log.warning("failed to push payload to op-node", **fields)
             return False
-        self._on_imported(envelope.payload.block_number)
+        if self.is_upstream:
+            self._queued_number = envelope.payload.block_number
+        else:
+            self._on_imported(envelope.payload.block_number)
         return True
 
     async def reset(self) -> bool:
@@ -171,27 +207,29 @@ class OpNodeClient:
         return RewindOutcome.DONE
 
 
-def _parse_status(responses: list[Any], clock_offset_s: float, fork_schedule_of: Callable[[Any], str]) -> OpNodeStatus:
+def _is_unknown_method(response: BatchResponse | None) -> bool:
+    return response is not None and response[1] is not None and response[1].get("code") == METHOD_NOT_FOUND
+
+
+def _parse_status(
+    responses: list[Any], clock_offset_s: float, fork_schedule_of: Callable[[Any], str], is_upstream: bool
+) -> OpNodeStatus:
     """Parse the batch response to a status query.
 
     `clock_offset_s` converts block timestamps to the monotonic clock, so that a wall clock jump is not mistaken for a
     stall.
     """
     for method, response in zip(STATUS_METHODS, responses, strict=False):
-        rpc_error = None if response is None else response[1]
-        without_p2p = method == PEERS_METHOD and rpc_error is not None and rpc_error.get("code") == METHOD_NOT_FOUND
-        if response is None or (rpc_error is not None and not without_p2p):
+        without_p2p = method == PEERS_METHOD and _is_unknown_method(response)
+        if response is None or (response[1] is not None and not without_p2p):
             raise WireError(f"{method}: {response}")
     results: list[Any] = [None if response is None else response[0] for response in responses]
     status, active, rollup, peers = (*results, None)[: len(STATUS_METHODS)]
     try:
         unsafe = status["unsafe_l2"]
-        head_hash = to_bytes(unsafe["hash"], 32, "hash")
-        if not any(head_hash):  # upstream's op-node reports a zero hash at startup; it does not mean genesis
-            raise WireError("op-node does not know its engine's head yet")
         return OpNodeStatus(
             head_number=int(unsafe["number"]),
-            head_hash=head_hash,
+            head_hash=to_bytes(unsafe["hash"], 32, "hash"),
             head_timestamp=float(unsafe["timestamp"]) + clock_offset_s,
             safe_timestamp=float(status["safe_l2"]["timestamp"]) + clock_offset_s,
             safe_number=int(status["safe_l2"].get("number", 0)),
@@ -201,6 +239,8 @@ def _parse_status(responses: list[Any], clock_offset_s: float, fork_schedule_of:
             active=bool(active),
             fork_schedule=fork_schedule_of(rollup),
             engine_syncing="engine_sync_target" in status,
+            l1_origin_hash=to_bytes((unsafe.get("l1origin") or {}).get("hash", "0x"), None, "hash"),
+            is_upstream=is_upstream,
         )
     except (TypeError, KeyError, ValueError) as error:
         raise WireError(f"invalid op-node status: {error!r}") from error

@@ -4,24 +4,35 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from collections.abc import Awaitable, Callable
 from typing import Final
+
+from msgspec.structs import replace
 
 from flashblocks.actors.conductor.op_node_client import OpNodeClient, RewindOutcome
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.engine_client import EngineClient, EngineNoResponse, EngineRejected
 from flashblocks.actors.links.jsonrpc.payload_backfill import PayloadBackfill
 from flashblocks.conductor.catch_up import rewind_candidates
+from flashblocks.conductor.events import OpNodeStatus
+from flashblocks.conductor.external_build import from_payload
 from flashblocks.op_node.rewinds import RESEND_AFTER_S, TIMEOUT_S_MIN
 from flashblocks.replicated_state.state import ReplicatedState
 from flashblocks.tracing.logs import Logger
-from flashblocks.wire.engine import ForkchoiceState
+from flashblocks.wire.assembly import attributes_from_flashblock
+from flashblocks.wire.engine import Envelope, ForkchoiceState, PayloadAttributes
+from flashblocks.wire.flashblock import Flashblock
 from flashblocks.wire.hexadecimal import WireError, quantity, to_bytes, to_int
 
 BACKFILL_BATCH_BLOCKS: Final = 256
 STALL_S_MAX: Final = 15.0
 """How long to wait for the op-node's head to move once it has the blocks that it needs."""
 POLL_S: Final = 0.1
+CALL_ERRORS: Final = (EngineRejected, EngineNoResponse, RpcRejected, RpcNoResponse, WireError)
 ZERO_HASH: Final = bytes(32)  # leaves the safe and finalized heads unspecified
+
+BlockReader = Callable[[int], Awaitable[Envelope | None]]
+"""Returns the committed block with a number, if it is available."""
 
 
 class OpNodeRepair:
@@ -35,14 +46,17 @@ class OpNodeRepair:
         self._execution = execution
         self._blocks = blocks
         self._log = log
+        self._reset_from_hash = b""
 
     async def close(self) -> None:
         """Close the connections to the other groups."""
         await self._blocks.close()
 
     async def backfill(self, below_number: int) -> None:
-        """Reset the op-node to its engine's head and push every block that it lacks below `below_number`."""
-        await self._op_node.reset()
+        """Push every block that the op-node lacks below `below_number`, as far as the other groups have them."""
+        status = await self._op_node.status()
+        if status is not None and await self._needs_reset(status) and await self._op_node.reset():
+            self._reset_from_hash = status.head_hash
         head = await self._head_number()
         self._log.warning("op-node stalled; backfilling blocks", block=head, below=below_number)
         while head is not None and head + 1 < below_number:
@@ -53,6 +67,19 @@ class OpNodeRepair:
                     return
             head = await self._wait_for_import(last)
 
+    async def _needs_reset(self, status: OpNodeStatus) -> bool:
+        """Return whether the op-node must reread its engine's head.
+
+        Upstream's op-node does not ask its peers for blocks while a reset is pending, which lasts until the next L1
+        block. It is therefore reset only if its engine has lost blocks, and only once.
+        """
+        if not status.is_upstream:
+            return True
+        with contextlib.suppress(*CALL_ERRORS):
+            if await self._execution_head_number() < status.head_number:
+                return status.head_hash != self._reset_from_hash
+        return False
+
     async def find_rewind_target(self, head: tuple[int, bytes], state: ReplicatedState) -> tuple[int, bytes] | None:
         """Return a committed ancestor of the op-node's `head`; None if the head is committed or nothing is certain."""
         number, block_hash = head
@@ -61,35 +88,37 @@ class OpNodeRepair:
             if committed is None or committed.payload.block_hash == block_hash:
                 return None
         try:
-            if await self._execution_hash_at(number) != block_hash:
+            if await self.execution_hash_at(number) != block_hash:
                 return None  # the execution client is already moving to another chain
             for candidate in rewind_candidates(number, state):
-                if await self._execution_hash_at(candidate[0]) == candidate[1]:
+                if await self.execution_hash_at(candidate[0]) == candidate[1]:
                     self._log.warning("op-node is on a discarded branch; rewinding", head=number, block=candidate[0])
                     return candidate
         except (RpcNoResponse, WireError) as error:
             self._log.info("failed to compare the op-node's chain with the committed chain", error=str(error))
         return None
 
-    async def _execution_hash_at(self, number: int) -> bytes | None:
+    async def execution_hash_at(self, number: int) -> bytes | None:
+        """Return the hash of the execution client's block, or None. Raises RpcNoResponse or WireError."""
         try:
             block = await self._execution.call("eth_getBlockByNumber", quantity(number), False)
         except RpcRejected:  # it has pruned the block
             return None
         return to_bytes(block.get("hash"), 32, "hash") if isinstance(block, dict) else None
 
-    async def rewind(self, number: int, block_hash: bytes) -> RewindOutcome:
+    async def rewind(self, number: int, block_hash: bytes, read_block: BlockReader) -> RewindOutcome:
         """Set the execution client's head to that block, and reset the op-node so that it follows."""
         loop = asyncio.get_running_loop()
-        head = await self._head_number()
+        status = await self._op_node.status()
+        if status is None:
+            return RewindOutcome.TIMED_OUT
         sent_at = loop.time()
         was_sequencing = False
         try:
-            await self._engine.set_head(ForkchoiceState(block_hash, ZERO_HASH, ZERO_HASH))
-            # op-geth builds on that block but keeps its head
-            if await self._execution_head_number() > number:
-                await self._execution.call("debug_setHead", quantity(number), timeout_s=STALL_S_MAX)
-        except (EngineRejected, EngineNoResponse, RpcRejected, RpcNoResponse, WireError) as error:
+            if status.head_hash == block_hash and await self._execution_head_number() > number:
+                return RewindOutcome.DONE  # it has left the later blocks by itself, after an L1 reorg
+            await self._lower_execution_head(number, block_hash, read_block)
+        except CALL_ERRORS as error:
             if loop.time() - sent_at < TIMEOUT_S_MIN:
                 self._log.warning("failed to rewind execution client", error=str(error))
                 return RewindOutcome.REJECTED
@@ -100,16 +129,55 @@ class OpNodeRepair:
                 return RewindOutcome.TIMED_OUT
         if not await self._op_node.reset():
             return RewindOutcome.REJECTED
-        for _ in range(int(STALL_S_MAX / POLL_S)):
-            if head is None or head <= number:
-                break  # the op-node reached the block and dropped what it had built; it may continue
-            await asyncio.sleep(POLL_S)
-            head = await self._head_number()
-        if head is None or head > number:
-            return RewindOutcome.REJECTED
+        if not await self._wait_for_reset(status, number, block_hash, read_block):
+            return RewindOutcome.TIMED_OUT
         if was_sequencing:
             await self._op_node.start(block_hash)  # a paused control loop would not; rejected if leadership has moved
         return RewindOutcome.DONE
+
+    async def _lower_execution_head(self, number: int, block_hash: bytes, read_block: BlockReader) -> None:
+        """Make an ancestor of the execution client's head its head. Raises one of `CALL_ERRORS` if that fails."""
+        target = ForkchoiceState(block_hash, ZERO_HASH, ZERO_HASH)
+        await self._engine.set_head(target)
+        if await self._execution_head_number() <= number:  # op-geth and op-reth keep their head
+            return
+        with contextlib.suppress(RpcRejected):  # the client may lack the debug API
+            await self._execution.call("debug_setHead", quantity(number), timeout_s=STALL_S_MAX)
+        if await self._execution_head_number() <= number:  # op-reth accepts the call and does nothing
+            return
+        # Both clients do move to a block on another branch, so the target is made such a block.
+        block = await read_block(number)
+        if block is None or block.payload.block_hash != block_hash:
+            raise WireError(f"block {number} cannot be read; add debug to the client's --http.api")
+        attributes = sibling_attributes(block)
+        parent = ForkchoiceState(block.payload.parent_hash, ZERO_HASH, ZERO_HASH)
+        payload_id = await self._engine.start_build(parent, attributes)
+        sibling = await self._engine.get_payload(
+            payload_id, version=self._op_node.payload_version(attributes.timestamp)
+        )
+        await self._engine.new_payload(sibling)
+        await self._engine.set_head(ForkchoiceState(sibling.payload.block_hash, ZERO_HASH, ZERO_HASH))
+        await self._engine.set_head(target)
+
+    async def _wait_for_reset(
+        self, before: OpNodeStatus, number: int, block_hash: bytes, read_block: BlockReader
+    ) -> bool:
+        """Return whether the op-node leaves the discarded blocks. It begins its reset at the next L1 block."""
+        waited_s = 0.0
+        while before.head_number > number:
+            await asyncio.sleep(POLL_S)
+            status = await self._op_node.status()
+            if self._op_node.is_resetting:
+                continue  # which takes minutes on a long chain, unless the op-node skips its sync start check
+            waited_s += POLL_S
+            if status is None or waited_s > STALL_S_MAX:
+                return False
+            if status.head_hash != before.head_hash:
+                return True
+            with contextlib.suppress(*CALL_ERRORS):  # a forkchoice update of the op-node may have undone the rewind
+                if await self._execution_head_number() > number:
+                    await self._lower_execution_head(number, block_hash, read_block)
+        return True
 
     async def _execution_head_number(self) -> int:
         return to_int(await self._execution.call("eth_blockNumber"))
@@ -139,3 +207,18 @@ class OpNodeRepair:
             before, head = head, await self._head_number()
             waited_s = waited_s + POLL_S if head == before else 0.0
         return head
+
+
+def sibling_attributes(envelope: Envelope) -> PayloadAttributes:
+    """Return the attributes of another valid block with the same parent: its L1 attributes, and an idle deposit.
+
+    Raises:
+        WireError: If the block is from before Holocene.
+    """
+    # Imported lazily, because it loads the execution code.
+    from flashblocks.op_node.deposits import UserDeposit, encode_deposit
+
+    block = from_payload(envelope)
+    attributes = attributes_from_flashblock(Flashblock(block.payload_id, 0, block.base, block.diff, block.metadata))
+    marker = encode_deposit(block.diff.block_hash, UserDeposit(sender=bytes(20), to=bytes(20)))
+    return replace(attributes, transactions=(*block.diff.transactions[:1], marker), no_tx_pool=True, era=0)

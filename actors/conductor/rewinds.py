@@ -28,6 +28,7 @@ CLIENT_S_MAX = 2.0
 PEER_S_MAX = 2.5
 PREVIOUS_RELEASE_BLOCKS_MAX = 120  # its clients rebuild 128 states, and the chain advances until the commit
 PROBED_ACCOUNT = data(bytes(20))
+STATE_METHODS = ("eth_getBalance", "eth_getCode")  # op-reth's engine port has only the second
 CALL_ERRORS = (RpcRejected, RpcNoResponse, WireError)
 
 
@@ -208,6 +209,7 @@ class RewindRpc:
     async def _probe(self, number: int, block_hash: bytes) -> int:
         """Find the oldest state with standard methods: a client can build on a block whose state it can read."""
         if await self._has_state({"blockHash": data(block_hash)}):
+            await self._require_lowerable_head(number)
             return number
         high = to_int((await self._block("latest")).get("number"))
         if high < number:
@@ -220,6 +222,23 @@ class RewindRpc:
             else:
                 low = middle + 1
         return low
+
+    async def _require_lowerable_head(self, number: int) -> None:
+        """Raise RpcError unless `OpNodeRepair` can make that block the head of an upstream client."""
+        is_retained = self._state_selector.replicated_state.sealed_block(number) is not None
+        if is_retained and await self._has_state(quantity(number - 1)):
+            return  # a sibling can be built
+        if not await self._has_method("debug_getRawBlock", quantity(number)):
+            raise RpcError(SERVER_ERROR, "its execution client cannot go back that far; add debug to --http.api")
+        if number == 0 and not await self._has_method("eth_getBalance", PROBED_ACCOUNT, "latest"):
+            raise RpcError(SERVER_ERROR, "its execution client, op-reth, cannot go back to the genesis block")
+
+    async def _has_method(self, method: str, *params: Any) -> bool:
+        try:
+            await self._call(method, *params)
+        except RpcRejected as error:
+            return error.code != METHOD_NOT_FOUND
+        return True
 
     async def _require_behind(self, number: int) -> int:
         """Return `number` if the client, which lacks that block, can get there with the replicated state's blocks."""
@@ -241,11 +260,15 @@ class RewindRpc:
         return False
 
     async def _has_state(self, block: str | dict[str, str]) -> bool:
-        try:
-            await self._call("eth_getBalance", PROBED_ACCOUNT, block)
-        except RpcRejected:
-            return False
-        return True
+        for method in STATE_METHODS:
+            try:
+                await self._call(method, PROBED_ACCOUNT, block)
+            except RpcRejected as error:
+                if error.code != METHOD_NOT_FOUND:
+                    return False
+            else:
+                return True
+        raise RpcError(SERVER_ERROR, f"its execution client serves neither {' nor '.join(STATE_METHODS)}")
 
     async def _block(self, name: str) -> Mapping[str, Any]:
         return to_object(await self._call("eth_getBlockByNumber", name, False), "block")

@@ -45,6 +45,11 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     ] = ""
     rpc_port: Annotated[int, Meta(description="Port for JSON-RPC, health probes and metrics")] = 8547
     ws_port: Annotated[int, Meta(description="WebSocket port of the public flashblock stream")] = 8546
+    metrics_enabled: Annotated[
+        bool, Meta(description="Serve the metrics on --metrics-port too, as op-conductor does")
+    ] = False
+    metrics_host: Annotated[str, Meta(description="IP address of that port; if empty, the value of --host")] = ""
+    metrics_port: Annotated[int, Meta(description="Port that serves only metrics and health probes")] = 7300
     raft_host: Annotated[str, Meta(description="IP address on which Raft listens; if empty, the value of --host")] = ""
     raft_port: Annotated[int, Meta(description="Port on which Raft listens")] = 50050
     raft_peers: Annotated[
@@ -85,6 +90,13 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     rollup_boost_ws_url: Annotated[
         str, Meta(description="WebSocket URL of the flashblock stream of this group's rollup-boost, ours or upstream's")
     ]
+    rollup_boost_debug_url: Annotated[
+        str,
+        Meta(
+            description="URL of the debug port of upstream's rollup-boost, to read its execution mode; not needed "
+            "with ours"
+        ),
+    ] = ""
     jwt_secret_path: Annotated[
         str,
         Meta(

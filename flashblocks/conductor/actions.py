@@ -103,6 +103,10 @@ class QueryRollupBoostAction(BaseAction, frozen=True):
     """Query rollup-boost's health."""
 
 
+class QueryEngineHeadAction(BaseAction, frozen=True):
+    """Query the number of the fallback EL's head."""
+
+
 class StartSequencerAction(BaseAction, frozen=True):
     """Start the op-node's sequencer on top of this block."""
 
@@ -134,7 +138,7 @@ class PushBlockAction(BaseAction, frozen=True):
 
 
 class BackfillOpNodeAction(BaseAction, frozen=True):
-    """Reset a stalled op-node to its engine's head and push the blocks that it lacks below `below_number`."""
+    """Push the blocks that a stalled op-node lacks below `below_number`, after a reset if its engine lost blocks."""
 
     below_number: int
 
@@ -223,6 +227,7 @@ Action = (
     | CompleteCommitRequestAction
     | QueryOpNodeAction
     | QueryRollupBoostAction
+    | QueryEngineHeadAction
     | StartSequencerAction
     | StopSequencerAction
     | CancelStopSequencerAction

@@ -17,6 +17,7 @@ polls and detect timeouts (unresponsive components, the watchdog).
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from functools import partial
 from typing import Final
 
 from flashblocks.conductor.actions import Action, ScheduleTickAction, SetElectionPriorityAction
@@ -33,7 +34,9 @@ from flashblocks.conductor.events import (
     ConductorPausedEvent,
     ConductorResumedEvent,
     ConductorStoppedEvent,
+    EngineHeadEvent,
     Event,
+    ExecutionModeEvent,
     FlashblockSubmittedEvent,
     GetPayloadResultEvent,
     LeadershipChangedEvent,
@@ -63,6 +66,7 @@ from flashblocks.conductor.events import (
 from flashblocks.conductor.flashblock_router import FlashblockRouter
 from flashblocks.conductor.health import (
     READINESS_BY_REASON,
+    ROLLUP_BOOST_HEALTHY,
     Health,
     HealthLimits,
     HealthMonitor,
@@ -73,8 +77,10 @@ from flashblocks.conductor.health_poller import STEADY_TICK_S, TICK_DELAY_S, TIC
 from flashblocks.conductor.lag import is_in_sync
 from flashblocks.conductor.op_node_sync import OpNodeSync, SyncResult
 from flashblocks.conductor.operations import OperationRunner, TransferQueue
+from flashblocks.conductor.orphaned_origins import OrphanedOriginRecovery
 from flashblocks.conductor.reorgs import ReorgRecovery
 from flashblocks.conductor.sealing import Sealer
+from flashblocks.conductor.sealing_strategies import UpstreamStrategy
 from flashblocks.conductor.watchdog import ProgressWatchdog
 from flashblocks.replicated_state.commands import (
     BlockSealed,
@@ -128,6 +134,7 @@ class ConductorCore:
         self.sealer = Sealer(self.context, self.control, self.router, self._sync, cadence_s[1])
         self._operations = OperationRunner(self.context, self.control, self._sync, self.sealer)
         self._reorgs = ReorgRecovery(self.context, enabled=follows_reorgs)
+        self._orphaned_origins = OrphanedOriginRecovery(self.context)
         # The replicated state holds the newest of these flashblocks anyway.
         self.story = Story(self, _retained_bytes, random, omitted_fields=STORY_OMITS, segment_bytes_max=2 << 20)
         """The record of recent events and actions."""
@@ -135,6 +142,8 @@ class ConductorCore:
         self._rollup_boost_up = False
         # Reported by the op-node.
         self.op_node_up = False
+        self._op_node_resetting = False
+        """Whether it has no head at the moment, or one that may cause a rewind."""
         self.fork_schedule = ""
         """The fork activation times of the op-node's configuration."""
         self._unadopted_head_number = 0
@@ -213,6 +222,11 @@ class ConductorCore:
                 return self._on_proposal_result(event)
             case CommonAncestorResultEvent():
                 self._reorgs.on_common_ancestor(event, self.epoch)
+            case EngineHeadEvent():
+                self._orphaned_origins.on_engine_head(event)
+            case ExecutionModeEvent(mode):
+                if isinstance(self.sealer.strategy, UpstreamStrategy):
+                    self.sealer.strategy.on_execution_mode(mode)
             case LeadershipChangedEvent(leading):
                 self._on_leadership(leading)
             case OpNodeConnectionEvent(up):
@@ -268,7 +282,9 @@ class ConductorCore:
     # Replicated state and leadership
 
     def _on_proposal_result(self, event: ProposalResultEvent) -> bool:
-        if self.sealer.on_proposal_result(event) or self._reorgs.on_proposal_result(event.request):
+        if self.sealer.on_proposal_result(event):
+            return True
+        if self._reorgs.on_proposal_result(event.request) or self._orphaned_origins.on_proposal_result(event.request):
             return True
         if event.request.frame is not None:
             self.router.on_proposal_result(event)
@@ -337,12 +353,21 @@ class ConductorCore:
             self.poller.on_op_node_connected()
         else:
             self.op_node_head = None
+            self._op_node_resetting = False
             self.control.on_active(False)  # a dead op-node does not sequence, and a restarted one starts stopped
 
     def _on_op_node_status(self, event: OpNodeStatusEvent, now: float) -> None:
         status = event.status
         self.poller.on_op_node_status(event.request)
         if status is not None and self.op_node_up:
+            self._orphaned_origins.on_op_node_status(status, self.epoch)
+        is_withheld = status is not None and self._orphaned_origins.withholds_blocks
+        self._op_node_resetting = (event.resetting or is_withheld) and self.op_node_up and self.health.head_number >= 0
+        if self._op_node_resetting:
+            self.health.on_op_node_responded(now)
+            self.watchdog.on_op_node_resetting(now)
+            event = OpNodeStatusEvent(event.request, None)
+        elif status is not None and self.op_node_up:
             head_s = status.head_timestamp
             self.health.on_op_node_status(now, status.head_number, head_s, status.peers, status.safe_timestamp)
             self.op_node_head = status.head_number, status.head_hash
@@ -366,7 +391,7 @@ class ConductorCore:
             case StopSequencerResultEvent():
                 self._operations.on_stop_result(event, op_node_up=self.op_node_up)
             case PushBlockResultEvent(request, ok):
-                if ok and not request.offered:
+                if ok and not request.offered and not self._sync.pushes_are_queued:
                     self.health.on_block_imported(request.block.number, now)
                 self._on_sync_result(self._sync.on_push_result(event))
             case BackfillFinishedEvent():
@@ -374,6 +399,8 @@ class ConductorCore:
             case RewindTargetResultEvent():
                 self._on_sync_result(self._sync.on_rewind_target(event))
             case RewindOpNodeResultEvent():
+                if isinstance(self.sealer.strategy, UpstreamStrategy):
+                    self.sealer.strategy.excuse_partial_health()  # the rewind may have had a block built
                 self._on_sync_result(self._sync.on_rewind_result(event))
             case AdoptBlocksResultEvent(request, ok, permanent):
                 if ok or permanent:
@@ -398,13 +425,12 @@ class ConductorCore:
 
     def _on_rollup_boost_health(self, event: RollupBoostHealthEvent, now: float) -> None:
         self.poller.on_rollup_boost_health(event.request)
-        if event.request is None:
-            self.watchdog.no_flashblocks = event.no_flashblocks
-            if event.no_flashblocks:
-                self.watchdog.on_keepalive(now)
-        if event.status is not None and self._rollup_boost_up:
-            self.health.on_rollup_boost_health(now, event.status)
-            self.watchdog.has_builder = event.status == 200
+        status = self.sealer.strategy.interpret_health(event, partial(self.health.is_recent, now))
+        if event.no_flashblocks:
+            self.watchdog.on_keepalive(now)
+        if status is not None and self._rollup_boost_up:
+            self.health.on_rollup_boost_health(now, status)
+            self.watchdog.has_builder = status == ROLLUP_BOOST_HEALTHY
 
     # Re-evaluation after an event
 
@@ -412,6 +438,7 @@ class ConductorCore:
         control = self.control
         self._evaluated_at = now
         self._resume_after_rewind()
+        self.watchdog.no_flashblocks = self.sealer.strategy.is_stream_idle
         self.health.on_committed_head(now, self.context.raft_status.replicated_state.head_number)
         if self.op_node_head is not None and not self._is_on_other_branch():
             self._on_committed_chain_at = now
@@ -468,6 +495,8 @@ class ConductorCore:
             reason = UnhealthyReason.LAGGING  # its head is above the committed head, but on the discarded chain
         elif self._is_on_other_branch() and not is_in_sync(now - self._on_committed_chain_at):
             reason = UnhealthyReason.LAGGING
+        elif self._op_node_resetting and not (self.control.leader and self.control.active):
+            reason = UnhealthyReason.LAGGING  # a sequencer has until the chain counts as stalled
         elif self.context.raft_status.disk_slow:
             reason = UnhealthyReason.DISK_SLOW
         else:

@@ -15,6 +15,7 @@ from flashblocks.conductor.actions import (
     Payload,
     ProposeAction,
     PushBlockAction,
+    QueryEngineHeadAction,
     QueryOpNodeAction,
     QueryRollupBoostAction,
     RewindOpNodeAction,
@@ -79,6 +80,10 @@ class OpNodeStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The fork activation times of its configuration; see `candidates.format_fork_schedule`."""
     engine_syncing: bool = False
     """Whether its execution clients are fetching a large gap from their peers."""
+    l1_origin_hash: bytes = b""
+    """Hash of the head's L1 origin; empty if not reported."""
+    is_upstream: bool = False
+    """Whether it is upstream's op-node, which follows a real L1, and only queues the blocks that are pushed to it."""
 
 
 class TickEvent(BaseEvent, frozen=True):
@@ -118,10 +123,19 @@ class OpNodeConnectionEvent(BaseEvent, frozen=True):
 
 
 class OpNodeStatusEvent(BaseEvent, frozen=True):
-    """The op-node's response to a status query; `status` is None if it did not respond."""
+    """The op-node's response to a status query. `status` is None if it did not respond, or is `resetting`."""
 
     request: QueryOpNodeAction
     status: OpNodeStatus | None
+    resetting: bool = False
+    """Whether it responded without a head, as upstream's does while it searches its engine's chain for one."""
+
+
+class EngineHeadEvent(BaseEvent, frozen=True):
+    """The number of the fallback EL's head, or None if it did not respond."""
+
+    request: QueryEngineHeadAction
+    number: int | None
 
 
 class StartSequencerResultEvent(BaseEvent, frozen=True):
@@ -201,11 +215,19 @@ class RollupBoostHealthEvent(BaseEvent, frozen=True):
         status: The HTTP health status (200, 206 or 503), or None if rollup-boost did not respond.
         request: The query that this responds to, or None for an unsolicited report.
         no_flashblocks: The block being built has no flashblocks. Set only in unsolicited reports.
+        engine_head_number: The fallback EL's head, if it responded although upstream's rollup-boost reports 503.
     """
 
     status: int | None
     request: QueryRollupBoostAction | None = None
     no_flashblocks: bool = False
+    engine_head_number: int | None = None
+
+
+class ExecutionModeEvent(BaseEvent, frozen=True):
+    """Upstream's rollup-boost has a new execution mode."""
+
+    mode: str
 
 
 class FlashblockSubmittedEvent(BaseEvent, frozen=True):
@@ -342,6 +364,8 @@ Event = (
     | AdoptBlocksResultEvent
     | RollupBoostConnectionEvent
     | RollupBoostHealthEvent
+    | ExecutionModeEvent
+    | EngineHeadEvent
     | FlashblockSubmittedEvent
     | CommitRequestedEvent
     | EngineResultEvent

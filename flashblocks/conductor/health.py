@@ -16,6 +16,7 @@ from flashblocks.conductor.lag import HeadHistory, is_in_sync
 
 ROLLUP_BOOST_HEALTHY: Final = 200
 ROLLUP_BOOST_PARTIAL: Final = 206
+ROLLUP_BOOST_UNAVAILABLE: Final = 503
 
 
 class UnhealthyReason(Enum):
@@ -150,6 +151,10 @@ class HealthMonitor:
         self._head_number = head_number
         self._peer_count = peers
         self._safe_timestamp = safe_timestamp
+
+    def on_op_node_responded(self, now: float) -> None:
+        """Record a response of the op-node that has no usable head."""
+        self._op_node_responded_at = now
 
     def on_block_imported(self, number: int, timestamp: float) -> None:
         """Record that the op-node accepted a sealed block."""

@@ -5,6 +5,7 @@ request that this head calls for, and queries again:
 
     IDLE -> QUERYING -> IDLE                        the op-node is in sync, or the pass failed
             QUERYING -> PUSHING     -> QUERYING     the op-node lacks committed blocks
+            QUERYING -> IMPORTING   -> QUERYING     upstream's op-node has only queued the pushed blocks
             QUERYING -> OFFERING    -> QUERYING     the op-node is far behind, so its engine may sync to the head
             QUERYING -> BACKFILLING -> QUERYING     the op-node does not import the pushed blocks
             QUERYING -> REWINDING   -> QUERYING     the op-node is on a chain that was rewound
@@ -57,6 +58,7 @@ SYNC_RETRY_S_FIRST: Final = 0.1
 SYNC_RETRY_S_MAX: Final = 1.0
 SELF_INSERT_GRACE_S: Final = 0.5
 """How long the sequencer has to insert its own block before the conductor pushes that block."""
+IMPORT_POLL_S_MIN: Final = 0.005
 STALL_S_MAX: Final = 2.0
 """How long an op-node's head may stay unchanged despite pushes before it is backfilled.
 
@@ -75,12 +77,13 @@ SyncRequest = (
 
 
 class SyncPhase(Enum):
-    """The request that a sync pass is waiting for."""
+    """What a sync pass is waiting for."""
 
     IDLE = auto()
     QUERYING = auto()
     PUSHING = auto()
     FAST_PUSHING = auto()
+    IMPORTING = auto()
     OFFERING = auto()
     BACKFILLING = auto()
     SEARCHING = auto()
@@ -165,6 +168,9 @@ class _PassProgress:
     pushed_blocks: int = 0
     last_base_hash: bytes = b""
     """The op-node's head before the last batch that it accepted. If this is still its head, it imported nothing."""
+    pushed_at: float = 0.0
+    query_at: float = 0.0
+    """When to look again whether the op-node has imported the blocks."""
     reorg_depth: int = 0
     """How far below the op-node's head a batch starts if that head is not the committed block."""
     failed_rewinds: int = 0
@@ -212,6 +218,8 @@ class OpNodeSync:
         self._search_timer = _StallTimer()
         self._cached_head: tuple[int, bytes] | None = None
         """The last known head of a non-sequencing op-node, which saves a status query."""
+        self.pushes_are_queued = False
+        """Whether the op-node accepts a block before it has imported it, so that only its status shows its head."""
 
     @property
     def _state(self) -> ReplicatedState:
@@ -243,17 +251,23 @@ class OpNodeSync:
         self._schedule.expedite()
 
     def advance(self) -> None:
-        """Start a pass if one is needed and due."""
+        """Start or continue a pass if that is due."""
         schedule = self._schedule
+        context = self._context
+        if self.phase is SyncPhase.IMPORTING:
+            if context.now < self._progress.query_at:
+                context.schedule_tick(self._progress.query_at)
+            else:
+                self._query()
         if not schedule.needed or self.phase is not SyncPhase.IDLE:
             return
-        context = self._context
         sequencing = self._control.active and self._control.leader
         if sequencing:
             schedule.grant_grace(context.now, self._state.head_number)
         # Only followers batch; a new leader must sync immediately.
         is_follower = not sequencing and not context.raft_status.is_leader
-        due_at = schedule.due_at(batching=is_follower and _has_sub_second_blocks(self._state))
+        batching = is_follower and not self.pushes_are_queued and _has_sub_second_blocks(self._state)
+        due_at = schedule.due_at(batching=batching)
         if context.now < due_at:
             context.schedule_tick(due_at)
         else:
@@ -282,6 +296,8 @@ class OpNodeSync:
             adoption_epoch: The claimed epoch in which the op-node's own blocks may be adopted, or None.
         """
         status = event.status
+        if status is not None:
+            self.pushes_are_queued = status.is_upstream
         if not self._slot.complete(event.request):
             self._on_polled_status(status)
             return SyncResult.UNDECIDED
@@ -322,7 +338,7 @@ class OpNodeSync:
             self.request_pass()
 
     def _cache_head(self, status: OpNodeStatus) -> None:
-        self._cached_head = None if status.active else (status.head_number, status.head_hash)
+        self._cached_head = None if status.active or status.is_upstream else (status.head_number, status.head_hash)
 
     def _query(self) -> SyncResult:
         self._progress.has_queried = True
@@ -336,6 +352,10 @@ class OpNodeSync:
         if head_hash != self._progress.last_base_hash or plan.replaces_head:
             self._progress.batch = _Batch(plan, head_hash)
             return self._enter(SyncPhase.PUSHING, _first_push(plan))
+        if self.pushes_are_queued and not plan.needs_backfill and not self._stall_timer.has_expired(now):
+            self.phase = SyncPhase.IMPORTING
+            self._progress.query_at = now + max(IMPORT_POLL_S_MIN, (now - self._progress.pushed_at) / 2)
+            return SyncResult.UNDECIDED
         if not self._stall_timer.has_expired(now):
             return self._fail()  # the op-node is waiting for blocks that it must fetch itself
         self._stall_timer.restart(now)
@@ -366,6 +386,7 @@ class OpNodeSync:
         progress = self._progress
         if accepted and batch.base_hash != progress.last_base_hash:
             progress.last_base_hash = batch.base_hash
+            progress.pushed_at = self._context.now
         elif batch.plan.replaces_head and batch.plan.blocks[0].number > self._state.sealed_blocks[0].number:
             # The blocks that the op-node built without a quorum reach deeper than this batch.
             progress.reorg_depth += CATCH_UP_BATCH_BLOCKS - 1
@@ -472,8 +493,8 @@ class OpNodeSync:
         return SyncResult.FAILED
 
     def check_invariants(self) -> None:
-        """Assert that a pass always waits for exactly one request."""
-        assert self._slot.in_flight == (self.phase is not SyncPhase.IDLE)
+        """Assert that a pass waits for exactly one request, unless it waits for an import."""
+        assert self._slot.in_flight == (self.phase not in (SyncPhase.IDLE, SyncPhase.IMPORTING))
 
 
 def _has_sub_second_blocks(state: ReplicatedState) -> bool:

@@ -42,6 +42,7 @@ from flashblocks.conductor.events import (
 )
 from flashblocks.conductor.external_build import from_payload, next_frame
 from flashblocks.conductor.flashblock_router import APPEND_S_MAX, FlashblockRouter
+from flashblocks.conductor.health import Readiness
 from flashblocks.conductor.op_node_sync import OpNodeSync
 from flashblocks.conductor.proposals import (
     COMMIT_S_MAX,
@@ -248,8 +249,9 @@ class Sealer:
         elif job.phase is Phase.QUEUED:
             self._await_stream(job)
         elif job.phase is Phase.AWAITING_TIMESTAMP:
-            # A group that fails does not wait, so that it can transfer leadership.
-            if not job.prefix_builds and self._control.health.healthy and self._waits_until(job.deadline):
+            # A group that fails does not wait, so that it can transfer leadership. A 206 may be out of date.
+            can_build = self._control.health.readiness in (Readiness.READY, Readiness.WITHOUT_BUILDER)
+            if not job.prefix_builds and can_build and self._waits_until(job.deadline):
                 return False
             assert job.fetch is not None
             job.phase = Phase.FETCHING
@@ -259,6 +261,8 @@ class Sealer:
             is_streaming = not job.prefix_builds and not self.strategy.has_streamed(job.payload)
             if is_streaming and self._waits_until(job.deadline):
                 return False
+            if job.built_on is None:
+                self.strategy.on_payload(job.payload)
             self._validate(job, job.payload, epoch)
         elif job.phase is Phase.PROPOSING and not self._is_proposing:
             assert job.payload is not None

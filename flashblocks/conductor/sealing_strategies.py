@@ -5,24 +5,41 @@
 | a flashblock | is validated, and has the open block's next index | is not executed, and any build starts at index 0 |
 | a payload | is exactly the committed flashblocks | may add transactions, or be the fallback EL's block |
 | after a failover | resumes the open block | starts a new build, so the conductor finishes the open block |
+| a block without flashblocks | is announced | is not, and sets the health status to 206 |
+| the health status | is current | may be a minute old |
 """
 
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
 from typing import Final
 
-from flashblocks.conductor.actions import Payload
-from flashblocks.conductor.context import StepContext
+from flashblocks.conductor.actions import Payload, QueryRollupBoostAction
+from flashblocks.conductor.context import RequestSlot, StepContext
+from flashblocks.conductor.events import RollupBoostHealthEvent
 from flashblocks.conductor.external_build import PartialBlock, extend, next_frame, repeats_open_block
 from flashblocks.conductor.flashblock_router import FlashblockRouter
+from flashblocks.conductor.health import ROLLUP_BOOST_HEALTHY, ROLLUP_BOOST_PARTIAL, ROLLUP_BOOST_UNAVAILABLE
 from flashblocks.replicated_state.state import OpenBlock
+from flashblocks.replicated_state.state_machine import FLASHBLOCKS_PER_BLOCK_MAX
 from flashblocks.wire.dialects import OMITTED_HASH
+from flashblocks.wire.engine import envelope_from_bytes, has_only_deposits
 from flashblocks.wire.flashblock import decode_body
 from flashblocks.wire.frames import FlashblockFrame
+from flashblocks.wire.hexadecimal import WireError
 
 WAITING_FLASHBLOCKS_MAX: Final = 16
 """Beyond this the oldest is dropped. That loses no transaction, because the next flashblock then includes it."""
+STREAMED_FLASHBLOCKS_MAX: Final = FLASHBLOCKS_PER_BLOCK_MAX - 16
+"""Leaves room for the flashblocks that complete the block."""
+HEALTH_CHECK_INTERVAL_S: Final = 60.0
+"""The default interval of upstream's rollup-boost. Until its next check, a follower's health status does not change."""
+DISTRUST_S: Final = 60.0
+"""How long flashblocks are withheld once rollup-boost has passed over the builder's block.
+
+A block that equals the stream does not end `dry_run` at once, because both clients may have built the same.
+"""
 
 
 class BuiltInStrategy:
@@ -35,6 +52,14 @@ class BuiltInStrategy:
 
     def __init__(self, router: FlashblockRouter) -> None:
         self._router = router
+        self.is_stream_idle = False
+        """Whether no flashblock is expected before the next block is sealed."""
+
+    def interpret_health(self, event: RollupBoostHealthEvent, is_recent: Callable[[int], bool]) -> int | None:
+        """Return the health status to act on. `is_recent` tells whether a node at some height is in sync."""
+        if event.request is None:
+            self.is_stream_idle = event.no_flashblocks
+        return event.status
 
     def on_flashblock(self, frame: FlashblockFrame, epoch: int | None, finalized_number: int) -> bool:
         """Handle a flashblock from rollup-boost, and return whether it waits for `next_flashblock`.
@@ -47,6 +72,9 @@ class BuiltInStrategy:
     def next_flashblock(self, epoch: int) -> FlashblockFrame | None:
         """Return a waiting flashblock, fitted to the open block. Ours never wait."""
         return None
+
+    def on_payload(self, payload: Payload) -> None:
+        """Note a payload that rollup-boost has returned to the op-node, once its flashblocks have arrived."""
 
     def has_streamed(self, payload: Payload) -> bool:
         """Return whether no flashblock of this payload is still on its way."""
@@ -79,15 +107,82 @@ class UpstreamStrategy:
         self._epoch: int | None = None
         """The epoch in which the streamed build began. A build from before a failover or a rewind is stale."""
         self._waiting: deque[PartialBlock] = deque(maxlen=WAITING_FLASHBLOCKS_MAX)
+        self._fitted_index: int | None = None
+        """The index in the open block of the streamed build's first proposed flashblock."""
+        self._partial_excused_until = float("-inf")
+        self._verdict_query: RequestSlot[QueryRollupBoostAction] = RequestSlot(context)
+        self.execution_mode = ""
+        """What rollup-boost's debug port reports; empty if unknown."""
+        self._fallback_preferred_at: float | None = None
+        """When rollup-boost last returned the fallback EL's block although it had a valid one from the builder."""
+
+    @property
+    def withholds_flashblocks(self) -> bool:
+        """Whether the builder's blocks are not used, so that only sealed blocks are published."""
+        return self._fallback_preferred_at is not None or self.execution_mode not in ("", "enabled")
+
+    @property
+    def is_stream_idle(self) -> bool:
+        """Whether no flashblock of the current build has been committed. It may have none, as with `noTxPool`."""
+        block = self._context.raft_status.replicated_state.open_block
+        is_streaming = block is not None and self._fitted_index is not None and block.last_index >= self._fitted_index
+        return self.withholds_flashblocks or not is_streaming
+
+    def on_execution_mode(self, mode: str) -> None:
+        """Record a new execution mode."""
+        self.execution_mode = mode
+        self._fallback_preferred_at = None
+
+    def excuse_partial_health(self) -> None:
+        """Ignore a status of 206, which a block that the builder was not asked for may cause, until the next check."""
+        self._partial_excused_until = self._context.now + HEALTH_CHECK_INTERVAL_S
+
+    def interpret_health(self, event: RollupBoostHealthEvent, is_recent: Callable[[int], bool]) -> int | None:
+        """Return 200 instead of a 503 that is out of date, or of a 206 without evidence against the builder."""
+        status = event.status
+        if event.request is not None and self._verdict_query.complete(event.request):
+            if status == ROLLUP_BOOST_HEALTHY:
+                self._fallback_preferred_at = self._context.now
+            else:
+                self._partial_excused_until = float("-inf")
+        is_stale = event.engine_head_number is not None and is_recent(event.engine_head_number)
+        is_excused = status == ROLLUP_BOOST_PARTIAL and self._context.now < self._partial_excused_until
+        if not (status == ROLLUP_BOOST_HEALTHY or is_excused or (status == ROLLUP_BOOST_UNAVAILABLE and is_stale)):
+            return status
+        if self._context.raft_status.is_leader:  # its next block may have `noTxPool`
+            self.excuse_partial_health()
+        elif not is_excused:
+            self._partial_excused_until = float("-inf")
+        return ROLLUP_BOOST_HEALTHY
+
+    def on_payload(self, payload: Payload) -> None:
+        """Compare the payload with the stream, which shows whether the builder works and is used."""
+        context = self._context
+        if payload.parent_hash != context.raft_status.replicated_state.head_hash:
+            return  # a retry, after the conductor has sealed another block
+        transactions = envelope_from_bytes(payload.body).payload.transactions
+        block = self._streamed
+        is_streamed = block is not None and block.base.parent_hash == payload.parent_hash
+        streamed = block.diff.transactions if block is not None and is_streamed else ()
+        if transactions[: len(streamed)] != streamed:
+            self._verdict_query.send(QueryRollupBoostAction())  # 200 means that getPayload had the builder's block
+        elif not is_streamed and not has_only_deposits(transactions):
+            self._partial_excused_until = float("-inf")
+        elif not has_only_deposits(streamed) and context.now - (self._fallback_preferred_at or 0.0) > DISTRUST_S:
+            self._fallback_preferred_at = None
 
     def on_flashblock(self, frame: FlashblockFrame, epoch: int | None, finalized_number: int) -> bool:
         """Add a flashblock to the streamed block, and queue the result."""
-        if frame.index == 0 and epoch != self._epoch:
+        if frame.index == 0:
             self._epoch = epoch
+            self._fitted_index = None
             self._waiting.clear()
         is_current = epoch is not None and epoch == self._epoch
-        self._streamed = extend(self._streamed, decode_body(frame.body)) if is_current else None
-        if self._streamed is not None:
+        try:
+            self._streamed = extend(self._streamed, decode_body(frame.body)) if is_current else None
+        except WireError:  # it is too large; the payload decides what becomes of the block
+            self._streamed = None
+        if self._streamed is not None and not self.withholds_flashblocks:
             self._waiting.append(self._streamed)
         return bool(self._waiting)
 
@@ -97,7 +192,9 @@ class UpstreamStrategy:
         while self._waiting:
             block = self._waiting.popleft()
             is_wanted = epoch == self._epoch and not repeats_open_block(state, block)
-            if is_wanted and (frame := next_frame(state, block)) is not None:
+            frame = next_frame(state, block) if is_wanted else None
+            if frame is not None and frame.index < STREAMED_FLASHBLOCKS_MAX:
+                self._fitted_index = frame.index if self._fitted_index is None else self._fitted_index
                 return frame
         return None
 

@@ -46,6 +46,7 @@ class ProgressWatchdog:
         self._grace_s = 0.0
         self._doublings = 0
         self._not_before = 0.0
+        self._paused_until = 0.0
         self._unstreamed_since: float | None = None
         self._tripped_at = float("-inf")
         self.has_builder = True
@@ -81,7 +82,8 @@ class ProgressWatchdog:
                 self._unstreamed_since = self._last_progress_at + self._grace_s
             if self._leading and not self._expects_blocks_only:
                 self._longest_pause_s = max(
-                    now - max(self._last_progress_at, self._not_before), self._longest_pause_s * PAUSE_DECAY
+                    now - max(self._last_progress_at, self._not_before, self._paused_until),
+                    self._longest_pause_s * PAUSE_DECAY,
                 )
             self._last_progress_at = now
             self._grace_s = 0.0
@@ -92,6 +94,10 @@ class ProgressWatchdog:
         if self._leading:
             self._last_progress_at = now
             self._unstreamed_since = None
+
+    def on_op_node_resetting(self, now: float) -> None:
+        """Postpone the deadline: after a reset, the sequencer waits one block time before it builds again."""
+        self._paused_until = now + self._block_time_s + START_GRACE_S
 
     def on_head(self, timestamp: float) -> None:
         """Record the head's timestamp; building of the next block does not start before it."""
@@ -107,7 +113,8 @@ class ProgressWatchdog:
         pause_s = silence_s + (self._block_time_s if self._expects_blocks_only else 0.0)
         if self._unstreamed_since is not None:
             return self._unstreamed_since + pause_s
-        return max(self._last_progress_at, self._not_before) + (pause_s + self._grace_s) * float(1 << self._doublings)
+        since = max(self._last_progress_at, self._not_before, self._paused_until)
+        return since + (pause_s + self._grace_s) * float(1 << self._doublings)
 
     @property
     def _expects_blocks_only(self) -> bool:

@@ -33,7 +33,16 @@ from flashblocks.tracing.logs import forward_standard_library, get_logger
 REWINDABLE = "FLASHBLOCKS_TESTS_REWINDABLE"
 """Environment variable that enables rewinding the chain."""
 OPTIONS = ClusterOptions(groups=1, proxies=1, page=False, rewindable=REWINDABLE in os.environ)
-PORTS = (*GroupPorts.__struct_fields__, "rpc_node", "proxy", "ingress", "proxy_metrics", "l1", "page")
+PORTS = (
+    *GroupPorts.__struct_fields__,
+    "rpc_node",
+    "proxy",
+    "ingress",
+    "proxy_metrics",
+    "conductor_metrics",
+    "l1",
+    "page",
+)
 
 
 class Arity(msgspec.Struct, frozen=True):
@@ -113,6 +122,7 @@ async def main(directory: Path, numbers: list[int]) -> None:
     )
     data_directory.prepare_data_directory(directory, OPTIONS, int(time.time()))
     more = {
+        "conductor": {"metrics_enabled": True, "metrics_port": at["conductor_metrics"]},
         "rollup-boost": {"metrics_port": of_group.rollup_boost_metrics},
         "websocket-proxy": {"metrics_addr": f"127.0.0.1:{at['proxy_metrics']}"},
     }

@@ -1,5 +1,7 @@
 """Every op-conductor flag and environment variable either sets a setting or warns that it has no effect."""
 
+import contextlib
+import socket
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +16,7 @@ from flashblocks.actors.conductor.control import health_limits
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
 from flashblocks.cli.main import main
 from tests.actors.group_under_test import Cluster
+from tests.ports import free_ports
 
 EFFECTIVE_FLAGS: dict[str, tuple[str, Any]] = {
     "rpc.addr=0.0.0.0": ("host", "0.0.0.0"),
@@ -41,6 +44,9 @@ EFFECTIVE_FLAGS: dict[str, tuple[str, Any]] = {
     ),
     "rollupboost.ws-url=ws://boost:1112": ("rollup_boost_ws_url", "ws://boost:1112"),
     "websocket.server-port=8546": ("ws_port", 8546),
+    "metrics.enabled=true": ("metrics_enabled", True),
+    "metrics.addr=0.0.0.0": ("metrics_host", "0.0.0.0"),
+    "metrics.port=7301": ("metrics_port", 7301),
     "paused=true": ("paused", True),
     "reorg-recovery.enabled=true": ("reorg_recovery_enabled", True),
     "rollup.config=/r.json": ("genesis_path", "/r.json"),
@@ -62,9 +68,6 @@ IGNORED_FLAGS = [
     "rollup-boost.enabled=true",
     "rollup-boost.next-enabled=true",
     "rollup-boost.next-healthcheck-url=http://b",
-    "metrics.enabled=true",
-    "metrics.addr=0.0.0.0",
-    "metrics.port=7300",
     "pprof.enabled=true",
     "pprof.addr=0.0.0.0",
     "pprof.port=6060",
@@ -162,3 +165,20 @@ def test_silence_timeout_scales_with_healthcheck_interval() -> None:
     settings = load(settings_type("conductor"), {**REQUIRED_SETTINGS, "healthcheck_interval_s": "1"})
     assert health_limits(settings).silence_s_max == 3.0
     assert health_limits(load(settings_type("conductor"), REQUIRED_SETTINGS)).silence_s_max == 0.75
+
+
+@pytest.mark.parametrize("is_free", [True, False])
+async def test_metrics_port_is_served_unless_it_is_in_use(is_free: bool, tmp_path: Path) -> None:
+    (port,) = free_ports(1)
+    group = Cluster(tmp_path, 1).groups[0]
+    settings = msgspec.structs.replace(group.settings, metrics_enabled=True, metrics_port=port)
+    conductor = Conductor(settings, group.log)
+    with contextlib.nullcontext() if is_free else socket.create_server(("127.0.0.1", port)):
+        await conductor.start()
+    rpc = RpcClient(f"http://127.0.0.1:{port}" if is_free else conductor.server.url)
+    try:
+        status, body = await rpc.get("/metrics")
+        assert status == 200 and b"op_conductor_epoch" in body
+    finally:
+        await rpc.close()
+        await conductor.close()

@@ -33,12 +33,13 @@ async def test_op_node_without_p2p_has_no_peer_count() -> None:
     await server.start()
     client = OpNodeClient(RpcClient(server.url), lambda *_: None, time.time, structlog.get_logger())
     try:
-        for _ in range(2):  # the second query omits the unsupported method
+        for _ in range(2):  # the second query omits the two unsupported methods
             status = await client.status()
             assert status is not None
             assert (status.head_number, status.peers, status.active, status.fork_schedule) == (7, None, True, "karst 7")
-        assert server.registry.get_sample_value("flashblocks_rpc_errors_total", {"code": "-32601"}) == 1
+        assert server.registry.get_sample_value("flashblocks_rpc_errors_total", {"code": "-32601"}) == 2
         assert await client.status() is None, "a zero head hash means that the op-node is still starting"
+        assert client.is_resetting and client.is_upstream
     finally:
         await client.close()
         await server.close()

@@ -6,6 +6,7 @@ from contextlib import asynccontextmanager
 from typing import Any
 
 import msgspec
+import pytest
 import structlog
 
 from flashblocks.actors.conductor.op_node_client import OpNodeClient, RewindOutcome
@@ -26,9 +27,11 @@ class FakeOpNode:
     def __init__(self, head: int, engine_head: int) -> None:
         self.head = head
         self.engine_head = engine_head
+        self.resets = 0
+        self.defers_resets = False
 
     async def status(self) -> Any:
-        head = {"number": self.head, "hash": data(b"\x01" * 32), "timestamp": 0}
+        head = {"number": self.head, "hash": data(b"\x01" * 30 + self.head.to_bytes(2, "big")), "timestamp": 0}
         return {"unsafe_l2": head, "safe_l2": head}
 
     async def active(self) -> bool:
@@ -38,7 +41,9 @@ class FakeOpNode:
         return {}
 
     async def reset(self) -> None:
-        self.head = self.engine_head
+        self.resets += 1
+        if not self.defers_resets:
+            self.head = self.engine_head
 
     async def forkchoice(self, state: Any, attributes: Any) -> Any:
         return {"payloadStatus": {"status": "VALID"}}  # op-geth does not move its head back
@@ -102,6 +107,16 @@ async def test_resets_op_node_whose_engine_lost_blocks() -> None:
     assert await head_after_backfill(FakeOpNode(9, 4), 3) == 4, "retained blocks are not backfilled from peers"
 
 
+@pytest.mark.parametrize(("engine_head", "resets"), [(9, 0), (4, 1)])
+async def test_op_node_is_reset_only_if_its_engine_lost_blocks_and_only_once(engine_head: int, resets: int) -> None:
+    op_node = FakeOpNode(9, engine_head)
+    op_node.defers_resets = True
+    async with repair_for(op_node, top=0) as repair:
+        for _ in range(3):
+            await repair.backfill(500)
+    assert op_node.resets == resets
+
+
 async def test_backfill_stops_at_block_no_peer_has() -> None:
     assert await head_after_backfill(FakeOpNode(2, 2), 9, 5) == 5
 
@@ -109,5 +124,5 @@ async def test_backfill_stops_at_block_no_peer_has() -> None:
 async def test_rewinds_upstream_op_node_through_its_engine() -> None:
     op_node = FakeOpNode(9, 9)
     async with repair_for(op_node) as repair:
-        assert await repair.rewind(7, b"\x07" * 32) is RewindOutcome.DONE
+        assert await repair.rewind(7, b"\x07" * 32, read_block=None) is RewindOutcome.DONE
     assert (op_node.head, op_node.engine_head) == (7, 7)

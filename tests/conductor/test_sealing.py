@@ -1,0 +1,295 @@
+"""Tests of the commit path, through the conductor's core."""
+
+import pytest
+from msgspec.structs import replace
+
+from flashblocks.conductor import transcript
+from flashblocks.conductor.actions import (
+    CompleteCommitRequestAction,
+    GetPayloadAction,
+    ProposeAction,
+    PushBlockAction,
+    QueryOpNodeAction,
+    QueryRollupBoostAction,
+    ScheduleTickAction,
+    StartBuildAction,
+    StartSequencerAction,
+    ValidatePayloadAction,
+)
+from flashblocks.conductor.events import (
+    CommitRequestedEvent,
+    EngineFailure,
+    ExecutionModeEvent,
+    FailureKind,
+    FlashblockSubmittedEvent,
+    GetPayloadResultEvent,
+    LeadershipChangedEvent,
+    ProposalResultEvent,
+    RollupBoostConnectionEvent,
+    RollupBoostHealthEvent,
+    StartBuildResultEvent,
+    StateChangedEvent,
+    TickEvent,
+    ValidatePayloadResultEvent,
+)
+from flashblocks.conductor.proposals import NOT_LEADER, to_payload
+from flashblocks.conductor.sealing import JOBS_MAX, SEALING_S, STREAM_WAIT_S_MAX, TOO_MANY_REQUESTS, WITHDRAWAL_REASON
+from flashblocks.conductor.sealing_strategies import HEALTH_CHECK_INTERVAL_S, WAITING_FLASHBLOCKS_MAX
+from flashblocks.replicated_state.commands import Append, Rewind, Seal, SealWithPayload, UnknownOutcome
+from flashblocks.wire.assembly import assemble
+from flashblocks.wire.flashblock import decode_body, encode_body
+from flashblocks.wire.frames import build_frame
+from tests.conductor.chain_builder import flashblock
+from tests.conductor.test_core import CoreHarness
+
+INVALID = EngineFailure(FailureKind.INVALID, "invalid")
+
+
+class Harness(CoreHarness):
+    """A leader whose head is block 1."""
+
+    def __init__(self, *, is_upstream: bool, leads: bool = True) -> None:
+        super().__init__()
+        self.dispatch(RollupBoostConnectionEvent(True, is_upstream))
+        if leads:
+            self.become_leader()
+        self.dispatch(RollupBoostHealthEvent(200))
+        self.parent_hash = self.state.head_hash
+
+    @property
+    def state(self):
+        return self.chain.state_machine.state
+
+    def envelope(self, flashblocks: int):
+        return assemble([flashblock(2, index, self.parent_hash) for index in range(flashblocks)])
+
+    def stream(self, index: int) -> None:
+        built = flashblock(2, index, self.parent_hash)
+        self.dispatch(FlashblockSubmittedEvent(build_frame(built, encode_body(built), self.parent_hash)))
+
+    def commit_stream(self, count: int) -> None:
+        for index in range(count):
+            self.stream(index)
+            self.commit()
+
+    def commit(self, request: ProposeAction | None = None):
+        """Commit a proposal, by default the last one, and return its command."""
+        request = request or self.last_action(ProposeAction)
+        outcome, changes = self.chain.state_machine.apply(request.command)
+        actions = [each for change in changes for each in self.dispatch(StateChangedEvent(change, False))]
+        self.actions = actions + self.dispatch(ProposalResultEvent(request, outcome))
+        return request.command
+
+    def submit(self, envelope, token: int = 1) -> None:
+        self.dispatch(CommitRequestedEvent(token, to_payload(envelope, self.state.open_block)))
+
+    def validate(self, failure: EngineFailure | None = None) -> None:
+        self.dispatch(ValidatePayloadResultEvent(self.last_action(ValidatePayloadAction), failure))
+
+    def start_build(self, due_in_s: float = 0.0) -> StartBuildAction:
+        request = self.last_action(StartBuildAction)
+        self.dispatch(StartBuildResultEvent(request, None, b"\1" * 8, 1004, self.now + due_in_s))
+        return request
+
+    def return_payload(self, envelope) -> None:
+        self.dispatch(GetPayloadResultEvent(self.last_action(GetPayloadAction), None, to_payload(envelope, None)))
+
+    def wait(self, seconds: float) -> None:
+        self.now += seconds
+        self.dispatch(TickEvent())
+
+    def health_after(self, status: int, **more) -> int | None:
+        self.dispatch(RollupBoostHealthEvent(status, QueryRollupBoostAction(), **more))
+        return self.core.health.rollup_boost_status
+
+    @property
+    def error(self) -> str | None:
+        return self.last_action(CompleteCommitRequestAction).error
+
+
+def with_transactions(envelope, *transactions):
+    return replace(envelope, payload=replace(envelope.payload, transactions=transactions, block_hash=b"\x99" * 32))
+
+
+def test_built_in_payload_is_sealed_by_reference_without_the_engine():
+    harness = Harness(is_upstream=False)
+    harness.commit_stream(2)
+    harness.submit(harness.envelope(2))
+    assert isinstance(harness.commit(), Seal) and harness.error is None
+    harness.submit(harness.envelope(2))
+    assert harness.actions == [CompleteCommitRequestAction(1, None)]
+
+
+@pytest.mark.parametrize("change", [{"gas_used": 7}, {"block_hash": b"\x99" * 32}])
+def test_built_in_payload_that_differs_is_rejected_and_not_replaced(change):
+    harness = Harness(is_upstream=False)
+    harness.commit_stream(2)
+    envelope = harness.envelope(2)
+    harness.submit(replace(envelope, payload=replace(envelope.payload, **change)))
+    assert harness.actions == [
+        CompleteCommitRequestAction(1, "prefix mismatch: block 2 must consist of flashblocks 0..1")
+    ]
+
+
+def test_built_in_payload_without_flashblocks_is_validated_and_stored_whole():
+    harness = Harness(is_upstream=False)
+    harness.submit(harness.envelope(1))
+    harness.validate(INVALID)
+    assert harness.error == "payload validation failed: invalid"
+    harness.submit(harness.envelope(1))
+    harness.validate()
+    assert isinstance(harness.commit(), SealWithPayload)
+
+
+def test_requests_are_limited_and_all_fail_when_leadership_is_lost():
+    harness = Harness(is_upstream=False)
+    for token in range(JOBS_MAX + 1):
+        harness.submit(harness.envelope(1), token)
+    assert harness.actions == [CompleteCommitRequestAction(JOBS_MAX, TOO_MANY_REQUESTS)]
+    harness.elected = False
+    responses = [each for each in harness.dispatch(LeadershipChangedEvent(False)) if hasattr(each, "token")]
+    assert responses == [CompleteCommitRequestAction(token, NOT_LEADER) for token in range(JOBS_MAX)]
+
+
+def test_seal_in_flight_is_not_reported_as_rejected_when_leadership_is_lost():
+    harness = Harness(is_upstream=False)
+    harness.commit_stream(1)
+    harness.submit(harness.envelope(1))
+    seal = harness.last_action(ProposeAction)
+    harness.elected = False
+    harness.dispatch(LeadershipChangedEvent(False))
+    assert CompleteCommitRequestAction not in harness.action_types()
+    harness.dispatch(ProposalResultEvent(seal, UnknownOutcome("leadership lost")))
+    assert harness.error == "leadership lost while committing log"
+
+
+def test_upstream_flashblocks_beyond_the_queue_limit_lose_no_transaction():
+    harness = Harness(is_upstream=True)
+    harness.stream(0)
+    first = harness.last_action(ProposeAction)
+    count = WAITING_FLASHBLOCKS_MAX + 10
+    for index in range(1, count):
+        harness.stream(index)
+        assert ProposeAction not in harness.action_types()
+    harness.commit(first)
+    while ProposeAction in harness.action_types():
+        harness.commit()
+    entries = harness.state.open_block.entries
+    assert len(entries) == 1 + WAITING_FLASHBLOCKS_MAX
+    assert assemble([decode_body(entry.body) for entry in entries]) == harness.envelope(count)
+
+
+def test_upstream_payload_waits_briefly_for_the_stream_and_its_rest_is_published_first():
+    harness = Harness(is_upstream=True)
+    harness.commit_stream(1)
+    harness.submit(harness.envelope(3))
+    assert harness.last_action(ScheduleTickAction).at_s == harness.now + STREAM_WAIT_S_MAX
+    harness.wait(STREAM_WAIT_S_MAX)
+    harness.validate()
+    rest = harness.commit()
+    assert isinstance(rest, Append) and len(decode_body(rest.body).diff.transactions) == 2
+    assert isinstance(harness.commit(), Seal) and harness.error is None
+
+
+def test_upstream_payload_without_the_published_transactions_is_replaced_and_pushed():
+    harness = Harness(is_upstream=True)
+    harness.commit_stream(2)
+    harness.submit(with_transactions(harness.envelope(2), b"a", b"b"))
+    harness.validate()
+    assert harness.start_build(due_in_s=1.0).no_tx_pool
+    harness.return_payload(harness.envelope(2))
+    harness.validate()
+    harness.commit()
+    assert harness.error.startswith("prefix mismatch")
+    harness.report_op_node_status(harness.last_action(QueryOpNodeAction), (1, harness.parent_hash), active=True)
+    assert harness.last_action(PushBlockAction).block.number == 2
+
+
+@pytest.mark.parametrize("kind", [FailureKind.INVALID, FailureKind.UNKNOWN])
+def test_flashblocks_are_withdrawn_only_if_the_engine_refuses_them_twice(kind):
+    harness = Harness(is_upstream=True)
+    harness.commit_stream(2)
+    harness.submit(harness.envelope(2))
+    harness.validate(INVALID)
+    for failure in (INVALID, EngineFailure(kind, "failed")):
+        harness.dispatch(StartBuildResultEvent(harness.last_action(StartBuildAction), failure))
+    proposals = [each.command for each in harness.actions if isinstance(each, ProposeAction)]
+    rewind = Rewind(harness.state.epoch + 1, harness.state.owner, 1, harness.parent_hash, WITHDRAWAL_REASON)
+    assert proposals == ([rewind] if kind is FailureKind.INVALID else [])
+
+
+def test_new_upstream_leader_seals_the_open_block_when_it_is_due_and_only_then_starts():
+    harness = Harness(is_upstream=True, leads=False)
+    harness.chain.add_flashblocks(2)
+    harness.elect()
+    harness.commit_claim()
+    assert StartSequencerAction not in harness.action_types()
+    assert not harness.start_build(due_in_s=0.5).no_tx_pool
+    assert harness.last_action(ScheduleTickAction).at_s == pytest.approx(harness.now + 0.5 - SEALING_S)
+    harness.wait(0.5)
+    harness.return_payload(harness.envelope(2))
+    harness.wait(STREAM_WAIT_S_MAX)
+    harness.validate()
+    harness.commit()
+    harness.report_op_node_status(harness.last_action(QueryOpNodeAction))
+    assert harness.last_action(StartSequencerAction).block_hash == harness.envelope(2).payload.block_hash
+
+
+def test_incident_transcript_shows_the_decisions():
+    harness = Harness(is_upstream=True)
+    harness.commit_stream(2)
+    harness.submit(harness.envelope(2))
+    event = ValidatePayloadResultEvent(harness.last_action(ValidatePayloadAction), INVALID)
+    assert [transcript.describe(each) for each in (event, *harness.dispatch(event))] == [
+        "ValidatePayloadResultEvent (ValidatePayloadAction (block 2)) (EngineFailure kind=invalid message=invalid)",
+        "StartBuildAction block=block 2 no_tx_pool",
+    ]
+    story = b"".join(harness.core.story.encode_lines())
+    assert to_payload(harness.envelope(2), None).body.hex().encode() not in story
+
+
+@pytest.mark.parametrize("mode", ["dry_run", "disabled"])
+def test_no_flashblock_is_proposed_unless_the_mode_is_enabled(mode):
+    harness = Harness(is_upstream=True)
+    harness.dispatch(ExecutionModeEvent(mode))
+    harness.stream(0)
+    assert ProposeAction not in harness.action_types()
+    harness.dispatch(ExecutionModeEvent("enabled"))
+    harness.stream(1)
+    assert len(decode_body(harness.commit().body).diff.transactions) == 2
+
+
+@pytest.mark.parametrize(("transaction", "status"), [(b"\x7e deposit", 200), (b"\2 from the pool", 206)])
+def test_206_counts_against_a_leader_only_if_the_builder_missed_a_pool_transaction(transaction, status):
+    harness = Harness(is_upstream=True)
+    harness.submit(with_transactions(harness.envelope(1), transaction))
+    harness.wait(STREAM_WAIT_S_MAX)
+    assert harness.health_after(206) == status
+
+
+def test_206_of_a_former_leader_is_excused_until_the_next_health_check():
+    harness = Harness(is_upstream=True)
+    assert harness.health_after(206) == 200
+    harness.elected = False
+    harness.dispatch(LeadershipChangedEvent(False))
+    harness.now += HEALTH_CHECK_INTERVAL_S - 1
+    assert harness.health_after(206) == 200
+    harness.now += 2
+    assert harness.health_after(206) == 206
+
+
+@pytest.mark.parametrize("is_upstream", [True, False])
+def test_503_counts_unless_upstreams_client_has_the_committed_head(is_upstream):
+    harness = Harness(is_upstream=is_upstream, leads=False)
+    harness.now += 10
+    assert harness.health_after(206) == 206
+    assert harness.health_after(503) == harness.health_after(503, engine_head_number=0) == 503
+    assert harness.health_after(503, engine_head_number=1) == (200 if is_upstream else 503)
+
+
+def test_upstream_flashblock_that_cannot_be_decoded_ends_the_stream_of_its_block():
+    harness = Harness(is_upstream=True)
+    harness.commit_stream(1)
+    harness.dispatch(FlashblockSubmittedEvent(build_frame(flashblock(2, 1, harness.parent_hash), b"", b"")))
+    harness.stream(2)
+    assert ProposeAction not in harness.action_types()
