@@ -34,7 +34,12 @@ def run(options: argparse.Namespace) -> int:
     from flashblocks.cli.diagnosis import describe_blocker, find_blocker
     from flashblocks.cli.lag import describe_lag
     from flashblocks.cli.snapshot import describe_upgrades
-    from flashblocks.cli.switches import describe_halt, describe_switches, describe_unused_builder
+    from flashblocks.cli.switches import (
+        describe_configuration,
+        describe_halt,
+        describe_switches,
+        describe_unused_builder,
+    )
     from flashblocks.cli.unfinished import describe_unfinished, find_unfinished
 
     directory = find_cluster(options.name)
@@ -63,6 +68,7 @@ def run(options: argparse.Namespace) -> int:
             *describe_versions(snapshot),
             *describe_incompatible_peers(snapshot),
             *describe_lag(snapshot),
+            *describe_configuration(snapshot),
         ]
         print_line()
         for sentence in filter(None, sentences):

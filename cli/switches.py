@@ -21,6 +21,15 @@ def describe_switches(snapshot: Snapshot) -> list[str]:
     return ["operator switches:", *lines] if lines else []
 
 
+def describe_configuration(snapshot: Snapshot) -> list[str]:
+    """Return a sentence for each problem that conductors have found with upstream's programs, naming their groups."""
+    groups: dict[str, list[str]] = {}
+    for group in snapshot.endpoints.groups:
+        for problem in (snapshot.status(group, "conductor") or NO_STATUS).problems:
+            groups.setdefault(problem, []).append(group.name)
+    return [f"{', '.join(names)}: {problem}" for problem, names in groups.items()]
+
+
 def describe_halt(snapshot: Snapshot, *, or_leader: bool = False) -> list[str]:
     """Return lines that say how to resume a chain that an operator has halted; no lines if it is not halted.
 

@@ -462,6 +462,8 @@ class _PlanBuilder:
             "flashblock_time_ms": self.options.flashblock_time_ms,
             **self._rewind_settings(),
         }
+        if spec_for_group(self.options.seats.get("rollup-boost", []), group):
+            settings["rollup_boost_debug_url"] = http_url(self.placement.inner, own.rollup_boost_debug)
         addresses = Addresses(
             rpc=http_url(host, own.conductor_rpc),
             ws=ws_url(host, own.conductor_ws, "/ws"),

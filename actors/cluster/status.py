@@ -76,6 +76,7 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     sealed: int | None = None
     rewind_count: int | None = None
     forks: str = ""
+    problems: list[str] = []  # with the configuration of upstream's programs
     last_failover: Failover | None = None
     raft: RaftStatus = msgspec.field(default_factory=RaftStatus)
     raft_peers: list[str] = []

@@ -1,4 +1,4 @@
-from flashblocks.cli.switches import describe_halt, describe_switches, describe_unused_builder
+from flashblocks.cli.switches import describe_configuration, describe_halt, describe_switches, describe_unused_builder
 from tests.endpoints import make_snapshot
 
 PAUSED = {"switches": {"paused": True}}
@@ -49,3 +49,11 @@ def test_only_the_sequencing_leaders_execution_mode_explains_a_silent_stream() -
     assert '"params":["enabled"]' in remedy and remedy.endswith(" http://b0")
     for conductors, leader in (((active, {}), None), (({}, {}), 0), (({}, active), 1)):
         assert describe_unused_builder(snapshot(*conductors, boost=boost, leader=leader)) == []
+
+
+def test_each_configuration_problem_is_listed_once_with_its_groups() -> None:
+    conductors = {"problems": ["no debug API", "dry_run"]}, {}, {"problems": ["no debug API"]}
+    assert describe_configuration(snapshot(*conductors)) == [
+        "sequencer-0, sequencer-2: no debug API",
+        "sequencer-0: dry_run",
+    ]
