@@ -415,8 +415,8 @@ def _discard_tasks(tasks: list[asyncio.Task[Any]]) -> None:
         task._log_destroy_pending = False  # type: ignore[attr-defined]
         try:
             work.close()
-        except (RuntimeError, ValueError):
-            pass  # the task awaited during cleanup, or is the running task that killed its own process
+        except* (RuntimeError, ValueError, GeneratorExit):
+            pass  # the task awaited during cleanup, killed its own process, or was in an empty task group
 
 
 def resolve_future(future: asyncio.Future[Any], result: Any) -> None:

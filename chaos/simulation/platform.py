@@ -134,6 +134,8 @@ class RpcClient:
 class RpcServer:
     """Simulated JSON-RPC server on a port of its process. Every caller is local, and the port requires no JWT."""
 
+    accepts_batches = True
+
     def __init__(
         self,
         network: Network,
@@ -224,6 +226,8 @@ class RpcServer:
     async def _batch(self, requests: Any) -> Any:
         if isinstance(requests, dict):
             return await self._response_to(requests)
+        if not self.accepts_batches:
+            return None  # no JSON-RPC response, as with a closed connection
         responses: list[dict[str, Any]] = []
         for concurrent, run in groupby(requests, lambda request: request["method"] in self._concurrent_methods):
             if concurrent:

@@ -1,5 +1,7 @@
 """A stand-in for upstream's rollup-boost 0.7.17, with the behaviour that matters to a conductor.
 
+It has upstream's defaults, and `tests/upstream/test_contract.py` compares it with the real program.
+
 It validates no flashblock, starts anew with every forkchoice update, and drops our extensions of the Engine API.
 `getPayload` returns what it has streamed if the execution client accepts that, and otherwise that client's own block.
 """
@@ -25,11 +27,14 @@ from flashblocks.wire.engine import INVALID, VALID, Envelope, ForkchoiceState, P
 from flashblocks.wire.flashblock import Flashblock, decode_body
 from flashblocks.wire.flashblock_json import encode_json
 from flashblocks.wire.frames import FlashblockFrame, Frame
-from flashblocks.wire.hexadecimal import data, to_bytes
-from flashblocks.wire.jsonrpc import RpcError
+from flashblocks.wire.hexadecimal import data, to_bytes, to_int
+from flashblocks.wire.jsonrpc import METHOD_NOT_FOUND, RpcError
 from flashblocks.wire.payload_id import payload_id
 
 CLIENT_ERROR: Final = 13
+HEALTH_CHECK_INTERVAL_S: Final = 60.0
+HEAD_AGE_S_MAX: Final = 10.0
+SEND_TRANSACTION: Final = "eth_sendRawTransaction"
 FORKCHOICE: Final = "engine_forkchoiceUpdatedV3"
 NEW_PAYLOAD: Final = "engine_newPayloadV4"
 
@@ -38,13 +43,14 @@ class UpstreamRollupBoost:
     """One process. With `hides_hashes`, it streams Subblocks, as in front of a builder that computes no state roots."""
 
     def __init__(self, settings: Settings, platform: Platform, *, hides_hashes: bool) -> None:
-        self._settings = settings
+        self._now = platform.schedule_time
+        self._mode = "enabled"
         self._hides_hashes = hides_hashes
         self._l2 = platform.rpc_client(settings.l2_url, timeout_s=settings.l2_timeout_ms / 1000)
         self._builder = platform.rpc_client(settings.builder_url, timeout_s=settings.builder_timeout_ms / 1000)
         self._tasks = Tasks()
         self._health = 200
-        self._payload_id = b""
+        self._payload_id = self._parent_hash = b""
         self._flashblocks: list[Flashblock] = []
         methods = {FORKCHOICE: self._forkchoice_updated, NEW_PAYLOAD: self._new_payload}
         methods |= {name: partial(self._get_payload, name) for name in ("engine_getPayloadV4", "engine_getPayloadV5")}
@@ -54,23 +60,50 @@ class UpstreamRollupBoost:
             settings.engine_port,
             methods,
             probes=lambda: Probes(health=(self._health, "")),
-            fallback=lambda method, params: _call(self._l2, method, *params),
+            fallback=self._forward,
         )
+        self._server.accepts_batches = False
+        debug_methods = {"debug_getExecutionMode": self._get_mode, "debug_setExecutionMode": self._set_mode}
+        self._debug_server = unchecked.rpc_server("", settings.debug_port, debug_methods)
         self._stream = unchecked.frame_server("", settings.ws_port)
         self._stream.speaks_frames = False
         self._builder_stream = platform.frame_client(settings.builder_ws_url, self._on_frame)
 
     async def start(self) -> None:
         """Bind the ports, and connect to the builder."""
-        for part in (self._server, self._stream, self._builder_stream):
+        for part in (self._server, self._debug_server, self._stream, self._builder_stream):
             await part.start()
 
     async def run(self) -> None:
-        """Check both clients at the configured interval."""
+        """Check the age of both clients' heads, at once and then periodically."""
         while True:
-            await asyncio.sleep(self._settings.health_check_interval_s)
-            l2, builder = [await _try(_call(each, "eth_blockNumber")) for each in (self._l2, self._builder)]
-            self._health = 503 if l2 is None else 206 if builder is None else 200
+            if not await self._has_recent_head(self._l2):
+                self._health = 503
+            else:
+                self._health = 200 if self._mode == "disabled" or await self._has_recent_head(self._builder) else 206
+            await asyncio.sleep(HEALTH_CHECK_INTERVAL_S)
+
+    async def _has_recent_head(self, client: RpcClient) -> bool:
+        head = await _try(_call(client, "eth_getBlockByNumber", "latest", False))
+        return head is not None and self._now() - to_int(head["timestamp"]) <= HEAD_AGE_S_MAX
+
+    async def _get_mode(self) -> dict[str, str]:
+        return {"execution_mode": self._mode}
+
+    async def _set_mode(self, request: dict[str, str]) -> dict[str, str]:
+        self._mode = request["execution_mode"]
+        return request
+
+    async def _forward(self, method: str, params: list[Any]) -> Any:
+        if method.startswith("engine_"):
+            raise RpcError(METHOD_NOT_FOUND, "Method not found")
+        if method.startswith(SEND_TRANSACTION):
+            self._notify_builder(method, *params)
+        return await _call(self._l2, method, *params)
+
+    def _notify_builder(self, method: str, *params: Any) -> None:
+        if self._mode != "disabled" or method.startswith(SEND_TRANSACTION):
+            self._tasks.spawn(_try(_call(self._builder, method, *params)))
 
     def _on_frame(self, frame: Frame) -> None:
         if not isinstance(frame, FlashblockFrame):
@@ -83,27 +116,30 @@ class UpstreamRollupBoost:
     async def _forkchoice_updated(self, state: Any, attributes: Any = None) -> Any:
         forkchoice = msgspec.structs.replace(ForkchoiceState.from_json(state), era=0)
         if attributes is None:
-            self._tasks.spawn(_try(_call(self._builder, FORKCHOICE, forkchoice.to_json(), None)))
+            self._notify_builder(FORKCHOICE, forkchoice.to_json(), None)
             return await self._call_l2(FORKCHOICE, forkchoice.to_json(), None)
         wanted = msgspec.structs.replace(PayloadAttributes.from_json(attributes), era=0)
         params = forkchoice.to_json(), wanted.to_json()
-        if wanted.no_tx_pool:
+        if wanted.no_tx_pool or self._mode == "disabled":
             return await self._call_l2(FORKCHOICE, *params)
         self._payload_id, self._flashblocks = payload_id(forkchoice.head, wanted), []
+        self._parent_hash = forkchoice.head
         calls = self._call_l2(FORKCHOICE, *params), _try(_call(self._builder, FORKCHOICE, *params))
         return (await asyncio.gather(*calls))[0]
 
     async def _new_payload(self, *params: Any) -> Any:
-        self._tasks.spawn(_try(_call(self._builder, NEW_PAYLOAD, *params)))
+        if to_bytes(params[0]["parentHash"]) == self._parent_hash:
+            self._parent_hash = b""  # getPayload no longer asks the builder, but the stream goes on
+        self._notify_builder(NEW_PAYLOAD, *params)
         return await self._call_l2(NEW_PAYLOAD, *params)
 
     async def _get_payload(self, method: str, identifier: str) -> Any:
         own, built = await asyncio.gather(self._call_l2(method, identifier), self._builder_payload(method, identifier))
-        self._health = 206 if built is None else 200
-        return built or own
+        self._health = 206 if built is None and self._mode != "disabled" else 200
+        return own if built is None or self._mode == "dry_run" else built
 
     async def _builder_payload(self, method: str, identifier: str) -> Any:
-        if to_bytes(identifier) != self._payload_id:
+        if to_bytes(identifier) != self._payload_id or not self._parent_hash or self._mode == "disabled":
             return None
         flashblocks, self._flashblocks = self._flashblocks, []
         ending = _try(_call(self._builder, method, identifier))
@@ -133,7 +169,7 @@ async def _call(client: RpcClient, method: str, *params: Any) -> Any:
     except RpcNoResponse as error:
         raise RpcError(CLIENT_ERROR, str(error)) from None
     if method in (FORKCHOICE, NEW_PAYLOAD) and response.get("payloadStatus", response)["status"] == INVALID:
-        raise RpcError(CLIENT_ERROR, "Invalid payload")
+        raise RpcError(CLIENT_ERROR, f"Invalid payload: {INVALID}")
     return response
 
 

@@ -8,6 +8,7 @@ import pytest
 from flashblocks.chaos.checking.evaluation import first_sightings
 from flashblocks.chaos.simulation import schedule as faults
 from flashblocks.chaos.simulation.cluster import ClusterParts, ClusterShape, SimulatedCluster, SimulationOptions
+from flashblocks.chaos.simulation.network import REMOTE_S_SPREAD
 from flashblocks.chaos.simulation.schedule import LEADER, FaultPlan
 from flashblocks.raft.leader_loss import NO_HEARTBEAT
 
@@ -15,6 +16,8 @@ pytestmark = pytest.mark.extended
 
 NEVER_S = 10**6
 SHAPE = ClusterShape(3, 2, 200, -110, 3.0, 1)
+SUBSCRIBER_JITTER_MS = 1000 * REMOTE_S_SPREAD
+"""The two flashblocks take different times to reach the proxy, which the conductor cannot know."""
 SILENT = ("leader lost", "conductor", NO_HEARTBEAT.reason)
 CLOSED = ("leader lost", "conductor", "connection closed")
 
@@ -66,4 +69,4 @@ def test_trace_names_the_cause_and_covers_the_gap(kind, component, seed):
         at for at, each in enumerate(sightings) if (each.number, each.index) >= (failover["block"], failover["index"])
     )
     gap_ms = 1000 * (sightings[resumed].at - sightings[resumed - 1].at)
-    assert sum(failover["steps_ms"].values()) >= 0.9 * gap_ms
+    assert sum(failover["steps_ms"].values()) >= 0.9 * (gap_ms - SUBSCRIBER_JITTER_MS)
