@@ -20,7 +20,7 @@ OUTCOME_BY_TAG = {"failure": "failed", "error": "error", "skipped": "skipped"}
 SUMMARY_ORDER = ("failed", "passed", "skipped", "xfailed", "error")
 LINE_WIDTH = 120
 NOT_IN_CI = re.compile(
-    r"no (op-[a-z]+|rollup-boost|jaeger)\b.* on the PATH|ETHEREUM_TESTS|rust-toolchain\.toml|ray\[default\]"
+    r"no (op-[a-z]+|rollup-boost|anvil|jaeger)\b.* on the PATH|ETHEREUM_TESTS|rust-toolchain\.toml|ray\[default\]"
     r"|has no IPv6|gateway on the internet"
 )
 """The reasons to skip a test that `--fail-on-skip` accepts: what it needs cannot be installed from Debian."""

@@ -1,0 +1,110 @@
+"""The stack of test doubles, on the virtual clock."""
+
+import asyncio
+from functools import partial
+
+import structlog
+
+from flashblocks.actors.builder import actor as builder
+from flashblocks.actors.conductor import actor as conductor
+from flashblocks.actors.fallback_el import actor as fallback_el
+from flashblocks.actors.rollup_boost.settings import Settings as BoostSettings
+from flashblocks.chaos.simulation.data_directory import DataDirectory
+from flashblocks.chaos.simulation.kernel import NULL_LOGGER
+from flashblocks.chaos.simulation.platform import create_platform
+from flashblocks.chaos.simulation.raft_node import SimulatedRaftNode
+from flashblocks.chaos.simulation.upstream_boost import UpstreamRollupBoost
+from tests.upstream.doubles import ExecutionClient, OpNode, ReorganisingL1
+from tests.upstream.stack import L1_BLOCK_TIME_S, VERIFIER, Stack
+from tests.virtual_clock import LOCALHOST
+
+COMPONENTS = ("client", "client-engine", "builder", "rollup-boost", "op-node", "conductor")
+PORTS = {"rpc": 1, "engine": 2, "ws": 3, "raft": 4, "debug": 5}
+
+
+class CheckedConductor(conductor.Conductor):
+    """Asserts the core's invariants after every event."""
+
+    async def start(self):
+        dispatch = self.control.dispatch
+
+        def dispatch_and_check(event):
+            actions = dispatch(event)
+            self.check()
+            return actions
+
+        self.control.dispatch = dispatch_and_check
+        await super().start()
+
+
+class DoubleStack(Stack):
+    def __init__(self, world, directory, options):
+        super().__init__(world.platform, directory, options)
+        self._world = world
+        self._l1 = ReorganisingL1(int(world.time()), L1_BLOCK_TIME_S)
+        self.create_chain(int(world.time()), self._l1.first_block.id)
+        for name in (f"{owner}/{each}" for owner in (*self.groups, VERIFIER) for each in COMPONENTS):
+            world.network.add(name, LOCALHOST, partial(self._create, name), DataDirectory(directory / name))
+
+    def address(self, name, port):
+        if name.endswith("/client") and port == "engine":
+            name += "-engine"
+        return f"{name}:{PORTS[port]}"
+
+    async def start(self, name):
+        self._world.network.slots[name].start()
+        if name.endswith("/client"):
+            await self.start(f"{name}-engine")
+        await asyncio.sleep(0.01)
+
+    async def kill(self, name):
+        self._world.network.slots[name].kill()
+
+    async def hang(self, name, seconds):
+        slot = self._world.network.slots[name]
+        slot.pause()
+        await asyncio.sleep(seconds)
+        slot.wake()
+
+    async def reorganise_l1(self, depth):
+        self._l1.reorganise(self._l1.head_number(self.now()) - depth + 1)
+
+    def resets_requested(self, owner):
+        return self._world.network.slots[f"{owner}/op-node"].component.resets_requested
+
+    def _create(self, name, process, disk):
+        network = self._world.network
+        platform = create_platform(network, process, [self.now() - self._world.clock.now])
+        owner, _, component = name.partition("/")
+        client = f"{owner}/client"
+        match component:
+            case "conductor":
+                settings = conductor.Settings(**self.conductor_settings(owner))
+                log = structlog.get_logger().bind(conductor=owner)
+                create_raft = partial(SimulatedRaftNode, network, process)
+                return disk.open(process, partial(CheckedConductor, settings, log, platform, create_raft))
+            case "builder":
+                return builder.Builder(builder.Settings(**self.builder_settings(owner)), NULL_LOGGER, platform)
+            case "client":
+                ports = {"rpc_port": PORTS["rpc"], "engine_port": PORTS["engine"]}
+                settings = fallback_el.Settings(name=owner, genesis_path=self.genesis_path, **ports)
+                return fallback_el.FallbackEl(settings, NULL_LOGGER, platform)
+            case "client-engine":
+                inner = f"{client}:{PORTS['engine']}", self.url(client)
+                return ExecutionClient(platform, PORTS["engine"], *inner, self.options.client, self.options.client_apis)
+            case "rollup-boost":
+                settings = BoostSettings(
+                    name=owner,
+                    engine_port=PORTS["rpc"],
+                    ws_port=PORTS["ws"],
+                    debug_port=PORTS["debug"],
+                    l2_url=self.url(client, "engine"),
+                    builder_url=self.url(f"{owner}/builder", "engine"),
+                    builder_ws_url=self.url(f"{owner}/builder", "ws"),
+                )
+                return UpstreamRollupBoost(settings, platform, hides_hashes=False)
+        others = [each for each in (*self.groups, VERIFIER) if each != owner]
+        peers = [(self.url(f"{each}/op-node"), self.url(f"{each}/client")) for each in others]
+        engine = self.url(client, "engine") if owner == VERIFIER else self.url(f"{owner}/rollup-boost")
+        conductor_url = None if owner == VERIFIER else self.url(f"{owner}/conductor")
+        return OpNode(platform, PORTS["rpc"], self.config, self._l1, engine, conductor_url, peers, self.options)

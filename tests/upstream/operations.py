@@ -1,0 +1,61 @@
+"""What an operator does to a stack: repeated kills, and the steps of docs/how-to/replace-op-conductor.md."""
+
+import asyncio
+import random
+import shutil
+
+from tests.upstream.stack import BLOCK_TIME_S
+
+
+async def kill_leaders(stack, component, count):
+    """Kill the leader's component at random moments of a block, and return the longest gap after each, in ms."""
+    moments = random.Random(component)
+    gaps_ms = []
+    for _ in range(count):
+        leader = await stack.wait_until_steady()
+        await asyncio.sleep(moments.uniform(0, BLOCK_TIME_S))
+        killed_at = stack.now()
+        await stack.kill(name := f"{leader}/{component}")
+        assert await stack.wait_until_steady([each for each in stack.groups if each != leader]) != leader
+        gaps_ms.append(round(1000 * stack.longest_gap_s(killed_at)))
+        await stack.start(name)
+    return gaps_ms
+
+
+async def stop_the_chain(stack):
+    """Follow steps 1 and 2 of the how-to, stop the conductors, and return the head."""
+    leader = await stack.leader()
+    for group in stack.groups:
+        await stack.call(f"{group}/conductor", "conductor_pause")
+    await stack.call(f"{leader}/op-node", "admin_stopSequencer")
+
+    async def agree():
+        heads = [await stack.head(group) for group in stack.groups]
+        return len({head["hash"] for head in heads}) == 1 and heads[0]
+
+    head = await stack.until(agree, "every op-node has the same head")
+    for group in stack.groups:
+        await stack.kill(f"{group}/conductor")
+        shutil.rmtree(stack.directory / group / "conductor")
+    return head
+
+
+async def bootstrap_op_conductor(stack, flags=""):
+    """Follow the steps of the way back from the start of op-conductor on."""
+    stack.op_conductor_flags = f"--paused {flags}"
+    first, *others = stack.groups
+    await asyncio.gather(*(stack.start(f"{group}/conductor") for group in stack.groups))
+    assert await stack.leader() == first
+    for group in others:
+        address = stack.address(f"{group}/conductor", "raft")
+        await stack.call(f"{first}/conductor", "conductor_addServerAsVoter", group, address, 0)
+
+    async def start():
+        await stack.call(f"{first}/op-node", "admin_startSequencer", (await stack.head(first))["hash"])
+        return True
+
+    await stack.until(start, "the sequencer starts")
+    await stack.wait_until_steady()
+    for group in stack.groups:
+        await stack.call(f"{group}/conductor", "conductor_resume")
+    stack.op_conductor_flags = flags

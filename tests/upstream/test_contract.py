@@ -1,0 +1,208 @@
+"""What the conductor relies on in upstream's programs. The doubles must behave as the real programs do."""
+
+import asyncio
+
+import pytest
+from msgspec.structs import replace
+
+from flashblocks.actors.conductor.op_node_repair import sibling_attributes
+from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
+from flashblocks.actors.links.jsonrpc.engine_client import EngineClient, EngineRejected
+from flashblocks.actors.links.jsonrpc.execution_peers import call_batch
+from flashblocks.execution.block.payloads import envelope_from_block
+from flashblocks.execution.primitives.header import Block
+from flashblocks.wire.hexadecimal import data, quantity, to_bytes, to_int
+from flashblocks.wire.jsonrpc import METHOD_NOT_FOUND
+from tests.upstream.doubles import forkchoice
+from tests.upstream.runner import on_stacks
+from tests.upstream.stack import L1_BLOCK_TIME_S, VERIFIER
+
+pytestmark = pytest.mark.extended
+
+OP_NODE = "a/op-node"
+BOOST = "a/rollup-boost"
+
+
+async def error_of(call):
+    with pytest.raises(RpcRejected) as rejected:
+        await call
+    return rejected.value
+
+
+async def wait_for_head(stack, owner, number):
+    async def is_reached():
+        return (await stack.head(owner))["number"] >= number
+
+    await stack.until(is_reached, f"{owner} has block {number}")
+
+
+async def stop_sequencer(stack):
+    await stack.call(OP_NODE, "admin_stopSequencer")
+    await wait_for_head(stack, VERIFIER, number := (await stack.head("a"))["number"])
+    return number
+
+
+async def read_block(stack, number):
+    return Block.from_rlp(to_bytes(await stack.call("a/client", "debug_getRawBlock", quantity(number))))
+
+
+async def health(stack):
+    return (await stack.client(BOOST).get("/healthz"))[0]
+
+
+async def client_head(stack, owner="a"):
+    return to_int((await stack.block(owner, "latest"))["number"])
+
+
+@on_stacks(groups="ab")
+async def test_op_node_refuses_to_start_or_stop_with_these_errors(stack):
+    leader = await stack.start_conductors()
+    (follower,) = set(stack.groups) - {leader}
+    other_hash = data(b"\1" * 32)
+    for group, method, params, text in [
+        (follower, "admin_startSequencer", [other_hash], "sequencer is not the leader"),
+        (follower, "admin_stopSequencer", [], "sequencer not running"),
+        (leader, "admin_startSequencer", [other_hash], "sequencer already running"),
+    ]:
+        assert text in (await error_of(stack.call(f"{group}/op-node", method, *params))).message
+    await stack.call(f"{follower}/op-node", "admin_overrideLeader")
+    error = await error_of(stack.call(f"{follower}/op-node", "admin_startSequencer", other_hash))
+    assert "block hash does not match" in error.message
+    assert (await error_of(stack.call(OP_NODE, "flashblocks_status"))).code == METHOD_NOT_FOUND
+    assert [await stack.call(f"{each}/op-node", "admin_conductorEnabled") for each in ("a", VERIFIER)] == [True, False]
+
+
+@on_stacks(groups="a")
+async def test_op_node_acts_on_a_start_only_at_its_next_event(stack):
+    async def has_built_after_start(wakes):
+        number = await stop_sequencer(stack)
+        await asyncio.sleep(2.7)  # the next block is overdue
+        await stack.call(OP_NODE, "admin_startSequencer", (await stack.head("a"))["hash"])
+        if wakes:
+            await stack.call(OP_NODE, "optimism_outputAtBlock", quantity(number))
+        await asyncio.sleep(0.7)
+        has_built = (await stack.head("a"))["number"] > number
+        await wait_for_head(stack, "a", number + 2)
+        return has_built
+
+    await stack.start_sequencer_without_conductor("a")
+    await wait_for_head(stack, "a", 2)
+    unwoken, woken = [sum([await has_built_after_start(wakes) for _ in range(5)]) for wakes in (False, True)]
+    assert unwoken < woken
+
+
+@on_stacks(groups="a")
+async def test_op_node_imports_a_posted_block_without_gossiping_it(stack):
+    await stack.start_sequencer_without_conductor("a")
+    await wait_for_head(stack, "a", 3)
+    number = await stop_sequencer(stack)
+    last = envelope_from_block(await read_block(stack, number))
+    engine = EngineClient(stack.client(BOOST))
+
+    async def build(parent_hash, attributes):
+        return await engine.get_payload(await engine.start_build(forkchoice(parent_hash), attributes))
+
+    sibling = await build(last.payload.parent_hash, sibling_attributes(last))
+    child = await build(
+        last.payload.block_hash, replace(sibling_attributes(last), timestamp=last.payload.timestamp + 2)
+    )
+    await stack.call(OP_NODE, "admin_postUnsafePayload", sibling.to_json())
+    await asyncio.sleep(1)
+    assert (await stack.head("a"))["hash"] == data(last.payload.block_hash), "a block at its height is dropped silently"
+    await stack.call(OP_NODE, "admin_postUnsafePayload", child.to_json())
+    await wait_for_head(stack, "a", number + 1)
+    await asyncio.sleep(2)
+    assert (await stack.head(VERIFIER))["number"] == number
+
+
+@on_stacks(groups="a")
+async def test_op_node_moves_back_after_an_l1_reorg_and_its_client_does_not(stack):
+    await stack.start_sequencer_without_conductor("a")
+
+    async def has_a_late_origin():
+        return (await stack.head("a"))["l1origin"]["number"] >= 6
+
+    async def has_moved_back():
+        head = await stack.head("a")
+        return 0 < head["number"] < number and head
+
+    await stack.until(has_a_late_origin, "several L1 origins have been used")
+    number = await stop_sequencer(stack)
+    await stack.reorganise_l1(7)
+    head = await stack.until(has_moved_back, "the op-node has moved back")
+    assert await client_head(stack) == number
+    orphan = envelope_from_block(await read_block(stack, head["number"] + 1))
+    await stack.call(OP_NODE, "admin_postUnsafePayload", orphan.to_json())
+    await wait_for_head(stack, "a", head["number"] + 1)
+
+
+@on_stacks(groups="a")
+async def test_client_moves_its_head_back_only_for_set_head_or_another_branch(stack):
+    await stack.start_sequencer_without_conductor("a")
+    await wait_for_head(stack, "a", 4)
+    number = await stop_sequencer(stack)
+    engine = EngineClient(stack.client("a/client", "engine"))
+    target = envelope_from_block(await read_block(stack, number - 1))
+    await engine.set_head(forkchoice(target.payload.block_hash))
+    payload_id = await engine.start_build(forkchoice(target.payload.parent_hash), sibling_attributes(target))
+    sibling = await engine.get_payload(payload_id)
+    assert await client_head(stack) == number
+    await engine.new_payload(sibling)
+    for each in (sibling, target):
+        await engine.set_head(forkchoice(each.payload.block_hash))
+        assert (await stack.block("a", "latest"))["hash"] == data(each.payload.block_hash)
+    await stack.call(BOOST, "debug_setHead", quantity(number - 2))
+    assert await client_head(stack) == number - 2
+
+    assert (await stack.head("a"))["number"] == number, "the op-node does not notice"
+    await stack.call(OP_NODE, "admin_resetDerivationPipeline")
+
+    async def has_followed():
+        return (await stack.head("a"))["number"] == number - 2
+
+    await stack.until(has_followed, "the op-node has reread the head", 10 * L1_BLOCK_TIME_S)
+
+
+@on_stacks(groups="a", client_apis=("eth",))
+async def test_rollup_boost_forwards_only_single_calls_to_the_clients_engine_port(stack):
+    assert await stack.call(BOOST, "eth_blockNumber") == "0x0"
+    with pytest.raises(RpcNoResponse):
+        await call_batch(stack.client(BOOST), [("eth_blockNumber", ())] * 2)
+    for method, params in [("debug_getRawBlock", ["0x0"]), ("engine_getPayloadBodiesByHashV1", [[]])]:
+        assert (await error_of(stack.call(BOOST, method, *params))).code == METHOD_NOT_FOUND
+
+
+@on_stacks(groups="a")
+async def test_rollup_boost_reports_an_invalid_payload_as_error_13(stack):
+    await stack.start_sequencer_without_conductor("a")
+    await wait_for_head(stack, "a", 2)
+    block = await read_block(stack, 2)
+    invalid = envelope_from_block(Block(replace(block.header, state_root=b"\1" * 32), block.transactions))
+    with pytest.raises(EngineRejected) as rejected:
+        await EngineClient(stack.client(BOOST)).new_payload(invalid)
+    assert (rejected.value.code, rejected.value.invalid) == (13, True)
+
+
+@on_stacks(groups="a")
+async def test_rollup_boost_health_and_payload_follow_the_mode_and_no_tx_pool(stack):
+    async def settle():
+        await wait_for_head(stack, "a", (await stack.head("a"))["number"] + 3)
+
+    async def is_sealed():
+        return await stack.call("a/client", "eth_getTransactionReceipt", tx_hash) is not None
+
+    await stack.start_sequencer_without_conductor("a")
+    await wait_for_head(stack, "a", 8)
+    await stack.set_execution_mode("dry_run")
+    assert await stack.client(BOOST, "debug").call("debug_getExecutionMode") == {"execution_mode": "dry_run"}
+    tx_hash = await stack.send_to_builders(0)
+    await settle()
+    assert (await health(stack), await is_sealed()) == (200, False)
+    await stack.set_execution_mode("enabled")
+    await stack.until(is_sealed, "the builder's transaction is sealed")
+    await stack.call(OP_NODE, "admin_setRecoverMode", True)
+    await settle()
+    assert await health(stack) == 206
+    await stack.set_execution_mode("disabled")
+    await settle()
+    assert await health(stack) == 200
