@@ -1,57 +1,51 @@
 """Compare failover under upstream op-conductor and under this project's conductor, on the same machine.
 
-    python benchmarks/failover_race.py [--op-node PATH] [--op-conductor PATH] [--kills 10] [OPTION OF `up` …]
+    python benchmarks/failover_race.py [--op-node PATH] [--op-conductor PATH] [--kills 10]
 
-Each run kills the leader's conductor in a cluster of three groups, with `flashblocks audit`. Only the conductor
-differs: op-conductor with default timeouts, op-conductor with shorter timeouts, and this project's. Results depend on
-the machine, so keep it otherwise idle.
+Each run kills the leader's conductor in the stack of `tests/upstream`, which also needs op-geth, rollup-boost and anvil
+on the PATH. Only the conductor differs: op-conductor with default timeouts, op-conductor with shorter timeouts, and
+this project's. Results depend on the machine, so keep it otherwise idle.
 """
 
 from __future__ import annotations
 
 import argparse
+import asyncio
 import json
-import shlex
 import shutil
-import subprocess
+import statistics
 import sys
 import tempfile
 from pathlib import Path
 
-from flashblocks.actors.cluster.endpoints import decode_endpoints
-from flashblocks.actors.cluster.run_directory import running_clusters
-from flashblocks.actors.external.programs import KNOWN_PROGRAMS
+sys.path.insert(0, str(Path(__file__).parents[1]))
+from tests.upstream.operations import bootstrap_op_conductor, kill_leaders
+from tests.upstream.real_stack import PROGRAMS, RealStack
+from tests.upstream.stack import Options
 
-NAME = "race"
-TUNED = " --raft.heartbeat-timeout=200ms --raft.lease-timeout=100ms"
+TUNED = "--raft.heartbeat-timeout=200ms --raft.lease-timeout=100ms"
 """One fifth of op-conductor's default timeouts, which is viable for hosts on the same network."""
-FLASHBLOCKS = (sys.executable, "-m", "flashblocks.cli.main")
+OP_CONDUCTOR_FLAGS = {"op-conductor": "", "tuned": TUNED, "ours": None}
 
 
-def measure(up_options: list[str], kills: int) -> dict[str, float]:
-    """Start a cluster, audit it while its leader is killed repeatedly, and return the figures."""
-    up = ["up", "--detach", "--no-page", "--groups=3", "--name", NAME, *up_options]
-    subprocess.run([*FLASHBLOCKS, *up], check=True, stdout=sys.stderr)
-    try:
-        endpoints = decode_endpoints(running_clusters()[NAME].endpoints.read_bytes())
-        assert endpoints.rpc is not None
-        with tempfile.TemporaryDirectory() as directory:
-            keys = Path(directory, "keys")
-            keys.write_text("\n".join(account.private_key for account in endpoints.accounts))
-            audit = ["audit", "--stream", endpoints.stream[0], "--rpc", endpoints.rpc.http, "--key-file", str(keys)]
-            fault = ["--fault", shlex.join([*FLASHBLOCKS, "leader", "kill", "--name", NAME]), f"--count={kills}"]
-            output = subprocess.run(
-                [*FLASHBLOCKS, *audit, *fault, "--json"], check=False, stdout=subprocess.PIPE
-            ).stdout
-    finally:
-        subprocess.run([*FLASHBLOCKS, "down", "--name", NAME], check=True, stdout=sys.stderr)
-    result = json.loads(output)
+async def measure(name: str, programs: dict[str, str], kills: int) -> dict[str, float]:
+    """Start a stack, kill its leader repeatedly, and return the figures."""
+    print(f"{name}: {kills} kills …", file=sys.stderr)
+    with tempfile.TemporaryDirectory() as directory:
+        stack = RealStack(Path(directory), Options(), programs)
+        async with stack.cleanup:
+            await stack.start_all()
+            flags = OP_CONDUCTOR_FLAGS[name]
+            await (stack.start_conductors() if flags is None else bootstrap_op_conductor(stack, flags))
+            gaps_ms = await kill_leaders(stack, "conductor", kills)
+            print(f"{name}: gaps of {gaps_ms} ms", file=sys.stderr)
+            count, broken = await stack.broken_preconfirmations()
     return {
-        "leaders killed": result["kills"],
-        "longest gap in the stream, p50, ms": result["gap_ms_p50"],
-        "longest gap in the stream, worst, ms": result["gap_ms_max"],
-        "preconfirmed transactions": result["preconfirmations"],
-        "of them lost, moved or reordered": len(result["broken_preconfirmations"]),
+        "leaders killed": len(gaps_ms),
+        "longest gap in the stream, p50, ms": statistics.median(gaps_ms),
+        "longest gap in the stream, worst, ms": max(gaps_ms),
+        "preconfirmed transactions": count,
+        "of them lost, moved or reordered": len(broken),
     }
 
 
@@ -61,15 +55,13 @@ def main() -> None:
     parser.add_argument("--op-conductor", default="op-conductor", help="path to op-conductor (default: %(default)s)")
     parser.add_argument("--kills", type=int, default=10, help="leader kills per conductor (default: %(default)s)")
     parser.add_argument("--json", action="store_true", help="print the results as JSON")
-    options, up_options = parser.parse_known_args()
-    for program in (options.op_node, options.op_conductor):
+    options = parser.parse_args()
+    programs = {each: each for each in PROGRAMS} | {"op-node": options.op_node, "op-conductor": options.op_conductor}
+    for program in programs.values():
         if shutil.which(program) is None:
             print(f"skipped: {program} not found")
             return
-    tuned = KNOWN_PROGRAMS["conductor"]["op-conductor"].command.replace("{program}", options.op_conductor) + TUNED
-    conductors = {"op-conductor": ["--conductor", options.op_conductor], "tuned": ["--conductor", tuned], "ours": []}
-    shared = ["--op-node", options.op_node, *up_options]
-    table = {name: measure([*shared, *conductor], options.kills) for name, conductor in conductors.items()}
+    table = {name: asyncio.run(measure(name, programs, options.kills)) for name in OP_CONDUCTOR_FLAGS}
     if options.json:
         print(json.dumps(table, indent=2))
         return
