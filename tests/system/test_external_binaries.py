@@ -21,7 +21,7 @@ def test_mixed_fleet_loses_no_preconfirmation_on_failover(tmp_path: Path) -> Non
     if op_node is None or geth is None:
         pytest.skip("no op-node and op-geth on the PATH")
     fleet = tmp_path / "fleet"
-    fleet.write_text(f"--groups 3 --no-page\n--op-node 0,1={op_node}\n--fallback-el 1,2={geth}\n")
+    fleet.write_text(f"--groups 3 --no-page --upgrade karst@+24h\n--op-node 0,1={op_node}\n--fallback-el 1,2={geth}\n")
     root = Path(f"/tmp/fb-mixed-{os.getpid()}")  # a short path, because Ray's socket paths are limited to 107 bytes
     root.mkdir(mode=0o700)
     try:
