@@ -36,6 +36,8 @@ FILLED_IN = {
 }
 """Replacements for the placeholders in the examples of 0.2.0."""
 
+NOT_RUN = ("sudo ", "flashblocks run conductor")  # tests/upstream runs the conductor without its newer options too
+
 PREPARATIONS = today.PREPARATIONS | {
     ("developers.md", "async def listen():"): today.start_cluster,
     ("developers.md", 'flashblocks up --fork "$RPC_URL"'): today.serve_live_chain,
@@ -59,7 +61,7 @@ PREPARATIONS = today.PREPARATIONS | {
 
 
 def runnable(page: Path) -> list[Example]:
-    return [each for each in examples(page) if not today.is_exempt(each) and not each.key.startswith("sudo ")]
+    return [each for each in examples(page) if not today.is_exempt(each) and not each.key.startswith(NOT_RUN)]
 
 
 def fill_in(example: Example) -> Example:
