@@ -6,7 +6,6 @@ import asyncio
 import itertools
 import time
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 
 import msgspec
 
@@ -471,10 +470,13 @@ class ControlLoop:
         state = self._state_selector.replicated_state
         for number in range(request.number - 1, -1, -1):
             committed_hash = state.hash_at(number)
-            local_hash = None
-            with suppress(RpcNoResponse, WireError):
+            if committed_hash is None:
+                break
+            try:
                 local_hash = await self._op_node_repair.execution_hash_at(number)
-            if committed_hash is None or local_hash is None:
+            except (RpcNoResponse, WireError):
+                break
+            if local_hash is None:
                 break
             if committed_hash == local_hash:
                 if not await self.may_follow_reorg(number, committed_hash):
@@ -523,7 +525,7 @@ class ControlLoop:
             self.dispatch(RollupBoostHealthEvent(frame.status, no_flashblocks=frame.stream_idle))
 
     async def _query_rollup_boost(self, request: QueryRollupBoostAction) -> None:
-        if self._rollup_boost.is_upstream:
+        if self._rollup_boost.is_upstream and self._rollup_boost.debug is not None:
             self.tasks.spawn(self._query_execution_mode(), "query execution mode")
         self.dispatch(await self._rollup_boost.health(request))
 

@@ -55,9 +55,10 @@ class OpNodeRepair:
     async def backfill(self, below_number: int) -> None:
         """Push every block that the op-node lacks below `below_number`, as far as the other groups have them."""
         status = await self._op_node.status()
+        head = None if status is None else status.head_number
         if status is not None and await self._needs_reset(status) and await self._op_node.reset():
             self._reset_from_hash = status.head_hash
-        head = await self._head_number()
+            head = await self._head_number()
         self._log.warning("op-node stalled; backfilling blocks", block=head, below=below_number)
         while head is not None and head + 1 < below_number:
             last = min(below_number - 1, head + BACKFILL_BATCH_BLOCKS)

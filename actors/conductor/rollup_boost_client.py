@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from http import HTTPStatus
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.server import OWN_HEALTH_PATH
 from flashblocks.conductor.actions import QueryRollupBoostAction
 from flashblocks.conductor.events import RollupBoostHealthEvent
+from flashblocks.conductor.health import ROLLUP_BOOST_UNAVAILABLE
 from flashblocks.tracing.logs import Logger
 from flashblocks.wire.hexadecimal import WireError, to_int, to_object
 
@@ -37,7 +37,7 @@ class RollupBoostClient:
         except RpcNoResponse as error:
             self._log.debug("rollup-boost health query failed", error=str(error))
             return RollupBoostHealthEvent(None, request)
-        may_be_stale = self.is_upstream and status == HTTPStatus.SERVICE_UNAVAILABLE
+        may_be_stale = self.is_upstream and status == ROLLUP_BOOST_UNAVAILABLE
         head_number = await self.engine_head_number() if may_be_stale else None
         return RollupBoostHealthEvent(status, request, engine_head_number=head_number)
 

@@ -22,6 +22,7 @@ from flashblocks.wire.engine import Envelope, ForkchoiceState
 from flashblocks.wire.hexadecimal import data, quantity, to_bytes, to_int
 from flashblocks.wire.jsonrpc import METHOD_NOT_FOUND, SERVER_ERROR, RpcError
 from flashblocks.wire.keccak import keccak256
+from tests.upstream.stack import RPC_ERRORS
 
 ZERO_HASH = bytes(32)
 ZERO_REFERENCE = {"hash": data(ZERO_HASH), "number": 0, "timestamp": 0}
@@ -31,7 +32,6 @@ SYNCING_BACKOFF_S = 30.0
 GOSSIP_AGE_S_MAX = 60.0
 LOOP_S = 0.01
 IMPORT_S = 0.02
-RPC_ERRORS = (RpcRejected, RpcNoResponse)
 ENGINE_ERRORS = (EngineRejected, EngineNoResponse)
 
 

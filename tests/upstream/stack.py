@@ -209,6 +209,12 @@ class Stack:
         groups = groups or self.groups
         return await self.until(is_steady, "the chain is on time and the groups are healthy")
 
+    async def wait_for_head(self, owner, number):
+        async def is_reached():
+            return (await self.head(owner))["number"] >= number
+
+        await self.until(is_reached, f"{owner} has block {number}")
+
     async def wait_for_open_block(self, leader):
         """Wait until the leader is in the middle of a block with users' transactions, and return its number."""
 

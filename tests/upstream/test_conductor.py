@@ -137,11 +137,8 @@ async def test_rewind_that_the_clients_cannot_perform_is_refused(stack):
 
 @on_stacks(groups="a")
 async def test_blocks_built_under_an_override_are_read_through_rollup_boost(stack):
-    async def has_built():
-        return (await stack.head("a"))["number"] >= 3
-
     await stack.start_sequencer_without_conductor("a")
-    await stack.until(has_built, "three blocks are built")
+    await stack.wait_for_head("a", 3)
     built = await stack.block("a", 3)
     await stack.kill("a/op-node")
     await stack.start("a/op-node")
@@ -184,11 +181,7 @@ async def test_verifier_gets_the_block_that_a_conductor_sealed(stack):
     number = await stack.wait_for_open_block(leader)
     await stack.kill(f"{leader}/conductor")
     killed_at = stack.now()
-
-    async def has_block():
-        return (await stack.head(VERIFIER))["number"] >= number
-
-    await stack.until(has_block, "the verifier has the block")
+    await stack.wait_for_head(VERIFIER, number)
     print(f"the verifier had the block {stack.now() - killed_at:.1f} s after the kill")
     await stack.start(f"{leader}/conductor")
     await stack.assert_nothing_lost()

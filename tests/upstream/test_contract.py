@@ -29,16 +29,9 @@ async def error_of(call):
     return rejected.value
 
 
-async def wait_for_head(stack, owner, number):
-    async def is_reached():
-        return (await stack.head(owner))["number"] >= number
-
-    await stack.until(is_reached, f"{owner} has block {number}")
-
-
 async def stop_sequencer(stack):
     await stack.call(OP_NODE, "admin_stopSequencer")
-    await wait_for_head(stack, VERIFIER, number := (await stack.head("a"))["number"])
+    await stack.wait_for_head(VERIFIER, number := (await stack.head("a"))["number"])
     return number
 
 
@@ -50,8 +43,8 @@ async def health(stack):
     return (await stack.client(BOOST).get("/healthz"))[0]
 
 
-async def client_head(stack, owner="a"):
-    return to_int((await stack.block(owner, "latest"))["number"])
+async def client_head(stack):
+    return to_int((await stack.block("a", "latest"))["number"])
 
 
 @on_stacks(groups="ab")
@@ -82,11 +75,11 @@ async def test_op_node_acts_on_a_start_only_at_its_next_event(stack):
             await stack.call(OP_NODE, "optimism_outputAtBlock", quantity(number))
         await asyncio.sleep(0.7)
         has_built = (await stack.head("a"))["number"] > number
-        await wait_for_head(stack, "a", number + 2)
+        await stack.wait_for_head("a", number + 2)
         return has_built
 
     await stack.start_sequencer_without_conductor("a")
-    await wait_for_head(stack, "a", 2)
+    await stack.wait_for_head("a", 2)
     unwoken, woken = [sum([await has_built_after_start(wakes) for _ in range(5)]) for wakes in (False, True)]
     assert unwoken < woken
 
@@ -94,7 +87,7 @@ async def test_op_node_acts_on_a_start_only_at_its_next_event(stack):
 @on_stacks(groups="a")
 async def test_op_node_imports_a_posted_block_without_gossiping_it(stack):
     await stack.start_sequencer_without_conductor("a")
-    await wait_for_head(stack, "a", 3)
+    await stack.wait_for_head("a", 3)
     number = await stop_sequencer(stack)
     last = envelope_from_block(await read_block(stack, number))
     engine = EngineClient(stack.client(BOOST))
@@ -110,7 +103,7 @@ async def test_op_node_imports_a_posted_block_without_gossiping_it(stack):
     await asyncio.sleep(1)
     assert (await stack.head("a"))["hash"] == data(last.payload.block_hash), "a block at its height is dropped silently"
     await stack.call(OP_NODE, "admin_postUnsafePayload", child.to_json())
-    await wait_for_head(stack, "a", number + 1)
+    await stack.wait_for_head("a", number + 1)
     await asyncio.sleep(2)
     assert (await stack.head(VERIFIER))["number"] == number
 
@@ -133,13 +126,13 @@ async def test_op_node_moves_back_after_an_l1_reorg_and_its_client_does_not(stac
     assert await client_head(stack) == number
     orphan = envelope_from_block(await read_block(stack, head["number"] + 1))
     await stack.call(OP_NODE, "admin_postUnsafePayload", orphan.to_json())
-    await wait_for_head(stack, "a", head["number"] + 1)
+    await stack.wait_for_head("a", head["number"] + 1)
 
 
 @on_stacks(groups="a")
 async def test_client_moves_its_head_back_only_for_set_head_or_another_branch(stack):
     await stack.start_sequencer_without_conductor("a")
-    await wait_for_head(stack, "a", 4)
+    await stack.wait_for_head("a", 4)
     number = await stop_sequencer(stack)
     engine = EngineClient(stack.client("a/client", "engine"))
     target = envelope_from_block(await read_block(stack, number - 1))
@@ -175,7 +168,7 @@ async def test_rollup_boost_forwards_only_single_calls_to_the_clients_engine_por
 @on_stacks(groups="a")
 async def test_rollup_boost_reports_an_invalid_payload_as_error_13(stack):
     await stack.start_sequencer_without_conductor("a")
-    await wait_for_head(stack, "a", 2)
+    await stack.wait_for_head("a", 2)
     block = await read_block(stack, 2)
     invalid = envelope_from_block(Block(replace(block.header, state_root=b"\1" * 32), block.transactions))
     with pytest.raises(EngineRejected) as rejected:
@@ -186,13 +179,13 @@ async def test_rollup_boost_reports_an_invalid_payload_as_error_13(stack):
 @on_stacks(groups="a")
 async def test_rollup_boost_health_and_payload_follow_the_mode_and_no_tx_pool(stack):
     async def settle():
-        await wait_for_head(stack, "a", (await stack.head("a"))["number"] + 3)
+        await stack.wait_for_head("a", (await stack.head("a"))["number"] + 3)
 
     async def is_sealed():
         return await stack.call("a/client", "eth_getTransactionReceipt", tx_hash) is not None
 
     await stack.start_sequencer_without_conductor("a")
-    await wait_for_head(stack, "a", 8)
+    await stack.wait_for_head("a", 8)
     await stack.set_execution_mode("dry_run")
     assert await stack.client(BOOST, "debug").call("debug_getExecutionMode") == {"execution_mode": "dry_run"}
     tx_hash = await stack.send_to_builders(0)
