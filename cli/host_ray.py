@@ -32,6 +32,7 @@ from flashblocks.actors.hosts.ray_options import (
 )
 from flashblocks.actors.hosts.ray_watchdog import WatchdogConfig, WatchdogFiles, launch, run_in_foreground
 from flashblocks.cli.output import CommandError, print_json, print_line, print_notice
+from flashblocks.tracing.cluster_variables import check_variables
 from flashblocks.wire.durable import make_directory
 
 STARTED_S_MAX = 150.0  # three attempts by the watchdog on a busy machine; Ray times out after 30 s
@@ -156,6 +157,7 @@ def _start(options: argparse.Namespace) -> int:
         raise CommandError(remedy)
     if not token_path().is_file():
         raise CommandError(f"no Ray token at {token_path()}; create it on one host with: flashblocks ray token")
+    check_variables()
     files = WatchdogFiles(wanted.address)
     if options.restart:
         _stop_watchdog(files)

@@ -48,6 +48,7 @@ from flashblocks.cli.start_progress import progress_events
 from flashblocks.cli.summary import format_summary
 from flashblocks.cli.unfinished import describe_unfinished, find_unfinished
 from flashblocks.execution.block.genesis_files import UPGRADES
+from flashblocks.tracing.cluster_variables import check_variables
 from flashblocks.wire.forwarded_for import is_loopback
 from flashblocks.wire.genesis_outline import is_large_file
 
@@ -378,6 +379,7 @@ def run(options: argparse.Namespace) -> int:
         wanted = _with_overrides(wanted, options.set)
     if options.otlp is not None:
         os.environ[OTLP_VARIABLE] = options.otlp  # every actor's process inherits it
+    check_variables()
     resumed = options.data_dir is not None and (options.data_dir / CHAIN_FILE).exists()
     # The stores of external execution clients do not show whether they hold a block.
     can_undo = not resumed and options.address is None and not (options.builder and options.fallback_el)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Mapping
 from urllib.parse import urlsplit
 
@@ -19,3 +20,11 @@ def cluster_variables(variables: Mapping[str, str], cluster: str, otlp_url: str 
         if exempt != "*":  # the exporter would otherwise send even to loopback through HTTP_PROXY
             added["no_proxy"] = ",".join(filter(None, (exempt, urlsplit(otlp_url).hostname)))
     return added
+
+
+def check_variables() -> None:
+    """Call `remove_unusable_variables`, which imports the SDK, if the environment has an OTEL_* variable."""
+    if any(name.startswith("OTEL_") for name in os.environ):
+        from flashblocks.tracing.tracer import remove_unusable_variables
+
+        remove_unusable_variables()

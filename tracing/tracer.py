@@ -6,8 +6,10 @@ Spans go to a rotating OTLP JSON file under the data directory, and to a collect
 
 from __future__ import annotations
 
+import importlib
 import os
 import socket
+import tempfile
 import threading
 import time
 from collections.abc import Mapping, Sequence
@@ -31,6 +33,7 @@ from flashblocks.tracing.exporter_config import (
     read_sample_ratio,
 )
 from flashblocks.tracing.span_record import Attribute, Exporter, ExporterAdapter, SpanRecord
+from flashblocks.tracing.unusable_variables import ignoring_unusable_variables
 
 CLOSE_S_MAX = 1.0
 SLOW_S = 1.0
@@ -251,14 +254,22 @@ def create_tracer(
     """
     variables = os.environ if environment is None else environment
     path = None if data_dir is None else data_dir / "traces" / f"{component}-{group}.jsonl"
-    return Tracer(
-        component,
-        group,
-        *create_exporters(path, variables),
-        sample_ratio=read_sample_ratio(variables),
-        batching=read_batch_config(variables),
-        namespace=variables.get("OTEL_SERVICE_NAME", ""),
-    )
+    sample_ratio = read_sample_ratio(variables)
+    batching = read_batch_config(variables)
+    namespace = variables.get("OTEL_SERVICE_NAME", "")
+
+    def create() -> Tracer:
+        exporters = create_exporters(path, variables)
+        return Tracer(component, group, *exporters, sample_ratio=sample_ratio, batching=batching, namespace=namespace)
+
+    return ignoring_unusable_variables(create)
+
+
+def remove_unusable_variables() -> None:
+    """Warn of the invalid OTEL_* variables, and remove those that would stop a child process, such as one of Ray."""
+    ignoring_unusable_variables(lambda: importlib.import_module("opentelemetry.propagate"))
+    with tempfile.TemporaryDirectory() as directory:
+        create_tracer("none", "none", Path(directory)).close()
 
 
 def component_tracer(component: str, name: str, data_dir: str) -> Tracer:
