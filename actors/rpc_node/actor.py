@@ -44,7 +44,7 @@ from flashblocks.actors.rpc_node.dev.view import DevChainView
 from flashblocks.actors.rpc_node.follower import PreconfFollower
 from flashblocks.actors.rpc_node.keys import RpcKeys, unlocked_accounts
 from flashblocks.actors.rpc_node.local_chain import LocalChain
-from flashblocks.actors.rpc_node.public import PUBLIC_PATH, PublicEndpoint
+from flashblocks.actors.rpc_node.public import PUBLIC_PATH, PublicEndpoint, reject_misplaced_faults
 from flashblocks.actors.rpc_node.sender import RpcSender
 from flashblocks.actors.rpc_node.settings import Settings
 from flashblocks.actors.rpc_node.simulate import RpcSimulation
@@ -200,6 +200,7 @@ class RpcNode:
             log=log,
             session_methods=self._subscriber.session_methods(),
             filters={PUBLIC_PATH: public.open},
+            check_query=reject_misplaced_faults,
             probes=self._probes,
             registry=self._registry,
             cors_origins=settings.cors_origins,

@@ -15,7 +15,14 @@ from flashblocks.actors.links.jsonrpc.caller import CALLER, Caller
 from flashblocks.actors.links.jsonrpc.operator_methods import Operators
 from flashblocks.execution.chain.chain import Chain
 from flashblocks.network_faults.rpc import PROXYD_ERRORS, RPC_FAULTS, Call, Heights, RpcFaults
-from flashblocks.network_faults.selection import HEADER, InvalidSelection, Selection, parse_selection
+from flashblocks.network_faults.selection import (
+    HEADER,
+    PARAMETERS,
+    InvalidSelection,
+    Selection,
+    names_faults,
+    parse_url_selection,
+)
 from flashblocks.wire.hexadecimal import WireError
 from flashblocks.wire.jsonrpc import (
     INVALID_PARAMS,
@@ -27,7 +34,6 @@ from flashblocks.wire.jsonrpc import (
 )
 
 PUBLIC_PATH: Final = "/public"
-PARAMETERS: Final = ("faults", "rate", "seed", "client")
 CLIENTS_MAX: Final = 256
 CLIENT_NAME_CHARACTERS_MAX: Final = 64
 CLIENT_IDLE_S_MAX: Final = 60.0
@@ -131,13 +137,19 @@ async def _serve_public_method(forward: Forward, method: str, params: list[Any])
     return await forward(method, params)
 
 
+def reject_misplaced_faults(request: web.Request) -> None:
+    """Raise HTTP 400 for a request that asks for faults at a path that would serve it without them."""
+    if request.path != PUBLIC_PATH and any(names_faults(*pair, RPC_FAULTS) for pair in request.query.items()):
+        raise _http_error(web.HTTPBadRequest, f"faults are available only at {PUBLIC_PATH}")
+
+
 def _parse_query(query: Mapping[str, str]) -> Selection | None:
     try:
         if set(query) - set(PARAMETERS) or len(set(query)) < len(query):
             raise InvalidSelection(f"the parameters of {PUBLIC_PATH} are {', '.join(PARAMETERS)}, each at most once")
         if len(query.get("client", "")) > CLIENT_NAME_CHARACTERS_MAX:
             raise InvalidSelection(f"client must have at most {CLIENT_NAME_CHARACTERS_MAX} characters")
-        return parse_selection(query, RPC_FAULTS)
+        return parse_url_selection(list(query.items()), RPC_FAULTS)
     except InvalidSelection as error:
         raise _http_error(web.HTTPBadRequest, str(error)) from None
 

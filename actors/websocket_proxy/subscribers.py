@@ -33,7 +33,7 @@ from flashblocks.actors.links.websocket.connections import (
 )
 from flashblocks.actors.links.websocket.frame_server import reject_incompatible
 from flashblocks.actors.links.websocket.stream_server import StreamServer
-from flashblocks.network_faults.selection import InvalidSelection, parse_selection
+from flashblocks.network_faults.selection import InvalidSelection, parse_url_selection
 from flashblocks.network_faults.stream import RESET, STREAM_FAULTS, StreamFaults
 from flashblocks.tracing.context import frame_traceparent
 from flashblocks.websocket_proxy.events import FlashblockEvent
@@ -373,7 +373,7 @@ class SubscriberServer:
 
     def _select_faults(self, connection: ProxyConnection, request: Request, query: Query) -> Rejection | None:
         try:
-            selection = parse_selection(query.parameters, STREAM_FAULTS) if "faults" in query.parameters else None
+            selection = parse_url_selection(query.pairs, STREAM_FAULTS)
         except InvalidSelection as error:
             return Rejection(400, str(error))
         if selection is None:

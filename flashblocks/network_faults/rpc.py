@@ -113,24 +113,34 @@ class RpcFaults:
 
     def __init__(self, selection: Selection) -> None:
         self._selection = selection
-        self._receipts: dict[str, _Preconfirmation] = {}
-        self._dropped: dict[bytes, None] = {}
-        self._first_id: object = None
-        self._last_id: object = None
+        self._first_id: int | None = None
+        self._last_id = 0
         self._restart()
 
     def _restart(self) -> None:
         self._draws = Draws(self._selection)
+        self._receipts: dict[str, _Preconfirmation] = {}
+        self._dropped: dict[bytes, None] = {}
         self._pinned: dict[str, tuple[float, Heights]] = {}  # by fault: when its period began, and the heights then
         self._receipt_number = 0
         self._announced: int | None = None  # the last height that the client was told, unless that one lagged
+        self._has_served = False
 
     def on_request_id(self, identifier: object) -> None:
-        """Start the draws again if the ids do: over HTTP, that is the only sign that a program has been run again."""
+        """Start again if the ids do: over HTTP, that is the only sign that a program has been run again.
+
+        A short step back after nothing but refusals is taken for a retry, which must not meet the same refusals again.
+        """
+        if not isinstance(identifier, int):
+            return
         first, last = self._first_id, self._last_id
-        if isinstance(first, int) and isinstance(last, int) and identifier == first <= last - RESTART_AFTER_CALLS:
+        if first is None:
+            self._first_id = identifier
+        elif identifier < first or (
+            first == identifier < last and (self._has_served or last - first >= RESTART_AFTER_CALLS)
+        ):
             self._restart()
-        self._first_id = identifier if first is None else first
+            self._first_id = identifier
         self._last_id = identifier
 
     def before(self, call: Call, now: float) -> None:
@@ -138,6 +148,7 @@ class RpcFaults:
         for fault in (RATE_LIMIT, UNAVAILABLE):
             if self._draws.occurs(fault):
                 raise call.failure(fault)
+        self._has_served = True
         if call.method in (SEND, SEND_SYNC):
             self._drop_send(call)
             return

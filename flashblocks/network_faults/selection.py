@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
+from difflib import get_close_matches
 from hashlib import sha256
 from typing import Final
 
@@ -14,6 +15,8 @@ ALL: Final = "all"
 RATE_DEFAULT: Final = 0.2
 SEED_DIGITS_MAX: Final = 20
 QUOTED_CHARACTERS_MAX: Final = 40
+PARAMETERS: Final = ("faults", "rate", "seed", "client")
+SIMILARITY_MIN: Final = 0.7
 
 
 class InvalidSelection(ValueError):
@@ -46,6 +49,35 @@ def parse_selection(parameters: Mapping[str, str], known: Sequence[str]) -> Sele
     if not (seed.isascii() and seed.isdigit() and len(seed) <= SEED_DIGITS_MAX):
         raise InvalidSelection(f"seed must be a whole number of at most {SEED_DIGITS_MAX} digits")
     return Selection(tuple(name for name in known if ALL in names or name in names), rate, int(seed)) if names else None
+
+
+def parse_url_selection(pairs: Sequence[tuple[str, str]], known: Sequence[str]) -> Selection | None:
+    """Like `parse_selection`, for a URL's query. Also reject what would otherwise be served with other faults or none.
+
+    A parameter that does not resemble those of the faults is ignored, because it may be meant for a reverse proxy.
+    """
+    parameters = dict(pairs)
+    counts = Counter(name for name, _ in pairs)
+    for name, value in parameters.items():
+        if name in PARAMETERS:
+            if counts[name] > 1:
+                raise InvalidSelection(f"{name} may be given only once")
+        elif meant := "faults" if names_faults(name, value, known) else "faults" in parameters and _similar(name):
+            raise InvalidSelection(f"unknown parameter {name[:QUOTED_CHARACTERS_MAX]!r}; did you mean {meant}?")
+    selection = parse_selection(parameters, known)
+    if selection is None and parameters.keys() & {"faults", "rate", "seed"}:
+        raise InvalidSelection(f"faults must name at least one of {', '.join(known)}, {ALL}")
+    return selection
+
+
+def names_faults(name: str, value: str, known: Sequence[str]) -> bool:
+    """Return whether a URL's parameter is `faults`, or is meant to be, judging by its name or its value."""
+    return (name[:1] in ("f", "F") and _similar(name) == "faults") or set((value or name).split(",")) <= set(known)
+
+
+def _similar(name: str) -> str:
+    found = get_close_matches(name[:QUOTED_CHARACTERS_MAX].lower(), PARAMETERS, n=1, cutoff=SIMILARITY_MIN)
+    return found[0] if found else ""
 
 
 class Draws:

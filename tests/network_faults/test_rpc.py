@@ -144,6 +144,40 @@ def test_program_that_is_run_again_gets_the_same_faults():
     assert len(set(run([0] * 30))) == 2, "a program that uses one id for every call still gets a mixture"
 
 
+def refusals(client, ids):
+    found = []
+    for each in ids:
+        client.faults.on_request_id(each)
+        try:
+            client.call("eth_chainId")
+            found.append(False)
+        except RpcError:
+            found.append(True)
+    return found
+
+
+@pytest.mark.parametrize(("earlier", "ids"), [([], range(3)), ([], range(1, 4)), ([1], range(10)), (["a"], range(10))])
+def test_short_program_and_one_after_a_single_call_get_the_same_faults_again(earlier, ids):
+    client = Client("rate-limit", rate=0.5)
+    expected = refusals(Client("rate-limit", rate=0.5), ids)
+    refusals(client, earlier)
+    runs = [refusals(client, ids) for _ in range(4)]
+    assert runs[1:] == [expected] * 3
+    assert runs[0] == expected or earlier == ["a"]
+
+
+def test_concurrent_retries_are_not_refused_for_ever():
+    assert False in refusals(Client("rate-limit", rate=0.95), [0, 1] * 100)
+
+
+def test_send_is_dropped_again_in_a_rerun():
+    client = Client("dropped-send")
+    for _ in range(3):
+        refusals(client, range(2))
+        client.call(SEND, "0x01")
+    assert ["0x01"] not in client.forwarded
+
+
 def test_memory_of_transactions_is_bounded(monkeypatch):
     monkeypatch.setattr(rpc, "TRANSACTIONS_MAX", 2)
     client = Client("dropped-send")

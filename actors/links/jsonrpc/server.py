@@ -133,6 +133,7 @@ class RpcServer:
         posts: Handlers for binary POSTs, by path.
         links: WebSocket endpoints, by path.
         filters: Further paths that serve the methods, each with the function that creates a request's filter.
+        check_query: Called with each request whose URL has a query; raises an HTTP error to reject it.
         home: Handler for a browser's GET /. Same-origin browser requests are allowed only if it is set.
         exposed_registry: The registry served at /metrics; defaults to `registry`.
         concurrent_methods: Methods whose adjacent calls in a batch run concurrently; other calls run in sequence.
@@ -155,6 +156,7 @@ class RpcServer:
         posts: Mapping[str, Post] | None = None,
         links: Mapping[str, WebSocketEndpoint] | None = None,
         filters: Mapping[str, Callable[[web.Request], CallFilter]] | None = None,
+        check_query: Callable[[web.Request], None] = lambda request: None,
         home: Callable[[web.Request], Awaitable[web.StreamResponse]] | None = None,
         probes: Callable[[], Probes] = Probes,
         registry: CollectorRegistry | None = None,
@@ -190,6 +192,7 @@ class RpcServer:
         )
         self._name = name
         self._home = home
+        self._check_query = check_query
         self._open_methods = open_methods
         self._app = web.Application(
             client_max_size=limits.request_size_bytes_max, middlewares=[self._access_middleware]
@@ -578,6 +581,8 @@ class RpcServer:
         CALLER.set(caller_from_request(request.remote or "", request.transport, headers, forwarded_lines))
         if self._origins and request.method == "OPTIONS":
             return web.Response(status=204)
+        if request.query_string:
+            self._check_query(request)
         host = headers.get("Host", "")
         allowed = self._origins | same_origin(host) if self._home is not None else self._origins
         rejection = check_origin_and_host(headers.get("Origin"), host, allowed, self.host)

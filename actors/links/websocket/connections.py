@@ -79,6 +79,7 @@ class Query(NamedTuple):
     start: tuple[int, int] | None
     parameters: Mapping[str, str]
     rewind_epoch: int | None = None
+    pairs: tuple[tuple[str, str], ...] = ()  # like `parameters`, but with repeated names
 
 
 class BadQuery(ValueError):
@@ -91,9 +92,10 @@ def parse_query(target: str) -> Query:
         parts = urlsplit(_without_surrogates(target))
     except ValueError as error:
         raise BadQuery(f"request target: {error}") from None
-    parameters = dict(parse_qsl(parts.query, keep_blank_values=True))
+    pairs = tuple(parse_qsl(parts.query, keep_blank_values=True))
+    parameters = dict(pairs)
     start = parse_start(parameters.get("from"))
-    return Query(parts.path, start, parameters, _parse_rewind_epoch(parameters.get("rewind_epoch")))
+    return Query(parts.path, start, parameters, _parse_rewind_epoch(parameters.get("rewind_epoch")), pairs)
 
 
 def _parse_rewind_epoch(text: str | None) -> int | None:

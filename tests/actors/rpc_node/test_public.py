@@ -107,6 +107,12 @@ async def test_wrong_url_is_rejected_with_the_reason(session, query, text):
     assert status == 400 and text in body["error"]["message"]
 
 
+@pytest.mark.parametrize("path", ["/public?faults=&rate=1", "/public?rate=1&seed=1", "/?faults=all", "/ws?fault=all"])
+async def test_url_that_would_get_no_faults_is_rejected(session, path):
+    assert (await post(session, path, request("eth_chainId")))[0] == 400
+    assert (await post(session, "/?token=abc&rate=1", request("eth_chainId")))[0] == 200
+
+
 @pytest.mark.parametrize("params", [(), (None,), (7, 7, 7), ({"toBlock": []},), ("pending", "pending", "pending")])
 async def test_malformed_calls_get_the_errors_of_a_good_day(session, params):
     path = "/public?faults=stale-state,lagging-node,stalled-safe,dropped-send&rate=1"

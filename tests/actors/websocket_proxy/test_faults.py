@@ -54,3 +54,19 @@ async def test_unknown_and_forbidden_faults_are_rejected(faults, settings, heade
         with pytest.raises(InvalidStatus) as rejected:
             await connect(f"{cluster.url}?faults={faults}", additional_headers=headers)
         assert rejected.value.response.status_code == status
+
+
+async def test_mistyped_parameters_are_rejected_and_unrelated_ones_are_not():
+    mistakes = ("fault=gaps", "Faults=all", "failures=gaps,reset", "gaps", "faults=", "rate=1", "faults=gaps&rte=1")
+    unrelated = (
+        "token=abc",
+        "date=1&default=all",
+        "faults=gaps&token=abc&client=a&announce=true&format=text&match=all",
+    )
+    async with ProxyHarness() as cluster:
+        for query in (*mistakes, "faults=gaps&faults=reset", "faults=gaps&Seed=1"):
+            with pytest.raises(InvalidStatus, match="400"):
+                await connect(f"{cluster.url}?{query}")
+        for query in unrelated:
+            async with connect(f"{cluster.url}?{query}") as client:
+                assert client.response.status_code == 101
