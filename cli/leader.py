@@ -47,6 +47,7 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
 def run(options: argparse.Namespace) -> int:
     """Run the chosen subcommand and print the resulting leader."""
     from flashblocks.actors.cluster.client import ClusterError
+    from flashblocks.actors.operations.transfer import transfer
 
     directory = find_cluster(options.name)
     load_endpoints(directory)  # refreshes a multi-host cluster's file, and fails if the cluster is still starting
@@ -54,7 +55,7 @@ def run(options: argparse.Namespace) -> int:
         if options.verb == "show":
             return _print_leader(_run_on(directory, _show), options.json, "leads")
         if options.verb == "transfer":
-            return _print_leader(_run_on(directory, partial(_transfer, wanted=options.to)), options.json, "leads now")
+            return _print_leader(_run_on(directory, partial(transfer, wanted=options.to)), options.json, "leads now")
         from flashblocks.actors.hosts.signalling import connect_to_hosts
 
         with connect_to_hosts(directory) as reached:
@@ -97,18 +98,6 @@ async def _show(client: ClusterClient) -> dict[str, Any]:
     from flashblocks.cli.snapshot import leader_entry
 
     return leader_entry(*await _find_leader(client))
-
-
-async def _transfer(client: ClusterClient, wanted: str | None) -> dict[str, Any]:
-    names = [group.name for group in client.groups()]
-    if wanted is not None and wanted not in names:
-        raise CommandError(f"--to {wanted}: no such group; groups: {', '.join(names)}")
-    leader, status = await _find_leader(client)
-    if leader.name == wanted:
-        return {**await _show(client), "took_ms": 0.0}
-    started = time.monotonic()
-    await client.transfer_leadership(leader, wanted)
-    return await client.wait_for_successor(leader, status, started, TRANSFER_S_MAX)
 
 
 async def _kill(client: ClusterClient) -> dict[str, Any]:

@@ -180,6 +180,7 @@ class Conductor:
             self.override,
             self.switches,
             self.miner_relay,
+            self.peers,
             self.op_node,
             self.execution,
             self.trace,

@@ -55,6 +55,14 @@ class PeerPoller:
             for node, client in self._clients.items():
                 group.create_task(self._poll_peer(node, client))
 
+    async def refresh(self) -> None:
+        """Query all peers now, and dispatch their reports."""
+        clients = self._clients
+        reports = await asyncio.gather(*(self._query(node, client) for node, client in clients.items()))
+        for node, report in zip(clients, reports, strict=True):
+            if node in self._clients:
+                self._dispatch(PeerReportEvent(node, report))
+
     async def _poll_peer(self, node: str, client: RpcClient) -> None:
         while True:
             report = await self._query(node, client)

@@ -17,6 +17,7 @@ from flashblocks.actors.conductor.membership import MembershipRpc
 from flashblocks.actors.conductor.miner_relay import MERGE_METHOD, MinerRelay
 from flashblocks.actors.conductor.op_node_client import OpNodeClient
 from flashblocks.actors.conductor.override import LeaderOverride
+from flashblocks.actors.conductor.peers import PeerPoller
 from flashblocks.actors.conductor.settings import Settings
 from flashblocks.actors.conductor.state_selector import StateSelector
 from flashblocks.actors.conductor.switches import ConductorSwitches
@@ -56,6 +57,7 @@ class ConductorRpc:
         override: LeaderOverride,
         switches: SwitchStore[ConductorSwitches],
         miner_relay: MinerRelay,
+        peers: PeerPoller,
         op_node: OpNodeClient,
         execution: RpcClient,
         trace: ConductorTrace,
@@ -71,6 +73,7 @@ class ConductorRpc:
         self._override = override
         self._switches = switches
         self._miner_relay = miner_relay
+        self._peers = peers
         self._stopped_since_start = False
         self._op_node = op_node
         self._execution = execution
@@ -198,6 +201,8 @@ class ConductorRpc:
 
     async def transfer_leader(self) -> None:
         """Transfer leadership to the best candidate; a no-op on a follower."""
+        if self._raft.is_leader and not await self.active():
+            await self._peers.refresh()  # one that was paused a moment ago could not give leadership back
         if self._raft.is_leader and self._control.core.transfers.no_eligible_target:
             raise RpcError(SERVER_ERROR, NO_ELIGIBLE_TARGET)
         await self._transfer(None)
@@ -215,8 +220,12 @@ class ConductorRpc:
         await self._transfer(server_id)
 
     async def _transfer(self, target: str | None) -> None:
-        if self._raft.is_leader and not await self._control.transfer(target):
+        if not self._raft.is_leader:
+            return
+        if not await self._control.transfer(target):
             raise RpcError(SERVER_ERROR, "leadership transfer timeout")
+        if not self._raft.is_leader and not await self.active():  # the control loop would leave it sequencing
+            await self._control.stop_sequencer()
 
     # Replicated state
 

@@ -259,6 +259,31 @@ async def test_no_transfer_while_all_peers_are_paused_and_resumed_peer_takes_ove
 
 
 @on_virtual_clock
+async def test_paused_leader_transfers_only_to_an_active_peer_and_stops_sequencing(
+    world: World, tmp_path: Path
+) -> None:
+    async with (
+        cluster(tmp_path, 3, world=world) as deployment,
+        StreamObserver(deployment) as listener,
+        AsyncExitStack() as stack,
+    ):
+        rpcs = {each.name: await stack.enter_async_context(operator_client(each)) for each in deployment.groups}
+        leader = await wait_for_leader(deployment)
+        await wait_until_in_sync(deployment)
+        for rpc in rpcs.values():
+            await rpc.call("conductor_pause")
+        with pytest.raises(RpcRejected, match="all other members are paused or unhealthy"):
+            await rpcs[leader.name].call("conductor_transferLeader")
+        await wait_for_stream_progress(listener)
+        successor = next(group for group in deployment.groups if group is not leader)
+        await rpcs[successor.name].call("conductor_resume")
+        await rpcs[leader.name].call("conductor_transferLeader")
+        assert not leader.is_sequencing
+        await until(lambda: deployment.leader is successor, "the resumed conductor leads")
+        await assert_nothing_lost(deployment, listener)
+
+
+@on_virtual_clock
 async def test_paused_conductor_does_not_restart_sequencer(world: World, tmp_path: Path) -> None:
     async with cluster(tmp_path, 3, world=world) as deployment:
         group = await wait_for_leader(deployment)
