@@ -106,6 +106,7 @@ class LiveChain:
         self.follower.on_bad_shared_result = self._on_bad_shared_result
         self.pool = TransactionPool(self.spec, self._pool_head(), pool)
         self.pool.pending_state = self._pending_state
+        self.pool.pending_transactions = lambda: (tx for each in self._pending_blocks() for tx in each.transactions())
         for tx_hash, record in self.crash_guard.records.items():
             if reason := record.drop_reason:  # the ingress learns of it when it connects
                 log.error("dropped a transaction that crashes this client", tx="0x" + tx_hash.hex(), reason=reason)
@@ -411,12 +412,20 @@ class LiveChain:
             and (followed.payload_id, followed.last_index) not in self._rewound_tips
         ]
 
+    def _pending_blocks(self) -> list[FollowedBlock]:
+        """Return the newest payload on top of the head, and its descendants: flashblocks can arrive before a seal."""
+        by_parent = {followed.parent_hash: followed for followed in self.open_blocks() if followed.steps}
+        blocks = []
+        parent_hash = self.chain.head.hash
+        while (followed := by_parent.pop(parent_hash, None)) is not None:
+            blocks.append(followed)
+            parent_hash = followed.steps[-1].block_hash
+        return blocks
+
     def _pending_state(self) -> WorldState | None:
-        """Return the state after the flashblocks of the newest payload on top of the head, or None."""
-        for followed in reversed(self.open_blocks()):
-            if followed.parent_hash == self.chain.head.hash and followed.steps:
-                return self._with_fork_cache(followed.header_and_state()[1])
-        return None
+        """Return the state after the flashblocks on top of the head, or None."""
+        blocks = self._pending_blocks()
+        return self._with_fork_cache(blocks[-1].header_and_state()[1]) if blocks else None
 
     def _with_fork_cache(self, state: WorldState) -> WorldState:
         return state if self.prefetcher is None else state.with_fork_source(self.prefetcher.cache)

@@ -150,10 +150,13 @@ class AdmissionController:
     ) -> None:
         tx = request.transaction
         now = self._now()
-        try:
-            validation.validate_transaction(
-                tx, parameters, account, self._outbox.table.queued_cost(tx.sender, tx.nonce)
+        table = self._outbox.table
+        if account is not None and tx.nonce > account.nonce:  # a fetched nonce is that of the sealed head
+            account = AccountState(
+                min(tx.nonce, table.nonce_after_preconfirmed(tx.sender, account.nonce)), account.balance
             )
+        try:
+            validation.validate_transaction(tx, parameters, account, table.queued_cost(tx.sender, tx.nonce))
         except InvalidTransaction as error:
             return self._reply(request, self._reject_invalid(request.started_at, request.traceparent, error))
         rejection = self._outbox.validate(tx) or self._throttle(now, request, account, is_retry=is_retry)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import ExecutionPeers
@@ -23,19 +23,9 @@ NONCE_ROUNDS_MAX = 64
 
 
 class PoolLookup:
-    """Searches this node's sent transactions and the ingresses, and the pools if an ingress does not respond.
+    """Searches this node's sent transactions and the ingresses, and the pools if an ingress does not respond."""
 
-    `is_joining` returns whether this node has a stream, but has executed none of its flashblocks yet.
-    """
-
-    def __init__(
-        self,
-        sent: SentTransactions,
-        ingresses: Sequence[RpcClient],
-        peers: ExecutionPeers,
-        is_joining: Callable[[], bool],
-    ) -> None:
-        self._is_joining = is_joining
+    def __init__(self, sent: SentTransactions, ingresses: Sequence[RpcClient], peers: ExecutionPeers) -> None:
         self._sent = sent
         self._ingresses = ingresses
         self._peers = peers
@@ -67,8 +57,6 @@ class PoolLookup:
         """
         nonce = self._sent.next_nonce(sender, nonce)
         responses = await self._query_ingresses(self._ingresses, sender, nonce)
-        if self._ingresses and not responses and self._is_joining():  # a follower's pool lacks the open block
-            raise RpcError(SERVER_ERROR, "the pending nonce is unknown: no ingress responds, and this node is starting")
         if not responses or len(responses) < len(self._ingresses):
             pooled = await next_pooled_nonce([self._peers.client(url) for url in self._peers.urls], sender, nonce)
             if pooled is None and not responses and (self._ingresses or self._peers.urls):

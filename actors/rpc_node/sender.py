@@ -91,9 +91,7 @@ class RpcSender:
         )
         self._pacer = SendPacer()
         self._overload = OverloadGuard(follower, self._pacer, platform.monotonic)
-        self._lookup = PoolLookup(
-            sent, self._ingresses, peers, lambda: follower.streams_up() > 0 and follower.stream_age_s() is None
-        )
+        self._lookup = PoolLookup(sent, self._ingresses, peers)
         self._waiters = InclusionWaiters()
         self._nonce_queried_at = OrderedDict[bytes, float]()  # account → time of its last nonce query
         follower.listeners.append(self._on_update)

@@ -214,6 +214,7 @@ class FlashblockBuilder:
         """Take a new snapshot of the pool and the bundles for ``run``.
 
         If a new transaction pays more than some included ones, those are rolled back and re-executed in tip order.
+        So are those after a transaction that was replaced or dropped.
         """
         packer = self.packer
         may_import = not self._order_pinned and self._imported_bytes < REIMPORT_BYTES_MAX
@@ -222,18 +223,12 @@ class FlashblockBuilder:
             packer.rollback_to(0)
             self._import_fork_state()
             self._sealed_mark = None
+        self._rollback_to(self._first_withdrawn())
         if packer.included:
-            newcomer = self._best_new_candidate()
-            insert_at = len(packer.included) if newcomer is None else _insertion_position(newcomer, packer.included)
+            insert_at = self._first_outbid()
             if self._order_pinned:
                 insert_at = max(insert_at, self._sealed_count, 1)  # avoid re-executing the long-running transaction
-            for position, candidate in enumerate(packer.included[:insert_at]):
-                if candidate.hash in self._pool.operator_dropped:
-                    insert_at = position  # the operator dropped this transaction
-                    break
-            if insert_at < self._sealed_count:
-                self._sealed_mark = None  # the candidate stays valid, but the open block no longer extends it
-            packer.rollback_to(insert_at)
+            self._rollback_to(insert_at)
         packer.best = self._best_transactions()
 
     def next_long_running(self) -> CandidateTransaction | None:
@@ -350,31 +345,47 @@ class FlashblockBuilder:
         best = self._pool.best(block.base_fee, nonce_of, included)
         return MergedBestTransactions(best, CandidateQueue(waiting), block.base_fee)
 
-    def _best_new_candidate(self) -> CandidateTransaction | None:
-        """Return the best next-in-nonce-order transaction that this flashblock has not considered yet, or None."""
+    def _rollback_to(self, count: int) -> None:
+        if count < self._sealed_count:
+            self._sealed_mark = None  # the candidate stays valid, but the open block no longer extends it
+        self.packer.rollback_to(count)
+
+    def _first_withdrawn(self) -> int:
+        """Return the position of the first transaction that was replaced or that the operator dropped, or the end."""
+        pool = self._pool
+        for position, each in enumerate(self.packer.included):
+            if each.hash in pool.operator_dropped or (
+                pool.is_replaced(each.transaction) and each.hash not in self._bundles
+            ):
+                return position
+        return len(self.packer.included)
+
+    def _first_outbid(self) -> int:
+        """Return the position of the first transaction that a new one should precede, or the end.
+
+        A new transaction precedes those that pay less, but follows its sender's.
+        """
+        included = self.packer.included
+        tip_min = min([each.tip for each in included])
+        last_positions = {each.sender: position for position, each in enumerate(included)}
+        new_tips: dict[int, int] = {}  # the best new tip, by the first position that it may take
         best_transactions = self._best_transactions()
-        while (candidate := best_transactions.pop_best()) is not None:
-            if candidate.hash not in self.packer.considered:
-                return candidate
-            best_transactions.skip_sender(candidate.sender)
-        return None
+        while 0 not in new_tips and (new := best_transactions.pop_best()) is not None and new.tip > tip_min:
+            if new.hash not in self.packer.considered:
+                new_tips.setdefault(last_positions.get(new.sender, -1) + 1, new.tip)
+            best_transactions.skip_sender(new.sender)
+        tip = 0
+        for position, each in enumerate(included if new_tips else ()):
+            tip = max(tip, new_tips.get(position, 0))
+            if each.tip < tip:
+                return position
+        return len(included)
 
 
 def size_of_receipt(receipt: Receipt) -> int:
     """Return an upper bound on the bytes that a receipt adds to a flashblock."""
     logs = sum(LOG_BYTES + TOPIC_BYTES * len(log.topics) + len(log.data) for log in receipt.logs)
     return RECEIPT_BYTES + logs
-
-
-def _insertion_position(newcomer: CandidateTransaction, included: list[CandidateTransaction]) -> int:
-    """Return the newcomer's position: after its sender's transactions, before the first that pays less."""
-    insert_at = len(included)
-    for position in range(len(included) - 1, -1, -1):
-        if included[position].sender == newcomer.sender:
-            break
-        if included[position].tip < newcomer.tip:
-            insert_at = position
-    return insert_at
 
 
 def _seal(

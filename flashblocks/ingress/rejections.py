@@ -79,6 +79,11 @@ DROPPED_BY_OPERATOR = Rejection(SERVER_ERROR, "dropped by the operator", "operat
 """The rejection of a transaction that was removed with an `admin_drop…` method."""
 
 
+def nonce_used(next_nonce: int, nonce: int) -> Rejection:
+    """Return the rejection of a transaction whose nonce a preconfirmed one has."""
+    return Rejection(SERVER_ERROR, f"{NONCE_USED_TEXT}: next nonce {next_nonce}, tx nonce {nonce}", "ingress")
+
+
 def account_limit(detail: str) -> Rejection:
     """Return the rejection of a transaction whose sender has too much queued."""
     return Rejection(SERVER_ERROR, f"account limit exceeded: {detail}", "sender_limit")

@@ -1,6 +1,7 @@
 """The outbox's transactions, indexed by hash, by sender and by preconfirming block, and the limits on their number.
 
 The table is bounded in transactions and bytes. When it is full, the sender that uses the most loses a transaction.
+Preconfirmed transactions stay until they are sealed, but count against no limit.
 """
 
 from collections import OrderedDict
@@ -11,7 +12,14 @@ import msgspec
 
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.ingress.actions import PoolResult
-from flashblocks.ingress.rejections import ALREADY_KNOWN, POOL_FULL, REPLACEMENT_UNDERPRICED, Rejection, account_limit
+from flashblocks.ingress.rejections import (
+    ALREADY_KNOWN,
+    POOL_FULL,
+    REPLACEMENT_UNDERPRICED,
+    Rejection,
+    account_limit,
+    nonce_used,
+)
 from flashblocks.ingress.sender_usage import UsageTracker
 from flashblocks.ingress.validation import can_replace, max_cost_wei
 
@@ -54,7 +62,7 @@ class TransactionTable:
         self._by_sender: dict[bytes, dict[int, OutboxEntry]] = {}  # sender → nonce → entry
         self._included: dict[int, set[bytes]] = {}  # block number → hashes
         self._usage = UsageTracker(limits.size_bytes_max // limits.transactions_max)
-        self._size_bytes = 0
+        self._size_bytes = 0  # of the unincluded transactions
 
     # Lookups
 
@@ -92,6 +100,12 @@ class TransactionTable:
             from_nonce += 1
         return from_nonce
 
+    def nonce_after_preconfirmed(self, sender: bytes, from_nonce: int) -> int:
+        """Return the sender's first nonce at or after `from_nonce` that no preconfirmed entry has."""
+        while (entry := self.get_by_nonce(sender, from_nonce)) is not None and entry.included_in is not None:
+            from_nonce += 1
+        return from_nonce
+
     def nonces(self, sender: bytes) -> Collection[int]:
         """Return the nonces of the sender's transactions."""
         return self._by_sender.get(sender, ())
@@ -108,15 +122,19 @@ class TransactionTable:
         """Return why the replacement rules or the limits forbid adding the transaction, or None if they allow it."""
         if transaction.hash in self._entries:
             return ALREADY_KNOWN
-        queue = self._by_sender.get(transaction.sender, {})
-        replaced = queue.get(transaction.nonce)
-        size_bytes = self._usage.get(transaction.sender).size_bytes + len(transaction.raw)
+        replaced = self.get_by_nonce(transaction.sender, transaction.nonce)
+        usage = self._usage.get(transaction.sender)
+        size_bytes = usage.size_bytes + len(transaction.raw)
         if replaced is not None:
-            if replaced.included_in is not None or not can_replace(transaction, replaced.transaction):
+            if replaced.included_in is not None:
+                return nonce_used(
+                    self.nonce_after_preconfirmed(transaction.sender, transaction.nonce), transaction.nonce
+                )
+            if not can_replace(transaction, replaced.transaction):
                 return REPLACEMENT_UNDERPRICED
             size_bytes -= len(replaced.transaction.raw)
-        elif len(queue) >= self._limits.per_sender_max:
-            return account_limit(f"{len(queue)} transactions of this sender are queued, the maximum")
+        elif usage.transactions >= self._limits.per_sender_max:
+            return account_limit(f"{usage.transactions} transactions of this sender are queued, the maximum")
         if size_bytes > (size_bytes_max := self._limits.size_bytes_per_sender_max):
             return account_limit(f"{size_bytes} bytes queued for this sender, limit {size_bytes_max}")
         if replaced is None and self._is_full_for(transaction) and not self._usage.should_evict_for(transaction):
@@ -148,7 +166,6 @@ class TransactionTable:
         del queue[transaction.nonce]
         if not queue:
             del self._by_sender[transaction.sender]
-        self._size_bytes -= len(transaction.raw)
         self._release(entry)
 
     # Inclusion
@@ -175,14 +192,15 @@ class TransactionTable:
         self._release(entry)
         entry.included_in = number
         if number is None:
+            self._size_bytes += len(entry.transaction.raw)
             self._usage.add(entry.transaction)
         else:
             self._included.setdefault(number, set()).add(entry.transaction.hash)
 
     def check(self) -> None:
-        """Assert the invariants."""
-        assert len(self._entries) <= self._limits.transactions_max
-        assert self._size_bytes == sum(len(entry.transaction.raw) for entry in self)
+        """Assert the invariants. Discarded flashblocks can leave the limit exceeded."""
+        assert self.unincluded_count <= self._limits.transactions_max
+        assert self._size_bytes == sum(len(entry.transaction.raw) for entry in self if entry.included_in is None)
         assert sum(map(len, self._by_sender.values())) == len(self._entries)
         for sender, queue in self._by_sender.items():
             assert queue
@@ -199,6 +217,7 @@ class TransactionTable:
     def _release(self, entry: OutboxEntry) -> None:
         """Stop counting the entry: in its sender's usage if it is unincluded, otherwise in its block."""
         if entry.included_in is None:
+            self._size_bytes -= len(entry.transaction.raw)
             self._usage.remove(entry.transaction)
             return
         hashes = self._included[entry.included_in]
@@ -208,4 +227,4 @@ class TransactionTable:
 
     def _is_full_for(self, transaction: Transaction) -> bool:
         size_bytes = self._size_bytes + len(transaction.raw)
-        return len(self._entries) >= self._limits.transactions_max or size_bytes > self._limits.size_bytes_max
+        return self.unincluded_count >= self._limits.transactions_max or size_bytes > self._limits.size_bytes_max

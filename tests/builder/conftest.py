@@ -81,7 +81,7 @@ def pool(genesis: SimpleNamespace) -> TransactionPool:
 @pytest.fixture
 def sign(genesis: SimpleNamespace) -> Callable[..., Transaction]:
     def transfer(
-        account: int, nonce: int, *, tip: int = 10**6, to: bytes = b"\x99" * 20, gas: int = 21_000
+        account: int, nonce: int, *, tip: int = 10**6, to: bytes = b"\x99" * 20, gas: int = 21_000, cap: int = 10**10
     ) -> Transaction:
         raw = sign_transaction(
             TEST_ACCOUNTS[account].private_key,
@@ -90,7 +90,7 @@ def sign(genesis: SimpleNamespace) -> Callable[..., Transaction]:
             to=to,
             value=0 if gas > 21_000 else 1,
             gas_limit=gas,
-            max_fee_per_gas=10**10,
+            max_fee_per_gas=cap,
             max_priority_fee_per_gas=tip,
         )
         return decode_transaction(raw)

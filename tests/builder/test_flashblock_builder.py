@@ -141,6 +141,42 @@ def test_best_tip_first_and_included_once(base: BuiltFlashblock, pool: Transacti
     assert fill_and_seal(new_builder(first, pool, 2)).transactions == ()
 
 
+def test_transaction_is_not_ranked_by_its_senders_published_one(base, pool, sign):
+    pool.add(sign(0, 0, tip=1), now=0)
+    first = fill_and_seal(new_builder(base, pool))
+    for account, nonce, tip in ((1, 0, 3), (2, 0, 5), (0, 1, 90)):
+        pool.add(sign(account, nonce, tip=tip), now=0)
+    assert tips(fill_and_seal(new_builder(first, pool, 2))) == [90, 5, 3]
+
+
+@pytest.mark.parametrize(
+    ("earlier", "later", "order"),
+    [
+        ([(0, 0, 1)], [(0, 1, 90), (1, 0, 5)], [5, 1, 90]),
+        ([(0, 0, 9), (1, 0, 5), (2, 0, 3)], [(2, 1, 90), (0, 1, 6)], [9, 6, 5, 3, 90]),
+        ([(0, 0, 9), (1, 0, 5)], [(0, 1, 90)], [9, 90, 5]),
+    ],
+)
+def test_order_does_not_depend_on_arrival_within_a_flashblock(base, pool, sign, earlier, later, order):
+    builder = new_builder(base, pool)
+    for batch in (earlier, later):
+        for account, nonce, tip in batch:
+            pool.add(sign(account, nonce, tip=tip), now=0)
+        builder.refresh_candidates()
+        builder.run(NEVER, NEVER)
+        builder.seal()
+    assert tips(builder.freeze()) == tips(fill_and_seal(new_builder(base, pool))) == order
+
+
+def test_replacement_takes_the_place_of_an_unpublished_transaction(base, pool, sign):
+    builder = new_builder(base, pool)
+    for account, nonce, tip in ((1, 0, 5), (0, 0, 3), (0, 1, 2)):
+        pool.add(sign(account, nonce, tip=tip), now=0)
+    assert tips(fill_and_seal(builder)) == [5, 3, 2]
+    pool.add(sign(0, 0, tip=9, cap=2 * 10**10), now=0)
+    assert tips(fill_and_seal(builder)) == [9, 5, 2]
+
+
 def test_gas_of_the_deposits_counts_against_the_first_share(
     base: BuiltFlashblock, pool: TransactionPool, sign: Sign
 ) -> None:

@@ -363,6 +363,21 @@ def test_replacement_rules_and_capacity_limits() -> None:
     assert outbox.table.queued_cost(expensive.sender, 1) == 21_000 * expensive.max_fee_per_gas + 5
 
 
+@pytest.mark.parametrize("limit", [{"per_sender_max": 2}, {"transactions_max": 2}, {"size_bytes_max": 250}])
+def test_preconfirmed_transactions_count_against_no_limit_and_cannot_be_replaced(limit) -> None:
+    outbox = Outbox(TARGETS, OutboxLimits(**{"size_bytes_max": 1 << 20, **limit}), batch_interval_s=0.0)
+    sent = [transaction(0, nonce, tip=1) for nonce in range(4)]
+    for each in sent[:2]:
+        enqueue_and_flush(outbox, 0.0, each)
+    assert outbox.validate(sent[2]) is not None
+    outbox.on_included(1, [sent[0].hash])
+    assert outbox.validate(sent[2]) is None
+    enqueue_and_flush(outbox, 0.1, sent[2])
+    assert outbox.validate(sent[3]) is not None
+    assert outbox.validate(transaction(0, 0, tip=2 * 10**9)).message == "nonce too low: next nonce 1, tx nonce 0"
+    outbox.check()
+
+
 def test_operator_drop_stops_forwarding_and_replies_to_waiting_sender() -> None:
     outbox = Outbox(TARGETS, batch_interval_s=0.0)
     replied, waiting, preconfirmed = (transaction(0, nonce) for nonce in range(3))

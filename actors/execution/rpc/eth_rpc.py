@@ -1,6 +1,7 @@
 """The Ethereum JSON-RPC of an execution client: the shared read and call methods, plus txpool and miner methods.
 
-Here `pending` is the latest block. Only the rpc-node serves a pending state.
+Here `pending` is the latest block, except that a nonce counts the open block and the pool. Only the rpc-node
+serves a pending state.
 """
 
 from __future__ import annotations
@@ -71,7 +72,7 @@ class EthRpc:
         }
 
     async def _pool_nonce(self, sender: bytes, nonce: int) -> int:
-        return self._live.pool.next_nonce(sender, nonce)
+        return self._live.pool.next_nonce(sender)
 
     async def _pooled_transaction(self, tx_hash: bytes) -> Transaction | None:
         return self._live.pool.get(tx_hash)
@@ -103,7 +104,7 @@ class EthRpc:
 
     def _content_of(self, sender: bytes) -> txpool.SenderContent:
         pool = self._live.pool
-        return txpool.sender_content(pool.queue(sender), pool.next_nonce(sender, pool.head.state.nonce(sender)))
+        return txpool.sender_content(pool.queue(sender), pool.next_nonce(sender))
 
     async def bad_blocks(self) -> list[dict[str, Any]]:
         """debug_getBadBlocks: return the most recent invalid blocks, newest first."""

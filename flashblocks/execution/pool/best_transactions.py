@@ -1,7 +1,7 @@
 """Iterate over pooled transactions by effective tip, keeping each sender's in nonce order."""
 
 from collections.abc import Callable, Container, Iterator
-from heapq import heapify, heappop, heappush
+from heapq import heapify, heappop, heappushpop
 
 import msgspec
 
@@ -18,11 +18,50 @@ class PooledTransaction(msgspec.Struct, frozen=True):
     authorities: tuple[bytes, ...] = ()  # accounts whose code it sets (EIP-7702)
 
 
-SenderQueue = dict[int, PooledTransaction]  # one sender's transactions, by nonce
+_HeapEntry = tuple[int, int, bytes, PooledTransaction | None]
+"""The negated tip, the arrival index, the sender, and its transaction once the sender's nonce is known."""
+
+
+class SenderQueue(dict[int, PooledTransaction]):
+    """One sender's transactions by nonce, with their totals. Change it only through `add` and `remove`.
+
+    No transaction in it has a higher tip cap or fee cap, or an earlier arrival, than the bounds here. A removal does
+    not tighten them.
+    """
+
+    __slots__ = ("arrival_index_min", "cost", "fee_cap_max", "size_bytes", "tip_cap_max")
+
+    def __init__(self) -> None:
+        self.cost = self.size_bytes = self.tip_cap_max = self.fee_cap_max = self.arrival_index_min = 0
+
+    def add(self, pooled: PooledTransaction) -> None:
+        """Add a transaction whose nonce is free."""
+        tx = pooled.tx
+        if not self or pooled.arrival_index < self.arrival_index_min:
+            self.arrival_index_min = pooled.arrival_index
+        self[tx.nonce] = pooled
+        self.cost += pooled.cost
+        self.size_bytes += len(tx.raw)
+        self.tip_cap_max = max(self.tip_cap_max, tx.max_priority_fee_per_gas)
+        self.fee_cap_max = max(self.fee_cap_max, tx.max_fee_per_gas)
+
+    def remove(self, pooled: PooledTransaction) -> None:
+        """Remove one of the queue's transactions."""
+        del self[pooled.tx.nonce]
+        self.cost -= pooled.cost
+        self.size_bytes -= len(pooled.tx.raw)
+
+    def from_nonce(self, nonce: int) -> list[PooledTransaction]:
+        """Return the transactions with this nonce or a later one, in no particular order."""
+        return [pooled for each, pooled in self.items() if each >= nonce]
 
 
 class BestTransactions:
-    """An iterator over a pool by descending effective tip. `invalidate` skips a sender's remaining transactions."""
+    """An iterator over a pool by descending effective tip. `invalidate` skips a sender's remaining transactions.
+
+    Looking up every sender's nonce would cost more than a flashblock's execution. A sender is therefore ranked by the
+    best that its queue could offer, and when it comes up, ranked again by the transaction with its next nonce.
+    """
 
     def __init__(
         self,
@@ -33,15 +72,13 @@ class BestTransactions:
     ) -> None:
         self._queues = queues
         self._base_fee = base_fee
-        self._heap: list[tuple[int, int, PooledTransaction]] = []
         self._nonce_of = nonce_of
-        self._nonce_checked: set[bytes] = set()  # senders whose heap entry is known to have the next nonce
-        for queue in queues.values():
+        self._heap: list[_HeapEntry] = []
+        for sender, queue in queues.items():
             if queue[max(queue)].tx.hash in included:
                 continue
-            pooled = queue[min(queue)]
-            if (tip := effective_tip(pooled.tx, base_fee)) >= 0:
-                self._heap.append((-tip, pooled.arrival_index, pooled))
+            if (tip := min(queue.tip_cap_max, queue.fee_cap_max - base_fee)) >= 0:
+                self._heap.append((-tip, queue.arrival_index_min, sender, None))
         heapify(self._heap)
         self._last: PooledTransaction | None = None
         self._invalid_senders: set[bytes] = set()
@@ -53,28 +90,21 @@ class BestTransactions:
         """Return the next transaction. The previous one counts as included unless its sender was invalidated."""
         last = self._last
         self._last = None
-        if last is not None:
-            self._push(last.tx.sender, last.tx.nonce + 1)
-        while self._heap:
-            pooled = heappop(self._heap)[2]
-            sender = pooled.tx.sender
-            if sender not in self._nonce_checked:
-                self._nonce_checked.add(sender)
-                nonce = self._nonce_of(sender)
-                if nonce != pooled.tx.nonce:
-                    self._push(sender, nonce)
-                    continue
-            if sender not in self._invalid_senders:
+        entry = None if last is None else self._entry(last.tx.sender, last.tx.nonce + 1)
+        while entry is not None or self._heap:
+            _, _, sender, pooled = heappop(self._heap) if entry is None else heappushpop(self._heap, entry)
+            if pooled is not None and sender not in self._invalid_senders:
                 self._last = pooled
                 return pooled.tx
+            entry = self._entry(sender, self._nonce_of(sender)) if pooled is None else None
         raise StopIteration
 
-    def _push(self, sender: bytes, nonce: int) -> None:
-        pooled = self._queues.get(sender, {}).get(nonce)
-        if pooled is None or sender in self._invalid_senders:
-            return
-        if (tip := effective_tip(pooled.tx, self._base_fee)) >= 0:
-            heappush(self._heap, (-tip, pooled.arrival_index, pooled))
+    def _entry(self, sender: bytes, nonce: int) -> _HeapEntry | None:
+        queue = self._queues.get(sender)
+        pooled = None if queue is None else queue.get(nonce)
+        if pooled is None or (tip := effective_tip(pooled.tx, self._base_fee)) < 0:
+            return None
+        return -tip, pooled.arrival_index, sender, pooled
 
     def invalidate(self, sender: bytes) -> None:
         """Skip the sender's remaining transactions, because one of its transactions was not included."""

@@ -2,6 +2,9 @@
 
 Each sender has one queue, ordered by nonce. The pool executes nothing: the builder discovers a transaction that cannot
 run, and skips its sender. All limits are in `PoolLimits`, and a full pool evicts the transactions that pay least.
+
+A preconfirmed transaction stays until its block is sealed, because its flashblock may be discarded. But nonces,
+balances and limits follow the open block, so such a transaction counts against none of them.
 """
 
 from collections import Counter
@@ -24,7 +27,7 @@ from flashblocks.execution.pool.validation import (
     validate_stateless,
 )
 from flashblocks.execution.primitives.transaction import Transaction
-from flashblocks.execution.state.world import WorldState
+from flashblocks.execution.state.world import Account, WorldState
 
 SWEEP_INTERVAL_HEADS = 64
 DROP_REASONS_MAX = 4_096
@@ -32,6 +35,9 @@ OVERRUNS_TRACKED_MAX = 1_024
 BACKOFF_DOUBLINGS_MAX = 6
 LONG_RUNNING_GAS_MIN = 4_000_000
 """From this gas limit on, a transaction may outlast a flashblock. A smaller one overruns only by bad luck."""
+NO_QUEUE = SenderQueue()  # stays empty
+
+EvictionEntry = tuple[int, int, int, bytes]  # the two parts of a priority, the negated arrival index, and the hash
 
 
 class PoolLimits(msgspec.Struct, frozen=True, kw_only=True):
@@ -39,6 +45,7 @@ class PoolLimits(msgspec.Struct, frozen=True, kw_only=True):
 
     transactions_max: int = 20_000
     transactions_per_sender_max: int = 1_024
+    transactions_per_delegated_sender_max: int = 4  # as on Base; geth allows one
     size_bytes_max: int = 64 << 20
     size_bytes_per_sender_max: int = 2 << 20  # geth: 64 slots of 32 KiB behind a nonce gap
     transaction_size_bytes_max: int = TRANSACTION_SIZE_BYTES_MAX
@@ -64,6 +71,8 @@ class TransactionPool:
         self.revision = 0
         self.pending_state: Callable[[], WorldState | None] = lambda: None
         """Returns the state after the flashblocks on top of the head, or None if none are being followed."""
+        self.pending_transactions: Callable[[], Iterable[Transaction]] = tuple
+        """Returns the transactions of those flashblocks."""
         self.operator_dropped: set[bytes] = set()
         """Hashes that the operator dropped since the last new head. The builder removes them from the open block."""
         self.on_dropped: Callable[[bytes, str], None] = lambda tx_hash, reason: None
@@ -76,13 +85,12 @@ class TransactionPool:
         self._spec = spec
         self._by_hash: dict[bytes, PooledTransaction] = {}
         self._queues: dict[bytes, SenderQueue] = {}
-        self._costs: dict[bytes, int] = {}  # totals per sender, as is `_sizes`
-        self._sizes: dict[bytes, int] = {}
         self._authorities: Counter[bytes] = Counter()  # number of pooled EIP-7702 authorizations per account
         self._size_bytes = 0
         self._next_arrival_index = 0
         self._heads_seen = 0
-        self._eviction_heap: list[tuple[int, int, int, bytes]] | None = None  # built when the pool first fills
+        self._eviction_heap: list[EvictionEntry] | None = None  # built when the pool first fills
+        self._preconfirmed: _PreconfirmedUsage | None = None  # counted when the pool is full
 
     def __len__(self) -> int:
         return len(self._by_hash)
@@ -95,28 +103,29 @@ class TransactionPool:
         pooled = self._by_hash.get(tx_hash)
         return pooled.tx if pooled else None
 
+    def is_replaced(self, tx: Transaction) -> bool:
+        """Return whether the pool has another transaction with this one's sender and nonce."""
+        return tx.hash not in self._by_hash and tx.nonce in self._queues.get(tx.sender, NO_QUEUE)
+
     def transactions(self) -> Iterator[Transaction]:
         """Iterate over all pooled transactions, in no particular order."""
         return (pooled.tx for pooled in self._by_hash.values())
 
     def queue(self, sender: bytes) -> list[Transaction]:
         """Return one sender's transactions in nonce order."""
-        queue = self._queues.get(sender, {})
+        queue = self._queues.get(sender, NO_QUEUE)
         return [queue[nonce].tx for nonce in sorted(queue)]
 
-    def next_nonce(self, sender: bytes, from_nonce: int) -> int:
-        """Return the account's pending nonce: the first one from `from_nonce` on that is not in the pool."""
-        queue = self._queues.get(sender, {})
-        while from_nonce in queue:
-            from_nonce += 1
-        return from_nonce
+    def next_nonce(self, sender: bytes) -> int:
+        """Return the account's pending nonce: the first one that neither the open block nor the pool has."""
+        return self._first_gap(sender, self._state().nonce(sender))
 
     def counts(self) -> PoolCounts:
-        """Count the transactions that are executable at the head, and those behind a nonce gap."""
+        """Count the transactions that are preconfirmed or executable, and those behind a nonce gap."""
+        state = self._state()
         pending = 0
         for sender, queue in self._queues.items():
-            nonce = self.head.state.nonce(sender)
-            pending += self.next_nonce(sender, nonce) - nonce if nonce in queue else 0
+            pending += len(queue) - len(queue.from_nonce(self._first_gap(sender, state.nonce(sender))))
         return PoolCounts(pending, len(self._by_hash) - pending, self._size_bytes)
 
     def add(self, tx: Transaction, now: float) -> None:
@@ -127,29 +136,16 @@ class TransactionPool:
         Raises:
             InvalidTransaction: With geth's error message. The pool is unchanged.
         """
-        limits = self.limits
         self.reject_known(tx.hash)
         self.validate_stateless(tx)
-        sender = tx.sender
-        queue = self._queues.get(sender, {})
-        replaced = queue.get(tx.nonce)
-        queued_cost = self._costs.get(sender, 0) - (replaced.cost if replaced else 0)
-        pending = self.pending_state()
-        cost = validate_sender(tx, self.head, pending, queued_cost)
-        if replaced is not None and not self._outbids(tx, replaced.tx):
-            raise InvalidTransaction("replacement transaction underpriced")
-        size_bytes = self._sizes.get(sender, 0) + len(tx.raw) - (len(replaced.tx.raw) if replaced else 0)
-        if size_bytes > limits.size_bytes_per_sender_max:
-            text = f"{size_bytes} bytes pooled for this sender, limit {limits.size_bytes_per_sender_max}"
-            raise InvalidTransaction(f"account limit exceeded: {text}")
-        if replaced is None:
-            self._check_sender_limits(tx, queue, pending or self.head.state)
+        state = self._state()
+        cost = self.head.cost(tx)
+        replaced = self._queues.get(tx.sender, NO_QUEUE).get(tx.nonce)
+        self._check_sender(tx, cost, replaced, state.account(tx.sender))
         authorities = authorities_of(tx)
-        if authorities and any(
-            self._count_in_flight(authority, pending or self.head.state) > 1 for authority in authorities
-        ):
+        if any(len(self._unincluded(authority, state)) > 1 for authority in authorities):
             raise InvalidTransaction("authority already reserved")
-        self._evict_for(tx, replaced)
+        self._evict_for(tx, replaced, state)
         if replaced is not None:
             self._remove(replaced)
         self._insert(PooledTransaction(tx, cost, now, self._next_arrival_index, authorities))
@@ -167,9 +163,8 @@ class TransactionPool:
         """Iterate by descending tip at `base_fee` (wei), each sender's transactions from `nonce_of(sender)` on.
 
         The iterator is a snapshot; transactions that arrive meanwhile appear in the next one. `nonce_of` is called only
-        when a sender comes up, so a sender whose first transaction is already in the block is ranked by that
-        transaction's tip. A transaction stays in the pool until its block is sealed, so `included` names the hashes in
-        the open block: senders that have nothing else are left out at once.
+        when a sender comes up. `included` names the hashes in the block being built: senders that have nothing else are
+        left out at once.
         """
         return BestTransactions(self._queues, base_fee, nonce_of, included)
 
@@ -182,12 +177,13 @@ class TransactionPool:
         dropped = self._drop_invalid_after_fork(head) if head.rules != self.head.rules else []
         self.head = head
         self._heads_seen += 1
-        self._eviction_heap = None
+        self._eviction_heap = self._preconfirmed = None
         self.operator_dropped.clear()
         self.revision += 1
         sweep = self._heads_seen % SWEEP_INTERVAL_HEADS == 0
+        state = self._state() if self._queues else head.state
         for sender in list(self._queues) if sweep else set(senders):
-            dropped += self._drop_stale(sender, now, expire=sweep)
+            dropped += self._drop_stale(sender, state, now, expire=sweep)
         return dropped
 
     def reinject(self, transactions: Iterable[Transaction], now: float) -> list[Transaction]:
@@ -277,22 +273,39 @@ class TransactionPool:
             del self._drop_reasons[tx_hash]  # the endpoint may have recovered
 
     def check_invariants(self) -> None:
-        """Assert the pool's internal invariants (for tests and simulators)."""
+        """Assert the pool's internal invariants (for tests). Discarded flashblocks can leave a limit exceeded."""
+        state = self._state()
         queued = {pooled.tx.hash: pooled for queue in self._queues.values() for pooled in queue.values()}
         assert queued == self._by_hash
         assert self._size_bytes == sum(len(pooled.tx.raw) for pooled in queued.values())
         for sender, queue in self._queues.items():
             assert queue, "empty queues must be removed"
-            assert len(queue) <= self.limits.transactions_per_sender_max
-            assert self._costs[sender] == sum(pooled.cost for pooled in queue.values())
+            assert queue.cost == sum(pooled.cost for pooled in queue.values())
             assert all(pooled.tx.nonce == nonce and pooled.tx.sender == sender for nonce, pooled in queue.items())
-            assert self._sizes[sender] == sum(len(pooled.tx.raw) for pooled in queue.values())
-            assert self._sizes[sender] <= self.limits.size_bytes_per_sender_max
-        assert self._costs.keys() == self._sizes.keys() == self._queues.keys()
+            assert queue.size_bytes == sum(len(pooled.tx.raw) for pooled in queue.values())
+            unincluded = self._unincluded(sender, state)
+            assert len(unincluded) <= self.limits.transactions_per_sender_max
+            assert sum(len(pooled.tx.raw) for pooled in unincluded) <= self.limits.size_bytes_per_sender_max
         assert not self.operator_dropped & self._by_hash.keys()
         assert self._authorities == Counter(each for pooled in queued.values() for each in pooled.authorities)
-        assert len(queued) <= self.limits.transactions_max
-        assert self._size_bytes <= self.limits.size_bytes_max
+        preconfirmed = self._preconfirmed_usage(state)
+        assert len(queued) - preconfirmed.transactions <= self.limits.transactions_max
+        assert self._size_bytes - preconfirmed.size_bytes <= self.limits.size_bytes_max
+
+    def _state(self) -> WorldState:
+        """Return the state after the open block's flashblocks, or without any the head's."""
+        return self.pending_state() or self.head.state
+
+    def _first_gap(self, sender: bytes, nonce: int) -> int:
+        """Return the sender's first nonce from `nonce` on that is not in the pool."""
+        queue = self._queues.get(sender, NO_QUEUE)
+        while nonce in queue:
+            nonce += 1
+        return nonce
+
+    def _unincluded(self, sender: bytes, state: WorldState) -> list[PooledTransaction]:
+        """Return the sender's transactions whose nonces `state` has not used."""
+        return self._queues.get(sender, NO_QUEUE).from_nonce(state.nonce(sender))
 
     def _outbids(self, tx: Transaction, old: Transaction) -> bool:
         """Return whether `tx` raises both fee caps of `old` by the replacement bump (geth: PriceBump)."""
@@ -304,29 +317,50 @@ class TransactionPool:
             and tx.max_priority_fee_per_gas >= old.max_priority_fee_per_gas * factor // 100
         )
 
-    def _count_in_flight(self, sender: bytes, state: WorldState) -> int:
-        """Count the sender's pooled transactions whose nonces `state` has not consumed yet."""
-        nonce = state.nonce(sender)
-        return sum(each >= nonce for each in self._queues.get(sender, ()))
-
-    def _check_sender_limits(self, tx: Transaction, queue: SenderQueue, state: WorldState) -> None:
-        account = state.account(tx.sender)
-        if (account is not None and account.code.delegate is not None) or tx.sender in self._authorities:
-            # Any call can drain a delegated account's balance, so only one transaction may rely on it.
-            if self._count_in_flight(tx.sender, state):
+    def _check_sender(
+        self, tx: Transaction, cost: int, replaced: PooledTransaction | None, account: Account | None
+    ) -> None:
+        """Raise InvalidTransaction unless the account and the limits per sender allow one more transaction."""
+        limits = self.limits
+        nonce, balance = (account.nonce, account.balance) if account else (0, 0)
+        queue = self._queues.get(tx.sender, NO_QUEUE)
+        count = len(queue)
+        queued_cost = queue.cost
+        size_bytes = queue.size_bytes + len(tx.raw)
+        if (
+            count >= limits.transactions_per_sender_max
+            or size_bytes > limits.size_bytes_per_sender_max
+            or queued_cost + cost > balance
+            or replaced is not None
+        ):  # the totals may include too much, but counting on every call would be slow
+            others = [pooled for pooled in queue.from_nonce(nonce) if pooled is not replaced]
+            count = len(others)
+            queued_cost = sum(pooled.cost for pooled in others)
+            size_bytes = sum(len(pooled.tx.raw) for pooled in others) + len(tx.raw)
+        validate_sender(tx, account, cost, queued_cost)
+        if replaced is not None and not self._outbids(tx, replaced.tx):
+            raise InvalidTransaction("replacement transaction underpriced")
+        if size_bytes > limits.size_bytes_per_sender_max:
+            text = f"{size_bytes} bytes pooled for this sender, limit {limits.size_bytes_per_sender_max}"
+            raise InvalidTransaction(f"account limit exceeded: {text}")
+        if replaced is not None:
+            return
+        # Any call can drain a delegated account's balance, so only its next few nonces may rely on it.
+        is_delegated = (account is not None and account.code.delegate is not None) or tx.sender in self._authorities
+        if is_delegated and tx.nonce >= nonce + limits.transactions_per_delegated_sender_max:
+            if len(queue.from_nonce(nonce)) >= limits.transactions_per_delegated_sender_max:
                 raise InvalidTransaction("in-flight transaction limit reached for delegated accounts")
-            if tx.nonce != (account.nonce if account else 0):
-                raise InvalidTransaction("gapped-nonce tx from delegated accounts")
-        if len(queue) >= self.limits.transactions_per_sender_max:
-            raise InvalidTransaction(f"account limit exceeded: {len(queue)} transactions pooled for this sender")
+            raise InvalidTransaction("gapped-nonce tx from delegated accounts")
+        if count >= limits.transactions_per_sender_max:
+            raise InvalidTransaction(f"account limit exceeded: {count} transactions pooled for this sender")
 
     def _insert(self, pooled: PooledTransaction) -> None:
         tx = pooled.tx
         sender = tx.sender
         self._by_hash[tx.hash] = pooled
-        self._queues.setdefault(sender, {})[tx.nonce] = pooled
-        self._costs[sender] = self._costs.get(sender, 0) + pooled.cost
-        self._sizes[sender] = self._sizes.get(sender, 0) + len(tx.raw)
+        if sender not in self._queues:
+            self._queues[sender] = SenderQueue()
+        self._queues[sender].add(pooled)
         self._size_bytes += len(tx.raw)
         if pooled.authorities:
             self._authorities.update(pooled.authorities)
@@ -337,10 +371,8 @@ class TransactionPool:
         tx = pooled.tx
         sender = tx.sender
         queue = self._queues[sender]
-        del queue[tx.nonce]
+        queue.remove(pooled)
         del self._by_hash[tx.hash]
-        self._costs[sender] -= pooled.cost
-        self._sizes[sender] -= len(tx.raw)
         self._size_bytes -= len(tx.raw)
         if pooled.authorities:
             self._authorities -= Counter(pooled.authorities)
@@ -349,7 +381,6 @@ class TransactionPool:
         self.revision += 1
         if not queue:
             del self._queues[sender]
-            del self._costs[sender], self._sizes[sender]
         else:
             self._push_eviction_candidate(sender)
 
@@ -364,20 +395,21 @@ class TransactionPool:
                 dropped.append(tx)
         return dropped
 
-    def _drop_stale(self, sender: bytes, now: float, *, expire: bool) -> list[Transaction]:
+    def _drop_stale(self, sender: bytes, state: WorldState, now: float, *, expire: bool) -> list[Transaction]:
         queue = self._queues.get(sender)
         if queue is None:
             return []
-        account = self.head.state.account(sender)
+        account = state.account(sender)
         nonce, balance = (account.nonce, account.balance) if account else (0, 0)
+        sealed_nonce = nonce if state is self.head.state else self.head.state.nonce(sender)
         gas_limit = self.head.header.gas_limit
         stale = [
             pooled
             for each, pooled in queue.items()
-            if each < nonce or pooled.cost > balance or pooled.tx.gas_limit > gas_limit
+            if each < sealed_nonce or (each >= nonce and (pooled.cost > balance or pooled.tx.gas_limit > gas_limit))
         ]
         if expire:
-            reachable = self.next_nonce(sender, nonce)
+            reachable = self._first_gap(sender, nonce)
             latest = now - self.limits.waiting_s_max
             gone = {pooled.tx.hash for pooled in stale}
             stale += [
@@ -389,17 +421,20 @@ class TransactionPool:
             self._remove(pooled)
         return [pooled.tx for pooled in stale]
 
-    def _evict_for(self, tx: Transaction, replaced: PooledTransaction | None) -> None:
+    def _evict_for(self, tx: Transaction, replaced: PooledTransaction | None, state: WorldState) -> None:
         """Evict the cheapest transactions until `tx` fits. If `tx` is the cheapest, evict none and reject it."""
         limits = self.limits
         count = len(self._by_hash) + (0 if replaced else 1) - limits.transactions_max
         size = self._size_bytes + len(tx.raw) - (len(replaced.tx.raw) if replaced else 0) - limits.size_bytes_max
         if count <= 0 and size <= 0:
             return
-        priority = self._priority_of_incoming(tx)
+        preconfirmed = self._preconfirmed_usage(state)
+        count -= preconfirmed.transactions
+        size -= preconfirmed.size_bytes
+        priority = self._priority_of_incoming(tx, state)
         victims: list[PooledTransaction] = []
         while count > 0 or size > 0:
-            victim = self._pop_cheapest()
+            victim = self._pop_cheapest(state)
             if victim is not None and (victim.priority >= priority or victim.pooled.tx.sender == tx.sender):
                 self._push_eviction_candidate(victim.pooled.tx.sender)
                 victim = None
@@ -412,38 +447,58 @@ class TransactionPool:
             count -= 1
             size -= len(victim.pooled.tx.raw)
 
-    def _priority_of_incoming(self, tx: Transaction) -> tuple[int, int]:
-        nonce = self.head.state.nonce(tx.sender)
-        reachable = self.next_nonce(tx.sender, nonce)
-        queue = self._queues.get(tx.sender, {})
+    def _preconfirmed_usage(self, state: WorldState) -> "_PreconfirmedUsage":
+        """Return the share of the pool that the flashblocks up to `state` include, counting it once per flashblock."""
+        if self._preconfirmed is None or self._preconfirmed.state.node is not state.node:
+            sizes = [len(tx.raw) for tx in self.pending_transactions() if tx.hash in self._by_hash]
+            self._preconfirmed = _PreconfirmedUsage(state, len(sizes), sum(sizes))
+        return self._preconfirmed
+
+    def _priority_of_incoming(self, tx: Transaction, state: WorldState) -> tuple[int, int]:
+        nonce = state.nonce(tx.sender)
+        reachable = self._first_gap(tx.sender, nonce)
+        queue = self._queues.get(tx.sender, NO_QUEUE)
         tips = [effective_tip(queue[each].tx, self.head.base_fee) for each in range(nonce, min(reachable, tx.nonce))]
         return int(tx.nonce <= reachable), min([effective_tip(tx, self.head.base_fee), *tips])
 
-    def _push_eviction_candidate(self, sender: bytes) -> None:
-        """Make a sender's last transaction an eviction candidate; evicting only the last never opens a nonce gap.
+    def _eviction_entry(self, sender: bytes, state: WorldState) -> EvictionEntry | None:
+        """Rank a sender's last transaction, unless it is preconfirmed; evicting only the last never opens a nonce gap.
 
-        Its priority is lowest if it is behind a nonce gap, and otherwise the smallest tip in the sender's queue.
+        Its priority is lowest if it is behind a nonce gap, and otherwise the smallest tip that the sender has waiting.
         """
-        if self._eviction_heap is None:
-            return
         queue = self._queues[sender]
-        last = max(queue)
-        first = min(queue)
-        reachable = last - first + 1 == len(queue) and first <= self.head.state.nonce(sender)
-        tip = min(effective_tip(pooled.tx, self.head.base_fee) for pooled in queue.values())
-        heappush(self._eviction_heap, (int(reachable), tip, -queue[last].arrival_index, queue[last].tx.hash))
+        nonce = state.nonce(sender)
+        last = queue[max(queue)]
+        if not (waiting := queue.from_nonce(nonce)):
+            return None
+        reachable = last.tx.nonce - nonce + 1 == len(waiting)
+        tip = min(effective_tip(pooled.tx, self.head.base_fee) for pooled in waiting)
+        return int(reachable), tip, -last.arrival_index, last.tx.hash
 
-    def _pop_cheapest(self) -> "_EvictionCandidate | None":
+    def _push_eviction_candidate(self, sender: bytes) -> None:
+        if self._eviction_heap is not None and (entry := self._eviction_entry(sender, self._state())) is not None:
+            heappush(self._eviction_heap, entry)
+
+    def _pop_cheapest(self, state: WorldState) -> "_EvictionCandidate | None":
         if self._eviction_heap is None:
-            self._eviction_heap = []
-            for sender in self._queues:
-                self._push_eviction_candidate(sender)
+            self._eviction_heap = sorted(filter(None, (self._eviction_entry(each, state) for each in self._queues)))
         while self._eviction_heap:
-            reachable, tip, _, tx_hash = heappop(self._eviction_heap)
-            pooled = self._by_hash.get(tx_hash)
-            if pooled is not None and max(self._queues[pooled.tx.sender]) == pooled.tx.nonce:
-                return _EvictionCandidate((reachable, tip), pooled)
+            entry = heappop(self._eviction_heap)
+            pooled = self._by_hash.get(entry[-1])
+            if pooled is None or max(self._queues[pooled.tx.sender]) != pooled.tx.nonce:
+                continue
+            current = self._eviction_entry(pooled.tx.sender, state)
+            if current == entry:
+                return _EvictionCandidate(entry[:2], pooled)
+            if current is not None:  # a flashblock has raised its priority
+                heappush(self._eviction_heap, current)
         return None
+
+
+class _PreconfirmedUsage(NamedTuple):
+    state: WorldState
+    transactions: int
+    size_bytes: int
 
 
 class _EvictionCandidate(NamedTuple):

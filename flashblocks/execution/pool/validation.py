@@ -16,7 +16,7 @@ from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.primitives.header import Header
 from flashblocks.execution.primitives.transaction import BLOB_TYPE, Transaction, decode_transaction
 from flashblocks.execution.state.journal import Journal
-from flashblocks.execution.state.world import WorldState
+from flashblocks.execution.state.world import Account, WorldState
 
 TRANSACTION_SIZE_BYTES_MAX = 128 * 1024  # geth: txMaxSize, four slots of 32 KiB
 INITCODE_SIZE_BYTES_MAX = 49_152  # EIP-3860
@@ -110,30 +110,23 @@ def validate_stateless(tx: Transaction, chain_id: int, head: PoolHead, tip_wei_m
         )
 
 
-def validate_sender(tx: Transaction, head: PoolHead, pending: WorldState | None, queued_cost: int) -> int:
-    """Validate a transaction against its sender's account, and return its maximum cost in wei.
+def validate_sender(tx: Transaction, account: Account | None, cost: int, queued_cost: int) -> None:
+    """Validate a transaction against its sender's account.
 
     Args:
         tx: The transaction.
-        head: The current chain head.
-        pending: The state after the flashblocks on top of the head, if any. Funds received there can be spent, and
-            nonces used there cannot be reused.
-        queued_cost: Maximum cost, in wei, of the sender's other pooled transactions, excluding one being replaced.
+        account: The sender's account after the open block's flashblocks.
+        cost: The transaction's maximum cost in wei.
+        queued_cost: That of the sender's other transactions that the account has yet to pay for.
 
     Raises:
         InvalidTransaction: If the sender is a contract, the nonce is too low or the balance is insufficient.
     """
-    account = head.state.account(tx.sender)
     nonce, balance = (account.nonce, account.balance) if account else (0, 0)
-    if pending is not None and (later := pending.account(tx.sender)) is not None:
-        # The pool still holds the preconfirmed transactions, so their cost counts against the larger balance.
-        nonce = max(nonce, later.nonce)
-        balance = max(balance, later.balance)
     if account is not None and account.code.raw and account.code.delegate is None:
         raise InvalidTransaction(f"sender not an eoa: address 0x{tx.sender.hex()}, len(code): {len(account.code.raw)}")
     if tx.nonce < nonce:
         raise InvalidTransaction(f"nonce too low: next nonce {nonce}, tx nonce {tx.nonce}")
-    cost = head.cost(tx)
     if balance < cost:
         raise InvalidTransaction(
             f"insufficient funds for gas * price + value: balance {balance}, tx cost {cost}, overshot {cost - balance}"
@@ -143,4 +136,3 @@ def validate_sender(tx: Transaction, head: PoolHead, pending: WorldState | None,
             "insufficient funds for gas * price + value: "
             f"balance {balance}, queued cost {queued_cost}, tx cost {cost}, overshot {queued_cost + cost - balance}"
         )
-    return cost

@@ -111,8 +111,7 @@ class FakeExecutionClient:
 
     async def nonce(self, address: str, tag: str) -> str:
         sender = to_bytes(address)
-        nonce = self.state.nonce(sender)
-        return quantity(self.pool.next_nonce(sender, nonce) if tag == "pending" else nonce)
+        return quantity(self.pool.next_nonce(sender) if tag == "pending" else self.state.nonce(sender))
 
     async def content_from(self, address: str) -> dict[str, Any]:
         return {"queued": {str(each.nonce): {} for each in self.pool.queue(to_bytes(address))}}

@@ -83,6 +83,14 @@ def best(pool: TransactionPool, base_fee: int = GWEI) -> BestTransactions:
     return pool.best(base_fee, pool.head.state.nonce)
 
 
+def preconfirm(pool: TransactionPool, *transactions: Transaction, balance: int = ETHER) -> None:
+    """Give the pool an open block with these transactions, after which their senders have `balance`."""
+    accounts = {hashed_address(tx.sender): Account(tx.nonce + 1, balance, NO_CODE, None) for tx in transactions}
+    state = pool.head.state.with_accounts(accounts)
+    pool.pending_state = lambda: state
+    pool.pending_transactions = lambda: transactions
+
+
 REJECTION_CASES = [
     (signed(nonce=4), r"nonce too low: next nonce 5, tx nonce 4"),
     (signed(nonce=5, chainId=1), r"invalid sender: invalid chain id for signer: have 1 want 901"),
@@ -140,25 +148,25 @@ def test_accepts_keyless_create2_proxy_deployment() -> None:
     TransactionPool(SPEC, head, PoolLimits()).add(tx, 0.0)
 
 
-def test_rejects_contract_sender_and_limits_delegated_account_to_one() -> None:
+def test_rejects_contract_sender() -> None:
     with pytest.raises(InvalidTransaction, match="sender not an eoa"):
         build_pool(build_state(code=Code.from_bytes(b"\x60\x00"))).add(signed(), 0.0)
-    delegated = build_pool(build_state(code=Code.from_bytes(b"\xef\x01\x00" + bytes(20))))
-    with pytest.raises(InvalidTransaction, match="gapped-nonce tx from delegated accounts"):
-        delegated.add(signed(nonce=1), 0.0)
-    delegated.add(signed(), 0.0)
-    with pytest.raises(InvalidTransaction, match="in-flight transaction limit reached for delegated accounts"):
-        delegated.add(signed(nonce=1), 0.0)
 
 
-def test_delegated_account_can_send_again_after_preconfirmation() -> None:
+def test_delegated_account_may_use_its_next_four_nonces_in_any_order() -> None:
     delegate = Code.from_bytes(b"\xef\x01\x00" + bytes(20))
     pool = build_pool(build_state(code=delegate))
-    pool.add(signed(), 0.0)
-    pool.pending_state = lambda: build_state(nonce=1, code=delegate)
-    pool.add(signed(nonce=1), 0.0)
+    with pytest.raises(InvalidTransaction, match="gapped-nonce tx from delegated accounts"):
+        pool.add(signed(nonce=4), 0.0)
+    for nonce in (3, 0, 2, 1):
+        pool.add(signed(nonce=nonce), 0.0)
     with pytest.raises(InvalidTransaction, match="in-flight transaction limit reached for delegated accounts"):
-        pool.add(signed(nonce=2), 0.0)
+        pool.add(signed(nonce=4), 0.0)
+    pool.add(signed(nonce=3, tip=2 * GWEI, cap=200 * GWEI), 0.0)
+    pool.pending_state = lambda: build_state(nonce=1, code=delegate)
+    pool.add(signed(nonce=4), 0.0)
+    with pytest.raises(InvalidTransaction, match="in-flight transaction limit reached for delegated accounts"):
+        pool.add(signed(nonce=5), 0.0)
 
 
 def test_a_pending_authorization_counts_as_a_delegation() -> None:
@@ -177,11 +185,13 @@ def test_a_pending_authorization_counts_as_a_delegation() -> None:
     pool.remove(signed(1, 1).hash)
     pool.add(set_code, 0.0)
     pool.check_invariants()
+    for nonce in (1, 2, 3):
+        pool.add(signed(1, nonce), 0.0)
     with pytest.raises(InvalidTransaction, match="in-flight transaction limit reached"):
-        pool.add(signed(1, 1), 0.0)
+        pool.add(signed(1, 4), 0.0)
     pool.remove(set_code.hash)
     pool.check_invariants()
-    pool.add(signed(1, 1), 0.0)
+    pool.add(signed(1, 4), 0.0)
 
 
 def test_the_l1_fee_counts_as_a_cost() -> None:
@@ -227,6 +237,103 @@ def test_validates_balance_and_nonce_against_pending_state() -> None:
     pool.check_invariants()
 
 
+def test_preconfirmed_transaction_is_paid_for_once() -> None:
+    pool = build_pool()
+    first = signed(gas=5_000_000)  # it may cost half the balance, but uses little of its gas
+    pool.add(first, 0.0)
+    preconfirm(pool, first, balance=ETHER * 9 // 10)
+    pool.add(signed(nonce=1, value=ETHER * 8 // 10), 0.0)
+    with pytest.raises(InvalidTransaction, match="queued cost 8021"):
+        pool.add(signed(nonce=2, value=ETHER // 10), 0.0)
+
+
+def test_funds_spent_in_the_open_block_cannot_be_spent_again() -> None:
+    pool = build_pool()
+    preconfirm(pool, signed(value=ETHER // 2), balance=ETHER // 2)
+    with pytest.raises(InvalidTransaction, match="insufficient funds"):
+        pool.add(signed(nonce=1, value=ETHER // 2), 0.0)
+
+
+def test_new_head_keeps_what_the_open_block_includes_or_has_funded() -> None:
+    pool = build_pool()
+    included = signed(value=ETHER // 2)
+    funded = signed(nonce=1, value=2 * ETHER)
+    pool.add(included, 0.0)
+    preconfirm(pool, included, balance=3 * ETHER)
+    pool.add(funded, 0.0)
+    assert pool.set_head(pool.head, 1.0, [address(0)]) == []
+    preconfirm(pool, included, balance=1)
+    assert pool.set_head(pool.head, 2.0, [address(0)]) == [funded]
+
+
+@pytest.mark.parametrize(
+    ("limit", "text"),
+    [
+        ({"transactions_per_sender_max": 2}, "account limit exceeded: 2 transactions"),
+        ({"size_bytes_per_sender_max": 250}, "account limit exceeded"),
+        ({"transactions_max": 2}, "underpriced"),
+        ({"size_bytes_max": 250}, "underpriced"),
+    ],
+)
+def test_preconfirmed_transactions_stay_but_count_against_no_limit(limit, text) -> None:
+    pool = build_pool(**limit)
+    sent = [signed(nonce=nonce) for nonce in range(5)]
+    for included in (0, 1, 2):
+        preconfirm(pool, *sent[:included])
+        for tx in sent[len(pool) : included + 2]:
+            pool.add(tx, 0.0)
+        with pytest.raises(InvalidTransaction, match=text):
+            pool.add(sent[included + 2], 0.0)
+        pool.check_invariants()
+    preconfirm(pool)  # the flashblocks are discarded
+    assert list(best(pool)) == sent[:4]
+
+
+def test_eviction_ranks_by_what_the_open_block_lacks() -> None:
+    pool = build_pool(transactions_max=4)
+    cheap = signed(0, 0, tip=1)
+    follows_unpooled = signed(1, 1, tip=80)
+    for tx in (cheap, signed(0, 1, tip=90), follows_unpooled, signed(2, 0, tip=5)):
+        pool.add(tx, 0.0)
+    with pytest.raises(InvalidTransaction, match="underpriced"):
+        pool.add(signed(3, 7, tip=2), 0.0)  # the pool ranks its transactions now
+    preconfirm(pool, cheap, signed(1, 0))
+    pool.add(signed(3, 0, tip=7), 0.0)
+    pool.add(signed(4, 0, tip=6), 0.0)
+    assert sorted(tx.max_priority_fee_per_gas for tx in pool.transactions()) == [1, 6, 7, 80, 90]
+    pool.check_invariants()
+
+
+def test_nonces_continue_after_preconfirmed_transactions_that_the_pool_never_had() -> None:
+    pool = build_pool()
+    preconfirm(pool, signed(0, 0), signed(0, 1))
+    assert pool.next_nonce(address(0)) == 2
+    pool.add(signed(0, 2), 0.0)
+    pool.add(signed(0, 4), 0.0)
+    counts = pool.counts()
+    assert (pool.next_nonce(address(0)), counts.pending, counts.queued) == (3, 1, 1)
+
+
+@pytest.mark.parametrize("first", [signed(tip=1), signed(tip=99 * GWEI), signed(tip=1, cap=GWEI - 1)])
+@pytest.mark.parametrize("is_included", [True, False], ids=["included", "its nonce was used otherwise"])
+def test_sender_is_ranked_by_its_first_transaction_that_the_block_lacks(first, is_included) -> None:
+    pool = build_pool()
+    ranked = [signed(1, tip=5 * GWEI), signed(0, 1, tip=4 * GWEI), signed(2, tip=3 * GWEI)]
+    for tx in (first, *ranked):
+        pool.add(tx, 0.0)
+    included = [first.hash] if is_included else []
+    assert list(pool.best(GWEI, lambda sender: int(sender == first.sender), included)) == ranked
+
+
+def test_best_looks_up_only_the_nonces_of_senders_that_come_up() -> None:
+    pool = build_pool()
+    for key in range(len(KEYS)):
+        pool.add(signed(key), 0.0)
+    looked_up = []
+    assert next(pool.best(GWEI, lambda sender: looked_up.append(sender) or 0)) == signed(0)
+    assert looked_up == [address(0)]
+
+
 def test_orders_by_tip_then_arrival_within_nonce_order() -> None:
     pool = build_pool()
     cheap_first = [signed(0, 0, tip=1), signed(0, 1, tip=9 * GWEI)]
@@ -248,7 +355,7 @@ def test_best_skips_nonce_gaps_and_fee_caps_below_base_fee() -> None:
     assert [tx.nonce for tx in best(pool) if tx.sender == address(0)] == [0, 1]
     counts = pool.counts()
     assert (counts.pending, counts.queued) == (4, 0)
-    assert pool.next_nonce(address(0), 0) == 2
+    assert pool.next_nonce(address(0)) == 2
 
 
 def test_best_skips_invalidated_sender() -> None:

@@ -68,6 +68,18 @@ async def test_preconfirmed_transaction_is_not_dropped(tmp_path: Path) -> None:
         assert await driver.rpc.call("eth_getTransactionByHash", hashes[0]) is not None
 
 
+async def test_pending_nonce_counts_flashblocks_whose_transactions_the_pool_never_had(tmp_path: Path) -> None:
+    created = FORGE.flashblocks(FORGE.block.header, FORGE.state, [[FORGE.transfer(0, 0)], [FORGE.transfer(0, 1)]])
+    async with running_fallback_el(tmp_path, FORGE) as (_, driver):
+        await driver.apply_all(created, FORGE.block.hash)
+        assert await driver.rpc.call("eth_getTransactionCount", ALICE, "latest") == "0x0"
+        assert await driver.rpc.call("eth_getTransactionCount", ALICE, "pending") == "0x2"
+        await driver.send(FORGE.transfer(0, 2))
+        assert await driver.rpc.call("eth_getTransactionCount", ALICE, "pending") == "0x3"
+        assert await driver.rpc.call("txpool_status") == {"pending": "0x1", "queued": "0x0"}
+        assert list((await driver.rpc.call("txpool_contentFrom", ALICE))["pending"]) == ["2"]
+
+
 @asynccontextmanager
 async def running_ingress(
     directory: Path, *urls: str, secret: bool = True, name: str = "ingress-0"
