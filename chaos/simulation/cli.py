@@ -12,6 +12,7 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from functools import partial
 from pathlib import Path
+from random import Random
 from typing import Final
 
 import msgspec
@@ -19,7 +20,8 @@ import msgspec
 from flashblocks.chaos.history import write
 from flashblocks.chaos.simulation.cluster import CRASH, SimulatedCluster, SimulationOptions, SimulationRun
 from flashblocks.chaos.simulation.mutants import MUTANTS
-from flashblocks.chaos.simulation.schedule import KINDS
+from flashblocks.chaos.simulation.schedule import KINDS, UPSTREAM_KINDS
+from flashblocks.chaos.simulation.upstream_client import UpstreamPrograms
 from flashblocks.wire.dialects import Dialect
 
 TITLE: Final = "simulate the whole system on a virtual clock under thousands of random fault schedules"
@@ -37,6 +39,8 @@ UPSTREAM_FLEETS: Final[tuple[tuple[Dialect | None, ...], ...]] = (
     ("flashblocks", None, "subblocks", None),
 )
 """The rollup-boosts of the seeds that have upstream's: see `SimulationOptions.upstream_boosts`."""
+UPSTREAM_STACK_PERIOD: Final = 5
+RESET_DURATIONS_S: Final = (0.05, 0.05, 1.0, 7.0)
 SHOWN_VIOLATIONS_MAX: Final = 20
 
 
@@ -78,6 +82,9 @@ class Selection(msgspec.Struct, frozen=True, kw_only=True):
         """Return the options with which `seed` is simulated."""
         mutant = MUTANTS.get(self.mutant)
         options = SimulationOptions() if mutant is None else mutant.options
+        is_upstreams_turn = mutant is None and seed % UPSTREAM_STACK_PERIOD == UPSTREAM_STACK_PERIOD - 2
+        if is_upstreams_turn or any(kind in UPSTREAM_KINDS for kind in self.kinds):
+            return _among_upstreams_programs(options, seed, self.kinds or tuple(KINDS))
         rewindable = mutant is None and seed % REWINDABLE_PERIOD == REWINDABLE_PERIOD - 1
         pruned = options.pruned or (mutant is None and not rewindable and seed % PRUNED_PERIOD == PRUNED_PERIOD - 1)
         kinds = self.kinds or options.kinds
@@ -94,6 +101,13 @@ class Selection(msgspec.Struct, frozen=True, kw_only=True):
         """Return the options that repeat this selection, each preceded by a space."""
         chosen = {"faults": ",".join(self.kinds), "mutant": self.mutant}
         return "".join(f" --{name} {value}" for name, value in chosen.items() if value)
+
+
+def _among_upstreams_programs(options: SimulationOptions, seed: int, kinds: tuple[str, ...]) -> SimulationOptions:
+    random = Random(f"upstream {seed}")
+    programs = UpstreamPrograms(client=random.choice(("op-geth", "op-reth")), reset_s=random.choice(RESET_DURATIONS_S))
+    boosts = random.choice([fleet for fleet in UPSTREAM_FLEETS if all(fleet)])
+    return msgspec.structs.replace(options, kinds=kinds, small_limits=True, upstream=programs, upstream_boosts=boosts)
 
 
 def run(options: argparse.Namespace, _: object = None) -> int:
@@ -238,10 +252,12 @@ def format_run(run: SimulationRun) -> str:
     """Format one simulation run as text: its fault schedule, verdict and violations."""
     shape = run.shape
     report = run.report
+    upstream = run.options.upstream
+    programs = "" if upstream is None else f", {upstream.client} and op-node with resets of {upstream.reset_s:g} s"
     lines = [
         f"seed {run.seed}: {shape.groups} groups, blocks of {shape.block_s} s, flashblocks of {shape.flashblock_ms} ms"
         f"{', development chain' * run.options.rewindable}{', pruned' * run.options.pruned}"
-        f"{', upstream rollup-boost' * any(run.options.upstream_boosts)}",
+        f"{', upstream rollup-boost' * any(run.options.upstream_boosts)}{programs}",
         *(f"  {plan}" for plan in run.schedule),
         f"{'PASS' if run.passed else 'FAIL'}: {report.flashblocks} flashblocks, {report.blocks} blocks, "
         f"{report.transactions} transactions, {run.leaders} epochs; {run.simulated_s:.1f} s in {run.cpu_s:.3f} s",

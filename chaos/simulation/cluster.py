@@ -27,10 +27,11 @@ from flashblocks.chaos.simulation.components import (
     create_op_node,
     create_proxy,
     create_rollup_boost,
+    head_of,
 )
 from flashblocks.chaos.simulation.data_directory import DISK_OVERRIDES, DataDirectory
 from flashblocks.chaos.simulation.evaluation import evaluate
-from flashblocks.chaos.simulation.execution import GENESIS_TIME_S, ExecutionLayer, l1_view
+from flashblocks.chaos.simulation.execution import GENESIS_TIME_S, L1_BLOCK_S, ExecutionLayer, l1_view
 from flashblocks.chaos.simulation.fault_injector import FaultInjector
 from flashblocks.chaos.simulation.kernel import Override, Process, VirtualClock
 from flashblocks.chaos.simulation.limits import KEEP_BLOCKS, small_limits
@@ -42,6 +43,8 @@ from flashblocks.chaos.simulation.raft_node import raft_overrides
 from flashblocks.chaos.simulation.raft_rules import RaftRules
 from flashblocks.chaos.simulation.schedule import FaultPlan, random_schedule
 from flashblocks.chaos.simulation.upstream_boost import UpstreamRollupBoost
+from flashblocks.chaos.simulation.upstream_client import UpstreamPrograms
+from flashblocks.chaos.simulation.upstream_op_node import ReorganisingL1, UpstreamOpNode
 from flashblocks.replicated_state.state import ReplicatedState
 from flashblocks.story import NullStory
 from flashblocks.wire.dialects import Dialect
@@ -58,6 +61,7 @@ STEADY_S: Final = 1.6
 """Time before the first fault, which allows for an election, an epoch claim and the first flashblocks."""
 SETTLE_STEP_S: Final = 0.5
 SETTLE_S_MAX: Final = 25.0
+RESETS_TO_SETTLE_MAX: Final = 2
 SENDING_AFTER_HEALING_S_MAX: Final = 5.0
 SETTLED_BLOCKS: Final = 2
 RUNS_PER_GC: Final = 32
@@ -99,7 +103,7 @@ class ClusterParts(msgspec.Struct, frozen=True, kw_only=True):
 class SimulationOptions(msgspec.Struct, frozen=True, kw_only=True):
     """Parameters of a simulation run other than its seed. Fields left as None are derived from the seed."""
 
-    kinds: tuple[str, ...] = tuple(faults.KINDS)
+    kinds: tuple[str, ...] = faults.COMMON_KINDS
     shape: ClusterShape | None = None
     schedule: tuple[FaultPlan, ...] | None = None
     lasts_s: float | None = None
@@ -117,6 +121,8 @@ class SimulationOptions(msgspec.Struct, frozen=True, kw_only=True):
     pruned: bool = False
     upstream_boosts: tuple[Dialect | None, ...] = (None,)
     """For each group in turn, the dialect of upstream's rollup-boost, or None for ours."""
+    upstream: UpstreamPrograms | None = None
+    """Every group's op-node and execution client if they are upstream's. They need upstream's rollup-boost."""
 
 
 class SimulationRun(msgspec.Struct, frozen=True, kw_only=True):
@@ -159,29 +165,35 @@ class SimulatedCluster:
             *(small_limits(is_pruned=options.pruned) if options.small_limits else ()),
             *self._parts.overrides,
         ]
-        self._raft_rules = RaftRules(self.network)
         self._injector = FaultInjector(self.network, self.groups, self.skews, self.history)
-        end_s = STEADY_S + self.shape.chaos_s
+        self._reset_s = 0.0 if options.upstream is None else L1_BLOCK_S + options.upstream.reset_s + self.shape.block_s
+        """The time that upstream's op-node needs from a start, or a request for a reset, until it builds again."""
+        self._settle_s_max = SETTLE_S_MAX + RESETS_TO_SETTLE_MAX * self._reset_s
+        begin_s = STEADY_S + self._reset_s
+        end_s = self._end_s = begin_s + self.shape.chaos_s
         fork_s = options.fork_s or random_fork_time(seed, end_s)
         self.fork_at = None if fork_s is None else GENESIS_TIME_S + fork_s
         self.single_flashblock_from = (
             random_single_flashblock_time(seed, end_s)
-            if options.single_flashblock_from is None
+            if options.single_flashblock_from is None and options.upstream is None
             else options.single_flashblock_from
         )
         """Unix time from which the chain has 200 ms single-flashblock blocks; 0 means from genesis, None never."""
         self.schedule = (
             list(options.schedule)
             if options.schedule is not None
-            else random_schedule(random, self.groups, options.kinds, STEADY_S, end_s, self.shape.faults)
+            else random_schedule(random, self.groups, options.kinds, begin_s, end_s, self.shape.faults)
         )
         if options.lasts_s is not None:
             lasting = {"lasts_s": options.lasts_s}
             self.schedule = [msgspec.structs.replace(plan, **lasting) for plan in self.schedule]
+        self._raft_rules = RaftRules(self.network, [plan.kind for plan in self.schedule])
+        self._l1_view = partial(l1_view, is_upstream=options.upstream is not None)
         self.execution = ExecutionLayer(
             self.network,
             self.groups,
             FlashblockTiming(self.shape.block_s * 1000, self.shape.flashblock_ms, self.shape.send_offset_ms),
+            self._l1_view(0.0).first_block.id,
             self.fork_at,
             self.single_flashblock_from,
             options.rewindable,
@@ -198,7 +210,9 @@ class SimulatedCluster:
         fleet = Random(f"op-nodes {self.seed}")
         upstreams_share = fleet.choice(UPSTREAM_OP_NODE_SHARES)
         for name, dialect in zip(self.groups, itertools.cycle(self._options.upstream_boosts)):
-            l1 = l1_view(fleet.uniform(0, L1_DELAY_S_MAX))
+            l1 = self._l1_view(fleet.uniform(0, L1_DELAY_S_MAX))
+            if isinstance(l1, ReorganisingL1):
+                self._injector.l1_views.append(l1)
             upstreams = fleet.random() < upstreams_share or parts.upstream_op_nodes_only
             group = GroupConfig(
                 name,
@@ -208,6 +222,7 @@ class SimulatedCluster:
                 self.shape.flashblock_ms,
                 self.skews[name],
                 upstreams,
+                self._options.upstream,
                 dialect,
                 self._options.rewindable,
                 execution.secret_path,
@@ -237,7 +252,9 @@ class SimulatedCluster:
 
         def create(process: Process, disk: Any) -> Any:
             component = make(process, disk)
-            if not self._options.stories and not isinstance(component, UpstreamRollupBoost):
+            if isinstance(component, UpstreamRollupBoost | UpstreamOpNode):
+                return component
+            if not self._options.stories:
                 core_of(component).story = NullStory(self.clock.draw)
             patch(component)
             return component
@@ -267,13 +284,13 @@ class SimulatedCluster:
         """Run through steady state, faults and healing, then evaluate the history."""
         started_at = time.process_time()
         with _gc_disabled(), closing(self), self.clock.as_running_loop():
-            end_s = max([STEADY_S + self.shape.chaos_s, *(plan.at + plan.lasts_s for plan in self.schedule)]) + 0.2
+            end_s = max([self._end_s, *(plan.at + plan.lasts_s for plan in self.schedule)]) + 0.2
             self._run_to(end_s)
             self._injector.heal()
             violations = [*self._wait_for_recovery(end_s), *self.execution.violations(), *self._raft_rules.violations]
             self.history += self.execution.observe_blocks()
             simulated_s = self.clock.now
-        report = evaluate(self.history, self.shape.groups, self.shape.block_s)
+        report = evaluate(self.history, self.shape.groups, self.shape.block_s + self._reset_s)
         report = msgspec.structs.replace(report, violations=(*report.violations, *violations))
         return SimulationRun(
             seed=self.seed,
@@ -309,7 +326,7 @@ class SimulatedCluster:
         behind: dict[str, int | None] = {}
         target = None
         rewinds = 0
-        while self.clock.now < since_s + SETTLE_S_MAX:
+        while self.clock.now < since_s + self._settle_s_max:
             self._run_to(self.clock.now + SETTLE_STEP_S)
             state = self._committed_state()
             if target is None or state.rewind_count != rewinds:
@@ -338,8 +355,8 @@ class SimulatedCluster:
                 has_block = wanted is not None and chains[name].canonical_hash(number) == wanted
             elif isinstance(component, Conductor):
                 has_block = wanted is not None and component.raft.replicated_state.hash_at(number) == wanted
-            elif isinstance(component, OpNode):
-                head = component.core.head
+            elif isinstance(component, OpNode | UpstreamOpNode):
+                head = head_of(component)
                 has_block = head is not None and head.number >= number and state.is_canonical(head.number, head.hash)
             else:
                 has_block = component is not None and (
@@ -361,7 +378,7 @@ class SimulatedCluster:
             for group in self.groups
             if (conductor := self.network.slots[f"{group}/conductor"].component) is not None
         }
-        return f"not at block {target} within {SETTLE_S_MAX:.0f} s of healing: {behind}; conductors {raft}"
+        return f"not at block {target} within {self._settle_s_max:.0f} s of healing: {behind}; conductors {raft}"
 
 
 def random_fork_time(seed: int, end_s: float) -> int | None:

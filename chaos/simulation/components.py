@@ -20,7 +20,10 @@ from flashblocks.chaos.simulation.platform import create_platform
 from flashblocks.chaos.simulation.proxy import PUBLIC_PORT, Subscribers
 from flashblocks.chaos.simulation.raft_node import SimulatedRaftNode
 from flashblocks.chaos.simulation.upstream_boost import UpstreamRollupBoost
+from flashblocks.chaos.simulation.upstream_client import UpstreamPrograms
+from flashblocks.chaos.simulation.upstream_op_node import OpNodeAddresses, UpstreamOpNode
 from flashblocks.op_node.l1 import SimulatedL1
+from flashblocks.op_node.references import L2BlockRef
 from flashblocks.op_node.rollup import RollupConfig
 from flashblocks.wire.dialects import Dialect
 from flashblocks.wire.hexadecimal import data
@@ -28,6 +31,8 @@ from flashblocks.wire.hexadecimal import data
 RPC_PORT = 1
 STREAM_PORT = 2
 RAFT_PORT = 3
+DEBUG_PORT = 5555
+ETH_RPC_PORT = 8545
 ENGINE_PORT = 8551
 JWT_SECRET = bytes(range(32))
 METHODS_UNUSED_UPSTREAM = frozenset(("flashblocks_openBlock",))
@@ -36,8 +41,8 @@ METHODS_UNUSED_UPSTREAM = frozenset(("flashblocks_openBlock",))
 class GroupConfig(NamedTuple):
     """Configuration of one simulated sequencer group.
 
-    `skew` holds the offset of its wall clock from simulation time. `upstream_op_node` makes its op-node behave like
-    upstream's, which does not query the open block.
+    `skew` holds the offset of its wall clock from simulation time. With `ignores_open_block`, our op-node does not
+    query the open block, as upstream's does not.
     """
 
     name: str
@@ -46,7 +51,9 @@ class GroupConfig(NamedTuple):
     l1: SimulatedL1
     flashblock_ms: int
     skew: list[float]
-    upstream_op_node: bool
+    ignores_open_block: bool
+    upstream: UpstreamPrograms | None
+    """The group's op-node and execution client if they are upstream's, or None if they are ours."""
     upstream_dialect: Dialect | None
     """What the group's rollup-boost streams if it is upstream's, or None if it is ours."""
     rewindable: bool
@@ -63,7 +70,8 @@ class GroupConfig(NamedTuple):
 
 
 def create_conductor(network: Network, group: GroupConfig, process: Process, disk: DataDirectory) -> Conductor:
-    """Create a production conductor with its Raft node."""
+    """Create a production conductor with its Raft node. Among upstream's programs, it has the how-to's settings."""
+    boost_url = group.address("rollup-boost", RPC_PORT)
     settings = ConductorSettings(
         name=group.name,
         data_dir=str(disk.path),
@@ -74,9 +82,10 @@ def create_conductor(network: Network, group: GroupConfig, process: Process, dis
         raft_password_path=group.secret_path,
         peer_urls={name: group.address("conductor", RPC_PORT, name) for name in group.groups},
         op_node_url=group.address("op-node", RPC_PORT),
-        rollup_boost_url=group.address("rollup-boost", RPC_PORT),
+        rollup_boost_url=boost_url,
+        rollup_boost_debug_url=group.address("rollup-boost", DEBUG_PORT) if group.upstream else "",
         rollup_boost_ws_url=group.address("rollup-boost", STREAM_PORT),
-        execution_url=group.address("fallback-el", ENGINE_PORT),
+        execution_url=boost_url if group.upstream else group.address("fallback-el", ENGINE_PORT),
         peer_execution_urls=group.peer_addresses("fallback-el", ENGINE_PORT),
         block_time_s=int(group.config.block_time_s),
         flashblock_time_ms=group.flashblock_ms,
@@ -88,20 +97,27 @@ def create_conductor(network: Network, group: GroupConfig, process: Process, dis
     return disk.open(process, partial(Conductor, settings, NULL_LOGGER, platform, create_raft))
 
 
-def create_op_node(network: Network, group: GroupConfig, process: Process, _: object) -> OpNode:
-    """Create a production op-node with its own view of L1."""
+def create_op_node(network: Network, group: GroupConfig, process: Process, _: object) -> OpNode | UpstreamOpNode:
+    """Create a production op-node, or a stand-in for upstream's, with its own view of L1."""
+    unknown = METHODS_UNUSED_UPSTREAM if group.ignores_open_block else frozenset[str]()
+    platform = create_platform(network, process, group.skew, unknown)
+    engine_url = group.address("rollup-boost", RPC_PORT)
+    conductor_url = group.address("conductor", RPC_PORT)
+    peer_urls = group.peer_addresses("op-node", RPC_PORT)
+    if group.upstream is not None:
+        clients = group.peer_addresses("fallback-el", ETH_RPC_PORT)
+        addresses = OpNodeAddresses(RPC_PORT, engine_url, conductor_url, peer_urls, clients)
+        return UpstreamOpNode(group.upstream, addresses, group.config, group.l1, platform)
     settings = OpNodeSettings(
         name=group.name,
         genesis_path="",
         rpc_port=RPC_PORT,
-        engine_url=group.address("rollup-boost", RPC_PORT),
-        conductor_url=group.address("conductor", RPC_PORT),
+        engine_url=engine_url,
+        conductor_url=conductor_url,
         peer_urls=group.peer_addresses("fallback-el", ENGINE_PORT),
-        peer_op_node_urls=group.peer_addresses("op-node", RPC_PORT),
+        peer_op_node_urls=peer_urls,
         rewindable=group.rewindable,
     )
-    unknown = METHODS_UNUSED_UPSTREAM if group.upstream_op_node else frozenset[str]()
-    platform = create_platform(network, process, group.skew, unknown)
     return OpNode(settings, NULL_LOGGER, platform, (group.config, group.l1))
 
 
@@ -111,6 +127,7 @@ def create_rollup_boost(network: Network, group: GroupConfig, process: Process, 
         name=group.name,
         engine_port=RPC_PORT,
         ws_port=STREAM_PORT,
+        debug_port=DEBUG_PORT,
         l2_url=group.address("fallback-el", ENGINE_PORT),
         builder_url=group.address("builder", ENGINE_PORT),
         builder_ws_url=group.address("builder", STREAM_PORT),
@@ -128,6 +145,11 @@ def create_proxy(network: Network, conductor_streams: list[str], process: Proces
     subscribers: Any = partial(Subscribers, process)
     settings = ProxySettings(name=process.name, port=PUBLIC_PORT, upstream_ws=conductor_streams)
     return WebsocketProxy(settings, NULL_LOGGER, create_platform(network, process, [0.0]), subscribers)
+
+
+def head_of(op_node: OpNode | UpstreamOpNode) -> L2BlockRef | None:
+    """Return the unsafe head of either kind of op-node."""
+    return op_node.core.head if isinstance(op_node, OpNode) else op_node.head
 
 
 def core_of(component: Any) -> Any:

@@ -29,14 +29,15 @@ CLUSTER_WIDE_FAULTS: Final = (
     faults.BOUNCE_VOTERS,
     faults.POISON,
     faults.POWER_LOSS,
+    faults.RECOVER_MODE,
 )
 """Fault kinds that affect every group."""
 
 
-def evaluate(history: Sequence[HistoryEvent], groups: int, block_s: float) -> CheckReport:
-    """Check a simulated history against every checker rule and the stall rule."""
+def evaluate(history: Sequence[HistoryEvent], groups: int, allowance_s: float) -> CheckReport:
+    """Check a simulated history against every checker rule, and for a silence of SILENCE_S_MAX plus `allowance_s`."""
     report = check(history)
-    stalls = tuple(_stalls(history, groups, SILENCE_S_MAX + block_s))
+    stalls = tuple(_stalls(history, groups, SILENCE_S_MAX + allowance_s))
     return msgspec.structs.replace(report, violations=(*report.violations, *stalls))
 
 

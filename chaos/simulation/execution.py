@@ -25,18 +25,28 @@ from flashblocks.actors.rpc_node.settings import Settings as RpcNodeSettings
 from flashblocks.builder.schedule import FlashblockTiming
 from flashblocks.chaos.checking.checker import Violation
 from flashblocks.chaos.history import ObservedBlock
-from flashblocks.chaos.simulation.components import ENGINE_PORT, JWT_SECRET, RPC_PORT, STREAM_PORT, GroupConfig
+from flashblocks.chaos.simulation.components import (
+    ENGINE_PORT,
+    ETH_RPC_PORT,
+    JWT_SECRET,
+    RPC_PORT,
+    STREAM_PORT,
+    GroupConfig,
+)
 from flashblocks.chaos.simulation.data_directory import DataDirectory
 from flashblocks.chaos.simulation.kernel import NULL_LOGGER, Process
 from flashblocks.chaos.simulation.network import Network
 from flashblocks.chaos.simulation.observer import EDGE, EventRecorder
 from flashblocks.chaos.simulation.platform import create_platform
 from flashblocks.chaos.simulation.schedule import INGRESS, RPC_NODES
+from flashblocks.chaos.simulation.upstream_client import UpstreamClient
+from flashblocks.chaos.simulation.upstream_op_node import L1_CONFIRMATIONS, ReorganisingL1
 from flashblocks.chaos.simulation.wallets import Wallets
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
 from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.execution.chain.chain import Chain
 from flashblocks.op_node.l1 import SimulatedL1
+from flashblocks.op_node.references import BlockId
 from flashblocks.op_node.rollup import rollup_config_from_genesis
 from flashblocks.tracing.logs import Logger
 from flashblocks.wire.base_time import read_millis_part
@@ -45,7 +55,6 @@ from flashblocks.wire.flashblock import decode_body, encode_body
 from flashblocks.wire.frames import FlashblockFrame, Frame, build_frame
 from flashblocks.wire.hexadecimal import data
 
-ETH_RPC_PORT: Final = 8545
 GENESIS_TIME_S: Final = 1_700_000_000
 """Wall clock at the start of a run, in Unix seconds."""
 L1_BLOCK_S: Final = 2
@@ -54,8 +63,10 @@ MEMORY_DIRECTORY: Final = "/dev/shm"
 CLIENTS: Final = "clients"
 
 
-def l1_view(late_s: float) -> SimulatedL1:
+def l1_view(late_s: float, *, is_upstream: bool) -> SimulatedL1:
     """Return one op-node's view of L1, in which blocks appear `late_s` seconds late."""
+    if is_upstream:  # it starts early, so that the first L2 block has a confirmed origin that a reorg can orphan
+        return ReorganisingL1(GENESIS_TIME_S - (L1_CONFIRMATIONS + 2) * L1_BLOCK_S, L1_BLOCK_S, late_s)
     return SimulatedL1(b"simulation", GENESIS_TIME_S, L1_BLOCK_S, late_s=late_s)
 
 
@@ -67,6 +78,7 @@ class ExecutionLayer:
         network: Network,
         groups: list[str],
         timing: FlashblockTiming,
+        l1_genesis: BlockId,
         fork_at: int | None,
         single_flashblock_from: int | None,
         rewindable: bool,
@@ -93,7 +105,7 @@ class ExecutionLayer:
         Path(self._genesis_path).write_text(json.dumps(genesis))
         Path(self.secret_path).write_text(JWT_SECRET.hex())
         self.config = rollup_config_from_genesis(
-            genesis, load_genesis(genesis)[1].hash, l1_view(0.0).first_block.id, timing.block_time_ms // 1000
+            genesis, load_genesis(genesis)[1].hash, l1_genesis, timing.block_time_ms // 1000
         )
 
     def add_clients(self, group: GroupConfig) -> None:
@@ -119,7 +131,8 @@ class ExecutionLayer:
             flashblock_time_ms=group.flashblock_ms,
             send_offset_ms=self._timing.send_offset_ms,
         )
-        self._add(f"{group.name}/fallback-el", group.name, FallbackEl, fallback_el, group.skew)
+        client_class = FallbackEl if group.upstream is None else partial(UpstreamClient, group.upstream)
+        self._add(f"{group.name}/fallback-el", group.name, client_class, fallback_el, group.skew)
         self._add(f"{group.name}/builder", group.name, _CorruptibleBuilder, builder, group.skew)
 
     def add_rpc_nodes(self, streams: list[str], record: EventRecorder) -> None:

@@ -19,6 +19,7 @@ from flashblocks.chaos.simulation.network import ComponentSlot, Network, PathImp
 from flashblocks.chaos.simulation.observer import EDGE
 from flashblocks.chaos.simulation.operations import Operator, replace_disks
 from flashblocks.chaos.simulation.schedule import FaultPlan
+from flashblocks.chaos.simulation.upstream_op_node import L1_CONFIRMATIONS, ReorganisingL1
 from flashblocks.conductor.catch_up import envelope_of
 from flashblocks.conductor.proposals import COMMIT_S_MAX
 from flashblocks.replicated_state.commands import SealWithPayload
@@ -27,6 +28,7 @@ from flashblocks.wire.jsonrpc import RpcError
 
 BOUNCED_VOTERS_SHARE: Final = 0.5
 BOUNCE_S_MAX: Final = 0.004
+REORG_DEPTHS: Final = range(L1_CONFIRMATIONS - 1, L1_CONFIRMATIONS + 5)
 POISON_RETRY_S: Final = 0.01
 POISON_BLOCK_HASH: Final = b"\xee" * 32
 
@@ -45,6 +47,7 @@ class FaultInjector:
         self._history = history
         self._wall_clock_s = skews[groups[0]][0]
         self.operator = Operator(network, groups)
+        self.l1_views: list[ReorganisingL1] = []
         self._bouncing = 0
         self._poisoning = False
         self._kinds: dict[str, Callable[[FaultPlan, str], Undo]] = {
@@ -69,6 +72,7 @@ class FaultInjector:
             faults.OUTDATED: self._miss_upgrade,
             faults.STAGE: self._crash_at_stage,
             faults.BOUNCE_VOTERS: self._bounce_voters,
+            faults.L1_REORG: self._reorganise_l1,
         }
 
     def _slots_of(self, plan: FaultPlan, group: str) -> list[str]:
@@ -102,6 +106,12 @@ class FaultInjector:
                 return self.operator.rewind(plan.draw)
             case faults.WRONG_VOTER:
                 return self.operator.add_wrong_voter(group)
+            case faults.RESET:
+                return self.operator.reset_op_node(group)
+            case faults.EXECUTION_MODE:
+                return self.operator.switch_execution_mode("dry_run" if plan.draw < 0.5 else "disabled", plan.lasts_s)
+            case faults.RECOVER_MODE:
+                return self.operator.switch_recover_mode(plan.lasts_s)
         method = "conductor_demoteVoter" if plan.kind == faults.DEMOTE else "conductor_removeServer"
         return self.operator.change_member(method, group, plan.lasts_s, is_replaced=plan.kind == faults.REPLACE_GROUP)
 
@@ -317,6 +327,14 @@ class FaultInjector:
         if group not in self._groups or self.operator.may_lose_journal(group):
             replace_disks(slots)
         return undo
+
+    def _reorganise_l1(self, plan: FaultPlan, group: str) -> Undo:
+        clock = self._network.clock
+        head = self.l1_views[0].number_at(self._wall_clock_s + clock.now)
+        first = max(1, head + 1 - REORG_DEPTHS[int(plan.draw * len(REORG_DEPTHS))])
+        for view in self.l1_views:
+            clock.after(view.late_s, None, view.reorganise, first)
+        return lambda: None
 
     def _jump_clock(self, plan: FaultPlan, group: str) -> Undo:
         skew = self._skews[group]

@@ -1,15 +1,16 @@
-"""An operator of a simulated cluster, who changes it through the conductors' RPC methods and by replacing disks."""
+"""An operator of a simulated cluster, who changes it through RPC methods and by replacing disks."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 
 from flashblocks.actors.conductor.actor import RAFT_DIRECTORY, Conductor
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
-from flashblocks.chaos.simulation.components import JWT_SECRET, RAFT_PORT, RPC_PORT
+from flashblocks.chaos.simulation.components import DEBUG_PORT, JWT_SECRET, RAFT_PORT, RPC_PORT
 from flashblocks.chaos.simulation.data_directory import DataDirectory
 from flashblocks.chaos.simulation.kernel import Process
 from flashblocks.chaos.simulation.network import ComponentSlot, Network
@@ -36,10 +37,8 @@ class Operator:
         self._groups = groups
         self._process = Process(network.clock, "operator", EDGE)
         platform = create_platform(network, self._process, [0.0])
-        self._conductors = {
-            group: platform.rpc_client(f"{group}/conductor:{RPC_PORT}", jwt_secret=JWT_SECRET, timeout_s=CALL_S_MAX)
-            for group in groups
-        }
+        self._client = partial(platform.rpc_client, jwt_secret=JWT_SECRET, timeout_s=CALL_S_MAX)
+        self._conductors = {group: self._client(f"{group}/conductor:{RPC_PORT}") for group in groups}
         self._tasks: list[asyncio.Task[None]] = []
         self._is_changing_members = False
 
@@ -93,6 +92,34 @@ class Operator:
         else:
             blocks = round((draw - SHALLOW_REWIND_SHARE) / (1 - SHALLOW_REWIND_SHARE) * head)
         await self._call("conductor_rewind", quantity(max(0, head - blocks)), None, "an operator says so")
+
+    async def reset_op_node(self, group: str) -> None:
+        """Reset the derivation pipeline of a group's op-node."""
+        with suppress(RpcRejected, RpcNoResponse):
+            await self._client(f"{group}/op-node:{RPC_PORT}").call("admin_resetDerivationPipeline")
+
+    async def switch_execution_mode(self, mode: str, lasts_s: float) -> None:
+        """Put every rollup-boost into an execution mode for a while."""
+        on, off = ({"execution_mode": each} for each in (mode, "enabled"))
+        await self._switch(f"rollup-boost:{DEBUG_PORT}", "debug_setExecutionMode", on, off, lasts_s)
+
+    async def switch_recover_mode(self, lasts_s: float) -> None:
+        """Make every op-node set `noTxPool` for a while."""
+        await self._switch(f"op-node:{RPC_PORT}", "admin_setRecoverMode", True, False, lasts_s)
+
+    async def _switch(self, address: str, method: str, on: Any, off: Any, lasts_s: float) -> None:
+        async def switch(group: str) -> None:
+            call = partial(self._client(f"{group}/{address}").call, method)
+            with suppress(RpcNoResponse):
+                await call(on)
+            await asyncio.sleep(lasts_s)
+            while True:  # the end of the run is the limit
+                with suppress(RpcNoResponse):
+                    await call(off)
+                    return
+                await asyncio.sleep(RETRY_S)
+
+        await asyncio.gather(*map(switch, self._groups))
 
     def may_lose_journal(self, group: str) -> bool:
         """Return whether a quorum's journals would remain intact without that of this group."""

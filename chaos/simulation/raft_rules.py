@@ -1,14 +1,18 @@
-"""The rules of Raft and its membership that no subscriber can observe. They are checked inside the conductors."""
+"""The rules of Raft, membership and rewinds that no subscriber can judge. They are checked inside the conductors."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from functools import partial
 from typing import Any, Final
 
 from flashblocks.actors.conductor.actor import Conductor
 from flashblocks.chaos.checking.checker import Violation
+from flashblocks.chaos.simulation.components import head_of
 from flashblocks.chaos.simulation.network import Network
+from flashblocks.chaos.simulation.schedule import L1_REORG
+from flashblocks.conductor.orphaned_origins import ORPHANED_ORIGIN_REASON
+from flashblocks.conductor.sealing import WITHDRAWAL_REASON
 from flashblocks.raft.journal import Journal
 from flashblocks.raft.membership import MemberChange
 from flashblocks.replicated_state.commands import ChainRewound, StateChange
@@ -16,6 +20,7 @@ from flashblocks.replicated_state.commands import ChainRewound, StateChange
 TWO_LEADERS: Final = "two leaders"
 FORGOTTEN_VOTE: Final = "forgotten vote"
 UNFIT_VOTER: Final = "unfit voter"
+NEEDLESS_REWIND: Final = "needless rewind"
 REPORT_AGE_S_MAX: Final = 0.5
 """How long after a rewind a leader may still take a member's head for committed, because its report is older."""
 
@@ -23,13 +28,14 @@ REPORT_AGE_S_MAX: Final = 0.5
 class RaftRules:
     """Collects the violations.
 
-    They are two leaders in one term, a restart that loses a vote which has been sent, and the promotion of a member
-    that is absent or on another branch.
+    They are two leaders in one term, a restart that loses a vote which has been sent, the promotion of a member
+    that is absent or on another branch, and a conductor's own rewind that none of the run's `fault_kinds` calls for.
     """
 
-    def __init__(self, network: Network) -> None:
+    def __init__(self, network: Network, fault_kinds: Container[str]) -> None:
         self.violations: list[Violation] = []
         self._network = network
+        self._needless_reasons = [WITHDRAWAL_REASON] + [ORPHANED_ORIGIN_REASON] * (L1_REORG not in fault_kinds)
         self._leaders: dict[int, str] = {}  # by term
         self._votes: dict[str, tuple[int, str]] = {}  # by member: the last term in which it voted, and for whom
         self._rewind_epoch = 0
@@ -75,13 +81,16 @@ class RaftRules:
         if isinstance(change, ChainRewound) and change.epoch > self._rewind_epoch:
             self._rewind_epoch = change.epoch
             self._rewound_at = self._network.clock.now
+            if change.reason in self._needless_reasons:
+                text = f"at {self._rewound_at:.3f} s {change.node} rewound to block {change.number}: {change.reason}"
+                self.violations.append(Violation(NEEDLESS_REWIND, text))
 
     def _voter_problem(self, leader: Conductor, change: MemberChange) -> str:
         slot = self._network.slots.get(f"{change.node}/op-node")
         if slot is None:
             return "which does not exist"
         state = leader.raft.replicated_state
-        head = None if slot.component is None else slot.component.core.head
+        head = None if slot.component is None else head_of(slot.component)
         if head is None or not state.rewinds or self._network.clock.now - self._rewound_at < REPORT_AGE_S_MAX:
             return ""
         # A member that replays the log passes through discarded blocks, and the leader cannot know that in time.

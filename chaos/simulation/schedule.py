@@ -44,6 +44,10 @@ DEMOTE = "demote"
 REMOVE = "remove"
 REPLACE_GROUP = "new-group"
 WRONG_VOTER = "wrong-voter"
+L1_REORG = "reorg"
+RESET = "reset"
+EXECUTION_MODE = "mode"
+RECOVER_MODE = "recover"
 
 STAGES: Final = tuple(FAULT_POINTS)
 """The fault points at which a commit can be interrupted."""
@@ -76,8 +80,15 @@ KINDS: Final = {
     REMOVE: "an operator removes a member, which keeps running, and later adds it again",
     REPLACE_GROUP: "an operator removes a group, and later adds a new one with empty disks",
     WRONG_VOTER: "an operator tries to add a voter at a wrong port",
+    L1_REORG: "L1 replaces its newest blocks, which may orphan an origin in use",
+    RESET: "an operator resets an op-node's derivation pipeline",
+    EXECUTION_MODE: "an operator sets every rollup-boost to dry_run or disabled, and later back",
+    RECOVER_MODE: "an operator makes every op-node build blocks without the pool, and later ends that",
 }
 """The description of every fault kind."""
+UPSTREAM_KINDS: Final = (L1_REORG, RESET, EXECUTION_MODE, RECOVER_MODE)
+"""The kinds that need upstream's programs."""
+COMMON_KINDS: Final = tuple(kind for kind in KINDS if kind not in UPSTREAM_KINDS)
 
 WEIGHTS: Final = {
     CRASH: 20,
@@ -107,6 +118,10 @@ WEIGHTS: Final = {
     REMOVE: 4,
     REPLACE_GROUP: 4,
     WRONG_VOTER: 1,
+    L1_REORG: 12,
+    RESET: 6,
+    EXECUTION_MODE: 6,
+    RECOVER_MODE: 4,
 }
 
 LEADER: Final = "leader"

@@ -21,6 +21,7 @@ from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, Rp
 from flashblocks.actors.links.jsonrpc.server import Probes
 from flashblocks.actors.links.platform import Platform
 from flashblocks.actors.rollup_boost.settings import Settings
+from flashblocks.chaos.simulation.upstream_client import FORKCHOICE
 from flashblocks.wire.assembly import assemble
 from flashblocks.wire.dialects import as_subblock
 from flashblocks.wire.engine import INVALID, VALID, Envelope, ForkchoiceState, PayloadAttributes
@@ -35,7 +36,6 @@ CLIENT_ERROR: Final = 13
 HEALTH_CHECK_INTERVAL_S: Final = 60.0
 HEAD_AGE_S_MAX: Final = 10.0
 SEND_TRANSACTION: Final = "eth_sendRawTransaction"
-FORKCHOICE: Final = "engine_forkchoiceUpdatedV3"
 NEW_PAYLOAD: Final = "engine_newPayloadV4"
 
 

@@ -14,11 +14,12 @@ from flashblocks.chaos.simulation.kernel import NULL_LOGGER
 from flashblocks.chaos.simulation.platform import create_platform
 from flashblocks.chaos.simulation.raft_node import SimulatedRaftNode
 from flashblocks.chaos.simulation.upstream_boost import UpstreamRollupBoost
-from tests.upstream.doubles import ExecutionClient, OpNode, ReorganisingL1
+from flashblocks.chaos.simulation.upstream_client import UpstreamClient
+from flashblocks.chaos.simulation.upstream_op_node import OpNodeAddresses, ReorganisingL1, UpstreamOpNode
 from tests.upstream.stack import L1_BLOCK_TIME_S, VERIFIER, Stack
 from tests.virtual_clock import LOCALHOST
 
-COMPONENTS = ("client", "client-engine", "builder", "rollup-boost", "op-node", "conductor")
+COMPONENTS = ("client", "builder", "rollup-boost", "op-node", "conductor")
 PORTS = {"rpc": 1, "engine": 2, "ws": 3, "raft": 4, "debug": 5}
 
 
@@ -47,24 +48,14 @@ class DoubleStack(Stack):
             world.network.add(name, LOCALHOST, partial(self._create, name), DataDirectory(directory / name))
 
     def address(self, name, port):
-        if name.endswith("/client") and port == "engine":
-            name += "-engine"
         return f"{name}:{PORTS[port]}"
 
     async def start(self, name):
         self._world.network.slots[name].start()
-        if name.endswith("/client"):
-            await self.start(f"{name}-engine")
         await asyncio.sleep(0.01)
 
     async def kill(self, name):
         self._world.network.slots[name].kill()
-
-    async def hang(self, name, seconds):
-        slot = self._world.network.slots[name]
-        slot.pause()
-        await asyncio.sleep(seconds)
-        slot.wake()
 
     async def reorganise_l1(self, depth):
         self._l1.reorganise(self._l1.head_number(self.now()) - depth + 1)
@@ -88,10 +79,7 @@ class DoubleStack(Stack):
             case "client":
                 ports = {"rpc_port": PORTS["rpc"], "engine_port": PORTS["engine"]}
                 settings = fallback_el.Settings(name=owner, genesis_path=self.genesis_path, **ports)
-                return fallback_el.FallbackEl(settings, NULL_LOGGER, platform)
-            case "client-engine":
-                inner = f"{client}:{PORTS['engine']}", self.url(client)
-                return ExecutionClient(platform, PORTS["engine"], *inner, self.options.client, self.options.client_apis)
+                return UpstreamClient(self.options, settings, NULL_LOGGER, platform)
             case "rollup-boost":
                 settings = BoostSettings(
                     name=owner,
@@ -104,7 +92,8 @@ class DoubleStack(Stack):
                 )
                 return UpstreamRollupBoost(settings, platform, hides_hashes=False)
         others = [each for each in (*self.groups, VERIFIER) if each != owner]
-        peers = [(self.url(f"{each}/op-node"), self.url(f"{each}/client")) for each in others]
+        peers = [[self.url(f"{each}/{program}") for each in others] for program in ("op-node", "client")]
         engine = self.url(client, "engine") if owner == VERIFIER else self.url(f"{owner}/rollup-boost")
         conductor_url = None if owner == VERIFIER else self.url(f"{owner}/conductor")
-        return OpNode(platform, PORTS["rpc"], self.config, self._l1, engine, conductor_url, peers, self.options)
+        addresses = OpNodeAddresses(PORTS["rpc"], engine, conductor_url, *peers)
+        return UpstreamOpNode(self.options, addresses, self.config, self._l1, platform)

@@ -22,8 +22,8 @@ async def run_on(stack, test):
         await test(stack)
 
 
-def run_on_doubles(test, directory, options, seed=0):
-    world = World(seed)
+def run_on_doubles(test, directory, options):
+    world = World()
     world.run(run_on(DoubleStack(world, directory, options), test))
 
 

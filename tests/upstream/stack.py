@@ -7,10 +7,13 @@ an op-node and a client, and gets its blocks by gossip. Users send nine transact
 import asyncio
 import contextlib
 import json
-from dataclasses import dataclass, field, replace
 from itertools import cycle, pairwise
 
+from msgspec import field
+from msgspec.structs import replace
+
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
+from flashblocks.chaos.simulation.upstream_client import UpstreamPrograms
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis import DEFAULT_CHAIN_ID, default_genesis, load_genesis
 from flashblocks.execution.primitives.signing import sign_transaction
@@ -35,16 +38,10 @@ def transfer(account, nonce):
     return data(sign_transaction(account.private_key, chain_id=DEFAULT_CHAIN_ID, nonce=nonce, **fields))
 
 
-@dataclass(frozen=True)
-class Options:
+class Options(UpstreamPrograms, frozen=True):
     groups: str = "abc"
-    client: str = "op-geth"
-    client_apis: tuple = ("eth", "debug", "miner")
     conductor: dict = field(default_factory=dict)
     """Settings that replace those of the how-to. None omits one."""
-    has_admin_api: bool = True
-    reset_s: float = 0.05
-    """How long the reset of an op-node's double takes. A real one's grows with the chain, up to a sequencing window."""
 
 
 class Stack:

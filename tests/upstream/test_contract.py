@@ -9,11 +9,11 @@ from flashblocks.actors.conductor.op_node_repair import sibling_attributes
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.engine_client import EngineClient, EngineRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import call_batch
+from flashblocks.chaos.simulation.upstream_client import forkchoice
 from flashblocks.execution.block.payloads import envelope_from_block
 from flashblocks.execution.primitives.header import Block
 from flashblocks.wire.hexadecimal import data, quantity, to_bytes, to_int
 from flashblocks.wire.jsonrpc import METHOD_NOT_FOUND
-from tests.upstream.doubles import forkchoice
 from tests.upstream.runner import on_stacks
 from tests.upstream.stack import L1_BLOCK_TIME_S, VERIFIER
 

@@ -15,7 +15,7 @@ from flashblocks.chaos.simulation import schedule as faults
 from flashblocks.chaos.simulation.cli import Selection, run_seed
 from flashblocks.chaos.simulation.cluster import GENESIS_TIME_S, ClusterShape, SimulationOptions, simulate
 
-QUICK_SEEDS = (0, 2, 4)  # a plain chain, a pruned one and a development chain
+QUICK_SEEDS = (0, 2, 3, 4)  # a plain chain, a pruned one, upstream's programs and a development chain
 SEEDS_THAT_FOUND_FAULTS = (
     *(157, 265, 321, 1031, 1101, 1106, 2008, 2231, 2283),
     *(2361, 2520, 2526, 2563, 2720, 3354, 3490, 4069, 5034, 5055),

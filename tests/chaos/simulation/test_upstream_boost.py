@@ -9,6 +9,7 @@ from flashblocks.chaos.checking.evaluation import first_sightings, longest_silen
 from flashblocks.chaos.history import FlashblockSeen, RewindAnnounced
 from flashblocks.chaos.simulation import schedule as faults
 from flashblocks.chaos.simulation.cluster import ClusterParts, ClusterShape, SimulatedCluster, SimulationOptions
+from flashblocks.chaos.simulation.raft_rules import NEEDLESS_REWIND
 from flashblocks.chaos.simulation.schedule import LEADER, FaultPlan
 from flashblocks.chaos.simulation.upstream_boost import UpstreamRollupBoost
 from flashblocks.wire.flashblock import decode_body, encode_body
@@ -21,13 +22,13 @@ FLEETS = {"upstream": ("flashblocks",), "no hashes": ("subblocks",), "mixed": ("
 long = pytest.mark.long
 
 
-def simulate(*schedule, fleet="upstream", groups=3, seed=0, parts=None):
+def simulate(*schedule, fleet="upstream", groups=3, seed=0, parts=None, expected=()):
     shape = ClusterShape(groups, 2, 200, -110, 2.0, 0)
     options = SimulationOptions(
         shape=shape, schedule=schedule, fork_s=NEVER, single_flashblock_from=NEVER, upstream_boosts=FLEETS[fleet]
     )
     run = SimulatedCluster(seed, options, parts).run()
-    assert run.report.violations == ()
+    assert all(violation.rule in expected for violation in run.report.violations), run.report.violations
     return run
 
 
@@ -77,6 +78,9 @@ def test_flashblock_that_cannot_be_executed_is_withdrawn(fleet, is_leader_killed
 
     parts = ClusterParts(overrides=((UpstreamRollupBoost, "_on_frame", spoil_once),))
     kill = FaultPlan(3.5, faults.CRASH, LEADER, "conductor", 1.0, 0.0)
-    runs = (simulate(*[kill] * is_leader_killed, fleet=fleet, seed=seed, parts=parts) for seed in range(10))
+    runs = (
+        simulate(*[kill] * is_leader_killed, fleet=fleet, seed=seed, parts=parts, expected=[NEEDLESS_REWIND])
+        for seed in range(10)
+    )
     run = next(each for each in runs if spoiled)  # in a mixed fleet, the leader may have our rollup-boost
-    assert len(rewinds(run)) == 1
+    assert len(rewinds(run)) == len(run.report.violations) == 1, "no fault of the schedule explains the rewind"
