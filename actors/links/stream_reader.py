@@ -11,6 +11,7 @@ from websockets.exceptions import ConnectionClosed, InvalidHandshake
 
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.actors.links.websocket.frame_server import OFFERED_SUBPROTOCOLS
+from flashblocks.websocket_proxy.filters import with_progress
 from flashblocks.wire.external_stream import ExternalFlashblock, ExternalStreamDecoder
 from flashblocks.wire.frames import (
     FRAME_SIZE_BYTES_MAX,
@@ -51,7 +52,7 @@ async def stream_messages(
     for url in itertools.cycle(urls):
         try:
             async with platform.websocket_client(
-                position.add_to(url) if resume else url,
+                position.add_to(with_progress(url)) if resume else url,
                 subprotocols=OFFERED_SUBPROTOCOLS if frames else None,
                 max_size=4 * FRAME_SIZE_BYTES_MAX,
                 open_timeout=CONNECT_S_MAX,
@@ -63,7 +64,8 @@ async def stream_messages(
                         decoded = _decode_message(message, foreign)
                         if foreign is None or not frames:
                             position.advance(decoded)
-                        yield decoded
+                        if not isinstance(decoded, FlashblockFrame) or decoded.body:  # not just a filter's progress
+                            yield decoded
         except (OSError, ConnectionClosed, InvalidHandshake, TimeoutError):
             pass
         on_link(False)

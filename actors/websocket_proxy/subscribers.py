@@ -49,7 +49,7 @@ from flashblocks.websocket_proxy.handshake import (
 from flashblocks.websocket_proxy.limits import INSTANCE_LIMIT, PER_IP_LIMIT, ConnectionLimits, ConnectionSlot, Rejection
 from flashblocks.wire.dialects import Dialect, FlashblockPosition, as_subblock
 from flashblocks.wire.external_stream import ExternalFlashblock
-from flashblocks.wire.flashblock import decode_body
+from flashblocks.wire.flashblock import body_digest, decode_body
 from flashblocks.wire.flashblock_json import encode_json
 from flashblocks.wire.forwarded_for import client_address, is_loopback, join_forwarded_for
 from flashblocks.wire.frames import AnnounceGapFrame, FlashblockFrame, RewindFrame, encode_frame
@@ -130,6 +130,14 @@ class OutgoingFlashblock:
         epoch = self._arrival.epoch or 0
         return frame if frame.epoch == epoch else msgspec.structs.replace(frame, epoch=epoch)
 
+    @cached_property
+    def progress_message(self) -> bytes:
+        """The WebSocket message of the frame without its body."""
+        frame = self.frame()
+        if isinstance(frame, FlashblockFrame):
+            frame = msgspec.structs.replace(frame, body=b"", digest=body_digest(b""))
+        return binary_message(encode_frame(frame))
+
     def message(self, message_format: Format) -> bytes:
         """Return the complete WebSocket message in one format."""
         encoded = self._encoded.get(message_format)
@@ -207,6 +215,10 @@ class ProxyConnection(SubscriberConnection):
     message_format: Format = "text"
     faults: StreamFaults | None = None
     on_lost: Callable[["ProxyConnection"], None] | None = None
+
+    def wants_progress_at(self, outgoing: OutgoingFlashblock) -> bool:
+        """Return whether to send the progress message in place of a flashblock that the filter rejects."""
+        return self.stream_request.progress and self.message_format in FRAME_FORMATS and outgoing.position[1] == 0
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Release the connection slot when the socket closes, whether or not the handshake completed."""
@@ -295,6 +307,8 @@ class SubscriberServer:
                 if stream_filter is None or stream_filter.matches(index):
                     for _ in range(1 if connection.faults is None else self._inject_fault(connection, outgoing)):
                         self._write(connection, outgoing.message(connection.message_format))
+                elif connection.wants_progress_at(outgoing):
+                    self._write(connection, outgoing.progress_message)
 
     def _inject_fault(self, connection: ProxyConnection, outgoing: OutgoingFlashblock) -> int:
         """Return how often to send a flashblock to a subscriber that has asked for faults."""
@@ -435,6 +449,8 @@ class SubscriberServer:
                     messages.append(_announcement_message(each, connection.message_format))
             elif stream_filter is None or stream_filter.matches(each.filter_index):
                 messages.append(each.message(connection.message_format))
+            elif connection.wants_progress_at(each):
+                messages.append(each.progress_message)
         connection.send_backlog(messages)
         if stream_filter is None and connection.faults is None:
             self._unfiltered[connection.message_format].add(connection)

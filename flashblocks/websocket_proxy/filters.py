@@ -8,10 +8,16 @@ requires one address or one topic to match, and `all` requires one address and o
 from collections.abc import Iterable, Mapping
 from functools import cached_property
 from typing import Literal
+from urllib.parse import parse_qsl, urlsplit
 
 from flashblocks.wire.flashblock import Flashblock
 from flashblocks.wire.hexadecimal import WireError, to_bytes
 
+PROGRESS_PARAMETER = "progress"
+"""With this set to `true`, a subscriber to frames gets each index 0 that its filter rejects, without a body.
+
+It can then resume where the stream was. Its last match may be older than anything that the proxy retains.
+"""
 TERMS_MAX = 256
 SUBSTRING_SEARCH_ADDRESSES_MAX = 64
 """Up to this many addresses, each is found by substring search.
@@ -85,6 +91,17 @@ class Filter:
         return any(kinds) if self.match == "any" else all(kinds)
 
 
+def has_filter(url: str) -> bool:
+    """Return whether a stream's URL asks for only some flashblocks."""
+    parameters = dict(parse_qsl(urlsplit(url).query))
+    return bool(_split_terms(parameters, "addresses") or _split_terms(parameters, "topics"))
+
+
+def with_progress(url: str) -> str:
+    """Return a stream's URL with `PROGRESS_PARAMETER`, if it has a filter."""
+    return f"{url}&{PROGRESS_PARAMETER}=true" if has_filter(url) else url
+
+
 def parse_filter(parameters: Mapping[str, str]) -> Filter | None:
     """Parse `addresses=a,b&topics=t&match=any|all`, or return None if there is nothing to filter by.
 
@@ -100,8 +117,12 @@ def parse_filter(parameters: Mapping[str, str]) -> Filter | None:
     return Filter(addresses, topics, "all" if parameters.get("match", "").lower() == "all" else "any")
 
 
+def _split_terms(parameters: Mapping[str, str], name: str) -> list[str]:
+    return [text.strip() for text in parameters.get(name, "").split(",") if text.strip()]
+
+
 def _parse_terms(parameters: Mapping[str, str], name: str, length: int) -> frozenset[bytes]:
-    texts = [text.strip() for text in parameters.get(name, "").split(",") if text.strip()]
+    texts = _split_terms(parameters, name)
     if len(texts) > TERMS_MAX:
         raise InvalidFilter(f"{name}: more than {TERMS_MAX} entries")
     try:

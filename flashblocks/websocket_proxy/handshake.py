@@ -2,7 +2,7 @@
 
 from typing import Literal, NamedTuple
 
-from flashblocks.websocket_proxy.filters import Filter, InvalidFilter, parse_filter
+from flashblocks.websocket_proxy.filters import PROGRESS_PARAMETER, Filter, InvalidFilter, parse_filter
 from flashblocks.websocket_proxy.limits import ConnectionLimits, Rejection
 from flashblocks.wire.frames import FRAME_SUBPROTOCOLS
 from flashblocks.wire.protocol import PROTOCOL
@@ -32,6 +32,8 @@ class StreamRequest(NamedTuple):
     """The format requested with `?format=`, or None for the default. A subprotocol overrides both."""
     announcements: bool
     """Whether the client wants gap and rewind announcements in addition to flashblocks (`?announce=true`)."""
+    progress: bool = False
+    """Whether the client wants to learn of blocks that its filter rejects; see `PROGRESS_PARAMETER`."""
 
 
 def parse_stream_request(
@@ -58,7 +60,8 @@ def parse_stream_request(
     except InvalidFilter as error:
         return Rejection(400, str(error))
     announcements = parameters.get("announce", "") in ("1", "true")
-    return StreamRequest(key, stream_filter, formats[wanted] if wanted is not None else None, announcements)
+    progress = parameters.get(PROGRESS_PARAMETER) == "true"
+    return StreamRequest(key, stream_filter, formats[wanted] if wanted is not None else None, announcements, progress)
 
 
 def pick_subprotocol(offered: list[str]) -> str | None:

@@ -28,6 +28,7 @@ from flashblocks.actors.links.websocket.frame_server import OFFERED_SUBPROTOCOLS
 from flashblocks.websocket_proxy.actions import Action, AnnounceGapAction, DeliverAction, RestartAction
 from flashblocks.websocket_proxy.conversion import event_from_foreign, event_from_frame
 from flashblocks.websocket_proxy.events import FlashblockEvent
+from flashblocks.websocket_proxy.filters import has_filter, with_progress
 from flashblocks.websocket_proxy.ordering import StreamMerger
 from flashblocks.wire.external_stream import ExternalFlashblock, ExternalStreamDecoder
 from flashblocks.wire.flashblock import Flashblock, FlashblockReceipt, decode_body
@@ -42,6 +43,9 @@ PONG_TIMEOUT_S = 10.0
 CLOSE_TIMEOUT_S = 1.0
 LOOKBACK_BLOCKS = 2
 """Blocks before the open one that `preconfirmed` searches, in case the transaction is already included."""
+SEARCH_OLDER_AFTER_S = 0.5
+"""When `preconfirmed` searches the older blocks too. Two blocks can be a moment, if they are mined on demand."""
+OLDEST_POSITION = (0, 0)
 RESTART_REASON = "the stream restarted on another chain; earlier blocks may differ too"
 
 GapCallback = Callable[[int, int, int], None]
@@ -74,7 +78,8 @@ async def stream(
     """Yield every flashblock once and in order, reconnecting as needed.
 
     A consumer that is slower than the stream misses nothing that the server still retains. While the server is down or
-    at its connection limit (HTTP 429), the client keeps retrying.
+    at its connection limit (HTTP 429), the client keeps retrying. If the URL has a filter, only the gaps that the
+    server announces are reported.
 
     Args:
         url: WebSocket URL of the stream, or those of several proxies, to resume at the next when one restarts.
@@ -93,8 +98,8 @@ async def stream(
     for next_url in itertools.cycle([url] if isinstance(url, str) else url):
         started_at = loop.time()
         try:
-            async with _connect(next_url, ordering) as connection:
-                reader = _MessageReader(connection, ordering, on_gap, on_rewind)
+            async with _connect(with_progress(next_url), ordering) as connection:
+                reader = _MessageReader(connection, ordering, on_gap, on_rewind, is_filtered=has_filter(next_url))
                 async for message in connection:
                     for flashblock in reader.read(message, loop.time()):
                         yield flashblock
@@ -112,21 +117,42 @@ async def preconfirmed(
 ) -> Preconfirmation:
     """Wait until a transaction appears in the stream, and return its position.
 
-    The open block and the `lookback_blocks` before it are searched too, so the transaction may be sent first.
+    The transaction may be sent first. The search begins `lookback_blocks` before the open block, and soon extends to
+    all that the server retains.
 
     Raises:
         TimeoutError: If the transaction does not appear within `timeout_s`.
     """
     wanted = to_bytes(tx_hash, 32, "tx_hash") if isinstance(tx_hash, str) else tx_hash
     async with asyncio.timeout(timeout_s):
-        async with aclosing(stream(url)) as flashblocks:
-            first = await anext(flashblocks)
-        async with aclosing(stream(url, (max(0, first.number - lookback_blocks), 0))) as flashblocks:
-            async for flashblock in flashblocks:
-                found = _find_preconfirmation(flashblock, wanted)
-                if found is not None:
+        start = OLDEST_POSITION
+        if not has_filter(url):  # a filtered stream is short, and may have nothing of the open block
+            async with aclosing(stream(url)) as flashblocks:
+                start = (max(0, (await anext(flashblocks)).number - lookback_blocks), 0)
+        searches = [asyncio.create_task(_search(url, wanted, start))]
+        try:
+            if start != OLDEST_POSITION and not (await asyncio.wait(searches, timeout=SEARCH_OLDER_AFTER_S))[0]:
+                searches.append(asyncio.create_task(_search(url, wanted, OLDEST_POSITION, end=start)))
+            for search in asyncio.as_completed(searches):
+                if (found := await search) is not None:
                     return found
+        finally:
+            for task in searches:
+                task.cancel()
+            await asyncio.gather(*searches, return_exceptions=True)
     raise AssertionError("stream() ended unexpectedly")
+
+
+async def _search(
+    url: str, wanted: bytes, start: tuple[int, int], end: tuple[int, int] | None = None
+) -> Preconfirmation | None:
+    """Search the stream for a transaction from `start` on. Return None if the stream reaches `end` without it."""
+    async with aclosing(stream(url, start)) as flashblocks:
+        async for flashblock in flashblocks:
+            found = _find_preconfirmation(flashblock, wanted)
+            if found is not None or (end is not None and (flashblock.number, flashblock.index) >= end):
+                return found
+    return None
 
 
 def _find_preconfirmation(flashblock: Flashblock, wanted: bytes) -> Preconfirmation | None:
@@ -164,7 +190,10 @@ class _MessageReader:
         ordering: StreamMerger,
         on_gap: GapCallback | None,
         on_rewind: Callable[[int, str], None] | None,
+        *,
+        is_filtered: bool,
     ) -> None:
+        self._is_filtered = is_filtered  # positions are then not consecutive, so only the server knows of a gap
         self._speaks_frames = connection.subprotocol in OFFERED_SUBPROTOCOLS
         self._foreign = ExternalStreamDecoder()
         self._ordering = ordering
@@ -180,13 +209,15 @@ class _MessageReader:
         for action in self._apply_ordering(arrival, now):
             if isinstance(action, DeliverAction):
                 item: FlashblockFrame | ExternalFlashblock = action.arrival.item
+                if self._is_filtered and isinstance(item, FlashblockFrame) and not item.body:
+                    continue  # it only advances the position
                 try:
                     flashblocks.append(
                         item.flashblock if isinstance(item, ExternalFlashblock) else decode_body(item.body)
                     )
                 except WireError:
                     self._report_gap(action.arrival.number, action.arrival.index, action.arrival.index)
-            elif isinstance(action, AnnounceGapAction):
+            elif isinstance(action, AnnounceGapAction) and not self._is_filtered:
                 self._report_gap(action.number, action.index_from, action.index_to)
             elif isinstance(action, RestartAction) and self._on_rewind is not None:
                 self._on_rewind(action.number - 1, RESTART_REASON)
@@ -212,7 +243,7 @@ class _MessageReader:
             return event_from_frame(0, frame)
         if isinstance(frame, RewindFrame):
             return frame
-        if isinstance(frame, AnnounceGapFrame) and self._ordering.last is None:
+        if isinstance(frame, AnnounceGapFrame) and (self._is_filtered or self._ordering.last is None):
             self._report_gap(frame.number, frame.index_from, frame.index_to)
         return None  # the ordering detects later gaps from the flashblock positions
 
