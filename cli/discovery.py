@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import os
 from pathlib import Path
 
 from flashblocks.actors.cluster.endpoints import Endpoints, decode_endpoints, read_endpoints
@@ -14,14 +15,25 @@ from flashblocks.wire.durable import write_file
 from flashblocks.wire.keys import Secret
 
 DEFAULT_NAME = "default"
+NAME_BYTES_MAX = 255
 CONTROLLER_S_MAX = 2.0
 
 
 def add_name_option(parser: argparse.ArgumentParser) -> None:
     """Add the ``--name`` option shared by all commands that act on a running cluster."""
     parser.add_argument(
-        "--name", default=None, help="name of the running cluster (default: the only one, else the one named 'default')"
+        "--name",
+        type=parse_name,
+        default=None,
+        help="name of the running cluster (default: the only one, else the one named 'default')",
     )
+
+
+def parse_name(text: str) -> str:
+    """Return a cluster's name, unless it would stand for a path outside the run root."""
+    if text in ("", ".", "..") or "/" in text or len(os.fsencode(text)) > NAME_BYTES_MAX:
+        raise argparse.ArgumentTypeError(f"expected the name of a cluster, got {text!r}")
+    return text
 
 
 def add_jwt_secret_option(parser: argparse.ArgumentParser) -> None:

@@ -7,19 +7,23 @@ import asyncio
 from pathlib import Path
 
 from flashblocks.actors.cluster.endpoints import read_endpoints
+from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.actors.cluster.run_directory import RunDirectory, all_runs
 from flashblocks.actors.component.switches import SWITCHES_FILE_SUFFIX
 from flashblocks.actors.hosts.ray_watchdog import watched_addresses
 from flashblocks.actors.hosts.start import MissingRayToken, TeardownResult, tear_down
 from flashblocks.actors.local.start import stop
-from flashblocks.cli.discovery import DEFAULT_NAME
+from flashblocks.cli.discovery import DEFAULT_NAME, parse_name
 from flashblocks.cli.output import CommandError, print_line, print_notice
 
 
 def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
     """Add the options of ``flashblocks down`` to *parser*."""
     parser.add_argument(
-        "--name", default=None, help="name of the cluster to stop (default: the only one, else the one named 'default')"
+        "--name",
+        type=parse_name,
+        default=None,
+        help="name of the cluster to stop (default: the only one, else the one named 'default')",
     )
     parser.add_argument(
         "--address",
@@ -33,7 +37,9 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Stop the selected clusters. Exit with 0 even if none was running."""
+    """Stop the selected clusters. Exit with 0 even if none was running, and with 1 if anything may be left."""
+    if options.all and (options.name is not None or options.address is not None):
+        print_notice("--all has no effect with --name or --address")
     if options.address is not None:
         directory = RunDirectory(options.name or DEFAULT_NAME)
         return _tear_down(directory, options.address)
@@ -51,16 +57,23 @@ def run(options: argparse.Namespace) -> int:
             print_line(
                 "to stop a multi-host cluster whose files this host lost: flashblocks down --address auto [--name NAME]"
             )
-    for directory in runs:
-        if directory.is_multi_host():
-            _tear_down(directory)
-            continue
-        existed = directory.path.exists()
-        switches = _describe_kept_switches(directory)
+    return max([_tear_down(each) if each.is_multi_host() else _stop(each) for each in runs], default=0)
+
+
+def _stop(directory: RunDirectory) -> int:
+    existed = directory.path.exists()
+    switches = _describe_kept_switches(directory)
+    try:
         was_running = stop(directory)
-        print_line(_format_result(directory.name, was_running, existed))
-        for line in switches:
-            print_notice(line)
+    except ClusterError as error:
+        print_notice(f"flashblocks down: {error}")
+        return 1
+    if directory.path.exists():
+        print_notice(f"flashblocks down: {directory.path} is still in use, or cannot be removed")
+        return 1
+    print_line(_format_result(directory.name, was_running, existed))
+    for line in switches:
+        print_notice(line)
     return 0
 
 
@@ -86,17 +99,21 @@ def _tear_down(directory: RunDirectory, address: str = "") -> int:
     try:
         result = tear_down(directory, address)
     except MissingRayToken as error:
-        raise CommandError(str(error)) from None
+        print_notice(f"flashblocks down: {error}")
+        return 1
     for line in format_teardown(directory, result):
         print_line(line)
-    return 0
+    return 1 if result.error or result.silent else 0
 
 
 def format_teardown(directory: RunDirectory, result: TeardownResult) -> list[str]:
     """Return output lines that summarize a multi-host teardown, including hosts that need manual cleanup."""
     name = directory.name
     if result.error:
-        return [f"{name}: Ray did not respond ({result.error}); only this host's files were removed"]
+        return [
+            f"{name}: Ray did not respond ({result.error}); only this host's files were removed. "
+            f"To stop the chain once Ray responds: flashblocks down --name {name} --address auto"
+        ]
     lines = [
         f"{name}: {result.actors} actors stopped, files removed on {len(result.cleaned)} hosts; Ray is still running"
     ]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 import time
 
-from flashblocks.actors.cluster.plan import ClusterOptions
+from flashblocks.actors.cluster.plan import UINT64_MAX, ClusterOptions
 from flashblocks.actors.cluster.storage.data_directory import build_rollup_config
 from flashblocks.cli.output import CommandError, print_json
 
@@ -33,6 +33,9 @@ def run(options: argparse.Namespace) -> int:
     from flashblocks.execution.block.genesis import default_genesis
     from flashblocks.execution.chain_spec import ChainSpec
 
+    for name, value in vars(options).items():
+        if value is not None and not 0 <= value <= UINT64_MAX:
+            raise CommandError(f"--{name.replace('_', '-')} {value}: must be between 0 and {UINT64_MAX}")
     timestamp = int(time.time()) if options.timestamp is None else options.timestamp
     jovian = options.jovian_time
     karst = jovian if options.karst_time is None else options.karst_time

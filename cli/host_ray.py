@@ -30,7 +30,13 @@ from flashblocks.actors.hosts.ray_options import (
     ray_start_environment,
     redact_command,
 )
-from flashblocks.actors.hosts.ray_watchdog import WatchdogConfig, WatchdogFiles, launch, run_in_foreground
+from flashblocks.actors.hosts.ray_watchdog import (
+    WatchdogConfig,
+    WatchdogFiles,
+    launch,
+    run_in_foreground,
+    watched_addresses,
+)
 from flashblocks.cli.output import CommandError, print_json, print_line, print_notice
 from flashblocks.tracing.cluster_variables import check_variables
 from flashblocks.wire.durable import make_directory
@@ -164,6 +170,8 @@ def _start(options: argparse.Namespace) -> int:
     if options.foreground:
         return run_in_foreground(files, config)
     if files.read_status() is not None:
+        if (running := files.read_config()) is not None and running.command[1:] != config.command[1:]:
+            print_notice("Ray is already running with other options; add --restart to apply these")
         return _wait_until_running(files, wanted.address)
     return _start_watchdog(files, config, wanted.address)
 
@@ -231,7 +239,7 @@ def own_address(destination: str = "") -> str:
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         try:
             probe.connect((destination or PROBE_ADDRESS, PROBE_PORT))
-        except OSError as error:
+        except (OSError, TypeError) as error:  # TypeError: the name cannot be encoded
             if destination:
                 raise CommandError(f"no route to {destination} ({error}); specify --node-address") from None
             return _only_address()
@@ -274,6 +282,8 @@ def _stop(options: argparse.Namespace) -> int:
     files = WatchdogFiles(address)
     if files.read_status() is None:
         print_line(f"no Ray watchdog is running on {address}")
+        if (others := watched_addresses()) and options.node_address is None:
+            raise CommandError(f"Ray is still running on {', '.join(others)}; specify --node-address")
         return 0
     _stop_watchdog(files)
     print_line(f"stopped Ray on {address}")
@@ -293,7 +303,11 @@ def _restart(options: argparse.Namespace) -> int:
 
 def _stop_watchdog(files: WatchdogFiles) -> None:
     deadline = time.monotonic() + STOPPED_S_MAX
-    while (found := files.read_status()) is not None and time.monotonic() < deadline:
+    while (found := files.read_status()) is not None:
+        if time.monotonic() > deadline:
+            raise CommandError(
+                f"Ray's watchdog (pid {found[0]}) is still running after {STOPPED_S_MAX:.0f} s; see {files.log}"
+            )
         if found[0]:
             try:
                 os.kill(found[0], signal.SIGTERM)

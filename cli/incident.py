@@ -69,6 +69,8 @@ def run(options: argparse.Namespace) -> int:
     from flashblocks.conductor.transcript import format_transcript, last_claim_time, transcript_lines
     from flashblocks.story import read_story
 
+    if not options.seconds >= 0:
+        raise CommandError(f"--seconds {options.seconds:g}: must be 0 or more", 2)
     stories = _load_stories(options.kept) if options.kept else asyncio.run(_fetch_stories(options))
     if options.save is not None:
         _save_stories(options.save, stories)

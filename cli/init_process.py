@@ -18,12 +18,12 @@ def exit_on_sigterm() -> None:
         signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
 
 
-def limit_shutdown_time() -> None:
-    """Exit after `STOP_S_MAX` at the latest. The kernel then kills the other processes; a stored chain survives."""
+def limit_shutdown_time(status: int) -> None:
+    """Exit with *status* within `STOP_S_MAX`. The kernel then kills the other processes; a stored chain survives."""
 
     def give_up(*_: object) -> None:
         print_notice(f"killing the processes that did not stop within {STOP_S_MAX:.0f} s")
-        os._exit(0)
+        os._exit(status)
 
     if os.getpid() == INIT_PID:
         signal.signal(signal.SIGALRM, give_up)

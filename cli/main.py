@@ -70,8 +70,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     command = words[0]
     rest = words[1:]
     if command not in COMMANDS:
-        print(f"flashblocks: unknown command {command!r}{suggest(command, COMMANDS)}", file=sys.stderr)
-        print("For all commands, run: flashblocks --help", file=sys.stderr)
+        suggestion = suggest(command, COMMANDS).removesuffix(".")
+        print(f"flashblocks: unknown command {command!r}{suggestion} (see flashblocks --help)", file=sys.stderr)
         return 2
     try:
         _check_installation(command)
@@ -146,11 +146,18 @@ def _run(command: str, arguments: list[str]) -> int:
         forget_local_access(os.environ)
     module_name, summary = COMMANDS[command]
     module = importlib.import_module(module_name)
-    if hasattr(module, "app"):  # the module parses its own subcommands
-        return int(module.app(arguments) or 0)
-    parser = ArgumentParser(prog=f"flashblocks {command}", description=summary, formatter_class=HelpFormatter)
-    module.configure(parser, arguments)
-    return int(module.run(parser.parse_args(arguments)))
+    try:
+        if hasattr(module, "app"):  # the module parses its own subcommands
+            return int(module.app(arguments) or 0)
+        parser = ArgumentParser(prog=f"flashblocks {command}", description=summary, formatter_class=HelpFormatter)
+        module.configure(parser, arguments)
+        return int(module.run(parser.parse_args(arguments)))
+    except OSError as error:
+        if error.filename is None:
+            raise
+        raise CommandError(f"{error.filename}: {error.strerror}") from None
+    except UnicodeEncodeError as error:
+        raise CommandError(f"{error.object!a} is not valid {error.encoding}") from None
 
 
 def _version() -> int:

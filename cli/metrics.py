@@ -37,12 +37,17 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
 def run(options: argparse.Namespace) -> int:
     """Print the metrics or the targets, or serve both over HTTP."""
     found = load_endpoints(find_cluster(options.name))
-    if options.serve:
+    if options.serve is not None:
         return _serve(options.serve, lambda: load_endpoints(find_cluster(options.name)))
     if options.targets:
         print_json(discovery_targets(found))
     else:
-        print_line(asyncio.run(collect(found)).rstrip())
+        silent: list[str] = []
+        print_line(asyncio.run(collect(found, on_failure=silent.append)).rstrip())
+        if silent and len(silent) == len(found.components()):
+            raise CommandError("no component responded; check: flashblocks status")
+        if silent:
+            print_notice(f"no metrics from: {', '.join(silent)}")
     return 0
 
 
@@ -61,11 +66,13 @@ def discovery_targets(found: Endpoints) -> list[dict[str, Any]]:
     ]
 
 
-async def collect(found: Endpoints, *, openmetrics: bool = False) -> str:
+async def collect(
+    found: Endpoints, *, openmetrics: bool = False, on_failure: Callable[[str], None] = lambda name: None
+) -> str:
     """Scrape all components and merge their metrics into one labelled exposition.
 
-    A component that does not respond has only `flashblocks_scrape_up 0`. With *openmetrics*, trace ids are included as
-    exemplars.
+    A component that does not respond has only `flashblocks_scrape_up 0`, and *on_failure* gets its name. With
+    *openmetrics*, trace ids are included as exemplars.
     """
     import aiohttp
 
@@ -85,6 +92,8 @@ async def collect(found: Endpoints, *, openmetrics: bool = False) -> str:
         texts = await asyncio.gather(*(scrape(session, address) for address, _ in addresses))
     parts = []
     for (_, labels), text in zip(addresses, texts, strict=True):
+        if text is None:
+            on_failure(f"{labels['name']}/{labels['component']}")
         parts.append((labels, f"flashblocks_scrape_up {int(text is not None)}\n{text or ''}"))
     return merge(parts, openmetrics=openmetrics)
 
@@ -95,6 +104,12 @@ def _serve(address: str, find_endpoints: Callable[[], Endpoints]) -> int:
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
             """Serve /metrics or /targets."""
+            try:
+                self._route()
+            except CommandError as error:  # the cluster has stopped
+                self._answer(503, "text/plain", f"{error}\n".encode())
+
+        def _route(self) -> None:
             if self.path == "/metrics":
                 openmetrics = OPENMETRICS in self.headers.get("Accept", "")
                 text = asyncio.run(collect(find_endpoints(), openmetrics=openmetrics))
@@ -117,7 +132,7 @@ def _serve(address: str, find_endpoints: Callable[[], Endpoints]) -> int:
     host, _, port = address.rpartition(":")
     try:
         server = ThreadingHTTPServer((host or "127.0.0.1", int(port)), Handler)
-    except (OSError, ValueError) as error:
+    except (OSError, ValueError, OverflowError, TypeError) as error:
         raise CommandError(f"--serve {address}: {error}") from None
     print_notice(
         f"serving http://{server.server_address[0]!s}:{server.server_address[1]}/metrics and /targets until Ctrl-C"

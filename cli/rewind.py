@@ -128,6 +128,6 @@ async def _request_rewind(clients: Sequence[Any], block: int, reason: str) -> in
                 if NOT_LEADER not in error.message:
                     raise CommandError(error.message) from None
             except RpcNoResponse as error:
-                problem = f"; {error}"
+                problem = f"; {error}, so the rewind may have happened; check: flashblocks status"
         await asyncio.sleep(RETRY_S)
     raise CommandError(f"no leader with a quorum{problem}")

@@ -29,6 +29,8 @@ def run(options: argparse.Namespace) -> int:
     """Rotate the secrets and return the exit status."""
     from flashblocks.actors.operations.secret_rotation import rotate_secrets
 
+    if options.new_jwt_secret == "":
+        raise CommandError("--new-jwt-secret: the path is empty", 2)
     names = [SECRET_FILES[options.only]] if options.only else list(SECRET_FILES.values())
     return run_operation(
         options, "rotate-secrets", lambda cluster: rotate_secrets(cluster, names, _read_new_jwt(options)), _describe

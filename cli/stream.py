@@ -7,7 +7,7 @@ are read as JSON.
 from __future__ import annotations
 
 import time
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import aclosing
 
 import msgspec
@@ -56,13 +56,15 @@ class SeenRewind(msgspec.Struct, frozen=True):
 SeenEvent = SeenFlashblock | SeenGap | SeenRewind
 
 
-async def follow_stream(urls: Sequence[str]) -> AsyncGenerator[SeenEvent, None]:
+async def follow_stream(
+    urls: Sequence[str], on_error: Callable[[Exception], None] = lambda error: None
+) -> AsyncGenerator[SeenEvent, None]:
     """Yield stream events indefinitely from the first proxy that responds, reconnecting as needed.
 
     A proxy replays earlier rewinds to every new connection. Only those after the last flashblock seen are yielded.
     """
     epoch: int | None = None
-    async with aclosing(stream_messages(urls, resume=True)) as messages:
+    async with aclosing(stream_messages(urls, resume=True, on_error=on_error)) as messages:
         async for message in messages:
             if isinstance(message, FlashblockFrame | ExternalFlashblock):
                 epoch = message.epoch if isinstance(message, FlashblockFrame) else epoch or 0

@@ -391,15 +391,17 @@ def run(options: argparse.Namespace) -> int:
         del custom  # a large alloc takes gigabytes
         for number in STOP_SIGNALS:
             signal.signal(number, _interrupt)
+        status = 1
         try:
-            return asyncio.run(cancel_on_signal(_run_cluster(cluster, options, command_at, resumed)))
+            status = asyncio.run(cancel_on_signal(_run_cluster(cluster, options, command_at, resumed)))
         except (KeyboardInterrupt, asyncio.CancelledError):
             print_notice("stopping the cluster …")
-            return INTERRUPTED_STATUS if options.detach else 0
+            status = INTERRUPTED_STATUS if options.detach else 0
         finally:
             if not cluster.detached:
-                limit_shutdown_time()
+                limit_shutdown_time(status)
                 cluster.stop()
+        return status
 
 
 def _with_overrides(wanted: ClusterOptions, assignments: list[str]) -> ClusterOptions:
@@ -677,5 +679,7 @@ async def _show_until_exit(
         await target.close()
     if failures:
         raise CommandError(f"the cluster failed: {failures[0]}")
+    if isinstance(cluster, LocalClusterHandle) and (status := cluster.wait(0)):
+        raise CommandError(with_host_problems(f"the cluster failed: its supervisor ended with status {status}"))
     print_notice("the cluster was stopped by another process")
     return 0

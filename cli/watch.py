@@ -6,13 +6,17 @@ import argparse
 import asyncio
 import time
 from contextlib import aclosing
+from http import HTTPStatus
 
 import msgspec
+from websockets.exceptions import InvalidStatus, InvalidURI
+from websockets.uri import parse_uri
 
 from flashblocks.cli.discovery import add_name_option, find_cluster, load_endpoints
-from flashblocks.cli.output import print_json, print_line
+from flashblocks.cli.output import CommandError, print_json, print_line, print_notice
 from flashblocks.cli.stream import SeenEvent, SeenFlashblock, SeenGap, SeenRewind, follow_stream
 
+REASON_CHARACTERS_MAX = 300
 KINDS = {SeenFlashblock: "flashblock", SeenGap: "gap", SeenRewind: "rewind"}
 
 
@@ -32,16 +36,40 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Print flashblocks until interrupted or ``--count`` is reached."""
+    for url in options.url or ():
+        _check_url(url)
     urls = options.url or load_endpoints(find_cluster(options.name)).stream
     asyncio.run(_watch(urls, options.count, options.json))
     return 0
 
 
+def _check_url(url: str) -> None:
+    try:
+        parse_uri(url)
+    except (InvalidURI, ValueError):
+        raise CommandError("--url: expected a WebSocket URL, such as ws://127.0.0.1:8550/ws", 2) from None
+
+
 async def _watch(urls: list[str], count: int, as_json: bool) -> None:
     seen = 0
     last_at: float | None = None
-    async with aclosing(follow_stream(urls)) as events:
+    failures = 0  # since the last event
+    bad_requests = 0
+
+    def on_error(error: Exception) -> None:
+        nonlocal failures, bad_requests
+        failures += 1
+        if isinstance(error, InvalidStatus) and error.response.status_code == HTTPStatus.BAD_REQUEST:
+            bad_requests += 1
+            if not seen and bad_requests == failures == len(urls):
+                reason = " ".join(error.response.body.decode(errors="replace").split())[:REASON_CHARACTERS_MAX]
+                raise CommandError(f"the stream rejects the URL with HTTP 400: {reason}", 2)
+        if failures == len(urls) + 1:
+            print_notice(f"cannot connect to the stream ({str(error) or 'timeout'}); still trying")
+
+    async with aclosing(follow_stream(urls, on_error)) as events:
         async for event in events:
+            failures = 0
             if as_json:
                 kind = KINDS[type(event)]
                 print_json({"kind": kind, **_as_dict(event)}, indented=False)

@@ -7,9 +7,11 @@ needs.
 
 from __future__ import annotations
 
+import math
 import re
 from argparse import ArgumentTypeError
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Literal
 
@@ -41,6 +43,7 @@ from flashblocks.actors.links.jsonrpc.limits import ServerLimits
 from flashblocks.l1.headers import BATCHER
 from flashblocks.wire.forwarded_for import EXCLUDED_PREFIX, AddressAllowlist, is_loopback
 
+UINT64_MAX = 2**64 - 1
 NAME_LENGTH_MAX = 16  # the name is part of Ray's socket paths, which are limited to 107 bytes
 NAME_PATTERN = re.compile(rf"[a-z0-9][a-z0-9-]{{0,{NAME_LENGTH_MAX - 1}}}")
 PROXY_CONNECTIONS_MAX = 2_000
@@ -60,10 +63,10 @@ LOG_DIRECTORY = "logs"
 
 def parse_block_time(text: str) -> int | float:
     """Parse a `--block-time` value such as `2` or `0.2`. Raise `ArgumentTypeError` if it is not a number."""
-    try:
-        return int(text) if text.isdecimal() else float(text)
-    except ValueError:
-        raise ArgumentTypeError(f"expected seconds, such as 2, or 0.2 for 200 ms blocks; got {text!r}") from None
+    with suppress(ValueError):
+        if math.isfinite(float(text)):
+            return int(text) if text.isdecimal() else float(text)
+    raise ArgumentTypeError(f"expected seconds, such as 2, or 0.2 for 200 ms blocks; got {text!r}")
 
 
 class OptionsError(ValueError):
@@ -130,6 +133,7 @@ class ClusterOptions(msgspec.Struct, frozen=True, kw_only=True):
             ("--proxies", self.proxies, 1, PROXIES_MAX),
             ("--rpc-nodes", self.rpc_nodes, 0, RPC_NODES_MAX),
             ("--ingresses", self.ingresses, 0, INGRESSES_MAX),
+            ("--chain-id", self.chain_id, 0, UINT64_MAX),
             ("--port", self.rpc_port, 0, RPC_PORT_MAX),
             ("--round-trip", self.round_trip_ms, 0, 1000),
             ("--idle-timeout", self.idle_timeout_s, *IDLE_TIMEOUT_S_RANGE),
@@ -144,8 +148,8 @@ class ClusterOptions(msgspec.Struct, frozen=True, kw_only=True):
                 raise OptionsError(f"{flag} {value}: must be between {low} and {high}")
         if self.rewindable and self.dev_access == "off":
             raise OptionsError("--dev (--rewindable) enables test methods; it cannot be used with --no-dev-methods")
-        if self.keep_blocks < 0:
-            raise OptionsError(f"--keep-blocks {self.keep_blocks}: must be positive, or 0 to keep all")
+        if not 0 <= self.keep_blocks <= UINT64_MAX:
+            raise OptionsError(f"--keep-blocks {self.keep_blocks}: must be positive and below 2^64, or 0 to keep all")
         if self.keep_blocks and self.rewindable:
             raise OptionsError("--keep-blocks cannot be used with --dev (--rewindable), which needs every block")
         if self.rpc_port and not self.rpc_nodes:

@@ -42,7 +42,7 @@ class ArgumentParser(argparse.ArgumentParser):
         if found := _INVALID_CHOICE.fullmatch(message):
             choices = [each.strip("'") for each in found[3].split(", ")]
             message = f"{found[1]}{suggest(found[2], choices)} The choices are {', '.join(choices)}"
-        self.exit(USAGE_STATUS, f"{self.prog}: error: {message}\nFor all options, run: {self.prog} --help\n")
+        self.exit(USAGE_STATUS, f"{self.prog}: error: {message.removesuffix('.')} (see {self.prog} --help)\n")
 
 
 def suggest(word: str, candidates: Collection[str]) -> str:

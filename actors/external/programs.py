@@ -206,7 +206,10 @@ def _relayed_program(component: str, spec: str, values: Mapping[str, Any]) -> di
     """
     from yarl import URL
 
-    urls = [URL(each) for each in spec.split(",")]
+    try:
+        urls = [URL(each) for each in spec.split(",")]
+    except ValueError as error:
+        raise ExternalBinaryError(f"--{component} {spec}: {error}") from None
     places = LISTEN_ADDRESS_SETTINGS.get(component, [])
     if len(urls) != len(places) or not all(url.host for url in urls):
         raise ExternalBinaryError(

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import json
+import re
 import shlex
 from collections.abc import Collection, Mapping, Sequence
 from typing import NamedTuple
@@ -16,6 +17,8 @@ import msgspec
 from flashblocks.actors.cluster.placement import EDGE, LOOPBACK, SEQUENCER
 from flashblocks.actors.cluster.ray_environment import OBJECT_STORE_BYTES, PYTHON_MATCH_ENVIRONMENT, server_environment
 
+ADDRESS_PATTERN = re.compile(r"[\w.:%\[\]-]{1,260}", re.ASCII)
+PORT_MAX = 65535
 GCS_PORT = 6379
 NODE_MANAGER_PORT = 6380
 OBJECT_MANAGER_PORT = 6381
@@ -66,6 +69,11 @@ class RayOptions(msgspec.Struct, frozen=True, kw_only=True):
         """Raise `RayOptionsError` if the options conflict."""
         if self.head == bool(self.head_address):
             raise RayOptionsError("specify either --head or --head-address HOST")
+        for flag, value in (("--node-address", self.address), ("--head-address", self.head_address)):
+            if value and not ADDRESS_PATTERN.fullmatch(value):
+                raise RayOptionsError(f"{flag} {value}: expected an IP address or a host name")
+        if not 1 - GCS_PORT <= self.port_offset <= PORT_MAX - WORKER_PORT_LAST:
+            raise RayOptionsError(f"--port-offset {self.port_offset}: every port must be between 1 and {PORT_MAX}")
         if self.dashboard and not self.head:
             raise RayOptionsError("--dashboard requires --head")
         if self.gcs_storage and not self.head:

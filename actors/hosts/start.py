@@ -20,6 +20,7 @@ from flashblocks.actors.cluster.ports import largest_cluster_ports
 from flashblocks.actors.cluster.progress import ProgressReader
 from flashblocks.actors.cluster.ray_environment import TOKEN_PATH_DEFAULT, driver_environment
 from flashblocks.actors.cluster.run_directory import RunDirectory, RunState, claim_name
+from flashblocks.actors.hosts.ray_options import PORT_MAX
 from flashblocks.actors.hosts.spec import REQUEST_FILE, SEED_FILES_DIRECTORY, JoinRequest
 from flashblocks.wire.durable import write_file
 
@@ -83,6 +84,8 @@ def start(
         OptionsError, AlreadyRunning, PermissionError, MissingRayToken: If the cluster cannot start.
     """
     options.check()
+    if not all(0 < port <= PORT_MAX for port in largest_cluster_ports(port_offset, options.rpc_port).all_ports()):
+        raise OptionsError(f"--port-offset {port_offset}: every port must be between 1 and {PORT_MAX}")
     if shared := largest_cluster_ports(port_offset, options.rpc_port).used_twice():
         raise OptionsError(f"--port {options.rpc_port}: another component may need port {shared[0]}; choose another")
     environment = checked_driver_environment()

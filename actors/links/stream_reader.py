@@ -35,6 +35,7 @@ async def stream_messages(
     frames: bool = True,
     resume: bool = False,
     on_link: Callable[[bool], None] = lambda up: None,
+    on_error: Callable[[Exception], None] = lambda error: None,
     platform: Platform = REAL_PLATFORM,
 ) -> AsyncGenerator[StreamMessage, None]:
     """Yield every message of a stream indefinitely, reconnecting to the next URL when a connection is lost.
@@ -47,6 +48,7 @@ async def stream_messages(
         resume: Whether a new connection continues after the last flashblock received. A server that sends JSON
             instead of the requested frames is another program, and is not asked to.
         on_link: Called with True on connect, and with False on disconnect or a failed attempt.
+        on_error: Called with the cause of a lost connection or a failed attempt.
     """
     position = _Position()
     for url in itertools.cycle(urls):
@@ -66,8 +68,8 @@ async def stream_messages(
                             position.advance(decoded)
                         if not isinstance(decoded, FlashblockFrame) or decoded.body:  # not just a filter's progress
                             yield decoded
-        except (OSError, ConnectionClosed, InvalidHandshake, TimeoutError):
-            pass
+        except (OSError, ConnectionClosed, InvalidHandshake, TimeoutError) as error:
+            on_error(error)
         on_link(False)
         await asyncio.sleep(RETRY_S)
 

@@ -22,10 +22,12 @@ from flashblocks.chaos.simulation.cluster import CRASH, SimulatedCluster, Simula
 from flashblocks.chaos.simulation.mutants import MUTANTS
 from flashblocks.chaos.simulation.schedule import KINDS, UPSTREAM_KINDS
 from flashblocks.chaos.simulation.upstream_client import UpstreamPrograms
+from flashblocks.chaos.target import DrillError
 from flashblocks.wire.dialects import Dialect
 
 TITLE: Final = "simulate the whole system on a virtual clock under thousands of random fault schedules"
 SEEDS_DEFAULT: Final = 1000
+SEEDS_MAX: Final = 10**9
 PROGRESS_S: Final = 2.0
 SEEDS_PER_CHUNK: Final = 2
 EXIT_FAILED = 1
@@ -112,6 +114,8 @@ def _among_upstreams_programs(options: SimulationOptions, seed: int, kinds: tupl
 
 def run(options: argparse.Namespace, _: object = None) -> int:
     """Run the simulate command. Return 0 if every seed passed, and 1 if one failed."""
+    if not 0 <= (options.seeds or 0) <= SEEDS_MAX:
+        raise DrillError(f"--seeds {options.seeds}: must be between 0 and {SEEDS_MAX}")
     selection = Selection(kinds=options.faults, mutant=options.mutant)
     if options.execution not in (None, "real"):
         _print_progress(f"--execution {options.execution} has no effect: every seed runs the production components")

@@ -5,7 +5,9 @@ from pathlib import Path
 
 import pytest
 
+from flashblocks.actors.hosts.ray_watchdog import WatchdogFiles
 from flashblocks.cli.host_ray import app, local_addresses
+from flashblocks.cli.main import main
 from flashblocks.cli.output import CommandError
 
 FIB_TRIE = """Main:
@@ -83,3 +85,16 @@ def test_explains_invalid_options() -> None:
         app(["start", "--node-address", "10.0.0.11", "--dry-run"])
     with pytest.raises(CommandError, match="expected JSON"):
         app(["start", "--head-address", "h", "--node-address", "10.0.0.11", "--resources", "sequencer", "--dry-run"])
+
+
+def test_stop_fails_while_ray_is_left(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys) -> None:
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setattr("flashblocks.cli.host_ray.STOPPED_S_MAX", 0)
+    monkeypatch.setattr("flashblocks.cli.host_ray.own_address", lambda: "127.0.0.3")
+    files = WatchdogFiles("127.0.0.2")
+    files.create_root()
+    with open(files.try_lock()):
+        assert main(["ray", "stop", "--node-address", "127.0.0.2"]) == 1
+        assert main(["ray", "stop"]) == 1
+        assert "Ray is still running on 127.0.0.2" in capsys.readouterr().err
+    assert main(["ray", "stop"]) == 0

@@ -20,7 +20,8 @@ while True:
     ("action", "status"),
     [
         ("init_process.exit_on_sigterm(); signal.raise_signal(signal.SIGTERM)", 143),
-        ("init_process.limit_shutdown_time()", 0),
+        ("init_process.limit_shutdown_time(0)", 0),
+        ("init_process.limit_shutdown_time(1)", 1),
     ],
 )
 def test_init_process_exits(action: str, status: int) -> None:

@@ -8,6 +8,7 @@ from prometheus_client import CollectorRegistry, Counter
 from prometheus_client.openmetrics.parser import text_string_to_metric_families
 
 from flashblocks.actors.links.jsonrpc.server import RpcServer
+from flashblocks.cli.main import main
 from flashblocks.cli.metrics import collect, discovery_targets, scrape_addresses
 from tests.endpoints import make_endpoints
 from tests.ports import CLOSED_ADDRESS, CLOSED_PORT
@@ -49,3 +50,12 @@ def test_reports_scrape_status_when_all_components_are_down() -> None:
     text = asyncio.run(collect(endpoints(CLOSED_PORT)))
     assert text.count("flashblocks_scrape_up{") == len(list(scrape_addresses(endpoints(CLOSED_PORT)))) == 3
     assert "} 1" not in text
+
+
+def test_fails_if_no_component_responds(monkeypatch, capsys) -> None:
+    monkeypatch.setattr("flashblocks.cli.metrics.find_cluster", lambda name: None)
+    monkeypatch.setattr("flashblocks.cli.metrics.load_endpoints", lambda run: endpoints(CLOSED_PORT))
+    assert main(["metrics"]) == 1
+    assert "no component responded" in capsys.readouterr().err
+    assert main(["metrics", "--serve", "127.0.0.1:99999"]) == 1
+    assert "--serve" in capsys.readouterr().err

@@ -31,6 +31,7 @@ from flashblocks.actors.hosts.start import (
 from flashblocks.cli import first_flashblock
 from flashblocks.cli.discovery import find_cluster
 from flashblocks.cli.down import format_teardown
+from flashblocks.cli.main import main
 from flashblocks.cli.output import CommandError
 from flashblocks.cli.up import format_hosts
 from flashblocks.cli.view import StreamView
@@ -139,3 +140,12 @@ async def test_fetch_first_returns_response_of_any_edge_host() -> None:
         assert await fetch_first(urls[:1], 10.0) is None
     finally:
         await runner.cleanup()
+
+
+@pytest.mark.parametrize(
+    ("result", "status"),
+    [(TeardownResult(actors=3), 0), (TeardownResult(silent=["10.0.0.13"]), 1), (TeardownResult(error="timeout"), 1)],
+)
+def test_down_fails_unless_every_host_was_cleaned(result, status, directory, monkeypatch) -> None:
+    monkeypatch.setattr("flashblocks.cli.down.tear_down", lambda *_: result)
+    assert main(["down", "--name", directory.name, "--address", "auto"]) == status

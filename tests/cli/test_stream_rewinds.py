@@ -12,7 +12,7 @@ async def test_replayed_rewinds_are_not_reported_as_new(monkeypatch: pytest.Monk
     old = RewindFrame(flashblock.epoch, 3, bytes(32), 1, "before the subscription")
     new = RewindFrame(flashblock.epoch + 1, 5, bytes(32), 2, "while subscribed")
 
-    async def messages(urls: list[str], resume) -> AsyncIterator[Frame]:
+    async def messages(urls: list[str], resume, on_error) -> AsyncIterator[Frame]:
         for message in (old, flashblock, new, old, new):  # the last two are replayed after a reconnect
             yield message
 

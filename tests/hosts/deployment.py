@@ -139,7 +139,9 @@ class Deployment:
         """Run `flashblocks down` on the head, or on the edge host if a reboot cleared the head's run directory."""
         started_at = time.monotonic()
         head_has_files = self.machines[HEAD].is_up and run_files(self.machines[HEAD])
-        self.machines[HEAD if head_has_files else self.edge].run("flashblocks", "down", "--name", NAME)
+        machine = self.machines[HEAD if head_has_files else self.edge]
+        # It fails if it cannot clean a host of the cluster, which a test may have left switched off.
+        machine.run("flashblocks", "down", "--name", NAME, check=all(each.is_up for each in self.machines))
         self.took_s["flashblocks down"] = time.monotonic() - started_at
 
     def ray_down(self) -> None:

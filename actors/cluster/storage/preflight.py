@@ -76,7 +76,11 @@ def check_disk_space(*directories: Path) -> None:
 def check_external_binaries(options: ClusterOptions) -> None:
     """Raise `OptionsError` if an external binary named in *options* is missing or not executable."""
     for component, choices in options.seats.items():
-        for program in map(executable_in_spec, choices):
+        for choice in choices:
+            try:
+                program = executable_in_spec(choice)
+            except ValueError as error:
+                raise OptionsError(f"--{component} {choice}: {error}") from None
             if program and shutil.which(program) is None:
                 raise OptionsError(f"--{component} {program}: program not found or not executable")
 
