@@ -21,11 +21,12 @@ from flashblocks.actors.cluster.endpoints import Group as GroupEntry
 from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.actors.local import ray_access
 from flashblocks.chaos.background_loop import BackgroundLoop
+from flashblocks.chaos.checking.evaluation import INTERRUPTED
 from flashblocks.chaos.expectation import RecoveryBound, StreamExpectation
 from flashblocks.chaos.fault_lifecycle import FaultLifecycle
 from flashblocks.chaos.faults import network
 from flashblocks.chaos.faults.process import ACTORS, HANG, KILL, Fault, LeadershipTransfer, SignalFault, select_victims
-from flashblocks.chaos.history import DrillAborted, DrillStarted, WindowClosed, WindowOpened
+from flashblocks.chaos.history import DrillAborted, DrillStarted, RecordingEnded, WindowClosed, WindowOpened
 from flashblocks.chaos.recorder import Recorder
 from flashblocks.chaos.reports.report import Report
 from flashblocks.chaos.target import DrillError, DrillTarget, remote_hosts_skip_reason
@@ -299,7 +300,7 @@ class Chain:
         can be checked, and the `with` statement raises ClusterError.
 
         Args:
-            tps: Transfers per second to send; 0 sends none.
+            tps: Transfers per second to send; with 0, the report passes only if the block sends its own.
             expect: How the stream must behave for the report to pass.
             accounts: The senders of the load, which the block must not use; by default the second half of `accounts`.
             drill: What the report says about the drill that the block runs.
@@ -353,11 +354,11 @@ class Chain:
             recorder.history.append(WindowOpened(time.time()))
 
     def _finish_recording(self, recorder: Recorder) -> None:
-        if recorder.header.count:
-            self.wait_until_steady()
-        else:
+        if not recorder.header.count:
             self.recover()
-            self.wait_until_steady()
+        recorder.history.append(RecordingEnded(time.time()))
+        self.wait_until_steady()
+        if not recorder.header.count:
             recorder.history.append(WindowClosed(time.time()))
         self.loop.run(recorder.finish())
 
@@ -400,8 +401,8 @@ class Chain:
 
 
 def _abort_reason(error: BaseException) -> str:
-    if isinstance(error, KeyboardInterrupt):
-        return "interrupted"
+    if isinstance(error, KeyboardInterrupt | BrokenPipeError):
+        return INTERRUPTED
     return str(error) if isinstance(error, DrillError) else repr(error)
 
 

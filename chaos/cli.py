@@ -23,6 +23,7 @@ from flashblocks.chaos import history as histories
 from flashblocks.chaos import soak
 from flashblocks.chaos.chain import Chain
 from flashblocks.chaos.checking.evaluation import DrillResult
+from flashblocks.chaos.checking.evidence import EXIT_STATUSES
 from flashblocks.chaos.custom_drills import is_drill_file, load_drills
 from flashblocks.chaos.drill_cluster import drill_cluster, sigterm_as_sigint
 from flashblocks.chaos.drills.catalogue import ALL, CATALOGUE, DRILLS, select_drills
@@ -39,7 +40,6 @@ from flashblocks.chaos.simulation import cli as simulation
 from flashblocks.chaos.target import DrillError
 from flashblocks.execution.block.genesis_files import UPGRADES
 
-EXIT_FAILED = 1
 EXIT_CANNOT_RUN = 2
 EXIT_INTERRUPTED = 130
 LEADER_DRILLS = {
@@ -51,7 +51,7 @@ ProgressPrinter = Callable[[str], None]
 
 
 def app(arguments: Sequence[str]) -> int:
-    """Run `flashblocks drill …`. Return 0 on a pass, 1 on a violation, 2 if it could not run, 130 if interrupted."""
+    """Run `flashblocks drill …`. Return 0 on a pass, 1 on a violation, 2 if inconclusive, 130 if interrupted."""
     options = parser().parse_args(list(arguments))
 
     def print_progress(text: str) -> None:
@@ -60,9 +60,17 @@ def app(arguments: Sequence[str]) -> int:
     try:
         if "tps" in options:
             _check_run_options(options)
-        return int(options.run(options, print_progress))
+        status = int(options.run(options, print_progress))
+        sys.stdout.flush()
+        return status
     except (DrillError, OptionsError, AlreadyRunning, NoFreePorts) as error:
         print(f"flashblocks drill: {error}", file=sys.stderr)
+        return EXIT_CANNOT_RUN
+    except BrokenPipeError:
+        if options.word == "list":
+            raise
+        for stream in (sys.stdout, sys.stderr):
+            os.dup2(os.open(os.devnull, os.O_WRONLY), stream.fileno())
         return EXIT_CANNOT_RUN
     except OSError as error:
         if error.filename is None:
@@ -250,7 +258,7 @@ def _operations_command(options: argparse.Namespace, print_progress: ProgressPri
     with sigterm_as_sigint():
         result = asyncio.run(run_operations(drill_options, store, print_progress, always_save=bool(options.report)))
     print(pretty_json([result]).decode() if options.json else format_operations_result(result))
-    return EXIT_FAILED if result.violations else 0
+    return EXIT_STATUSES[result.verdict]
 
 
 def _check_run_options(options: argparse.Namespace) -> None:
@@ -272,7 +280,8 @@ def _leader_drill_command(options: argparse.Namespace, print_progress: ProgressP
 
 
 def _exit_status(results: Sequence[DrillResult]) -> int:
-    return 0 if all(result.verdict == "pass" for result in results) else EXIT_FAILED
+    statuses = {EXIT_STATUSES[result.verdict] for result in results}
+    return min(statuses - {0}, default=0) if results else EXIT_CANNOT_RUN  # a violation outranks a doubt
 
 
 def _run_drills(

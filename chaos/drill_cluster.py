@@ -77,7 +77,7 @@ def open_chain(directory: RunDirectory) -> Iterator[Chain]:
 
 @contextlib.contextmanager
 def sigterm_as_sigint() -> Iterator[None]:
-    """Treat SIGTERM like Ctrl-C, so that no stopped process or firewall rule is left behind."""
+    """Treat SIGTERM and SIGHUP like Ctrl-C, so that no stopped process or firewall rule is left behind."""
     if threading.current_thread() is not threading.main_thread():  # only the main thread can handle signals
         yield
         return
@@ -86,11 +86,14 @@ def sigterm_as_sigint() -> Iterator[None]:
         handler = signal.getsignal(signal.SIGINT)  # asyncio installs its own; a shell's background job has none
         (handler if callable(handler) else signal.default_int_handler)(signal.SIGINT, frame)
 
-    before = signal.signal(signal.SIGTERM, interrupt)
+    is_detached = signal.getsignal(signal.SIGHUP) == signal.SIG_IGN  # as under `nohup`
+    numbers = [signal.SIGTERM] if is_detached else [signal.SIGTERM, signal.SIGHUP]
+    before = {number: signal.signal(number, interrupt) for number in numbers}
     try:
         yield
     finally:
-        signal.signal(signal.SIGTERM, before)
+        for number, handler in before.items():
+            signal.signal(number, handler)
 
 
 @contextlib.contextmanager

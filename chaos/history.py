@@ -50,7 +50,8 @@ class FlashblockSeen(msgspec.Struct, frozen=True, tag="seen"):
 
     `epoch` is 0 and `block_hash` is empty if the stream does not carry them. `edge` is true for a proxy stream, which
     delivers every index once and in order, and false for a conductor, which republishes when it is elected. `post_exec`
-    is the hash of the post-execution (gas refund) transaction.
+    is the hash of the post-execution (gas refund) transaction. `deposits` counts the transactions that are deposits,
+    which come first; if it is unknown, the block's first transaction is taken for the only one.
     """
 
     at: float
@@ -64,6 +65,20 @@ class FlashblockSeen(msgspec.Struct, frozen=True, tag="seen"):
     epoch: int = 0
     edge: bool = True
     post_exec: str = ""
+    deposits: int | None = None
+
+    @property
+    def preconfirmed(self) -> tuple[str, ...]:
+        """The transactions that users sent."""
+        return self.transactions[self.index == 0 if self.deposits is None else self.deposits :]
+
+
+class MessageUnreadable(msgspec.Struct, frozen=True, tag="unreadable"):
+    """A subscriber received a message that is not a flashblock."""
+
+    at: float
+    source: str
+    error: str
 
 
 class GapAnnounced(msgspec.Struct, frozen=True, tag="gap"):
@@ -92,12 +107,26 @@ class DrillAborted(msgspec.Struct, frozen=True, tag="gave up"):
     reason: str
 
 
+class RecordingEnded(msgspec.Struct, frozen=True, tag="ended"):
+    """The run is over. Recording goes on until what was streamed is sealed, and every subscriber has received more."""
+
+    at: float
+
+
+class EvidenceMissing(msgspec.Struct, frozen=True, tag="inconclusive"):
+    """The run cannot pass, for a reason that is no fault of the chain."""
+
+    at: float
+    reason: str
+
+
 class ConnectionChanged(msgspec.Struct, frozen=True, tag="link"):
-    """A subscriber connected or disconnected."""
+    """A subscriber connected or disconnected. Unless it `resumes`, a new connection may skip or repeat flashblocks."""
 
     at: float
     source: str
     up: bool
+    resumes: bool = True
 
 
 class TransactionSent(msgspec.Struct, frozen=True, tag="sent"):
@@ -221,7 +250,7 @@ class UpgradeActivated(msgspec.Struct, frozen=True, tag="upgraded"):
 
 
 class ObservedBlock(msgspec.Struct, frozen=True, tag="block"):
-    """A sealed block as one node returned it after the drill.
+    """A sealed block as one node returned it.
 
     `deposits_only` means that the block has no user transactions, like a fork's activation block. Such a block is not
     streamed, unless the chain has sub-second blocks.
@@ -257,7 +286,10 @@ HistoryEvent = (
     | DrillAborted
     | WindowOpened
     | WindowClosed
+    | RecordingEnded
+    | EvidenceMissing
     | FlashblockSeen
+    | MessageUnreadable
     | GapAnnounced
     | RewindAnnounced
     | ConnectionChanged

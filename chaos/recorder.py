@@ -142,10 +142,10 @@ class Recorder:
             for kind in ("text", "frames"):
                 name = f"proxy-{number} {kind}"
                 self._sources.append(name)
-                observers.append(Subscriber(name, f"{url}?announce=true", record, frames=kind == "frames").run())
+                observers.append(Subscriber(name, [f"{url}?announce=true"], record, frames=kind == "frames").run())
         for group in endpoints.groups:
             url = group.conductor.ws
-            observers.append(Subscriber(f"{group.name}/conductor", url, record, frames=True, edge=False).run())
+            observers.append(Subscriber(f"{group.name}/conductor", [url], record, frames=True, edge=False).run())
         for node in endpoints.rpc_nodes:
             observers.append(RpcObserver(node.name, node.http, node.ws, record).run())
         return observers

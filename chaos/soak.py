@@ -18,6 +18,7 @@ import msgspec
 
 from flashblocks.chaos.chain import Chain
 from flashblocks.chaos.checking.evaluation import DrillResult
+from flashblocks.chaos.checking.evidence import EXIT_STATUSES
 from flashblocks.chaos.drill_cluster import drill_cluster
 from flashblocks.chaos.drills.definition import Drill, FaultContext
 from flashblocks.chaos.faults.process import (
@@ -33,6 +34,7 @@ from flashblocks.chaos.faults.process import (
 )
 from flashblocks.chaos.reports.report import Report
 from flashblocks.chaos.reports.result_store import ResultStore, pretty_json
+from flashblocks.chaos.reports.summary import format_preconfirmations
 from flashblocks.chaos.runner import DrillOptions, DrillRunner
 from flashblocks.chaos.soak_resources import ResourceGrowth, ResourceMonitor, growth_table
 
@@ -45,7 +47,6 @@ LEADER_SHARE: Final = 0.6
 KIND_WEIGHTS: Final = {KILL: 5, HANG: 3, TRANSFER: 2}
 GROUP_WEIGHT: Final = 1
 """Weight of targeting a whole group, where each single actor has weight 1."""
-EXIT_FAILED = 1
 TITLE: Final = "inject random kills, hangs and leadership transfers for many minutes and report resource growth"
 
 
@@ -103,9 +104,11 @@ def format_soak_result(soak_result: SoakResult) -> str:
         f"{result.verdict.upper()}: {result.kills} faults in {soak_result.minutes} minutes (seed {result.seed}): "
         f"{result.flashblocks} flashblocks, {result.blocks} blocks, {result.transactions} transactions seen",
         f"lost {result.lost}   duplicates {result.duplicates}   gaps {result.gaps}",
+        format_preconfirmations(result),
         "faults: " + ", ".join(f"{name} {count}" for name, count in soak_result.faults.items()),
         f"next flashblock after the fault: p50 {result.gap_ms_p50:.0f} ms, p99 {result.gap_ms_p99:.0f} ms",
         *(f"  violation: {text}" for text in result.violations[:20]),
+        *(f"  not checked: {text}" for text in result.doubts),
         growth_table(soak_result.growth),
     ]
     return "\n".join(lines)
@@ -132,7 +135,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace, print_progress: Callable[[str], None]) -> int:
-    """Run the soak command. Return 0 on a pass and 1 on a violation; raise DrillError if it cannot complete."""
+    """Run the soak command. Return the verdict's exit status, or raise DrillError if it cannot complete."""
     drill_options = DrillOptions(count=options.count, seed=options.seed, tps=options.tps)
     with drill_cluster(options.name, print_progress) as chain:
         soak_result, report = soak(chain, drill_options, print_progress)
@@ -140,4 +143,4 @@ def run(options: argparse.Namespace, print_progress: Callable[[str], None]) -> i
         store = ResultStore(Path(f"soak-{os.getpid()}").absolute())
         print_progress(f"history: {store.save(SOAK.name, report.history, soak_result.result)}")
     print(pretty_json(soak_result).decode() if options.json else format_soak_result(soak_result))
-    return 0 if soak_result.result.verdict == "pass" else EXIT_FAILED
+    return EXIT_STATUSES[soak_result.result.verdict]

@@ -4,20 +4,23 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import os
 import sys
 import time
 from contextlib import nullcontext, suppress
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING
 
 import msgspec
 
-from flashblocks.cli.output import CommandError, print_json, print_line
-from flashblocks.cli.remote_load import add_key_options
+from flashblocks.cli.audit_stop import StopRequests
+from flashblocks.cli.output import CommandError, is_output_lost, print_json, print_line, print_notice
+from flashblocks.cli.remote_load import CANNOT_RUN_STATUS, add_key_options, check_urls, exit_status
 from flashblocks.wire.durable import write_file
 
-VIOLATION_STATUS = 1
-NOTHING_SEEN_STATUS = 2
+if TYPE_CHECKING:
+    from flashblocks.chaos.audit.auditor import Audit, CheckedBlock, Finding
+
 STEP_S = 0.25
 REPORT_INTERVAL_S = 30.0
 
@@ -63,87 +66,116 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Run the audit. Exit with 0 if there were no violations, 1 if there were, 2 if nothing was checked."""
+    """Run the audit. Exit with 0 if it passed, 1 if it found violations, and 2 if it is inconclusive or cannot run."""
     from flashblocks.chaos.audit.auditor import Audit
+    from flashblocks.fork.failures import url_origin
 
-    if options.duration is not None and options.duration <= 0:
-        raise CommandError("--duration must be greater than 0")
+    _check_options(options)
     if options.fault or options.recover or options.key_file or (options.count, options.tps) != (None, None):
         from flashblocks.cli.audit_drill import run_drill
 
         return run_drill(options)
-    audit = Audit(options.stream, time.time())
-    with suppress(KeyboardInterrupt):
-        asyncio.run(_run_audit(audit, options))
-    figures = audit.stats(time.time())
-    if options.json:
-        print_json({"kind": "figures", **msgspec.to_builtins(figures)}, indented=False)
-    elif not sys.stdout.isatty():
-        from rich.console import Console
+    audit = Audit(url_origin(options.stream), time.time())
+    requests = StopRequests(2, "waiting for the last block to be sealed; Ctrl-C again stops at once")
+    with requests.handling_signals():
+        asyncio.run(_run_audit(audit, options, requests))
+        figures = audit.stats(time.time())
+        if options.json:
+            print_json({"kind": "figures", **msgspec.to_builtins(figures)}, indented=False)
+        elif not sys.stdout.isatty():
+            from rich.console import Console
 
-        from flashblocks.cli.audit_view import statistics_table
+            from flashblocks.cli.audit_view import statistics_table
 
-        Console().print(statistics_table(figures))
-    if not figures.flashblocks:
-        raise CommandError("nothing was checked: no flashblock of a sealed block was received", NOTHING_SEEN_STATUS)
-    return VIOLATION_STATUS if figures.found else 0
+            Console().print(statistics_table(figures))
+        for text in figures.doubts:
+            print_notice(f"flashblocks audit: {text}")
+        if not options.json:
+            counts = f"{figures.honoured} honoured, {figures.broken} broken, {figures.unchecked} unchecked"
+            print_line(f"{figures.verdict.upper()}: {figures.preconfirmations} preconfirmations: {counts}")
+    return exit_status(figures.verdict)
 
 
-async def _run_audit(audit: Any, options: argparse.Namespace) -> None:
+def _check_options(options: argparse.Namespace) -> None:
+    check_urls(options)
+    report = options.report and options.report.absolute()
+    problem = ""
+    if options.duration is not None and not options.duration > 0:
+        problem = "--duration must be greater than 0"
+    elif report and not os.path.isdir(report.parent):
+        problem = "--report: its directory does not exist"
+    elif report and os.path.isdir(report):
+        problem = "--report: this is a directory; name a file in it"
+    elif report and not os.access(report.parent, os.W_OK):
+        problem = "--report: its directory is not writable"
+    if problem:
+        raise CommandError(problem, CANNOT_RUN_STATUS)
+
+
+async def _run_audit(audit: Audit, options: argparse.Namespace, requests: StopRequests) -> None:
     """Collect and check flashblocks, updating the terminal output and the HTML report."""
     from rich.live import Live
 
-    from flashblocks.chaos.audit.collector import collect
+    from flashblocks.chaos.audit.collector import collect, finish
+    from flashblocks.chaos.history import EvidenceMissing
     from flashblocks.cli.audit_view import live_panel
 
-    interactive = sys.stdout.isatty() and not options.json
-    following = asyncio.create_task(collect(options.stream, options.rpc, audit))
     report_at = 0.0
-    with Live(auto_refresh=False) if interactive else nullcontext() as screen:
+
+    async def run_to_end() -> None:
+        nonlocal report_at
+        with suppress(TimeoutError):
+            await asyncio.wait_for(requests.stop.wait(), options.duration)
+        report_at = 0.0  # whoever sent SIGTERM may not wait for the end
+        await finish(audit)
+
+    collecting = asyncio.create_task(collect(options.stream, options.rpc, audit))
+    watching = asyncio.create_task(requests.watch())
+    tasks = [collecting, watching, asyncio.create_task(run_to_end())]
+    with Live(auto_refresh=False) if sys.stdout.isatty() and not options.json else nullcontext() as screen:
         while True:
             now = time.time()
-            ending = following.done()
-            results = audit.evaluate(now, final=ending)
+            is_over = any(task.done() for task in tasks)
+            if is_over and is_output_lost():
+                audit.record(EvidenceMissing(now, "the audit's output was closed"))
+            results = audit.evaluate(now, final=is_over)
             if screen is not None:
                 # Leave room for the echoed ^C, which would otherwise wrap onto a new line.
                 screen.update(live_panel(audit, now, screen.console.width - 3), refresh=True)
             else:
                 _print_results(results, options.json)
-            if options.report is not None and (ending or now - report_at >= REPORT_INTERVAL_S):
-                _write_report(audit, options, now)
+            if options.report is not None and (is_over or now - report_at >= REPORT_INTERVAL_S):
+                _write_report(audit, options, now, final=is_over)
                 report_at = now
-            if ending:
+            if is_over:
                 break
-            await _pause(following, audit.started_at, options.duration)
-    with suppress(asyncio.CancelledError):
-        await following  # re-raise any exception that stopped the collector early
+            await asyncio.wait(tasks, timeout=STEP_S, return_when=asyncio.FIRST_COMPLETED)
+    if collecting.done():
+        collecting.result()  # it ends only with an exception
 
 
-async def _pause(following: asyncio.Task[None], started_at: float, duration_s: float | None) -> None:
-    """Wait one step. Cancel *following* if the duration has elapsed or Ctrl-C was pressed."""
-    try:
-        await asyncio.wait([following], timeout=STEP_S)
-    except asyncio.CancelledError:
-        following.cancel()
-    if duration_s is not None and time.time() - started_at >= duration_s:
-        following.cancel()
-    if following.cancelling():
-        await asyncio.wait([following])
-
-
-def _print_results(results: list[Any], as_json: bool) -> None:
+def _print_results(results: list[Finding | CheckedBlock], as_json: bool) -> None:
     from flashblocks.chaos.audit.auditor import Finding
 
     for each in results:
-        is_finding = isinstance(each, Finding)
         if as_json:
-            print_json({"kind": "finding" if is_finding else "block", **msgspec.to_builtins(each)}, indented=False)
-        elif is_finding:
+            kind = "finding" if isinstance(each, Finding) else "block"
+            print_json({"kind": kind, **msgspec.to_builtins(each)}, indented=False)
+        elif isinstance(each, Finding):
             print_line(f"{time.strftime('%H:%M:%S', time.localtime(each.at))}  {each.rule}: {each.text}")
 
 
-def _write_report(audit: Any, options: argparse.Namespace, now: float) -> None:
-    """Write the HTML report atomically."""
+def _write_report(audit: Audit, options: argparse.Namespace, now: float, *, final: bool) -> None:
+    """Write the HTML report atomically. A failure, such as a full disk, does not end the audit."""
     from flashblocks.chaos.audit.html_report import render_audit_report
+    from flashblocks.chaos.history import EvidenceMissing
+    from flashblocks.fork.failures import url_origin
 
-    write_file(options.report, render_audit_report(audit, options.rpc, now).encode())
+    try:
+        write_file(options.report, render_audit_report(audit, url_origin(options.rpc), now, final=final).encode())
+    except OSError as error:
+        text = f"--report {options.report}: {error.strerror}"
+        if final:
+            audit.record(EvidenceMissing(now, text))
+        else:
+            print_notice(text)

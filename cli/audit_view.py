@@ -47,25 +47,28 @@ def statistics_table(figures: AuditStats) -> Table:
     """Render the audit statistics, one per row."""
     interval = figures.interval
     sealed = figures.until_sealed
-    broken = figures.not_in_block + figures.moved
     rows = [
         ("checked", f"{figures.blocks} blocks, {figures.flashblocks} flashblocks"),
-        ("preconfirmed", f"{figures.transactions} transactions"),
-        ("  not honoured", f"{broken} ({figures.broken_percent:.4f} %)"),
-        ("  not in their block", f"{figures.not_in_block}, of which {figures.came_later} in a later block"),
-        ("  reordered", f"{figures.moved}"),
+        ("preconfirmed", f"{figures.preconfirmations} transactions"),
+        ("  honoured", f"{figures.honoured}"),
+        ("  not honoured", f"{figures.broken} ({figures.broken_percent:.4f} %)"),
+        ("    not in their block", f"{figures.not_in_block}, of which {figures.came_later} in a later block"),
+        ("    reordered", f"{figures.moved}"),
+        ("  unchecked", f"{figures.unchecked}"),
         (
             "flashblock interval",
             f"{interval.p50:.0f} ± {interval.deviation:.0f} ms, p99 {interval.p99:.0f}, longest {interval.most:.0f}",
         ),
+        ("longest silence", f"{figures.longest_silence_ms:.0f} ms"),
         ("time to seal", f"p50 {sealed.p50:.0f} ms, p99 {sealed.p99:.0f}, longest {sealed.most:.0f}"),
         ("violations", ", ".join(f"{count} × {rule}" for rule, count in figures.found.items()) or "none"),
-        ("connections", f"{figures.connections}"),
+        ("connections", f"{figures.connections}, disconnected for {figures.disconnected_s:.1f} s"),
     ]
     grid = Table.grid(padding=(0, 3))
     for name, value in rows:
         grid.add_row(name, Text(value, "red" if name == "violations" and figures.found else ""))
-    if figures.unanswered or figures.unjudged:
-        text = f"{figures.unanswered} calls failed, {figures.unjudged} flashblocks not checked: {figures.rpc_error}"
-        grid.add_row("RPC", text)
+    if figures.stream_error:
+        grid.add_row("stream", Text(f"last error: {figures.stream_error}"))
+    if figures.unanswered:
+        grid.add_row("RPC", Text(f"{figures.unanswered} calls failed: {figures.rpc_error}"))
     return grid

@@ -8,10 +8,9 @@ from typing import Any
 
 from flashblocks.cli.discovery import add_name_option, find_cluster, load_endpoints
 from flashblocks.cli.output import CommandError, print_json, print_line, print_notice
-from flashblocks.cli.remote_load import add_key_options, confirm_load
+from flashblocks.cli.remote_load import CANNOT_RUN_STATUS, add_key_options, check_urls, confirm_load, exit_status
 
-LOST_STATUS = 1
-NEVER_SEEN_PRINTED_MAX = 10
+PRINTED_MAX = 10
 
 
 def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
@@ -38,15 +37,23 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Send the load and print the report. Exit with 0 if every accepted transaction was sealed."""
+    """Send the load and print the report. Exit with 0 if it passed, 1 on a violation, and 2 if inconclusive."""
     import msgspec
 
-    from flashblocks.chaos.clients.load import SWAP, LoadError, LoadGenerator, LoadOptions, LoadTarget
+    from flashblocks.chaos.clients.load import (
+        SWAP,
+        LoadError,
+        LoadGenerator,
+        LoadOptions,
+        LoadTarget,
+        StreamUnavailable,
+    )
 
     tps, duration = _rate_and_duration(options)
     mix = tuple(part.strip() for part in (options.mix or "transfer").split(",") if part.strip())
     if bool(options.rpc) != bool(options.key_file) or (options.stream and not options.rpc):
         raise CommandError("to load another node, specify both --rpc and --key-file")
+    check_urls(options)
     wanted = LoadOptions(tps=tps, duration_s=duration, mix=mix)
     try:
         target = (
@@ -56,6 +63,8 @@ def run(options: argparse.Namespace) -> int:
         if SWAP in mix:
             print_notice("deploying the exchange and funding its traders")
         report = asyncio.run(load.run())
+    except StreamUnavailable as error:
+        raise CommandError(f"{'--stream: ' if options.stream else ''}{error}", CANNOT_RUN_STATUS) from None
     except LoadError as error:
         raise CommandError(str(error)) from None
     table = msgspec.to_builtins(report)
@@ -63,7 +72,7 @@ def run(options: argparse.Namespace) -> int:
         print_json(table)
     else:
         _print_report(table, has_stream=bool(target.streams))
-    return 0 if report.sealed >= report.sent else LOST_STATUS
+    return exit_status(report.verdict)
 
 
 def _rate_and_duration(options: argparse.Namespace) -> tuple[float, float]:
@@ -106,5 +115,12 @@ def _print_report(report: dict[str, Any], *, has_stream: bool) -> None:
         print_line(f"  {count} × {text}")
     if report["never_seen"]:
         print_line(f"  accepted but never seen: {report['never_seen']}")
-    for each in report["never_seen_transactions"][:NEVER_SEEN_PRINTED_MAX]:
+    for each in report["never_seen_transactions"][:PRINTED_MAX]:
         print_line(f"    {each['hash']} (nonce {each['nonce']} of {each['sender']}): {each['reason']}")
+    outcomes = ", ".join(f"{report[key]} {key}" for key in ("honoured", "broken", "unchecked"))
+    counts = f": {report['preconfirmations']} preconfirmations: {outcomes}" if has_stream else ""
+    print_line(f"{report['verdict'].upper()}{counts}")
+    for text in report["violations"][:PRINTED_MAX]:
+        print_line(f"  violation: {text}")
+    for text in report["doubts"]:
+        print_line(f"  not checked: {text}")

@@ -12,14 +12,17 @@ import re
 import shlex
 import sys
 from collections.abc import Sequence
+from contextlib import nullcontext
 
 from flashblocks.actors.component.command_line import ArgumentParser, HelpFormatter, suggest
 from flashblocks.cli.init_process import exit_on_sigterm
-from flashblocks.cli.output import INTERRUPTED_STATUS, CommandError, discard_stdout
+from flashblocks.cli.output import INTERRUPTED_STATUS, CommandError, discard, tolerating_lost_output
 
 OPTION_FILE_DEPTH_MAX = 8
 LINUX_COMMANDS = ("up", "ray")
 SERVER_COMMANDS = ("up", "run")
+ENDED_BY_CLOSED_PIPE = ("watch", "run", "drill")
+"""These commands stop when nobody reads their output. The others finish their work."""
 NEEDS_LINUX = "needs Linux; on macOS and Windows, use the container (see the Dockerfile, or docs/how-to/test-an-app.md)"
 OPTION_FILE_CHARACTERS_MAX = 100_000
 # Matches quoted or escaped text (group 1, which is kept) or a comment.
@@ -73,6 +76,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
         suggestion = suggest(command, COMMANDS).removesuffix(".")
         print(f"flashblocks: unknown command {command!r}{suggestion} (see flashblocks --help)", file=sys.stderr)
         return 2
+    with nullcontext() if command in ENDED_BY_CLOSED_PIPE else tolerating_lost_output():
+        return _run_and_report_errors(command, rest)
+
+
+def _run_and_report_errors(command: str, rest: list[str]) -> int:
     try:
         _check_installation(command)
         exit_on_sigterm()
@@ -88,7 +96,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     except KeyboardInterrupt:
         return INTERRUPTED_STATUS
     except BrokenPipeError:  # the reader of stdout, such as `head`, has exited
-        discard_stdout()
+        discard(sys.stdout)
         return 0
 
 

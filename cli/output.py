@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import sys
-from typing import Any
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, redirect_stderr, redirect_stdout
+from typing import Any, TextIO
 
 INTERRUPTED_STATUS = 130
 
@@ -17,22 +20,57 @@ class CommandError(Exception):
         self.status = status
 
 
+class _TolerantOutput:
+    """An output stream that discards what it is given once its reader, such as `head` or a terminal, has gone."""
+
+    def __init__(self, stream: TextIO) -> None:
+        self._stream = stream
+        self.is_lost = False
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._stream, name)
+
+    def write(self, text: str) -> int:
+        self._try(self._stream.write, text)
+        return len(text)
+
+    def flush(self) -> None:
+        self._try(self._stream.flush)
+
+    def _try(self, action: Callable[..., object], *arguments: str) -> None:
+        try:
+            action(*arguments)
+        except OSError as error:
+            if error.errno not in (errno.EPIPE, errno.EIO):
+                raise
+            self.is_lost = True
+            discard(self._stream)
+
+
+@contextmanager
+def tolerating_lost_output() -> Iterator[None]:
+    """Let a command go on if nobody reads its output any more, so that its exit status says what it achieved."""
+    outputs: list[Any] = [_TolerantOutput(sys.stdout), _TolerantOutput(sys.stderr)]
+    with redirect_stdout(outputs[0]), redirect_stderr(outputs[1]):
+        try:
+            yield
+        finally:
+            sys.stdout.flush()
+
+
+def is_output_lost() -> bool:
+    """Return whether output was discarded inside `tolerating_lost_output`."""
+    return any(getattr(stream, "is_lost", False) for stream in (sys.stdout, sys.stderr))
+
+
+def discard(stream: TextIO) -> None:
+    """Redirect a stream to /dev/null, after its reader has gone."""
+    os.dup2(os.open(os.devnull, os.O_WRONLY), stream.fileno())
+
+
 def print_line(text: str = "") -> None:
-    """Print a line to stdout and flush. Raise BrokenPipeError if the reader, such as `head`, has exited."""
+    """Print a line to stdout and flush."""
     print(text, flush=True)
-
-
-def print_or_discard(text: str = "") -> None:
-    """Print a line like `print_line`, but discard it if the reader has exited, so that the command continues."""
-    try:
-        print_line(text)
-    except BrokenPipeError:
-        discard_stdout()
-
-
-def discard_stdout() -> None:
-    """Redirect stdout to /dev/null, after its reader has exited."""
-    os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
 def print_notice(text: str) -> None:

@@ -39,10 +39,10 @@ from flashblocks.cli.init_process import limit_shutdown_time
 from flashblocks.cli.output import (
     INTERRUPTED_STATUS,
     CommandError,
+    is_output_lost,
     print_json,
     print_line,
     print_notice,
-    print_or_discard,
 )
 from flashblocks.cli.start_progress import progress_events
 from flashblocks.cli.summary import format_summary
@@ -517,8 +517,7 @@ async def _run_cluster(
     from flashblocks.cli.view import StreamView
 
     stream = StreamView()
-    write_line = print_or_discard if options.detach else print_line
-    show = print_notice if options.json else write_line
+    show = print_notice if options.json else print_line
     first_at, remarks = await wait_for_first_flashblock(cluster, stream, show, options.wait, resumed)
     endpoints = read_endpoints(cluster.directory.endpoints)
     if endpoints is None:
@@ -538,7 +537,7 @@ async def _run_cluster(
         print_json(msgspec.to_builtins(endpoints))
     else:
         for line in (*format_hosts(endpoints), "", *fork_options.format_fork_summary(endpoints), *summary, ""):
-            write_line(line)
+            print_line(line)
     remarks += describe_unfinished(find_unfinished(cluster.directory, endpoints))
     for line in remarks:
         print_notice(line)
@@ -658,6 +657,8 @@ async def _show_until_exit(
         if above is None or not sys.stdout.isatty():
             next_line_at = time.monotonic() + STATUS_LINE_INTERVAL_S
             while not cluster.has_exited():
+                if is_output_lost():
+                    raise BrokenPipeError
                 await asyncio.sleep(DRAW_INTERVAL_S)
                 if time.monotonic() >= next_line_at:
                     next_line_at += STATUS_LINE_INTERVAL_S

@@ -1,42 +1,25 @@
-"""Check a network block by block, as each block is sealed, against the rules of the drill checker.
+"""An audit of any chain: it passes what it observes to the checker, and measures the stream's timing.
 
-The caller reports flashblocks, sealed blocks and connection changes; `Audit.evaluate` returns the new results. A block
-is checked once it is sealed and the stream has moved on to the next one. The block is then discarded. Only counts,
-recent findings, and a few seconds of stream around the last finding of each rule are retained.
+Its memory is bounded. It keeps counts, recent findings, and a few seconds of stream around each rule's last finding.
 """
 
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Sequence
-from typing import NamedTuple
+from collections.abc import Callable
 
 import msgspec
 
 from flashblocks.chaos.audit.stats import AuditStats, LatencyHistogram, Timeline
-from flashblocks.chaos.checking.checker import (
-    GAP,
-    REORDERED,
-    OrderChecker,
-    Position,
-    Violation,
-    check_no_equivocation,
-    check_nothing_lost,
-    check_single_chain,
-)
-from flashblocks.chaos.history import ConnectionChanged, FlashblockSeen, HistoryEvent, ObservedBlock
-
-UNREADABLE = "unreadable"
-CAME_LATER = "came later"
-NOT_CHECKED = "not checked"
+from flashblocks.chaos.checking.checker import UNREADABLE
+from flashblocks.chaos.checking.evidence import verdict_of
+from flashblocks.chaos.checking.rolling import EVENTS_MAX, RollingChecker
+from flashblocks.chaos.history import ConnectionChanged, FlashblockSeen, HistoryEvent, MessageUnreadable, ObservedBlock
 
 LATE_FLASHBLOCK_GRACE_S = 3.0
 """How long to wait for late flashblocks of a sealed block if the next block does not start streaming."""
 REPLAY_WINDOW_S = 0.25
 """Flashblocks that arrive this soon after connecting may be replayed history, so latency statistics ignore them."""
-BLOCKS_KEPT = 64
-PENDING_FLASHBLOCKS_MAX = 4096
-LOST_KEPT_MAX = 4096
 FINDINGS_KEPT = 200
 FINDING_CONTEXT_S = 12.0
 
@@ -64,219 +47,146 @@ class CheckedBlock(msgspec.Struct, frozen=True):
     sealed_ms: float | None
 
 
-class _PendingFlashblock(NamedTuple):
-    """A flashblock whose block has not been checked yet."""
-
-    event: FlashblockSeen
-    live: bool  # received in real time, not replayed on connect
-    first_on_connection: bool
-
-
 class Audit:
-    """State of one audit. Sans-I/O: times are passed in as Unix seconds."""
+    """State of one audit. Sans-I/O: times are passed in as Unix seconds. `keep` receives every event."""
 
-    def __init__(self, source: str, now: float) -> None:
+    def __init__(self, source: str, now: float, keep: Callable[[HistoryEvent], None] = lambda event: None) -> None:
         self.source = source
         self.started_at = now
+        self.checker = RollingChecker()
         self.timeline = Timeline(now)
         self.findings: deque[Finding] = deque(maxlen=FINDINGS_KEPT)
         self.context_by_rule: dict[str, list[HistoryEvent]] = {}
         """For each rule, the stream events around its most recent finding."""
         self.last: FlashblockSeen | None = None
-        self._recent: deque[HistoryEvent] = deque()
-        self._pending: deque[_PendingFlashblock] = deque()
-        self._order = OrderChecker(source)
-        self._chain: dict[int, ObservedBlock] = {}
+        self.head: int | None = None
+        """The number of the node's latest block."""
+        self.rpc_error = self.stream_error = ""
+        self._keep = keep
+        self._recent: deque[FlashblockSeen | ConnectionChanged] = deque()
+        self._arrivals: deque[tuple[int, float, bool]] = deque(maxlen=EVENTS_MAX)  # block, time, and whether live
         self._sealed_at: dict[int, float] = {}
-        self._lost: dict[str, int] = {}
-        self._unreported: list[Finding | CheckedBlock] = []
+        self._reported_up_to = -1
         self._findings_by_rule: Counter[str] = Counter()
         self._counts: Counter[str] = Counter()
         self._interval = LatencyHistogram()
         self._until_sealed = LatencyHistogram()
         self._live_from = now
-        self._first_on_connection = True
-        self._skip_replay_up_to: Position | None = None
-        self._last_checked_block = -1
-        self._rpc_error = ""
+        self._silence_s = self._disconnected_s = 0.0
+        self._disconnected_at: float | None = None
 
-    # Inputs
+    def record(self, event: HistoryEvent) -> None:
+        """Take one observation."""
+        self._keep(event)
+        self.checker.record(event)
+        if isinstance(event, FlashblockSeen):
+            self._on_flashblock(event)
+        elif isinstance(event, ConnectionChanged):
+            self._on_connection_change(event)
+        elif isinstance(event, MessageUnreadable):
+            self._counts[UNREADABLE] += 1
+            self.stream_error = f"a message is not a flashblock: {event.error}"
 
-    def on_connection_change(self, at: float, up: bool) -> None:
-        """Record a stream connect or disconnect.
-
-        Flashblocks missed while disconnected do not count against the network.
-        """
-        self._add_to_context(ConnectionChanged(at, self.source, up))
-        self._live_from = at + REPLAY_WINDOW_S if up else float("inf")
-        self._counts["connections"] += up
-        self._first_on_connection = True
-        self._skip_replay_up_to = None if self.last is None else (self.last.number, self.last.index)
-
-    def on_flashblock(self, event: FlashblockSeen) -> None:
-        """Record a flashblock received from the stream."""
-        last = self.last
-        place = (event.number, event.index)
-        if self._skip_replay_up_to is not None and place <= self._skip_replay_up_to:
-            return  # a new connection replays flashblocks that the previous one already delivered
-        self._skip_replay_up_to = None
-        if last is not None and event.number <= last.number - BLOCKS_KEPT:
-            text = f"{event.number}/{event.index} came after {last.number}/{last.index}"
-            self._record_findings(event.at, [Violation(GAP, text)])
-            return
-        live = event.at >= self._live_from
-        if live and last is not None and last.at >= self._live_from:
-            waited_ms = (event.at - last.at) * 1000
-            self._interval.add(waited_ms)
-            self.timeline.add(event.at, longest_ms=waited_ms)
-        self.timeline.add(event.at, flashblocks=1)
-        self.last = event
-        self._add_to_context(msgspec.structs.replace(event, transactions=()))
-        self._pending.append(_PendingFlashblock(event, live, self._first_on_connection))
-        self._first_on_connection = False
-        if len(self._pending) > PENDING_FLASHBLOCKS_MAX:  # the RPC endpoint is not delivering sealed blocks
-            self._pending.popleft()
-            self._pending[0] = self._pending[0]._replace(first_on_connection=True)
-            self._counts[NOT_CHECKED] += 1
-
-    def on_unreadable_message(self, at: float, error: str) -> None:
-        """Record a stream message that could not be decoded as a flashblock."""
-        self._counts[UNREADABLE] += 1
-        self._record_findings(at, [Violation(UNREADABLE, error)])
+    def on_head(self, at: float, block: ObservedBlock) -> None:
+        """Take the node's latest block when it has changed."""
+        self.record(block)
+        self.head = block.number
+        self._sealed_at.setdefault(block.number, at)
+        if len(self._sealed_at) > EVENTS_MAX:
+            del self._sealed_at[next(iter(self._sealed_at))]
 
     def on_rpc_error(self, error: str) -> None:
         """Record a failed block request. The collector retries it."""
         self._counts["unanswered"] += 1
-        self._rpc_error = error
-
-    def on_sealed_block(self, at: float, block: ObservedBlock, *, fresh: bool = True) -> None:
-        """Record a sealed block. Pass `fresh=False` for a backfilled block, whose seal time is unknown."""
-        known = [self._chain[number] for number in (block.number - 1, block.number) if number in self._chain]
-        self._record_findings(at, check_single_chain([*known, block])[1])
-        self._chain[block.number] = block
-        if fresh:
-            self._sealed_at.setdefault(block.number, at)
-        self._report_late_inclusions(at, block)
-        first = self._pending[0].event.number if self._pending else block.number
-        for number in [number for number in self._chain if number < min(first, block.number - BLOCKS_KEPT)]:
-            del self._chain[number]
-            self._sealed_at.pop(number, None)
-
-    # Results
-
-    def missing_blocks(self, head: int) -> list[int]:
-        """Return the numbers of the blocks up to `head` that are needed to check pending flashblocks, oldest first."""
-        first = min((pending.event.number for pending in self._pending), default=head + 1)
-        if self._pending and 0 <= self._last_checked_block < first - 1:
-            first -= 1  # the previous block was not streamed; its content shows whether it should have been
-        return [number for number in range(first, head + 1) if number not in self._chain][:BLOCKS_KEPT]
+        self.rpc_error = error
 
     def evaluate(self, now: float, *, final: bool = False) -> list[Finding | CheckedBlock]:
         """Return the findings and checked blocks that are new since the last call.
 
-        With `final`, also check sealed blocks whose successor has not started streaming.
+        With `final`, also report sealed blocks whose successor has not started streaming.
         """
-        self._check_pending(now, final=final)
-        results = self._unreported
-        self._unreported = []
-        return results
+        findings = [Finding(now, violation.rule, violation.text) for violation in self.checker.update()]
+        self.findings += findings
+        self._findings_by_rule.update(finding.rule for finding in findings)
+        self.context_by_rule |= {rule: list(self._recent) for rule in {finding.rule for finding in findings}}
+        if findings:
+            self.timeline.add(now, findings=len(findings))
+        return [*findings, *self._report_blocks(now, final=final)]
 
     def stats(self, now: float) -> AuditStats:
-        """Return all counts and latencies so far."""
-        counts = self._counts
+        """Return the verdict, counts and latencies as of the last `evaluate`."""
+        tally, doubts = self.checker.tally(), self.checker.doubts()
+        silence_s = 0.0 if self.last is None else max(self._silence_s, now - self.last.at)
         return AuditStats(
+            verdict=verdict_of(self._findings_by_rule, doubts),
+            doubts=doubts,
             seconds=round(now - self.started_at, 1),
-            blocks=counts["blocks"],
-            flashblocks=counts["flashblocks"],
-            transactions=counts["transactions"],
-            not_in_block=counts["lost"],
-            came_later=counts[CAME_LATER],
-            moved=counts["moved"],
+            blocks=tally.blocks,
+            flashblocks=tally.flashblocks,
+            transactions=tally.honoured + tally.broken,
+            preconfirmations=tally.seen,
+            honoured=tally.honoured,
+            broken=tally.broken,
+            unchecked=tally.unchecked,
+            not_in_block=tally.lost + tally.moved,
+            came_later=tally.moved,
+            moved=tally.reordered,
             found=dict(self._findings_by_rule),
             interval=self._interval.quantiles(),
             until_sealed=self._until_sealed.quantiles(),
+            longest_silence_ms=round(silence_s * 1000, 1),
+            disconnected_s=round(self._disconnected_s + now - (self._disconnected_at or now), 1),
             tells_hashes=self.last is not None and self.last.block_hash != "",
-            connections=counts["connections"],
-            unreadable=counts[UNREADABLE],
-            unanswered=counts["unanswered"],
-            rpc_error=self._rpc_error,
-            unjudged=counts[NOT_CHECKED],
+            connections=self._counts["connections"],
+            unreadable=self._counts[UNREADABLE],
+            unanswered=self._counts["unanswered"],
+            rpc_error=self.rpc_error,
+            stream_error=self.stream_error,
+            unjudged=tally.unchecked_flashblocks,
         )
 
-    def _check_pending(self, now: float, *, final: bool) -> None:
-        while self._pending and (number := self._pending[0].event.number) in self._chain:
-            if not final and not self._is_block_complete(number, now):
-                return
-            flashblocks = []
-            while self._pending and self._pending[0].event.number <= number:
-                flashblocks.append(self._pending.popleft())
-            self._check_block(now, self._chain[number], flashblocks)
+    def _on_connection_change(self, event: ConnectionChanged) -> None:
+        self._add_to_context(event)
+        self._live_from = event.at + REPLAY_WINDOW_S if event.up else float("inf")
+        self._counts["connections"] += event.up
+        self._disconnected_s += event.at - (self._disconnected_at or event.at)
+        self._disconnected_at = None if event.up else event.at
 
-    def _is_block_complete(self, number: int, now: float) -> bool:
-        """Return whether no more flashblocks of this sealed block are expected."""
-        next_block_seen = any(pending.event.number > number for pending in reversed(self._pending))
-        return next_block_seen or now - self._sealed_at.get(number, self.started_at) > LATE_FLASHBLOCK_GRACE_S
+    def _on_flashblock(self, event: FlashblockSeen) -> None:
+        waited_s = 0.0 if self.last is None else event.at - self.last.at
+        if self.last is not None and self.last.at >= self._live_from:
+            self._interval.add(waited_s * 1000)
+        self._silence_s = max(self._silence_s, waited_s)
+        self.timeline.add(event.at, flashblocks=1, longest_ms=waited_s * 1000)
+        self._arrivals.append((event.number, event.at, event.at >= self._live_from))
+        self._add_to_context(msgspec.structs.replace(event, transactions=()))
+        self.last = event
 
-    def _check_block(self, now: float, block: ObservedBlock, flashblocks: Sequence[_PendingFlashblock]) -> None:
-        order_violations: list[Violation] = []
-        new: list[_PendingFlashblock] = []
-        for pending in flashblocks:
-            if pending.first_on_connection:
-                self._order.on_reconnect()
-            if not self._order.has_seen(pending.event):
-                new.append(pending)
-            order_violations += self._order.check_next(pending.event, frozenset(), self._chain)
-        events = [pending.event for pending in flashblocks]
-        loss_violations = check_nothing_lost(events, self._chain)
-        self._record_findings(now, [*check_no_equivocation(events), *order_violations, *loss_violations])
-        user_transactions = [transaction for event, _, _ in new if event.index for transaction in event.transactions]
-        included = set(block.transactions)
-        lost = [transaction for transaction in user_transactions if transaction not in included]
-        moved = sum(violation.rule == REORDERED for violation in loss_violations)
-        sealed_at = self._sealed_at.get(block.number)
-        for event, live, _ in new:
-            if sealed_at is not None and live:
-                self._until_sealed.add((sealed_at - event.at) * 1000)
-        self._counts.update(flashblocks=len(new), transactions=len(user_transactions), lost=len(lost), moved=moved)
-        if block.number > self._last_checked_block:
-            self._last_checked_block = block.number
-            self._counts["blocks"] += 1
-            sealed_ms = None if sealed_at is None else round((sealed_at - events[0].at) * 1000, 1)
-            self._unreported.append(
-                CheckedBlock(now, block.number, len(new), len(user_transactions), len(lost), moved, sealed_ms)
-            )
-        self._lost |= dict.fromkeys(lost, block.number)
-        for later in [each for number, each in self._chain.items() if lost and number > block.number]:
-            self._report_late_inclusions(now, later)
-        while len(self._lost) > LOST_KEPT_MAX:
-            del self._lost[next(iter(self._lost))]
-        self._order.prune_below(block.number - BLOCKS_KEPT)
-
-    def _report_late_inclusions(self, at: float, block: ObservedBlock) -> None:
-        """Report transactions in `block` that were preconfirmed in an earlier block but missing from it."""
-        for transaction in [each for each in block.transactions if self._lost.get(each, block.number) < block.number]:
-            text = (
-                f"{transaction} was preconfirmed in block {self._lost.pop(transaction)} and is in block {block.number}"
-            )
-            self._counts[CAME_LATER] += 1
-            self._record_findings(at, [Violation(CAME_LATER, text)])
-
-    def _record_findings(self, at: float, violations: Sequence[Violation]) -> None:
-        for violation in violations:
-            finding = Finding(at, violation.rule, violation.text)
-            self.findings.append(finding)
-            self._unreported.append(finding)
-            self._findings_by_rule[violation.rule] += 1
-            self.context_by_rule[violation.rule] = list(self._recent)
-        if violations:
-            self.timeline.add(at, findings=len(violations))
+    def _report_blocks(self, now: float, *, final: bool) -> list[CheckedBlock]:
+        """Return the sealed blocks for which no more flashblocks are expected, each once and in order."""
+        blocks = []
+        for outcome in self.checker.outcomes():
+            number, tally = outcome.number, outcome.tally
+            if number <= self._reported_up_to:
+                continue
+            sealed_at = self._sealed_at.get(number)
+            is_streaming = self.last is not None and self.last.number == number
+            if not tally.blocks or (
+                self.last and is_streaming and now - self.last.at < LATE_FLASHBLOCK_GRACE_S and not final
+            ):
+                break
+            arrivals = []
+            while self._arrivals and self._arrivals[0][0] <= number:
+                arrivals.append(self._arrivals.popleft())
+            waits = [((sealed_at - at) * 1000, live) for each, at, live in arrivals if sealed_at and each == number]
+            for wait_ms in (wait_ms for wait_ms, live in waits if live):
+                self._until_sealed.add(wait_ms)
+            counts = tally.flashblocks, tally.seen, tally.lost + tally.moved, tally.reordered
+            blocks.append(CheckedBlock(now, number, *counts, round(waits[0][0], 1) if waits else None))
+            self._reported_up_to = number
+        return blocks
 
     def _add_to_context(self, event: FlashblockSeen | ConnectionChanged) -> None:
         self._recent.append(event)
-        while self._recent and event.at - _event_time(self._recent[0]) > FINDING_CONTEXT_S:
+        while event.at - self._recent[0].at > FINDING_CONTEXT_S:
             self._recent.popleft()
-
-
-def _event_time(event: HistoryEvent) -> float:
-    assert isinstance(event, FlashblockSeen | ConnectionChanged)
-    return event.at

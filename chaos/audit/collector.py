@@ -4,61 +4,66 @@ from __future__ import annotations
 
 import asyncio
 import time
-from contextlib import aclosing
 
-from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
-from flashblocks.actors.links.stream_reader import stream_messages
+from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.chaos.audit.auditor import Audit
-from flashblocks.chaos.clients.subscribers import to_seen_event
-from flashblocks.chaos.history import parse_sealed_block
-from flashblocks.wire.external_stream import ExternalFlashblock
-from flashblocks.wire.frames import FlashblockFrame
+from flashblocks.chaos.clients.node import NodeClient
+from flashblocks.chaos.clients.subscribers import Subscriber
+from flashblocks.chaos.history import RecordingEnded, parse_sealed_block
 from flashblocks.wire.hexadecimal import WireError, quantity
 
+NODE = "the node"
 POLL_S = 0.25
 """Poll interval for the latest block, and therefore the resolution of the time-to-seal measurement."""
-BACKOFF_S_MAX = 10.0
+BACKOFF_S_MAX = 5.0
 """Longest backoff after the RPC endpoint fails to respond or rate-limits the audit."""
+STALL_S_MAX = 10.0
+"""At the end, the audit waits for the last block until the node's head has stood still for this long."""
+SEAL_S_MAX = 60.0
 
 
 async def collect(stream_url: str, rpc_url: str, audit: Audit) -> None:
     """Read the stream and poll sealed blocks into `audit` until cancelled."""
+
+    def on_error(text: str) -> None:
+        audit.stream_error = text
+
+    subscriber = Subscriber(audit.source, [stream_url], audit.record, frames=False, resumes=False, on_error=on_error)
     async with asyncio.TaskGroup() as tasks:
-        tasks.create_task(_read_stream(stream_url, audit))
+        tasks.create_task(subscriber.run())
         tasks.create_task(_poll_sealed_blocks(rpc_url, audit))
 
 
-async def _read_stream(url: str, audit: Audit) -> None:
-    def on_link(up: bool) -> None:
-        audit.on_connection_change(time.time(), up)
+async def finish(audit: Audit) -> None:
+    """End the run, and wait until the node has served every streamed block and the stream has gone on.
 
-    async with aclosing(stream_messages([url], frames=False, on_link=on_link)) as messages:
-        async for message in messages:
-            at = time.time()
-            try:
-                if isinstance(message, WireError):
-                    raise message
-                if isinstance(message, ExternalFlashblock | FlashblockFrame):
-                    audit.on_flashblock(to_seen_event(at, audit.source, message, True))
-            except WireError as error:
-                audit.on_unreadable_message(at, str(error))
+    `collect` must still be running.
+    """
+    audit.record(RecordingEnded(time.time()))
+    started_at = advanced_at = time.monotonic()
+    head = audit.head
+    while audit.last is not None and time.monotonic() < min(started_at + SEAL_S_MAX, advanced_at + STALL_S_MAX):
+        if audit.head is not None and audit.checker.is_complete(audit.head):
+            return
+        if audit.head is not None and head != audit.head and audit.head <= audit.last.number:
+            head, advanced_at = audit.head, time.monotonic()  # a lagging node is catching up
+        await asyncio.sleep(POLL_S / 5)
 
 
 async def _poll_sealed_blocks(url: str, audit: Audit) -> None:
-    client = RpcClient(url)
-    newest = ("", -1)
+    client = NodeClient(url)
+    newest = None
     pause_s = POLL_S
     try:
         while True:
             try:
-                latest = parse_sealed_block(url, await client.call("eth_getBlockByNumber", "latest", False))
+                latest = parse_sealed_block(NODE, await client.call("eth_getBlockByNumber", "latest", False))
+                if latest != newest:
+                    audit.on_head(time.time(), newest := latest)
                 # Also while the head is unchanged, because the stream may deliver a block after it was sealed.
-                for number in audit.missing_blocks(latest.number - 1):
+                for number in audit.checker.missing_blocks(latest.number):
                     older = await client.call("eth_getBlockByNumber", quantity(number), False)
-                    audit.on_sealed_block(time.time(), parse_sealed_block(url, older), fresh=False)
-                if (latest.block_hash, latest.number) != newest:
-                    newest = latest.block_hash, latest.number
-                    audit.on_sealed_block(time.time(), latest)
+                    audit.record(parse_sealed_block(NODE, older))
                 pause_s = POLL_S
             except (RpcRejected, RpcNoResponse, WireError) as error:
                 audit.on_rpc_error(str(error))

@@ -6,9 +6,10 @@ import time
 from html import escape
 from importlib.resources import files
 
-from flashblocks.chaos.audit.auditor import CAME_LATER, UNREADABLE, Audit
+from flashblocks.chaos.audit.auditor import Audit
 from flashblocks.chaos.audit.stats import AuditStats, Timeline
 from flashblocks.chaos.checking.checker import (
+    CAME_LATER,
     DUPLICATE,
     EQUIVOCATION,
     FORK,
@@ -16,7 +17,9 @@ from flashblocks.chaos.checking.checker import (
     LOST_FLASHBLOCK,
     LOST_TRANSACTION,
     REORDERED,
+    UNREADABLE,
 )
+from flashblocks.chaos.checking.evidence import INCONCLUSIVE, PASS
 from flashblocks.chaos.reports.timeline_svg import LABEL_PX, RIGHT_PX, WIDTH_PX, TimelineChart, stats_row
 
 RULE_DESCRIPTIONS = {
@@ -26,7 +29,7 @@ RULE_DESCRIPTIONS = {
     LOST_TRANSACTION: "a preconfirmed transaction is missing from its sealed block",
     LOST_FLASHBLOCK: "a flashblock has transactions that are missing from its sealed block",
     CAME_LATER: "a transaction was preconfirmed in one block and sealed in a later one",
-    REORDERED: "transactions were sealed in a different order than they were streamed",
+    REORDERED: "transactions were sealed in a different order than they were streamed, or behind another one",
     FORK: "a sealed block was replaced by a different one",
     UNREADABLE: "a stream message could not be decoded as a flashblock",
 }
@@ -34,11 +37,12 @@ BARS_HEIGHT_PX = 130
 BARS_BASE_PX = 106
 
 
-def render_audit_report(audit: Audit, rpc: str, now: float) -> str:
-    """Return the audit's HTML report. `rpc` is the URL from which the sealed blocks were read."""
+def render_audit_report(audit: Audit, rpc: str, now: float, *, final: bool = True) -> str:
+    """Return the audit's HTML report. `rpc` names the node that served the sealed blocks."""
     stats = audit.stats(now)
     found = sum(stats.found.values())
-    title = f"{audit.source}: {_count_violations(found)}"
+    state = "still running" if not final else INCONCLUSIVE if stats.verdict == INCONCLUSIVE else ""
+    title = f"{audit.source}: {_count_violations(found) if found or not state else state}"
     style = files("flashblocks.chaos.reports").joinpath("report.css").read_text()
     parts = [
         '<!doctype html><html lang="en"><head><meta charset="utf-8">',
@@ -47,8 +51,9 @@ def render_audit_report(audit: Audit, rpc: str, now: float) -> str:
         f"<h1>{escape(title)}</h1>",
         f'<p class="sub">{_format_time(audit.started_at)} to {_format_time(now)}, sealed blocks from {escape(rpc)}. '
         f"The stream {'carries' if stats.tells_hashes else 'omits'} block hashes.</p>",
+        *(f'<p class="sub">Not checked: {escape(text)}.</p>' for text in stats.doubts if final),
         f"<section>{_stats_section(stats)}</section>",
-        _rules_table(stats),
+        _rules_table(stats, PASS if not state else INCONCLUSIVE),
         f"<section><h3>Longest wait for a flashblock, milliseconds; red bars have violations</h3>"
         f'<div class="picture">{_interval_chart(audit.timeline)}</div></section>',
         _findings_section(audit),
@@ -61,7 +66,9 @@ def _stats_section(stats: AuditStats) -> str:
     interval = stats.interval
     sealed = stats.until_sealed
     entries = (
-        (f"{stats.transactions}", "preconfirmed transactions"),
+        (f"{stats.preconfirmations}", "preconfirmed transactions"),
+        (f"{stats.honoured}", "honoured"),
+        (f"{stats.unchecked}", "unchecked"),
         (f"{stats.not_in_block}", "not in their block"),
         (f"{stats.came_later}", "of these, in a later block"),
         (f"{stats.moved}", "reordered"),
@@ -71,14 +78,16 @@ def _stats_section(stats: AuditStats) -> str:
         (f"{interval.p50:.0f} ± {interval.deviation:.0f} ms", "flashblock interval"),
         (f"{interval.p99:.0f} / {interval.most:.0f} ms", "p99 / longest"),
         (f"{sealed.p50:.0f} / {sealed.p99:.0f} ms", "time to seal, p50 / p99"),
+        (f"{stats.longest_silence_ms:.0f} ms", "longest silence"),
         (f"{stats.connections}", "connections"),
+        (f"{stats.disconnected_s:.0f} s", "disconnected"),
     )
     return stats_row(entries)
 
 
-def _rules_table(stats: AuditStats) -> str:
+def _rules_table(stats: AuditStats, unviolated: str) -> str:
     rows = "".join(
-        f'<tr><td><span class="badge {"fail" if rule in stats.found else "pass"}">{escape(rule)}</span></td>'
+        f'<tr><td><span class="badge {"fail" if rule in stats.found else unviolated}">{escape(rule)}</span></td>'
         f'<td class="number">{stats.found.get(rule, 0)}</td><td class="wide">{escape(text)}</td></tr>'
         for rule, text in RULE_DESCRIPTIONS.items()
     )
@@ -95,7 +104,8 @@ def _interval_chart(timeline: Timeline) -> str:
         x = LABEL_PX + position * width
         over = " over" if each.findings else ""
         text = f"{_format_time(timeline.started_at + position * timeline.width_s)}: {each.flashblocks} flashblocks, "
-        text += f"longest wait {each.longest_ms:.0f} ms, {_count_violations(each.findings)}"
+        text += f"longest wait {each.longest_ms:.0f} ms"
+        text += f", {_count_violations(each.findings)}" if each.findings else ""
         parts.append(
             f'<rect class="bar{over}" x="{x:.1f}" y="{BARS_BASE_PX - bar_height:.1f}" '
             f'width="{max(1.0, width * 0.85):.1f}" height="{bar_height:.1f}"><title>{text}</title></rect>'

@@ -6,6 +6,8 @@ import math
 
 import msgspec
 
+from flashblocks.chaos.checking.evidence import Verdict
+
 BUCKET_RATIO = 1.02  # ratio between adjacent histogram buckets, which gives 2 % resolution
 BUCKET_MS_MIN = 0.1
 BINS_MAX = 240
@@ -99,30 +101,41 @@ class Timeline:
 
 
 class AuditStats(msgspec.Struct, frozen=True, kw_only=True):
-    """Totals of an audit. Counts cover checked blocks only; deposits (index 0) do not count as preconfirmations.
+    """Totals of an audit. Deposits do not count as preconfirmations.
 
-    `found` counts findings by rule. `not_in_block` counts preconfirmed transactions missing from their block,
-    `came_later` those of them that a later block includes, and `moved` transactions sealed in a different order.
+    `honoured`, `broken` and `unchecked` add up to `preconfirmations`. `blocks`, `flashblocks` and `transactions` count
+    only what was checked, and `unjudged` counts the other flashblocks. `found` counts findings by rule. `not_in_block`
+    counts preconfirmed transactions missing from their block, `came_later` those of them that a later block includes,
+    and `moved` transactions sealed in a different order. `interval` leaves out disconnections.
     """
 
+    verdict: Verdict
+    doubts: list[str]
     seconds: float
     blocks: int
     flashblocks: int
     transactions: int
+    preconfirmations: int
+    honoured: int
+    broken: int
+    unchecked: int
     not_in_block: int
     came_later: int
     moved: int
     found: dict[str, int]
     interval: Quantiles
     until_sealed: Quantiles
+    longest_silence_ms: float
+    disconnected_s: float
     tells_hashes: bool
     connections: int
     unreadable: int
     unanswered: int
     rpc_error: str
+    stream_error: str
     unjudged: int
 
     @property
     def broken_percent(self) -> float:
-        """The percentage of preconfirmed transactions that were dropped from their block or reordered."""
-        return 100 * (self.not_in_block + self.moved) / self.transactions if self.transactions else 0.0
+        """The percentage of the checked preconfirmations that were dropped from their block or reordered."""
+        return 100 * self.broken / self.transactions if self.transactions else 0.0

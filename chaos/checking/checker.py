@@ -8,21 +8,31 @@ Each rule covers a guarantee in docs/design/architecture.md (see `RULES_BY_GUARA
 4. No flashblock of an older leader epoch follows one of a newer epoch.
 5. Every subscriber receives indices 0, 1, 2 … exactly once.
 6. `pending` is never null, never behind `latest`, and never silently stale.
+
+Every command that gives a verdict uses these rules. What was not observed is never a violation, but a doubt.
 """
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence, Set
 
 import msgspec
 
-from flashblocks.chaos.checking.rewinds import RewindIndex
+from flashblocks.chaos.checking.evidence import PASS, Evidence, Verdict, verdict_of
+from flashblocks.chaos.checking.preconfirmations import (
+    BlockOutcome,
+    BrokenPreconfirmation,
+    Tally,
+    compare_blocks,
+    total,
+)
+from flashblocks.chaos.checking.rewinds import RewindIndex, StreamEvent
 from flashblocks.chaos.history import (
     ConnectionChanged,
     FlashblockSeen,
     GapAnnounced,
     HistoryEvent,
+    MessageUnreadable,
     ObservedBlock,
     PendingRead,
     PreconfirmationInvalidated,
@@ -42,17 +52,21 @@ NULL_PENDING = "null pending"
 STALE_PENDING = "stale pending"
 PENDING_DIVERGES = "pending diverges"
 WITHDRAWN = "withdrawn"
-NOTHING_SEEN = "nothing seen"
+CAME_LATER = "came later"
+UNREADABLE = "unreadable"
 
 RULES_BY_GUARANTEE = {
     1: (EQUIVOCATION,),
-    2: (LOST_FLASHBLOCK, LOST_TRANSACTION, REORDERED, WITHDRAWN),
+    2: (LOST_FLASHBLOCK, LOST_TRANSACTION, CAME_LATER, REORDERED, WITHDRAWN),
     3: (FORK,),
     4: (STALE_EPOCH,),
-    5: (GAP, DUPLICATE),
+    5: (GAP, DUPLICATE, UNREADABLE),
     6: (NULL_PENDING, STALE_PENDING, PENDING_DIVERGES),
 }
-"""The rules that check each numbered guarantee. NOTHING_SEEN belongs to none; it means that nothing was tested."""
+"""The rules that check each numbered guarantee."""
+
+GAPS_LISTED_MAX = 1000
+"""Far more than a block's flashblocks. It limits the cost of an absurd index."""
 
 Position = tuple[int, int]
 """(block number, flashblock index), or (block number, transaction count) for reads of `pending`."""
@@ -66,17 +80,30 @@ class Violation(msgspec.Struct, frozen=True):
 
 
 class CheckReport(msgspec.Struct, frozen=True):
-    """The checker's result for one history."""
+    """The checker's result for one history. `doubts` are the reasons for which it cannot pass without violations."""
 
     violations: tuple[Violation, ...]
     flashblocks: int
     blocks: int
     transactions: int
+    doubts: tuple[str, ...] = ()
+    tally: Tally = Tally()
+    outcomes: tuple[BlockOutcome, ...] = ()
+
+    @property
+    def verdict(self) -> Verdict:
+        """Whether the history passes, fails or is inconclusive."""
+        return verdict_of(self.violations, self.doubts)
 
     @property
     def passed(self) -> bool:
-        """Whether the history has no violations."""
-        return not self.violations
+        """Whether the history has neither violations nor doubts."""
+        return self.verdict == PASS
+
+    @property
+    def broken(self) -> list[BrokenPreconfirmation]:
+        """The preconfirmations that were lost, moved or reordered."""
+        return [each for outcome in self.outcomes for each in outcome.broken]
 
     def violated_guarantees(self) -> tuple[int, ...]:
         """Return the numbers of the violated guarantees."""
@@ -92,10 +119,10 @@ def check(history: Iterable[HistoryEvent]) -> CheckReport:
     events = list(history)
     seen = [event for event in events if isinstance(event, FlashblockSeen)]
     sealed = [event for event in events if isinstance(event, ObservedBlock)]
-    chain, forks = check_single_chain(sealed)
+    chain, forks = _check_single_chain(sealed)
     rewinds = RewindIndex(events)
     not_rewound = rewinds.not_rewound(seen)
-    violations = [*forks, *check_no_equivocation(not_rewound), *_check_no_stale_publisher(not_rewound)]
+    violations = [*forks, *_check_no_equivocation(not_rewound), *_check_no_stale_publisher(not_rewound)]
     for source in sorted({event.source for event in seen if event.edge}):
         stream = rewinds.stream_of(source)
         announced = {
@@ -104,11 +131,12 @@ def check(history: Iterable[HistoryEvent]) -> CheckReport:
             if isinstance(event, GapAnnounced) and event.source == source
             for index in range(event.index_from, event.index_to + 1)
         }
-        order = OrderChecker(source)
+        order = _OrderChecker(source)
         violations += [each for event in stream for each in order.check_next(event, announced, chain)]
         violations += _check_epochs_monotonic(source, stream)
     # A flashblock that a conductor published but no proxy forwarded was never preconfirmed to a client.
-    violations += check_nothing_lost([event for event in not_rewound if event.edge], chain)
+    outcomes = compare_blocks([event for event in not_rewound if event.edge], chain)
+    violations += [each for outcome in outcomes for each in _describe_outcome(outcome)]
     rpc_events = [
         event
         for event in events
@@ -120,21 +148,33 @@ def check(history: Iterable[HistoryEvent]) -> CheckReport:
         [event for event in rpc_events if isinstance(event, PreconfirmationInvalidated)]
     )
     violations += _check_pending_reads(events, chain, rewinds)
-    if not seen:
-        violations.append(Violation(NOTHING_SEEN, "no subscriber received any flashblock, so nothing was tested"))
+    if seen:  # otherwise the URL is probably not that of a stream
+        violations += [Violation(UNREADABLE, each.error) for each in events if isinstance(each, MessageUnreadable)]
+    evidence = Evidence()
+    for event in events:
+        evidence.record(event)
+    # Without a recorded end, the run ends with the last block that was read.
+    tally = total(outcomes, max(chain, default=-1) if evidence.last_block is None else evidence.last_block)
     positions = {(event.number, event.index) for event in seen}
     transactions = {transaction for event in seen for transaction in event.transactions}
-    return CheckReport(tuple(violations), len(positions), len(chain), len(transactions))
+    counts = len(positions), len(chain), len(transactions)
+    return CheckReport(tuple(violations), *counts, tuple(evidence.doubts(tally)), tally, tuple(outcomes))
 
 
-def check_single_chain(sealed: Sequence[ObservedBlock]) -> tuple[dict[int, ObservedBlock], list[Violation]]:
-    """Return the sealed blocks by number, and a fork violation for each pair of conflicting blocks."""
+def _check_single_chain(sealed: Sequence[ObservedBlock]) -> tuple[dict[int, ObservedBlock], list[Violation]]:
+    """Return the sealed blocks by number, and a fork violation for each pair of conflicting blocks.
+
+    Of conflicting blocks, the chain has the one that the first node returned last.
+    """
     chain: dict[int, ObservedBlock] = {}
     violations = []
     for block in sealed:
         known = chain.setdefault(block.number, block)
         if (known.block_hash, known.transactions) != (block.block_hash, block.transactions):
             text = f"block {block.number}: {known.source} has {known.block_hash}, {block.source} has {block.block_hash}"
+            if known.source == block.source:
+                text = f"block {block.number}: {block.source} replaced {known.block_hash} with {block.block_hash}"
+                chain[block.number] = block
             violations.append(Violation(FORK, text))
     for number, block in chain.items():
         parent = chain.get(number - 1)
@@ -143,7 +183,7 @@ def check_single_chain(sealed: Sequence[ObservedBlock]) -> tuple[dict[int, Obser
     return chain, violations
 
 
-def check_no_equivocation(seen: Sequence[FlashblockSeen]) -> list[Violation]:
+def _check_no_equivocation(seen: Sequence[FlashblockSeen]) -> list[Violation]:
     """Check that all sources received the same body for each (block, index)."""
     bodies: dict[tuple[int, int], FlashblockSeen] = {}
     violations = []
@@ -158,10 +198,11 @@ def check_no_equivocation(seen: Sequence[FlashblockSeen]) -> list[Violation]:
     return violations
 
 
-class OrderChecker:
+class _OrderChecker:
     """Incremental check that one subscriber receives every flashblock index exactly once and in order.
 
-    A position may repeat only after a rewind that was announced to that subscriber.
+    A position may repeat only after a rewind that was announced to that subscriber, or at the start of a connection
+    that does not resume. What such a subscriber missed while it was disconnected is no gap.
     """
 
     def __init__(self, source: str) -> None:
@@ -169,22 +210,24 @@ class OrderChecker:
         self._seen: dict[Position, FlashblockSeen] = {}
         self._last: FlashblockSeen | None = None
         self._last_transaction = ""  # last streamed transaction of the latest block
-
-    def has_seen(self, event: FlashblockSeen) -> bool:
-        """Return whether the subscriber already received a flashblock at this event's position."""
-        return (event.number, event.index) in self._seen
+        self._replayed_up_to: Position | None = None
 
     def check_next(
-        self, event: FlashblockSeen | RewindAnnounced, announced: Set[Position], chain: Mapping[int, ObservedBlock]
+        self, event: StreamEvent, announced: Set[Position], chain: Mapping[int, ObservedBlock]
     ) -> list[Violation]:
         """Check the subscriber's next event and return its violations.
 
         Args:
-            event: The next flashblock or rewind announcement.
+            event: The next flashblock, rewind announcement or change of its connection.
             announced: Positions that the proxy announced as gaps.
             chain: Sealed blocks by number; should include the block of the previous event.
         """
+        if isinstance(event, ConnectionChanged):
+            if not event.resumes and self._last is not None:
+                self._replayed_up_to, self._last = (self._last.number, self._last.index), None
+            return []
         if isinstance(event, RewindAnnounced):
+            self._replayed_up_to = None
             self._seen = {position: each for position, each in self._seen.items() if each.number <= event.number}
             remaining = [each for _, each in sorted(self._seen.items())]
             self._last = remaining[-1] if remaining else None
@@ -192,25 +235,21 @@ class OrderChecker:
                 (each.transactions[-1] for each in reversed(remaining) if each.transactions), ""
             )
             return []
-        if self.has_seen(event):
+        if self._replayed_up_to is not None and (event.number, event.index) <= self._replayed_up_to:
+            return []
+        self._replayed_up_to = None
+        if (event.number, event.index) in self._seen:
             return [Violation(DUPLICATE, f"{self._source} saw {event.number}/{event.index} twice")]
         self._seen[event.number, event.index] = event
         last = self._last
         last_transaction = self._last_transaction
         if last is None or (event.number, event.index) > (last.number, last.index):
-            last_streamed = event.transactions[-1] if event.transactions else last_transaction
+            is_next = last is not None and (event.number, event.index) == (last.number, last.index + 1)
+            known = last_transaction if is_next else ""  # a flashblock that was skipped may have had transactions
             self._last = event
-            self._last_transaction = event.post_exec or last_streamed
+            self._last_transaction = event.post_exec or (event.transactions[-1] if event.transactions else known)
         texts = [] if last is None else _describe_gaps(last, last_transaction, event, announced, chain)
         return [Violation(GAP, f"{self._source}: {text}") for text in texts]
-
-    def on_reconnect(self) -> None:
-        """Reset the position after a reconnect, so that flashblocks missed while disconnected are not gaps."""
-        self._last = None
-
-    def prune_below(self, number: int) -> None:
-        """Drop positions below block `number`. Duplicates in those blocks are no longer detected."""
-        self._seen = {position: each for position, each in self._seen.items() if position[0] >= number}
 
 
 def _describe_gaps(
@@ -224,28 +263,31 @@ def _describe_gaps(
     if event.number == last.number:
         if event.index < last.index:
             return [f"{event.number}/{event.index} came after {last.number}/{last.index}"]
-        skipped = [index for index in range(last.index + 1, event.index) if (event.number, index) not in announced]
-        return [f"{event.number}/{index} is missing" for index in skipped]
+        return _describe_missing(event.number, range(last.index + 1, event.index), announced)
     if event.number < last.number:
         return [f"{event.number}/{event.index} came after {last.number}/{last.index}"]
-    missing = [
-        f"{event.number}/{index} is missing" for index in range(event.index) if (event.number, index) not in announced
-    ]
+    missing = _describe_missing(event.number, range(event.index), announced)
     # If the number of missing flashblocks is unknown (entire blocks, or a block's tail), only the first is announced.
-    unstreamed = [chain.get(number) for number in range(last.number + 1, event.number)]
-    deposit_only = [block for block in unstreamed if block is not None and block.deposits_only]
+    skipped = range(last.number + 1, event.number)
+    unstreamed = [chain[number] for number in sorted(chain) if number in skipped] if skipped else []
+    deposit_only = [block for block in unstreamed if block.deposits_only]
     # A later rewind may have replaced the skipped blocks. The originals are then unknown and cannot be checked.
-    parent = unstreamed[-1] if unstreamed else None
+    parent = chain.get(event.number - 1) if skipped else None
     replaced = parent is not None and event.parent_hash not in (None, parent.block_hash)
     is_tail_announced = (last.number, last.index + 1) in announced  # as when a resumed stream starts late
     is_announced = is_tail_announced or (last.number + 1, 0) in announced
     if len(deposit_only) < len(unstreamed) and not replaced and not is_announced:
         missing.append(f"no flashblock of blocks {last.number + 1} to {event.number - 1} was streamed")
-    adjacent = len(deposit_only) == len(unstreamed) and not replaced and not is_tail_announced
+    adjacent = len(deposit_only) == event.number - last.number - 1 and not replaced and not is_tail_announced
     parent_hash = deposit_only[0].parent_hash if deposit_only else event.parent_hash
     if adjacent and _has_unseen_tail(last, last_transaction, parent_hash, chain.get(last.number)):
-        missing.append(f"block {last.number} had flashblocks after {last.number}/{last.index} that were not received")
+        text = f"block {last.number} does not end with {last.number}/{last.index}"
+        missing.append(f"{text}: later flashblocks were not received, or the block was built again")
     return missing
+
+
+def _describe_missing(number: int, indices: range, announced: Set[Position]) -> list[str]:
+    return [f"{number}/{index} is missing" for index in indices[:GAPS_LISTED_MAX] if (number, index) not in announced]
 
 
 def _has_unseen_tail(
@@ -289,11 +331,11 @@ def _check_no_stale_publisher(seen: Sequence[FlashblockSeen]) -> list[Violation]
     return violations
 
 
-def _check_epochs_monotonic(source: str, stream: Sequence[FlashblockSeen | RewindAnnounced]) -> list[Violation]:
+def _check_epochs_monotonic(source: str, stream: Sequence[StreamEvent]) -> list[Violation]:
     violations = []
     newest = 0
     for event in stream:
-        if isinstance(event, RewindAnnounced):
+        if not isinstance(event, FlashblockSeen):
             continue
         if event.epoch and event.epoch < newest:
             text = f"{source} received {event.number}/{event.index} of epoch {event.epoch} after epoch {newest}"
@@ -302,59 +344,32 @@ def _check_epochs_monotonic(source: str, stream: Sequence[FlashblockSeen | Rewin
     return violations
 
 
-def check_nothing_lost(seen: Sequence[FlashblockSeen], chain: Mapping[int, ObservedBlock]) -> list[Violation]:
-    """Check that every streamed transaction is in its sealed block, in the streamed order."""
-    by_block: dict[int, dict[int, FlashblockSeen]] = defaultdict(dict)
-    for event in seen:
-        by_block[event.number].setdefault(event.index, event)
+def _describe_outcome(outcome: BlockOutcome) -> list[Violation]:
+    """Return a violation for each transaction that was not sealed as streamed, and each flashblock that lost one."""
     violations = []
-    head = max(chain, default=-1)
-    for number, flashblocks in sorted(by_block.items()):
-        if number > head:
-            continue  # the block was still open when the drill read the chain
-        block = chain.get(number)
-        if block is None:
-            text = f"block {number} is not in the chain, but {len(flashblocks)} of its flashblocks were streamed"
-            violations.append(Violation(LOST_FLASHBLOCK, text))
-            continue
-        violations += _check_block_contents(block, flashblocks)
-    return violations
-
-
-def _check_block_contents(block: ObservedBlock, flashblocks: dict[int, FlashblockSeen]) -> list[Violation]:
-    violations = []
-    positions = {transaction: position for position, transaction in enumerate(block.transactions)}
-    last_position = -1
-    for index, event in sorted(flashblocks.items()):
-        lost = [transaction for transaction in event.transactions if transaction not in positions]
-        violations += [
-            Violation(LOST_TRANSACTION, f"{block.number}/{index}: {transaction} is not in the sealed block")
-            for transaction in lost
-        ]
-        if lost:
-            violations.append(
-                Violation(LOST_FLASHBLOCK, f"{block.number}/{index} was streamed but is not in the sealed block")
-            )
-        for position, transaction in [(positions[each], each) for each in event.transactions if each in positions]:
-            if position <= last_position:
-                violations.append(
-                    Violation(REORDERED, f"{block.number}/{index}: {transaction} was sealed out of order")
-                )
-            last_position = max(last_position, position)
-    return violations
+    for index, each in outcome.misplaced:
+        subject = f"{outcome.number}/{index}: {each.transaction}"
+        if each.fate == "reordered":
+            violations.append(Violation(REORDERED, f"{subject} was sealed out of order"))
+        else:
+            violations.append(Violation(LOST_TRANSACTION, f"{subject} is not in the sealed block"))
+        if each.fate == "moved":
+            text = f"{each.transaction} was preconfirmed in block {each.number} and is in block {each.sealed_in}"
+            violations.append(Violation(CAME_LATER, text))
+    return violations + [
+        Violation(LOST_FLASHBLOCK, f"{outcome.number}/{index} was streamed but is not in the sealed block")
+        for index in sorted({index for index, each in outcome.misplaced if each.fate != "reordered"})
+    ]
 
 
 def _check_receipts(
     preconfirmed: Sequence[TransactionPreconfirmed], chain: dict[int, ObservedBlock]
 ) -> list[Violation]:
-    head = max(chain, default=-1)
     violations = []
     for event in preconfirmed:
         block = chain.get(event.number)
-        if event.number > head or (block is not None and event.transaction in block.transactions):
+        if block is None or event.transaction in block.transactions:
             continue
-        if block is None and chain and event.number < min(chain):
-            continue  # the block is older than the range that the drill read
         text = f"{event.transaction} had a receipt in block {event.number} but is not in the sealed block"
         violations.append(Violation(LOST_TRANSACTION, text))
     return violations

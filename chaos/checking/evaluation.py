@@ -5,7 +5,7 @@ Evaluation is a pure function, so a saved history gives the same result later an
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Sequence, Set
 from itertools import pairwise
 
 import msgspec
@@ -19,12 +19,14 @@ from flashblocks.chaos.checking.checker import (
     CheckReport,
     check,
 )
+from flashblocks.chaos.checking.evidence import Verdict, verdict_of
 from flashblocks.chaos.checking.failover_causes import check_failovers
 from flashblocks.chaos.expectation import MAY_PAUSE, RecoveryBound, StreamExpectation
 from flashblocks.chaos.history import (
     ActorRestored,
     DrillAborted,
     DrillStarted,
+    EvidenceMissing,
     FaultInjected,
     FaultLifted,
     FlashblockSeen,
@@ -33,6 +35,7 @@ from flashblocks.chaos.history import (
     ObservationEnded,
     ObservedBlock,
     ProcessReplaced,
+    RecordingEnded,
     TransactionAcknowledged,
     TransactionIncluded,
     TransactionPreconfirmed,
@@ -51,6 +54,8 @@ INCLUSION_DEADLINE_S = 10.0
 """An accepted transaction must be in a block within this time; otherwise the ingress failed to resend it."""
 HALT_GRACE_S = 2.0
 """How long in-flight flashblocks may still arrive after the quorum is lost."""
+INTERRUPTED = "interrupted"
+"""The reason of a drill that the user aborted."""
 
 
 class FaultRun(msgspec.Struct, frozen=True, kw_only=True):
@@ -78,7 +83,7 @@ class DrillResult(msgspec.Struct, frozen=True, kw_only=True):
     """A drill's result as printed by `flashblocks drill … --json`. `kills` counts faults of every kind."""
 
     drill: str
-    verdict: str
+    verdict: Verdict
     kills: int
     lost: int
     duplicates: int
@@ -100,6 +105,12 @@ class DrillResult(msgspec.Struct, frozen=True, kw_only=True):
     violations: list[str]
     other_restarts: list[str] = []
     """The actor of each restart that no fault in `runs` explains, such as one after `ray.kill`. `kills` counts them."""
+    preconfirmations: int = 0
+    honoured: int = 0
+    broken: int = 0
+    unchecked: int = 0
+    doubts: list[str] = []
+    """The reasons for which the drill cannot pass, even without violations."""
 
 
 class FirstSighting(msgspec.Struct, frozen=True):
@@ -123,17 +134,23 @@ def evaluate(history: Sequence[HistoryEvent]) -> DrillResult:
         violations += check_expectation(history, runs, expect)
     else:
         violations += _check_window_expectation(silence_ms, expect)
-    violations += check_accepted_included(history)
-    violations += [f"given up: {event.reason}" for event in history if isinstance(event, DrillAborted)]
+    violations += _check_nothing_forgotten(history, report)
+    doubts = list(report.doubts)
+    has_begun = started is None or any(isinstance(event, FaultInjected | WindowOpened) for event in history)
+    for reason in (event.reason for event in history if isinstance(event, DrillAborted)):
+        if has_begun and reason != INTERRUPTED:
+            violations.append(f"given up: {reason}")
+        else:
+            doubts.insert(0, f"given up: {reason}")
     if started is not None:
-        violations += _check_drill_completed(history, started, runs)
+        doubts += _check_drill_completed(history, started, runs)
         violations += check_failovers(history, started)
     silences = [] if silence_ms is None else [silence_ms]
     gaps = sorted(run.gap_ms for run in runs) or silences
     restarts = _other_restarts(history)
     return DrillResult(
         drill=started.drill if started is not None else "",
-        verdict="fail" if violations else "pass",
+        verdict=verdict_of(violations, doubts),
         kills=len(runs) + len(restarts),
         lost=report.count(LOST_FLASHBLOCK, LOST_TRANSACTION),
         duplicates=report.count(DUPLICATE),
@@ -147,6 +164,7 @@ def evaluate(history: Sequence[HistoryEvent]) -> DrillResult:
         runs=runs,
         violations=violations,
         other_restarts=restarts,
+        doubts=doubts,
         **_counts(history, report),
     )
 
@@ -311,25 +329,30 @@ def _check_users_served(history: Sequence[HistoryEvent]) -> list[str]:
     return texts
 
 
-def check_accepted_included(history: Sequence[HistoryEvent]) -> list[str]:
-    """Report accepted transactions that are in no sealed block. This is a guarantee of the RPC, not of the stream."""
-    sealed = {
-        transaction for event in history if isinstance(event, ObservedBlock) for transaction in event.transactions
-    }
-    if not sealed:
+def _check_nothing_forgotten(history: Sequence[HistoryEvent], report: CheckReport) -> list[str]:
+    """Report transactions that should have been in the blocks that were read, or for which no block came."""
+    read = {event.number for event in history if isinstance(event, ObservedBlock)}
+    if not read or any(isinstance(event, EvidenceMissing) for event in history):
         return []
     # The stream runs on while the drill waits for the nodes, but later blocks are not read.
-    head = max(event.number for event in history if isinstance(event, ObservedBlock))
-    end = max(
-        (event.at for event in history if isinstance(event, FlashblockSeen) and event.edge and event.number <= head),
-        default=0.0,
-    )
+    streamed = [event for event in history if isinstance(event, FlashblockSeen) and event.edge]
+    times = [event.at for event in streamed if event.number in read]
+    ended_at = next((event.at for event in history if isinstance(event, RecordingEnded)), None)
+    if ended_at is not None and (not report.tally.unchecked_flashblocks or streamed[-1].at < ended_at):
+        times.append(ended_at)
+    unchecked = {each for event in streamed if event.number not in read for each in event.transactions}
+    return check_accepted_included(history, max(times, default=0.0) - INCLUSION_DEADLINE_S, unchecked)
+
+
+def check_accepted_included(
+    history: Sequence[HistoryEvent], accepted_before: float, exempt: Set[str] = frozenset()
+) -> list[str]:
+    """Report accepted transactions that are in no sealed block. This is a guarantee of the RPC, not of the stream."""
+    sealed = {each for event in history if isinstance(event, ObservedBlock) for each in event.transactions} | exempt
     lost = [
         event.transaction
         for event in history
-        if isinstance(event, TransactionAcknowledged)
-        and event.at < end - INCLUSION_DEADLINE_S
-        and event.transaction not in sealed
+        if isinstance(event, TransactionAcknowledged) and event.at < accepted_before and event.transaction not in sealed
     ]
     return [f"forgotten: {len(lost)} accepted transactions are in no block, the first is {lost[0]}"] if lost else []
 
@@ -346,7 +369,7 @@ def _check_drill_completed(
 
 
 def check_load_observed(history: Sequence[HistoryEvent]) -> list[str]:
-    """Return a violation message if the drill was to send load, but none of it was accepted and streamed."""
+    """Return a doubt if the drill was to send load, but none of it was accepted and streamed."""
     if not any(isinstance(event, DrillStarted) and event.tps for event in history):
         return []
     accepted = {event.transaction for event in history if isinstance(event, TransactionAcknowledged)}
@@ -378,6 +401,10 @@ def _counts(history: Sequence[HistoryEvent], report: CheckReport) -> dict[str, i
         "included": distinct(TransactionIncluded),
         "flashblocks": report.flashblocks,
         "blocks": report.blocks,
+        "preconfirmations": report.tally.seen,
+        "honoured": report.tally.honoured,
+        "broken": report.tally.broken,
+        "unchecked": report.tally.unchecked,
     }
 
 

@@ -8,10 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
-from flashblocks.chaos.history import FlashblockSeen, HistoryEvent, PendingRead, RewindAnnounced
+from flashblocks.chaos.history import ConnectionChanged, FlashblockSeen, HistoryEvent, PendingRead, RewindAnnounced
 
 NOTIFY_DELAY_S_MAX = 5.0
 """How long after the first subscriber an rpc-node may learn of a rewind."""
+
+StreamEvent = FlashblockSeen | RewindAnnounced | ConnectionChanged
 
 
 class RewindIndex:
@@ -26,23 +28,23 @@ class RewindIndex:
         self._highest_seen = {
             rewind.epoch: max(_numbers_seen_before(events, rewind), default=rewind.number) for rewind in self._rewinds
         }
-        self._streams: dict[str, list[FlashblockSeen | RewindAnnounced]] = {}
+        self._streams: dict[str, list[StreamEvent]] = {}
         announced_epochs: dict[str, int] = {}
         for event in events:
             if isinstance(event, RewindAnnounced) and event.epoch <= announced_epochs.get(event.source, 0):
                 continue  # the announcement is repeated on reconnect; count each epoch's rewind once
             if isinstance(event, RewindAnnounced):
                 announced_epochs[event.source] = event.epoch
-            if isinstance(event, FlashblockSeen | RewindAnnounced):
+            if isinstance(event, StreamEvent):
                 self._streams.setdefault(event.source, []).append(event)
 
-    def stream_of(self, source: str) -> list[FlashblockSeen | RewindAnnounced]:
-        """Return the flashblocks and rewind announcements that one subscriber received, in order."""
+    def stream_of(self, source: str) -> list[StreamEvent]:
+        """Return one subscriber's flashblocks, rewind announcements and connections, in order."""
         return self._streams.get(source, [])
 
     def not_rewound(self, seen: Iterable[FlashblockSeen]) -> list[FlashblockSeen]:
         """Return the flashblocks that no later rewind removed."""
-        return [event for event in seen if not self._is_rewound(event)]
+        return [event for event in seen if not (self._rewinds and self._is_rewound(event))]
 
     def _is_rewound(self, event: FlashblockSeen) -> bool:
         if event.epoch:

@@ -12,7 +12,7 @@ import math
 import os
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
 from itertools import cycle
 from typing import Any
@@ -21,22 +21,28 @@ import msgspec
 
 from flashblocks.actors.cluster.endpoints import AccountEntry, Endpoints
 from flashblocks.actors.links.backoff import Backoff
-from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
-from flashblocks.actors.links.stream_reader import stream_messages
+from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
+from flashblocks.chaos.checking.evidence import INCONCLUSIVE, Verdict
 from flashblocks.chaos.clients import erc20, exchange
 from flashblocks.chaos.clients.gas_meter import GasMeter
+from flashblocks.chaos.clients.load_history import LoadHistory
+from flashblocks.chaos.clients.node import NodeClient
 from flashblocks.chaos.clients.senders import LOCAL_FEES, Fees, Sender, SenderPool
-from flashblocks.chaos.clients.subscribers import transactions_of
+from flashblocks.chaos.clients.subscribers import Subscriber
 from flashblocks.chaos.history import (
+    ConnectionChanged,
+    FlashblockSeen,
     HistoryEvent,
+    ObservedBlock,
     TransactionAcknowledged,
     TransactionIncluded,
     TransactionPreconfirmed,
     TransactionSent,
+    parse_sealed_block,
 )
 from flashblocks.execution.primitives.signing import address_of
-from flashblocks.wire.external_stream import ExternalFlashblock
-from flashblocks.wire.frames import FlashblockFrame
+from flashblocks.fork.failures import url_origin
+from flashblocks.wire.hexadecimal import WireError
 from flashblocks.wire.keccak import keccak256
 
 TRANSFER = "transfer"
@@ -52,6 +58,7 @@ OVERDUE_SENDS_MAX = 64  # started at once, before responses are read again
 CONNECTIONS_MAX = 900
 """Concurrent connections, as if each transaction came from its own wallet. A node allows 1,024 per address."""
 SEND_S_MAX = 5.0
+SUBSCRIBE_S_MAX = 10.0
 RPC_ATTEMPTS_MAX = 40
 RETRY_S = 0.25
 RETRY_S_MAX = 2.0
@@ -64,6 +71,8 @@ CONCURRENT_RECEIPT_POLLS_MAX = 32
 """Limit on transactions whose receipt is polled at once, so that polling does not overload a lagging node."""
 NEVER_SEEN_LISTED_MAX = 100
 ALREADY_KNOWN_ERRORS = ("already known", "already imported")
+GATEWAY_STATUSES = frozenset((408, 500, 502, 504, *range(520, 528)))
+"""HTTP statuses with which a gateway says that it does not know what the node did."""
 NONCE_USED_ERROR = "nonce too low"
 REPORTED_ERROR_NAMES = {
     "RpcRejected": "RpcRefused",
@@ -75,6 +84,10 @@ REPORTED_ERROR_NAMES = {
 
 class LoadError(RuntimeError):
     """The load cannot be generated; the message gives the reason."""
+
+
+class StreamUnavailable(LoadError):
+    """The stream accepts no subscription, so nothing was sent."""
 
 
 class LoadOptions(msgspec.Struct, frozen=True, kw_only=True):
@@ -94,6 +107,8 @@ class LoadOptions(msgspec.Struct, frozen=True, kw_only=True):
             raise LoadError("--tps must be greater than 0")
         if not math.isfinite(self.duration_s):
             raise LoadError("--duration must be a number of seconds")
+        if self.duration_s and not round(self.tps * self.duration_s):
+            raise LoadError("--tps times --duration is less than one transaction")
 
 
 class LoadTarget(msgspec.Struct, frozen=True):
@@ -157,10 +172,18 @@ class LoadReport(msgspec.Struct, frozen=True, kw_only=True):
     never_seen: int = 0
     never_seen_transactions: tuple[NeverSeen, ...] = ()
     """The first NEVER_SEEN_LISTED_MAX of them."""
+    verdict: Verdict = INCONCLUSIVE
+    violations: tuple[str, ...] = ()
+    doubts: tuple[str, ...] = ()
+    preconfirmations: int = 0
+    """Those of every sender. `honoured`, `broken` and `unchecked` add up to it."""
+    honoured: int = 0
+    broken: int = 0
+    unchecked: int = 0
 
 
 class LoadGenerator:
-    """One load run. `record`, if given, receives history events for the drill checker."""
+    """One load run. `record`, if given, receives the events of its transactions, for a drill's verdict."""
 
     def __init__(
         self, target: LoadTarget, options: LoadOptions, record: Callable[[HistoryEvent], None] | None = None
@@ -170,7 +193,7 @@ class LoadGenerator:
         self._record = record
         self._target = target
         connections_max = CONNECTIONS_MAX + CONCURRENT_RECEIPT_POLLS_MAX + 1
-        self._rpc = RpcClient(target.rpc_url, timeout_s=SEND_S_MAX, connections_max=connections_max)
+        self._rpc = NodeClient(target.rpc_url, timeout_s=SEND_S_MAX, connections_max=connections_max)
         self._connection_slots = asyncio.Semaphore(CONNECTIONS_MAX)
         self._senders = SenderPool(target.chain_id, target.accounts, target.fees)
         self._timings: dict[bytes, TransactionTiming] = {}
@@ -186,6 +209,10 @@ class LoadGenerator:
         self._traders: Iterator[Sender] = iter(())
         self._sealed_up_to = self._receipts_awaited = 0
         self._stopped = False
+        self._history: LoadHistory | None = None  # only if the load has a verdict of its own
+        self._is_subscribed = asyncio.Event()
+        self._stream_error = ""
+        self._streamed_up_to = 0
 
     async def run(self) -> LoadReport:
         """Send for the configured duration, wait for outstanding transactions, and return the report."""
@@ -193,7 +220,11 @@ class LoadGenerator:
         try:
             if not self._is_prepared:
                 await self.prepare()
-            watchers = [asyncio.create_task(self._watch_stream(url)) for url in self._target.streams]
+            if self._record is None and self._options.duration_s:
+                self._history = LoadHistory(self._sealed_up_to, has_stream=bool(self._target.streams))
+            if self._target.streams:
+                watchers.append(asyncio.create_task(self._watch_stream()))
+                await self._wait_for_subscription()
             watchers.append(asyncio.create_task(self._watch_sealed()))
             watchers.append(asyncio.create_task(self._gas_meter.run()))
             if self._options.resends:
@@ -233,7 +264,7 @@ class LoadGenerator:
             except RpcRejected as error:
                 failure = f"rejects the load's preparation: {error}"
             await asyncio.sleep(RETRY_S)
-        raise LoadError(f"the RPC endpoint at {self._rpc.url} {failure}")
+        raise LoadError(f"the RPC endpoint at {url_origin(self._rpc.url)} {failure}")
 
     async def _deploy_token(self) -> bytes:
         first = self._senders.all[0]
@@ -285,6 +316,8 @@ class LoadGenerator:
         try:
             await self._rpc.call("eth_sendRawTransaction", _hex(raw))
         except RpcRejected as error:
+            if error.code in GATEWAY_STATUSES:
+                raise RpcNoResponse(f"HTTP {error.code}") from None
             is_included = is_resend and NONCE_USED_ERROR in str(error)
             if not is_included and not any(text in str(error) for text in ALREADY_KNOWN_ERRORS):
                 raise
@@ -375,18 +408,37 @@ class LoadGenerator:
     def _record_event(self, event: HistoryEvent) -> None:
         if self._record is not None:
             self._record(event)
+        elif self._history is not None and isinstance(event, TransactionAcknowledged):
+            self._history.record(event)
 
-    async def _watch_stream(self, url: str) -> None:
-        async for message in stream_messages([url]):
-            if isinstance(message, FlashblockFrame | ExternalFlashblock):
-                self._on_flashblock(message, time.time())
+    async def _watch_stream(self) -> None:
+        on_error = partial(setattr, self, "_stream_error")
+        urls = self._target.streams
+        await Subscriber("the stream", urls, self._on_stream_event, frames=True, resumes=False, on_error=on_error).run()
 
-    def _on_flashblock(self, flashblock: FlashblockFrame | ExternalFlashblock, at: float) -> None:
-        for raw in transactions_of(flashblock):
-            transaction = keccak256(raw)
+    async def _wait_for_subscription(self) -> None:
+        if self._history is not None:  # a drill's load also runs while the proxies are down
+            try:
+                await asyncio.wait_for(self._is_subscribed.wait(), SUBSCRIBE_S_MAX)
+            except TimeoutError:
+                origin = url_origin(self._target.streams[0])
+                raise StreamUnavailable(f"cannot subscribe to the stream at {origin}: {self._stream_error}") from None
+
+    def _on_stream_event(self, event: HistoryEvent) -> None:
+        if self._history is not None:
+            self._history.record(event)
+        if isinstance(event, ConnectionChanged) and event.up:
+            self._is_subscribed.set()
+        elif isinstance(event, FlashblockSeen):
+            self._on_flashblock(event)
+
+    def _on_flashblock(self, flashblock: FlashblockSeen) -> None:
+        self._streamed_up_to = flashblock.number
+        for text in flashblock.transactions:
+            transaction = bytes.fromhex(text[2:])
             timing = self._timings.get(transaction)
             if timing is not None and not timing.seen:
-                timing.seen = at
+                timing.seen = flashblock.at
                 if self._record is not None:
                     task = asyncio.create_task(self._poll_receipt(transaction, flashblock.number))
                     self._tasks.add(task)
@@ -409,20 +461,22 @@ class LoadGenerator:
 
     async def _watch_sealed(self) -> None:
         while True:
-            with contextlib.suppress(RpcNoResponse, RpcRejected):
+            with contextlib.suppress(RpcNoResponse, RpcRejected, WireError):
                 head = int(await self._rpc.call("eth_blockNumber"), 16)
                 while self._sealed_up_to < head:  # above the head, the rpc-node would return the open block
                     block = await self._rpc.call("eth_getBlockByNumber", hex(self._sealed_up_to + 1), False)
                     if block is None:
                         break
-                    self._on_sealed(block, time.time())
+                    self._on_sealed(parse_sealed_block("the node", block), time.time())
             await asyncio.sleep(SEALED_POLL_S)
 
-    def _on_sealed(self, block: Mapping[str, Any], at: float) -> None:
-        self._sealed_up_to = int(block["number"], 16)
+    def _on_sealed(self, block: ObservedBlock, at: float) -> None:
+        self._sealed_up_to = block.number
+        if self._history is not None:
+            self._history.record(block)
         if self._options.duration_s:  # an endless load has no report
-            self._gas_meter.add_block(block["transactions"], self._timings)
-        for text in block["transactions"]:
+            self._gas_meter.add_block(block.transactions, self._timings)
+        for text in block.transactions:
             timing = self._timings.get(bytes.fromhex(text[2:]))
             if timing is not None:
                 self._counts["sealed"] += 1
@@ -431,16 +485,29 @@ class LoadGenerator:
                 self._record_event(TransactionIncluded(at, text, self._sealed_up_to))
 
     async def _wait_until_sealed(self) -> None:
-        """Wait until all sent transactions are sealed, or until none has been sealed for SETTLE_S_MAX."""
-        sealed = self._counts["sealed"]
-        deadline = time.monotonic() + SETTLE_S_MAX
+        """Wait until all sent transactions are sealed and streamed, or until that has stalled for SETTLE_S_MAX."""
+        progress = None
+        deadline = math.inf
         while time.monotonic() < deadline:
-            if not self._tasks and all(timing.sealed for timing in self._timings.values() if timing.sent):
+            is_sealed = not self._tasks and all(timing.sealed for timing in self._timings.values() if timing.sent)
+            if is_sealed and not self._is_stream_behind():
                 return
-            if self._counts["sealed"] > sealed:
-                sealed = self._counts["sealed"]
+            if progress != (progress := (self._counts["sealed"], is_sealed and self._streamed_up_to)):
                 deadline = time.monotonic() + SETTLE_S_MAX
             await asyncio.sleep(SEALED_POLL_S)
+
+    def _is_stream_behind(self) -> bool:
+        """Return whether the stream may yet deliver a transaction that is already sealed."""
+        unseen = (each.number for each in self._timings.values() if each.sealed and not each.seen)
+        return bool(self._target.streams) and max(unseen, default=-1) >= self._streamed_up_to
+
+    def _doubts(self, unknown: int) -> list[str]:
+        doubts = {
+            "no transaction was accepted, so nothing was tested": not self._counts["sent"],
+            f"it is unknown whether {unknown} transactions were accepted": unknown,
+            f"the stream did not deliver the last sealed transactions. {self._stream_error}": self._is_stream_behind(),
+        }
+        return [text.rstrip(". ") for text, applies in doubts.items() if applies]
 
     async def _explain(self, transaction: bytes) -> NeverSeen:
         """Find out why an accepted transaction was never seen."""
@@ -468,12 +535,14 @@ class LoadGenerator:
         sealed = [timing for timing in timings if timing.sealed]
         seen = [timing for timing in timings if timing.seen]
         gas = await self._gas_meter.total(SEND_S_MAX)
+        unknown = self._counts["due"] - sum(self._counts[each] for each in ("sent", "refused", "not_sent_in_time"))
+        verdict = {} if self._history is None else self._history.conclude(self._doubts(unknown))
         return LoadReport(
+            **verdict,
             due=self._counts["due"],
             sent=self._counts["sent"],
             refused=self._counts["refused"],
-            unknown=self._counts["due"]
-            - sum(self._counts[outcome] for outcome in ("sent", "refused", "not_sent_in_time")),
+            unknown=unknown,
             not_sent_in_time=self._counts["not_sent_in_time"],
             preconfirmed=len(seen),
             sealed=len(sealed),

@@ -12,6 +12,7 @@ from flashblocks.actors.cluster.endpoints import AccountEntry
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.chaos.clients import erc20, exchange
 from flashblocks.chaos.clients.load import ERC20, SWAP, LoadError, LoadOptions, LoadTarget
+from flashblocks.chaos.clients.node import NodeClient
 from flashblocks.chaos.clients.senders import TIP_WEI, TRANSFER_GAS, Fees
 from flashblocks.execution.evm.assembler import selector
 from flashblocks.execution.primitives.signing import address_of
@@ -57,7 +58,7 @@ async def prepare_load(
     rpc_url: str, streams: list[str], accounts: list[AccountEntry], options: LoadOptions
 ) -> tuple[LoadTarget, str]:
     """Return the target for a load of limited duration, and a statement of what it can spend. Raises LoadError."""
-    node = RpcClient(rpc_url)
+    node = NodeClient(rpc_url)
     try:
         chain_id = to_int(await node.call("eth_chainId"))
         fees = await _choose_fees(node)

@@ -1,17 +1,27 @@
 """Independent stream subscribers that record exactly what they receive, without repairing gaps or duplicates.
 
 A subscriber connects to a proxy or directly to a conductor. It reads either JSON text, like any consumer, or binary
-frames, which carry the leader epoch. It starts at the stream's current position, and after a proxy's restart
-resumes where it left off.
+frames, which carry the leader epoch. It starts at the stream's current position. After a disconnection it resumes
+where it left off, unless the stream may be another program's.
 """
 
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from contextlib import aclosing
 
 from flashblocks.actors.links.stream_reader import StreamMessage, stream_messages
-from flashblocks.chaos.history import ConnectionChanged, FlashblockSeen, GapAnnounced, HistoryEvent, RewindAnnounced
+from flashblocks.chaos.history import (
+    ConnectionChanged,
+    FlashblockSeen,
+    GapAnnounced,
+    HistoryEvent,
+    MessageUnreadable,
+    RewindAnnounced,
+)
+from flashblocks.fork.failures import redact_secrets
+from flashblocks.wire.engine import DEPOSIT_PREFIX
 from flashblocks.wire.external_stream import ExternalFlashblock
 from flashblocks.wire.flashblock import decode_body
 from flashblocks.wire.frames import (
@@ -28,21 +38,47 @@ EventRecorder = Callable[[HistoryEvent], None]
 class Subscriber:
     """A stream subscriber that reconnects until cancelled and records every message as a history event."""
 
-    def __init__(self, name: str, url: str, record: EventRecorder, *, frames: bool, edge: bool = True) -> None:
+    def __init__(
+        self,
+        name: str,
+        urls: Sequence[str],
+        record: EventRecorder,
+        *,
+        frames: bool,
+        edge: bool = True,
+        resumes: bool = True,
+        on_error: Callable[[str], None] = lambda text: None,
+    ) -> None:
         self.name = name
-        self.url = url
+        self._urls = urls
+        self._on_error = on_error
         self._record = record
         self._frames = frames
         self._edge = edge
+        self._resumes = resumes and edge
 
     async def run(self) -> None:
         """Read the stream until cancelled. A lost connection is recorded and reopened."""
+        is_up = None
 
         def on_link(up: bool) -> None:
-            self._record(ConnectionChanged(time.time(), self.name, up))
+            nonlocal is_up
+            if up != is_up:
+                self._record(ConnectionChanged(time.time(), self.name, up, self._resumes))
+            is_up = up
 
-        async for message in stream_messages([self.url], frames=self._frames, resume=self._edge, on_link=on_link):
-            self._record_message(time.time(), message)
+        def on_error(error: Exception) -> None:
+            self._on_error(redact_secrets(str(error) or "timed out", self._urls))
+
+        messages = stream_messages(
+            self._urls, frames=self._frames, resume=self._resumes, on_link=on_link, on_error=on_error
+        )
+        async with aclosing(messages):
+            async for message in messages:
+                try:
+                    self._record_message(time.time(), message)
+                except WireError as error:
+                    self._record(MessageUnreadable(time.time(), self.name, redact_secrets(str(error), self._urls)))
 
     def _record_message(self, at: float, message: StreamMessage) -> None:
         if isinstance(message, WireError):
@@ -53,13 +89,6 @@ class Subscriber:
             self._record(GapAnnounced(at, self.name, message.number, message.index_from, message.index_to))
         elif isinstance(message, RewindFrame):
             self._record(RewindAnnounced(at, self.name, message.epoch, message.number))
-
-
-def transactions_of(message: ExternalFlashblock | FlashblockFrame) -> tuple[bytes, ...]:
-    """Return the raw transactions of a flashblock. Raises WireError if its body is malformed."""
-    return (
-        message.transactions if isinstance(message, ExternalFlashblock) else decode_body(message.body).diff.transactions
-    )
 
 
 def to_seen_event(at: float, source: str, message: ExternalFlashblock | FlashblockFrame, edge: bool) -> FlashblockSeen:
@@ -77,4 +106,5 @@ def to_seen_event(at: float, source: str, message: ExternalFlashblock | Flashblo
         message.epoch if isinstance(message, FlashblockFrame) else 0,
         edge,
         "" if diff.post_exec_tx is None else data(keccak256(diff.post_exec_tx)),
+        sum(transaction[:1] == DEPOSIT_PREFIX for transaction in diff.transactions),
     )

@@ -1,18 +1,25 @@
-"""The checks after each step: the chain advances, no sealed block has changed, and all nodes agree."""
+"""The checks after each step: the chain advances and keeps its blocks and preconfirmations, and all nodes agree."""
 
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 
 from flashblocks.actors.cluster.client import EXECUTION_CLIENTS
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
+from flashblocks.chaos.checking.rolling import RollingChecker
 from flashblocks.chaos.clients.senders import Sender
+from flashblocks.chaos.clients.subscribers import Subscriber
+from flashblocks.chaos.history import ConnectionChanged, HistoryEvent, RecordingEnded, RewindAnnounced
 from flashblocks.chaos.operations.cluster import CALL_S_MAX, POLL_S, Block, OperatedCluster
 from flashblocks.chaos.operations.shell import Violation
 from flashblocks.chaos.target import DrillError
+
+STREAM = "the stream"
+VIOLATIONS_SHOWN = 3
 
 
 class ChainChecker:
@@ -22,6 +29,9 @@ class ChainChecker:
         self._cluster = cluster
         self._sealed: dict[int, str] = {}
         self._is_going_back = False
+        self.preconfirmations = RollingChecker()
+        self._stream_url = ""
+        self._subscription: asyncio.Task[None] | None = None
 
     @property
     def newest(self) -> Block:
@@ -29,13 +39,36 @@ class ChainChecker:
         return Block(*max(self._sealed.items()))
 
     async def watch(self) -> None:
-        """Record the rpc-node's head until cancelled, except while the chain may be going back."""
-        while True:
-            with suppress(RpcRejected, RpcNoResponse, DrillError):  # the node or the cluster is down
-                head = await self._cluster.block(self._cluster.rpc_url, "latest")
-                if not self._is_going_back:
-                    self.record(head)
-            await asyncio.sleep(POLL_S)
+        """Record the stream and the rpc-node's head until cancelled; the head not while the chain may be going back."""
+        try:
+            while True:
+                with suppress(RpcRejected, RpcNoResponse, DrillError):  # the node or the cluster is down
+                    self._subscribe()
+                    head = await self._cluster.block(self._cluster.rpc_url, "latest")
+                    if not self._is_going_back:
+                        self.record(head)
+                await asyncio.sleep(POLL_S)
+        finally:
+            self._unsubscribe()
+
+    def _subscribe(self) -> None:
+        """Follow the first proxy, whose address a restart may have changed."""
+        url = f"{self._cluster.target.endpoints().stream[0]}?announce=true"
+        if url != self._stream_url:
+            self._unsubscribe()
+            self._stream_url = url
+            subscriber = Subscriber(STREAM, [url], self._on_stream_event, frames=False, resumes=False)
+            self._subscription = asyncio.create_task(subscriber.run())
+
+    def _unsubscribe(self) -> None:
+        if self._subscription is not None:
+            self._subscription.cancel()
+            self.preconfirmations.record(ConnectionChanged(time.time(), STREAM, False, resumes=False))
+        self._subscription, self._stream_url = None, ""
+
+    def _on_stream_event(self, event: HistoryEvent) -> None:
+        if not isinstance(event, RewindAnnounced):  # only the rewinds that a step has asked for excuse a loss
+            self.preconfirmations.record(event)
 
     def record(self, block: Block) -> None:
         """Remember a sealed block."""
@@ -48,6 +81,8 @@ class ChainChecker:
     def went_back_to(self, block: Block) -> None:
         """Forget the blocks that an announced rewind or a restore has replaced."""
         self._sealed = {block.number: block.hash}
+        self.preconfirmations.forget_above(block.number)
+        self._unsubscribe()  # so that no flashblock of a replaced block arrives later
 
     async def check(self) -> None:
         """Raise `Violation` unless the chain seals a new transaction on the known blocks, and every node follows."""
@@ -57,6 +92,9 @@ class ChainChecker:
             await self._wait_for_agreement()
         with _described_as("a sealed block has changed"):
             await self._cluster.wait_until(self._compare_sealed_blocks)
+        with _described_as("the stream and the chain differ"):
+            self.preconfirmations.record(RecordingEnded(time.time()))
+            await self._cluster.wait_until(self._compare_preconfirmations)
         with _described_as("`status` reports a healthy cluster as unhealthy"):
             await self._cluster.wait_until(self._status_problem)
         self._is_going_back = False
@@ -115,6 +153,17 @@ class ChainChecker:
                 raise Violation(f"block {number} was {block_hash}, and is now {found.hash}")
         self._sealed = {head.number: head.hash}
         return ""
+
+    async def _compare_preconfirmations(self) -> str:
+        cluster, checker = self._cluster, self.preconfirmations
+        head = (await cluster.chain_block("latest")).number
+        url = (await cluster.leader()).actors["fallback-el"].rpc
+        for number in checker.missing_blocks(head):
+            (block,) = await cluster.target.read_blocks("the leader", url, number, number)
+            checker.record(block)
+        if violations := checker.update():
+            raise Violation("; ".join(f"{each.rule}: {each.text}" for each in violations[:VIOLATIONS_SHOWN]))
+        return "" if checker.is_complete(head) else "; ".join(checker.doubts()) or "blocks remain to be read"
 
     async def _status_problem(self) -> str:
         outcome = await self._cluster.shell.run("status", "--name", self._cluster.name, listed=False)

@@ -15,6 +15,7 @@ import msgspec
 
 from flashblocks.actors.cluster.plan import LOG_DIRECTORY
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
+from flashblocks.chaos.checking.evidence import INCONCLUSIVE, PASS, Verdict, verdict_of
 from flashblocks.chaos.clients.load import LoadError, LoadGenerator, LoadOptions, LoadTarget
 from flashblocks.chaos.drills.commands import PROGRAM
 from flashblocks.chaos.drills.definition import DrillEntry
@@ -30,7 +31,7 @@ OPERATIONS_DRILL = DrillEntry(
     name="operations",
     title="a random sequence of operator commands, kills and interruptions, on a temporary cluster",
     row="operation: combinations",
-    guarantees=(3,),
+    guarantees=(1, 2, 3, 5),
     groups_min=1,
     slow=True,
 )
@@ -50,13 +51,18 @@ class OperationsResult(msgspec.Struct, kw_only=True):
     """The drill's result as printed by ``--json``. `commands` is the transcript of everything that it did."""
 
     drill: str = OPERATIONS_DRILL.name
-    verdict: str = "pass"
+    verdict: Verdict = INCONCLUSIVE
     seed: int
     chain: ChainKind
     steps: list[Step] = []
     violations: list[str] = []
     reproduce: str = ""
     commands: list[str]
+    preconfirmations: int = 0
+    honoured: int = 0
+    broken: int = 0
+    unchecked: int = 0
+    doubts: list[str] = []
 
 
 def chain_kind(seed: int) -> ChainKind:
@@ -81,16 +87,21 @@ async def run_operations(
     result = OperationsResult(seed=options.seed, chain=chain_kind(options.seed), commands=shell.transcript)
     with tempfile.TemporaryDirectory(prefix="flashblocks-drill-") as root:
         cluster = OperatedCluster(f"ops-{os.getpid()}", Path(root), result.chain, shell)
+        checker = ChainChecker(cluster)
         try:
-            await _run_steps(cluster, options, result, print_progress)
+            await _run_steps(cluster, checker, options, result, print_progress)
         except Violation as error:
-            result.verdict = "fail"
             result.violations.append(str(error))
             words = f"--seed {options.seed} --count {len(result.steps) + 1} --tps {options.tps:g}"
             result.reproduce = f"flashblocks drill run {OPERATIONS_DRILL.name} {words}"
         finally:
             await asyncio.shield(cluster.remove())
-        if always_save or result.violations:
+        tally = checker.preconfirmations.tally()
+        result.preconfirmations, result.honoured = tally.seen, tally.honoured
+        result.broken, result.unchecked = tally.broken, tally.unchecked
+        result.doubts = [] if result.violations else checker.preconfirmations.doubts()
+        result.verdict = verdict_of(result.violations, result.doubts)
+        if always_save or result.verdict != PASS:
             store.directory.mkdir(parents=True, exist_ok=True)
             (store.directory / f"{OPERATIONS_DRILL.name}{RESULT_SUFFIX}").write_bytes(pretty_json(result))
             store.save_logs(cluster.data_dir / LOG_DIRECTORY)
@@ -99,18 +110,21 @@ async def run_operations(
 
 
 async def _run_steps(
-    cluster: OperatedCluster, options: DrillOptions, result: OperationsResult, print_progress: Callable[[str], None]
+    cluster: OperatedCluster,
+    checker: ChainChecker,
+    options: DrillOptions,
+    result: OperationsResult,
+    print_progress: Callable[[str], None],
 ) -> None:
     random = Random(options.seed)
     groups = random.choice(FIRST_GROUP_COUNTS)
     print_progress(f"seed {options.seed}: starting a {cluster.kind} chain with --groups {groups} …")
     await cluster.create(groups)
-    checker = ChainChecker(cluster)
     operator = Operator(cluster, checker)
     weights = {name: weight for name, (weight, _) in operator.steps().items()}
-    await checker.check()
     watching = asyncio.create_task(checker.watch())
     try:
+        await checker.check()
         for number in range(1, options.count + 1):
             (name,) = random.choices(list(weights), list(weights.values()))
             cluster.shell.comment(f"step {number}: {name}")
@@ -142,6 +156,11 @@ def format_operations_result(result: OperationsResult) -> str:
     """Format the verdict, and for a failure the commands that reproduce it."""
     counts = ", ".join(f"{sum(step.result is each for step in result.steps)} {each}" for each in Result)
     lines = [f"{result.verdict.upper()}: seed {result.seed}, {result.chain} chain; steps: {counts}"]
+    outcomes = f"{result.honoured} honoured, {result.broken} broken, {result.unchecked} unchecked"
+    lines += [
+        f"{result.preconfirmations} preconfirmations: {outcomes}",
+        *(f"  not checked: {text}" for text in result.doubts),
+    ]
     if result.violations:
         lines += [f"  violation: {text}" for text in result.violations]
         lines += ["", "The drill ran:", *(f"  {line}" for line in result.commands)]

@@ -7,8 +7,8 @@ from collections.abc import Mapping, Sequence
 from html import escape
 from importlib.resources import files
 
+from flashblocks.chaos.checking.checker import check
 from flashblocks.chaos.checking.evaluation import DrillResult, FaultRun, guarantees_held
-from flashblocks.chaos.checking.preconfirmations import check_preconfirmations
 from flashblocks.chaos.drills.definition import DrillEntry
 from flashblocks.chaos.history import DrillStarted, FlashblockSeen, HistoryEvent, PendingRead
 from flashblocks.chaos.reports.summary import format_bound
@@ -42,7 +42,13 @@ def render_report(outcomes: Sequence[DrillOutcome], catalogue: Mapping[str, Dril
     """Return the HTML report for the given drill outcomes. `catalogue` has the bounds of built-in drills."""
     style = files("flashblocks.chaos.reports").joinpath("report.css").read_text()
     failed = sum(result.verdict == "fail" for _, _, result in outcomes)
-    title = "Drills: all guarantees held" if not failed else f"Drills: {failed} of {len(outcomes)} failed"
+    inconclusive = sum(result.verdict == "inconclusive" for _, _, result in outcomes)
+    counts = [
+        f"{count} of {len(outcomes)} {word}"
+        for count, word in ((failed, "failed"), (inconclusive, "inconclusive"))
+        if count
+    ]
+    title = f"Drills: {', '.join(counts) or ('all guarantees held' if outcomes else 'none was run')}"
     started_at = min(
         (event.at for _, history, _ in outcomes for event in history[:1] if isinstance(event, DrillStarted)), default=0
     )
@@ -92,6 +98,7 @@ def _drill_section(name: str, history: Sequence[HistoryEvent], result: DrillResu
     parts += [_stats_row(result), _guarantee_badges(result, history), _violation_list(result)]
     if result.verdict == "fail":
         parts.append(_broken_preconfirmations(history))
+    parts += [f'<p class="sub">Not checked: {escape(text)}.</p>' for text in result.doubts]
     if result.runs or chart.sightings:
         parts += ["<h3>Timeline</h3>", f'<div class="picture">{chart.overview()}</div>', _legend()]
     if len(result.runs) > 1:
@@ -113,6 +120,7 @@ def _stats_row(result: DrillResult) -> str:
         (f"{result.acknowledged}", "transactions accepted"),
         (f"{result.preconfirmed}", "preconfirmed"),
         (f"{result.included}", "sealed"),
+        (f"{result.honoured} / {result.broken} / {result.unchecked}", "honoured / broken / unchecked"),
         (f"{result.seed}", "seed"),
     )
     return stats_row(entries)
@@ -124,9 +132,10 @@ def _guarantee_badges(result: DrillResult, history: Sequence[HistoryEvent]) -> s
         4: any(isinstance(event, FlashblockSeen) and event.epoch for event in history),
         6: any(isinstance(event, PendingRead) for event in history),
     }
+    style, mark = ("inconclusive", "?") if result.doubts else ("pass", "✓")
     chips = [
-        f'<span class="badge {"pass" if held else "fail"}">'
-        f"{'✓' if held else '✗'} {number} {GUARANTEE_LABELS[number]}</span>"
+        f'<span class="badge {style if held else "fail"}">'
+        f"{mark if held else '✗'} {number} {GUARANTEE_LABELS[number]}</span>"
         for number, held in guarantees_held(result).items()
         if not held or is_observed.get(number, True)
     ]
@@ -142,7 +151,8 @@ def _violation_list(result: DrillResult) -> str:
 
 
 def _broken_preconfirmations(history: Sequence[HistoryEvent]) -> str:
-    streamed, broken = check_preconfirmations(history)
+    report = check(history)
+    streamed, broken = report.tally.seen, report.broken
     items = "".join(f"<li>{escape(str(each))}</li>" for each in broken)
     title = f"{len(broken)} of {streamed} preconfirmed transactions were lost, moved or reordered"
     return f'<details><summary>{title}</summary><ul class="broken">{items}</ul></details>' if broken else ""

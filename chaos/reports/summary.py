@@ -47,17 +47,20 @@ def format_bound(value: RecoveryBound | None) -> str:
 def results_table(results: Sequence[DrillResult]) -> str:
     """Format results as a table with one row per drill, followed by the violations."""
     width = max([5, *(len(result.drill) for result in results)])
-    header = "verdict  faults  p50 ms  p99 ms  worst ms  in bound  lost  dup  gaps  flashblocks  sealed tx"
-    lines = [f"{'drill':<{width}}  {header}"]
+    verdict_width = max([7, *(len(result.verdict) for result in results)])
+    header = "faults  p50 ms  p99 ms  worst ms  in bound  lost  dup  gaps  flashblocks  sealed tx"
+    lines = [f"{'drill':<{width}}  {'verdict':<{verdict_width}}  {header}"]
     for result in results:
         in_bound = {None: "–", True: "yes", False: "no"}[result.within_bound]
         lines.append(
-            f"{result.drill:<{width}}  {result.verdict:<7}  {result.kills:>6}  {result.gap_ms_p50:>6.0f}  "
-            f"{result.gap_ms_p99:>6.0f}  {result.gap_ms_max:>8.0f}  {in_bound:>8}  {result.lost:>4}  "
-            f"{result.duplicates:>3}  {result.gaps:>4}  {result.flashblocks:>11}  {result.included:>9}"
+            f"{result.drill:<{width}}  {result.verdict:<{verdict_width}}  {result.kills:>6}  "
+            f"{result.gap_ms_p50:>6.0f}  {result.gap_ms_p99:>6.0f}  {result.gap_ms_max:>8.0f}  {in_bound:>8}  "
+            f"{result.lost:>4}  {result.duplicates:>3}  {result.gaps:>4}  "
+            f"{result.flashblocks:>11}  {result.included:>9}"
         )
     for result in results:
         lines += [f"{result.drill} violation: {text}" for text in result.violations[:VIOLATIONS_SHOWN]]
+        lines += [f"{result.drill} not checked: {text}" for text in result.doubts]
     return "\n".join(lines)
 
 
@@ -68,6 +71,7 @@ def format_result(result: DrillResult, bound: RecoveryBound | None = None) -> st
         f"{result.verdict.upper()}: {faults}, {result.flashblocks} flashblocks and "
         f"{result.transactions} transactions seen (seed {result.seed})",
         f"lost {result.lost}   duplicates {result.duplicates}   gaps {result.gaps}",
+        format_preconfirmations(result),
     ]
     if result.other_restarts:
         lines.append(f"restarted by other means, such as ray.kill or a crash: {', '.join(result.other_restarts)}")
@@ -81,7 +85,13 @@ def format_result(result: DrillResult, bound: RecoveryBound | None = None) -> st
     lines += [f"  violation: {text}" for text in result.violations[:VIOLATIONS_SHOWN]]
     if len(result.violations) > VIOLATIONS_SHOWN:
         lines.append(f"  … and {len(result.violations) - VIOLATIONS_SHOWN} more; see the history")
-    return "\n".join(lines)
+    return "\n".join([*lines, *(f"  not checked: {text}" for text in result.doubts)])
+
+
+def format_preconfirmations(result: DrillResult) -> str:
+    """Format the three outcomes of a drill's preconfirmations."""
+    outcomes = f"{result.honoured} honoured, {result.broken} broken, {result.unchecked} unchecked"
+    return f"{result.preconfirmations} preconfirmations: {outcomes}"
 
 
 def _bound_suffix(result: DrillResult, bound: RecoveryBound | None) -> str:

@@ -16,6 +16,7 @@ from flashblocks.chaos.history import ActorRestored, FaultInjected, FlashblockSe
 from flashblocks.chaos.simulation import schedule as faults
 
 STALLED: Final = "stalled"
+NOTHING_SEEN: Final = "nothing seen"
 SILENCE_S_MAX: Final = 4.0
 """Longest allowed stream silence while a majority of groups is healthy.
 
@@ -38,7 +39,8 @@ def evaluate(history: Sequence[HistoryEvent], groups: int, allowance_s: float) -
     """Check a simulated history against every checker rule, and for a silence of SILENCE_S_MAX plus `allowance_s`."""
     report = check(history)
     stalls = tuple(_stalls(history, groups, SILENCE_S_MAX + allowance_s))
-    return msgspec.structs.replace(report, violations=(*report.violations, *stalls))
+    doubts = (Violation(NOTHING_SEEN, text) for text in report.doubts)  # every run is built to be conclusive
+    return msgspec.structs.replace(report, violations=(*report.violations, *stalls, *doubts))
 
 
 def silences(history: Sequence[HistoryEvent], groups: int) -> Iterator[tuple[float, float]]:

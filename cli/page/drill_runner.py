@@ -139,5 +139,5 @@ def _final_event(at: float, name: str, stdout: bytes, last_line: str, kept: str)
     except ValueError:
         return DrillEvent(at, name, ABORTED, last_line, kept)
     text = f"next flashblock after {result['gap_ms_max']:.0f} ms, lost {result['lost']}, gaps {result['gaps']}"
-    broken = "; ".join(result["violations"][:3])
+    broken = "; ".join((result["violations"] or result["doubts"])[:3])
     return DrillEvent(at, name, result["verdict"], broken or text, kept)

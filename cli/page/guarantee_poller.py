@@ -13,8 +13,8 @@ from flashblocks.cli.page.guarantees import GuaranteeTracker
 from flashblocks.page.events import GuaranteeEvent
 
 CHECK_INTERVAL_S = 4.0
-LAG_S_MAX = 20.0
-"""Blocks older than this are not fetched from a node that has fallen behind."""
+LAG_BLOCKS_MAX = 64
+"""Older blocks are not fetched from a node that has fallen behind."""
 
 
 class GuaranteePoller:
@@ -56,7 +56,7 @@ class GuaranteePoller:
     async def _fetch_blocks(self, name: str, url: str) -> None:
         """Fetch the blocks that a node has sealed since the last poll. A dead or lagging node is retried next time."""
         last = self._guarantees.newest - 1
-        seen = max(self._guarantees.first, self._guarantees.first_block_within(LAG_S_MAX))
+        seen = max(self._guarantees.first, last - LAG_BLOCKS_MAX)
         first = max(seen, self._guarantees.read_up_to.get(name, 0) + 1)
         try:
             for block in await self._target.read_blocks(name, url, first, last):

@@ -77,6 +77,7 @@ class ClusterMonitor:
     async def run(self) -> None:
         """Monitor the cluster until cancelled."""
         self._pids.clear()
+        self._guarantees.reset()
         self._publish(MonitoringEvent(self._clock(), True))
         poller = GuaranteePoller(self._target, self._guarantees, self._publish, self._platform)
         try:

@@ -79,7 +79,7 @@ def _events(
     )
     yield from _latency_events(history)
     for number, fine in guarantees_held(result).items():
-        yield GuaranteeEvent(begin, number, True, "")
+        yield GuaranteeEvent(begin, number, True, "".join(result.doubts[:1]))
         if not fine:
             yield GuaranteeEvent(end, number, False, "; ".join(result.violations[:3]))
 

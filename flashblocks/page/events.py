@@ -102,7 +102,10 @@ class LatencyEvent(msgspec.Struct, frozen=True, tag_field="kind", tag="latency")
 
 
 class GuaranteeEvent(msgspec.Struct, frozen=True, tag_field="kind", tag="promise"):
-    """Guarantee `number` holds (`kept`), or was violated as described in `text`."""
+    """Guarantee `number` holds (`kept`), or was violated as described in `text`.
+
+    If it is `kept` and has a `text`, it cannot be checked for that reason.
+    """
 
     at: float
     number: int

@@ -71,7 +71,9 @@ class ScriptedCluster(DrillTarget):
             await asyncio.sleep(TICK_S)
             while time.time() < self.silent_until:  # noqa: ASYNC110 – the test may extend the silence
                 await asyncio.sleep(TICK_S)
-            record(FlashblockSeen(time.time(), "proxy", n, 0, f"id{n}", f"h{n - 1}", f"h{n}", (f"t{n}",), 1))
+            record(
+                FlashblockSeen(time.time(), "proxy", n, 0, f"id{n}", f"h{n - 1}", f"h{n}", (f"t{n}",), 1, deposits=0)
+            )
 
     async def load(self, endpoints, tps, record):
         self.load_is_running = True

@@ -82,8 +82,14 @@ def test_recovers_after_ctrl_c_and_after_a_failed_command(stack, tmp_path, fault
         ("--key-file key", "limit what it spends"),
         ("--fault true --count 0", "at least 1"),
         ("--fault true --report /nonexistent/out.html", "does not exist"),
+        ("--report /nonexistent/out.html", "does not exist"),
+        ("--report /", "name a file"),
+        ("--duration 0", "greater than 0"),
+        ("--stream http://127.0.0.1:1", "--stream must be a ws://"),
+        ("--rpc http://127.0.0.1:port", "--rpc must be an http://"),
     ],
 )
 def test_rejects_options_that_do_not_fit_together(options, text, capsys):
     assert main(["audit", "--stream", "ws://127.0.0.1:1", "--rpc", "http://127.0.0.1:1", *options.split()]) == 2
-    assert text in capsys.readouterr().err
+    (line,) = capsys.readouterr().err.splitlines()
+    assert text in line

@@ -16,10 +16,10 @@ def run_without_reader(code: str) -> subprocess.CompletedProcess[str]:
         os.close(writer)
 
 
-def test_print_or_discard_continues_after_pipe_closes() -> None:
+def test_command_continues_after_pipe_closes() -> None:
     code = (
-        "from flashblocks.cli.output import print_notice, print_or_discard\n"
-        "print_or_discard('a'); print_or_discard('b'); print_notice('done')"
+        "from flashblocks.cli.output import *\n"
+        "with tolerating_lost_output(): print_line('a'); print_line('b'); is_output_lost() and print_notice('done')"
     )
     done = run_without_reader(code)
     assert (done.returncode, done.stderr) == (0, "done\n")

@@ -88,6 +88,7 @@ def serve_live_chain(terminal: Terminal) -> None:
 
 def start_network_to_audit(terminal: Terminal) -> None:
     start_cluster(terminal)
+    terminal.start("flashblocks load --tps 5 --duration 12")  # the audit of an idle chain is inconclusive
     terminal.variables |= {"STREAM_URL": "ws://127.0.0.1:8550/ws", "RPC_URL": "http://127.0.0.1:8545"}
 
 

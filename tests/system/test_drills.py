@@ -54,10 +54,11 @@ def test_the_whole_catalogue_passes(tmp_path: Path, private_run_root: Path) -> N
 
 @pytest.mark.cluster
 @pytest.mark.long
-@pytest.mark.timeout(900)
-def test_short_sequence_of_operations_passes(tmp_path: Path) -> None:
-    arguments = ("drill", "run", "operations", "--seed", "17", "--count", "4", "--json", "--report", str(tmp_path))
-    run = flashblocks(*arguments, root=run_root(), check=False, timeout_s=900)
+@pytest.mark.timeout(1200)
+def test_sequence_with_every_kind_of_operation_passes(tmp_path: Path) -> None:
+    arguments = ("drill", "run", "operations", "--seed", "4102", "--count", "10", "--json", "--report", str(tmp_path))
+    run = flashblocks(*arguments, root=run_root(), check=False, timeout_s=1200)
     (result,) = json.loads(run.stdout)
     assert (run.returncode, result["verdict"]) == (0, "pass"), result
-    assert [step["name"] for step in result["steps"]] == ["restart", "restart", "restore", "rewind"]
+    assert len({step["name"] for step in result["steps"]}) == 10
+    assert result["honoured"] == result["preconfirmations"] > 10

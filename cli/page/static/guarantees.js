@@ -1,4 +1,4 @@
-// Status indicators for the cluster's guarantees: holding or violated, and since when.
+// Status indicators for the cluster's guarantees: holding, violated or unchecked, and since when.
 
 import { html } from './vendor/preact.js';
 import { clock } from './format.js';
@@ -17,13 +17,14 @@ const GUARANTEES = {
 export function Guarantees({ model }) {
   const reported = [...model.guarantees.values()];
   const violated = reported.filter((each) => !each.kept);
+  const unchecked = reported.filter((each) => each.kept && each.text);
   const since = Math.max(0, ...reported.map((each) => each.at));
   return html`<section aria-label="Guarantees" class="guarantees">
-    <p class="soft small">${!reported.length ? 'Guarantees: not checked yet' : violated.length ? html`<strong class="bad">${violated.length} of ${reported.length} guarantees violated</strong>` : `All guarantees have held since ${clock(since)}`}</p>
+    <p class="soft small">${!reported.length ? 'Guarantees: not checked yet' : violated.length ? html`<strong class="bad">${violated.length} of ${reported.length} guarantees violated</strong>` : unchecked.length ? `No guarantee is violated, but ${unchecked.length} of ${reported.length} cannot be checked` : `All guarantees have held since ${clock(since)}`}</p>
     ${Object.entries(GUARANTEES).map(([number, [name, text]]) => {
       const status = model.guarantees.get(+number);
-      const state = !status ? 'unknown' : status.kept ? 'holding' : 'violated';
+      const state = !status || unchecked.includes(status) ? 'unknown' : status.kept ? 'holding' : 'violated';
       return html`<span key=${number} class=${`guarantee ${state}`} title=${text}><i aria-hidden="true">${{ holding: '✓', violated: '✕', unknown: '·' }[state]}</i>
-        <span>${name}${state === 'violated' && html`<small>since ${clock(status.at)}: ${status.text}</small>`}</span></span>`;
+        <span>${name}${state === 'violated' && html`<small>since ${clock(status.at)}: ${status.text}</small>`}${state === 'unknown' && status && html`<small>${status.text}</small>`}</span></span>`;
     })}</section>`;
 }

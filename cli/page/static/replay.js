@@ -59,7 +59,7 @@ function Player({ play, onClose }) {
 
   const jump = (entry) => { if (entry) { setAt(entry.at - LEAD_IN_S); setSpeed(0.1); } };
   return html`<section class="card player" aria-label="replay">
-    <div class="row"><h2>${play.title} <span class=${`badge ${play.verdict}`}>${play.verdict === 'pass' ? '✓ all guarantees held' : '✕ a guarantee was violated'}</span></h2>
+    <div class="row"><h2>${play.title} <span class=${`badge ${play.verdict}`}>${{ pass: '✓ all guarantees held', fail: '✕ a guarantee was violated' }[play.verdict] ?? play.verdict}</span></h2>
       <button class="quiet" onClick=${onClose}>choose another</button></div>
     <p class="soft small">${play.text}</p>
     <div class="controls">

@@ -6,17 +6,14 @@ import pytest
 from msgspec.structs import replace
 
 from flashblocks.chaos.audit.auditor import (
-    BLOCKS_KEPT,
-    CAME_LATER,
     FINDING_CONTEXT_S,
-    PENDING_FLASHBLOCKS_MAX,
-    UNREADABLE,
     Audit,
     CheckedBlock,
     Finding,
 )
 from flashblocks.chaos.audit.html_report import RULE_DESCRIPTIONS, render_audit_report
 from flashblocks.chaos.checking.checker import (
+    CAME_LATER,
     DUPLICATE,
     EQUIVOCATION,
     FORK,
@@ -24,8 +21,16 @@ from flashblocks.chaos.checking.checker import (
     LOST_FLASHBLOCK,
     LOST_TRANSACTION,
     REORDERED,
+    UNREADABLE,
 )
-from flashblocks.chaos.history import FlashblockSeen, ObservedBlock
+from flashblocks.chaos.checking.rolling import EVENTS_KEPT, EVENTS_MAX, MISSING_BLOCKS_MAX
+from flashblocks.chaos.history import (
+    ConnectionChanged,
+    FlashblockSeen,
+    MessageUnreadable,
+    ObservedBlock,
+    RecordingEnded,
+)
 
 BLOCKS = range(10, 16)
 INDICES = 10
@@ -56,14 +61,14 @@ def network(change: Callable[[FlashblockSeen], list[FlashblockSeen]] = lambda ev
 def run_audit(events: NetworkEvents, *, hashes: bool = True) -> tuple[Audit, list[Finding | CheckedBlock]]:
     """Feed the events to a new audit in time order, and return the audit and its results."""
     audit = Audit("net", BLOCKS[0] * BLOCK_S - 1)
-    audit.on_connection_change(audit.started_at, True)
+    audit.record(ConnectionChanged(audit.started_at, "net", True, resumes=False))
     results: list[Finding | CheckedBlock] = []
     for each in sorted(events, key=lambda each: each.at if isinstance(each, FlashblockSeen) else each[0]):
         if isinstance(each, FlashblockSeen):
-            audit.on_flashblock(each if hashes else replace(each, block_hash=""))
+            audit.record(each if hashes else replace(each, block_hash=""))
             results += audit.evaluate(each.at)
         else:
-            audit.on_sealed_block(*each)
+            audit.on_head(*each)
     return audit, results + audit.evaluate(BLOCKS[-1] * BLOCK_S + 10, final=True)
 
 
@@ -151,7 +156,7 @@ def test_each_fault_produces_only_its_own_finding(fault: str, hashes: bool) -> N
 
 def test_stats_match_the_input() -> None:
     stats = run_audit(network())[0].stats(99.0)
-    transactions = len(BLOCKS) * (INDICES - 1) * 2  # index 0 holds deposits
+    transactions = len(BLOCKS) * (INDICES * 2 - 1)  # the first is a deposit
     assert (stats.blocks, stats.flashblocks, stats.transactions) == (6, 60, transactions)
     assert (stats.interval.p50, stats.interval.most) == (pytest.approx(200, rel=0.02), 200)
     assert stats.interval.deviation == 0
@@ -164,54 +169,60 @@ def test_stats_match_the_input() -> None:
 
 def test_flashblocks_missed_while_disconnected_are_not_findings() -> None:
     audit = Audit("net", 0.0)
-    audit.on_connection_change(19.0, True)
+    audit.record(ConnectionChanged(19.0, "net", True, resumes=False))
     for index in range(3):
-        audit.on_flashblock(seen(10, index))
-    audit.on_connection_change(20.5, False)
-    audit.on_connection_change(23.1, True)
+        audit.record(seen(10, index))
+    audit.record(ConnectionChanged(20.5, "net", False, resumes=False))
+    audit.record(ConnectionChanged(23.1, "net", True, resumes=False))
     for index in range(6):  # the open block is replayed on connect
-        audit.on_flashblock(replace(seen(11, index), at=23.2))
-    audit.on_flashblock(seen(11, 6))
+        audit.record(replace(seen(11, index), at=23.2))
+    audit.record(seen(11, 6))
     for number in (10, 11):
-        audit.on_sealed_block(*sealed(number))
+        audit.on_head(*sealed(number))
     assert [type(each) for each in audit.evaluate(30.0, final=True)] == [CheckedBlock, CheckedBlock]
     stats = audit.stats(30.0)
     assert (stats.connections, stats.interval.count, stats.interval.most) == (2, 2, pytest.approx(200))
 
 
+@pytest.mark.extended
 def test_rpc_outage_bounds_memory_and_audit_catches_up() -> None:
     audit = Audit("net", 0.0)
-    audit.on_connection_change(0.0, True)
+    audit.record(ConnectionChanged(0.0, "net", True, resumes=False))
     # No flashblocks were seen, so no blocks are needed.
-    assert audit.missing_blocks(-1) == audit.missing_blocks(5) == []
-    last = PENDING_FLASHBLOCKS_MAX // INDICES + 100
+    assert audit.checker.missing_blocks(-1) == audit.checker.missing_blocks(5) == []
+    last = EVENTS_MAX // INDICES + 100
     for number in range(last + 1):
         for index in range(INDICES):
-            audit.on_flashblock(seen(number, index))
-    assert audit.stats(0.0).unjudged == (last + 1) * INDICES - PENDING_FLASHBLOCKS_MAX
-    assert len(audit.missing_blocks(last)) == BLOCKS_KEPT
+            audit.record(seen(number, index))
+    audit.record(RecordingEnded(9999.0))
+    audit.evaluate(9999.0)
+    assert audit.stats(0.0).unjudged == (last + 1) * INDICES
+    assert len(audit.checker.missing_blocks(last)) == MISSING_BLOCKS_MAX
     results: list[Finding | CheckedBlock] = []
-    while wanted := audit.missing_blocks(last):
+    while wanted := audit.checker.missing_blocks(last):
         for number in wanted:
-            audit.on_sealed_block(9999.0, sealed(number)[1], fresh=False)
+            audit.record(sealed(number)[1])
         results += audit.evaluate(9999.0)
     assert {type(each) for each in results} == {CheckedBlock}
-    assert audit.stats(0.0).blocks >= PENDING_FLASHBLOCKS_MAX // INDICES
+    stats = audit.stats(0.0)
+    assert EVENTS_MAX - 2 * INDICES - MISSING_BLOCKS_MAX < stats.flashblocks <= EVENTS_MAX
+    assert (stats.flashblocks + stats.unjudged, stats.verdict) == ((last + 1) * INDICES, "inconclusive")
 
 
 @pytest.mark.extended
 def test_long_audit_keeps_only_counts_and_recent_findings() -> None:
     audit = Audit("net", 0.0)
-    audit.on_connection_change(0.0, True)
-    for number in range(4_000):
+    audit.record(ConnectionChanged(0.0, "net", True, resumes=False))
+    for number in range(2_000):
         for index in (0, 2):
-            audit.on_flashblock(seen(number, index))
-        audit.on_sealed_block(*sealed(number))
+            audit.record(seen(number, index))
+        audit.on_head(*sealed(number))
         audit.evaluate(seen(number, 2).at)
-    audit.on_unreadable_message(8_000.0, "noise")
-    assert audit.stats(8_000.0).found[GAP] >= 3_800
+    audit.record(MessageUnreadable(8_000.0, "net", "noise"))
+    audit.evaluate(8_000.0)
+    assert audit.stats(8_000.0).found[GAP] >= 1_900
     assert audit.stats(8_000.0).found[UNREADABLE] == 1
     assert len(render_audit_report(audit, "http://node", 8_000.0)) < 300_000
     kept = [event for events in audit.context_by_rule.values() for event in events]
     assert len(kept) < 2 * FINDING_CONTEXT_S / BLOCK_S * 2 + 10
-    assert len(audit._chain) <= BLOCKS_KEPT + 2 and len(audit._order._seen) <= 2 * (BLOCKS_KEPT + 2)
+    assert len(audit.checker._blocks) <= EVENTS_KEPT and len(audit.checker._reported) <= 2 * EVENTS_KEPT

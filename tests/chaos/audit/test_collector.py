@@ -23,7 +23,7 @@ async def test_blocks_streamed_after_they_were_sealed_are_checked_while_the_head
         return audit.stats(0.0).blocks
 
     try:
-        await until(lambda: 3 in audit._chain and sequencer.proxy.peers, "the audit knows the head and has subscribed")
+        await until(lambda: audit.head == 3 and sequencer.proxy.peers, "the audit knows the head and has subscribed")
         for frame in sequencer.frames:
             sequencer.proxy.publish(frame)
         await until(lambda: checked_blocks() == 3, "all three blocks are checked")

@@ -12,7 +12,6 @@ from flashblocks.chaos.checking.checker import (
     GAP,
     LOST_FLASHBLOCK,
     LOST_TRANSACTION,
-    NOTHING_SEEN,
     NULL_PENDING,
     PENDING_DIVERGES,
     REORDERED,
@@ -108,8 +107,8 @@ def test_joining_mid_stream_is_not_a_gap():
     ).passed
 
 
-def test_history_without_flashblocks_fails():
-    assert violated_rules([sealed(1)]) == {NOTHING_SEEN}
+def test_history_without_flashblocks_is_inconclusive():
+    assert check([sealed(1)]).verdict == "inconclusive"
 
 
 @pytest.mark.parametrize("change", [{"payload_id": "x"}, {"block_hash": "x"}, {"transactions": ("t2.1.1", "t2.1.0")}])
@@ -125,9 +124,10 @@ def test_a_seen_transaction_missing_from_the_block_is_lost():
     assert report.count(LOST_FLASHBLOCK) == 2
 
 
-def test_a_block_that_is_not_in_the_chain_loses_its_flashblocks():
+def test_a_block_that_was_not_read_leaves_its_preconfirmations_unchecked():
     history = [event for event in valid_history() if not (isinstance(event, ObservedBlock) and event.number == 2)]
-    assert LOST_FLASHBLOCK in violated_rules(history)
+    report = check(history)
+    assert (report.verdict, report.tally.honoured, report.tally.unchecked) == ("inconclusive", 10, 5)
 
 
 def test_receipt_for_unsealed_transaction_is_lost():
@@ -334,3 +334,9 @@ def test_announced_rewind_is_not_a_loss():
 def test_detects_unannounced_rewind():
     assert violated_rules(history_with_rewind(rewound_at(35.0))) == {DUPLICATE}
     assert {EQUIVOCATION, LOST_FLASHBLOCK, LOST_TRANSACTION, WITHDRAWN} <= violated_rules(history_with_rewind())
+
+
+def test_empty_flashblock_after_a_reconnect_does_not_make_a_gap_without_block_hashes():
+    stream = [seen(1, 0), ConnectionChanged(11.0, "proxy", True, False), seen(1, 2, transactions=()), seen(2, 0)]
+    hashless = [replace(each, block_hash="") if isinstance(each, FlashblockSeen) else each for each in stream]
+    assert check([*hashless, sealed(1)]).passed

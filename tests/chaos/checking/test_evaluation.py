@@ -96,16 +96,16 @@ def test_missing_bound_gives_none():
     assert is_within_bound(None, [1.0]) is None
 
 
-def test_drill_with_missing_fault_fails():
+def test_drill_with_missing_fault_is_inconclusive():
     result = evaluate(failover(drill_started(count=2)))
-    assert result.verdict == "fail"
-    assert "unfinished" in result.violations[0]
+    assert result.verdict == "inconclusive"
+    assert "unfinished" in result.doubts[0]
 
 
-def test_drill_without_sealed_chain_fails():
+def test_drill_without_sealed_chain_is_inconclusive():
     result = evaluate([event for event in failover() if not isinstance(event, ObservedBlock)])
-    assert result.verdict == "fail"
-    assert "chain was not read" in result.violations[-1]
+    assert result.verdict == "inconclusive"
+    assert "chain was not read" in result.doubts[-1]
 
 
 def test_a_fault_without_an_observed_end_does_not_count():
@@ -118,9 +118,9 @@ def test_aborted_drill_fails_with_reason():
     assert (result.verdict, result.violations) == ("fail", ["given up: no leader"])
 
 
-def test_drill_without_load_fails_unless_tps_is_zero():
+def test_drill_without_its_load_is_inconclusive():
     idle = [event for event in failover() if not isinstance(event, TransactionAcknowledged)]
-    assert evaluate(idle).verdict == "fail"
+    assert evaluate(idle).verdict == "inconclusive"
     assert evaluate([drill_started(tps=0), *idle[1:]]).verdict == "pass"
 
 
@@ -195,7 +195,7 @@ def test_silence_extends_beyond_window_edges():
 def test_history_without_header_is_checked_against_guarantees_only():
     history = [event for event in failover() if not isinstance(event, DrillStarted)]
     assert (evaluate(history).verdict, evaluate(history).drill) == ("pass", "")
-    assert evaluate([event for event in history if not isinstance(event, FlashblockSeen)]).verdict == "fail"
+    assert evaluate([event for event in history if not isinstance(event, FlashblockSeen)]).verdict == "inconclusive"
 
 
 def test_result_round_trips_through_json():
@@ -250,10 +250,10 @@ def test_expectation_applies_without_a_recorded_fault(expect, silent, verdict):
     assert evaluate(window(WindowClosed(108.0), silent=silent, expect=expect)).verdict == verdict
 
 
-def test_load_that_never_reaches_the_stream_fails():
+def test_load_that_never_reaches_the_stream_is_inconclusive():
     history = [event for event in failover() if not isinstance(event, TransactionAcknowledged)]
     result = evaluate([*history, TransactionAcknowledged(109.0, "stuck")])
-    assert result.violations == ["no accepted transaction was in a flashblock, so nothing was tested"]
+    assert result.doubts == ["no accepted transaction was in a flashblock, so nothing was tested"]
 
 
 def test_transaction_accepted_after_the_last_block_that_was_read_is_not_forgotten():

@@ -90,7 +90,8 @@ class FakeNode:
 
     async def block(self, number: Any, _full: Any) -> dict[str, Any]:
         """Return a sealed block, or the open block with the transactions received so far, as an rpc-node does."""
-        return {"number": number, "transactions": [*self.sealed, self.open()][to_int(number) - 1]}
+        hashes = {"hash": f"h{to_int(number)}", "parentHash": f"h{to_int(number) - 1}"}
+        return {"number": number, **hashes, "transactions": [*self.sealed, self.open()][to_int(number) - 1]}
 
     async def receipt(self, tx_hash: str) -> dict[str, Any]:
         position = next(block.index(tx_hash) for block in self.sealed if tx_hash in block)

@@ -8,7 +8,7 @@ from xml.etree import ElementTree
 import pytest
 
 from flashblocks.chaos.checking.evaluation import evaluate
-from flashblocks.chaos.cli import EXIT_CANNOT_RUN, EXIT_FAILED, app
+from flashblocks.chaos.cli import EXIT_CANNOT_RUN, app
 from flashblocks.chaos.drills.catalogue import CATALOGUE
 from flashblocks.chaos.expectation import StreamExpectation
 from flashblocks.chaos.history import GapAnnounced, UpgradeActivated, write
@@ -103,7 +103,7 @@ def test_report_command_reevaluates_saved_history(tmp_path, capsys, silence_s):
     ResultStore(tmp_path / "kept").save("kill-follower-group", history, evaluate(history))
     status = app(["report", str(tmp_path / "kept"), "--json"])
     (printed,) = json.loads(capsys.readouterr().out)
-    assert status == (0 if silence_s < 1 else EXIT_FAILED)
+    assert status == (0 if silence_s < 1 else 1)
     assert (printed["drill"], printed["verdict"]) == ("kill-follower-group", "fail" if status else "pass")
     assert "kill-follower-group" in (tmp_path / "kept" / REPORT_FILE).read_text()
 

@@ -1,0 +1,63 @@
+"""Run the user's `--fault` and `--recover` commands so that nothing that happens to the terminal reaches them."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import subprocess
+import tempfile
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+RELAY_S: Final = 0.05
+TERMINATE_S_MAX: Final = 3.0
+
+
+class ShellCommand:
+    """A running shell command whose output goes to `show`, line by line.
+
+    It has a session of its own, so that it gets no signal from the terminal. It writes to a file, because a write to a
+    pipe without a reader would end it, and also any server that it has started.
+    """
+
+    def __init__(self, command: str, show: Callable[[str], None]) -> None:
+        self._show = show
+        self._output = tempfile.TemporaryFile("a+b")  # noqa: SIM115 (`wait` closes it)
+        self._offset = 0
+        self._process = subprocess.Popen(
+            command,
+            shell=True,
+            stdin=subprocess.DEVNULL,
+            stdout=self._output,
+            stderr=self._output,
+            start_new_session=True,
+        )
+        self.pid = self._process.pid
+
+    async def wait(self) -> int:
+        """Return the exit status. A cancellation leaves the command running."""
+        while (status := self._process.poll()) is None:
+            self._relay(whole_lines=True)
+            await asyncio.sleep(RELAY_S)
+        self._relay(whole_lines=False)
+        self._output.close()
+        return status
+
+    async def terminate(self) -> None:
+        """End the command and its children, if it still runs."""
+        for number in (signal.SIGTERM, signal.SIGKILL):
+            if self._process.returncode is None:
+                with suppress(ProcessLookupError, PermissionError):  # as for a command under sudo
+                    os.killpg(self.pid, number)
+                with suppress(TimeoutError):
+                    await asyncio.wait_for(self.wait(), TERMINATE_S_MAX)
+
+    def _relay(self, *, whole_lines: bool) -> None:
+        descriptor = self._output.fileno()
+        text = os.pread(descriptor, max(0, os.fstat(descriptor).st_size - self._offset), self._offset)
+        text = text[: text.rfind(b"\n") + 1] if whole_lines else text
+        self._offset += len(text)
+        for line in text.decode(errors="replace").splitlines():
+            self._show(line)

@@ -1,0 +1,68 @@
+"""Whether a run has enough evidence for a pass. A run without violations is inconclusive while it has a doubt."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final, Literal
+
+from flashblocks.chaos.checking.preconfirmations import Tally
+from flashblocks.chaos.history import EvidenceMissing, FlashblockSeen, HistoryEvent, RecordingEnded, RewindAnnounced
+
+Verdict = Literal["pass", "fail", "inconclusive"]
+PASS: Final = "pass"
+FAIL: Final = "fail"
+INCONCLUSIVE: Final = "inconclusive"
+EXIT_STATUSES: Final[dict[str, int]] = {PASS: 0, FAIL: 1, INCONCLUSIVE: 2}
+
+
+def verdict_of(violations: object, doubts: Sequence[str]) -> Verdict:
+    """Return the verdict for any collection of violations. A violation stands, whatever else is in doubt."""
+    return FAIL if violations else INCONCLUSIVE if doubts else PASS
+
+
+class Evidence:
+    """Follows a history, to tell where the run ends and whether every subscriber was still being served then."""
+
+    def __init__(self) -> None:
+        self.last_block: int | None = None
+        """The newest block that was streamed before the run ended. None until then."""
+        self.silent: set[str] = set()
+        """The subscribers that have received nothing new since the run ended."""
+        self._newest: dict[str, tuple[int, int]] = {}  # by subscriber
+        self._reasons: list[str] = []
+
+    def record(self, event: HistoryEvent) -> None:
+        """Take the next event of the history."""
+        if isinstance(event, FlashblockSeen) and event.edge:
+            if (event.number, event.index) > self._newest.get(event.source, (-1, -1)):
+                self._newest[event.source] = event.number, event.index
+                self.silent.discard(event.source)
+        elif isinstance(event, RewindAnnounced) and event.source in self._newest:
+            self._newest[event.source] = min(self._newest[event.source], (event.number + 1, -1))
+        elif isinstance(event, RecordingEnded):
+            self.last_block = max((number for number, _ in self._newest.values()), default=-1)
+            self.silent = set(self._newest)
+        elif isinstance(event, EvidenceMissing):
+            self._reasons.append(event.reason)
+
+    def forget_above(self, number: int) -> None:
+        """Expect the blocks after `number` to be streamed again."""
+        self._newest = {source: min(newest, (number + 1, -1)) for source, newest in self._newest.items()}
+
+    def doubts(self, tally: Tally) -> list[str]:
+        """Return every reason for which the run cannot pass."""
+        texts = self._reasons + [
+            f"{source} had nothing new after flashblock {'/'.join(map(str, self._newest[source]))}: "
+            "the chain has halted, or the subscription is dead"
+            for source in sorted(self.silent)
+        ]
+        if tally.unchecked_flashblocks:
+            texts.append(
+                f"{tally.unchecked_flashblocks} flashblocks with {tally.unchecked} preconfirmations were not checked, "
+                "because no node served their sealed blocks"
+            )
+        if not self._newest:
+            texts.append("nothing was checked, because no flashblock was received")
+        elif not tally.seen and not tally.unchecked_flashblocks:
+            texts.append("no transaction was preconfirmed, so nothing was tested")
+        return texts
