@@ -17,7 +17,7 @@ from flashblocks.execution.pool.load_shedding import (
     LoadShedder,
 )
 from flashblocks.execution.primitives.transaction import Transaction
-from flashblocks.rpc_node.chain_updates import ChainUpdate, FlashblockAppended, HeadChanged
+from flashblocks.rpc_node.chain_updates import ChainUpdate, InclusionChanged
 from flashblocks.rpc_node.sent_transactions import SentTransactions
 from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED, RpcError
 
@@ -114,14 +114,8 @@ class OverloadGuard:
 
     def _on_update(self, update: ChainUpdate) -> None:
         waiting = self._waiting
-        if not waiting:
-            return
-        if isinstance(update, FlashblockAppended):
+        if waiting and isinstance(update, InclusionChanged) and not update.removed:
             now = self._now()
-            included = update.snapshot.transactions[update.snapshot.first_new_position :]
-            waited_s = [now - at for tx in included if (at := waiting.sent_at(tx.hash)) is not None]
-            waiting.on_sealed(included)
+            waited_s = [now - at for tx in update.transactions if (at := waiting.sent_at(tx.hash)) is not None]
+            waiting.on_sealed(update.transactions)
             self._shedder.record_completed(now, waited_s, len(waiting))
-        elif isinstance(update, HeadChanged):
-            for block in update.added:
-                waiting.on_sealed(block.transactions)

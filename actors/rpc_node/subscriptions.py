@@ -16,10 +16,15 @@ from flashblocks.actors.links.jsonrpc.parsing import encode_bounded
 from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.actors.links.jsonrpc.session import RpcSession
 from flashblocks.actors.links.memory_budget import MemoryBudget, Reservation
-from flashblocks.execution.rpc.arguments import PENDING, parse_log_filter
 from flashblocks.rpc_node.chain_updates import ChainUpdate
 from flashblocks.rpc_node.filters import FilterRegistry, emit_block_hashes
-from flashblocks.rpc_node.subscriptions import Emitter, FirstSeenTracker, Subscription, parse_subscription
+from flashblocks.rpc_node.subscriptions import (
+    Emitter,
+    FirstSeenTracker,
+    Subscription,
+    parse_polled_log_filter,
+    parse_subscription,
+)
 from flashblocks.wire.hexadecimal import quantity
 from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED, RpcError
 
@@ -151,10 +156,9 @@ class RpcSubscriptions:
     # Filters
 
     async def new_filter(self, criteria: Any = None) -> str:
-        """eth_newFilter: collect logs of new sealed blocks, or of flashblocks if the range ends at `pending`."""
+        """eth_newFilter: collect logs of new sealed blocks, and of flashblocks if the range ends at `pending`."""
         encode_bounded(criteria, "filter", PARAMETER_BYTES_MAX)
-        kind = "pendingLogs" if parse_log_filter(criteria).to_block == PENDING else "logs"
-        return await self._install(parse_subscription(kind, criteria), {} if criteria is None else criteria)
+        return await self._install(parse_polled_log_filter(criteria), {} if criteria is None else criteria)
 
     async def new_block_filter(self) -> str:
         """eth_newBlockFilter."""

@@ -10,10 +10,10 @@ from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.execution.primitives.receipt import Log
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.execution.rpc.arguments import LogFilter
-from flashblocks.execution.rpc.serialization import included_transaction_json, logs_json, receipts_json
+from flashblocks.execution.rpc.serialization import RpcBlock, included_transaction_json, logs_json, receipts_json
 from flashblocks.rpc_node.actions import InvalidateAction
 from flashblocks.rpc_node.pending_snapshot import PendingSnapshot
-from flashblocks.wire.hexadecimal import data
+from flashblocks.wire.hexadecimal import quantity
 
 
 class LogEntry(NamedTuple):
@@ -25,24 +25,40 @@ class LogEntry(NamedTuple):
     as_json: dict[str, Any]
 
 
-ExecutedTransactions = Sequence[tuple[int, dict[str, Any]]]
-"""Transactions of an open block as (position, JSON of the transaction with its receipt fields)."""
-
-
-class FlashblockAppended(msgspec.Struct, frozen=True, dict=True):
+class FlashblockAppended(msgspec.Struct, frozen=True):
     """A flashblock was appended to the `pending` block."""
 
     snapshot: PendingSnapshot
 
-    @cached_property
-    def logs(self) -> Sequence[LogEntry]:
-        """The logs of the newest flashblock."""
-        return _log_entries(self.snapshot, self.snapshot.first_new_position)
+
+class InclusionChanged(msgspec.Struct, frozen=True, dict=True):
+    """The transactions at these positions of an open or sealed block joined the chain, or left it if `removed`."""
+
+    block: ChainBlock | PendingSnapshot
+    positions: Sequence[int]
+    removed: bool = False
 
     @cached_property
-    def executed_transactions(self) -> ExecutedTransactions:
-        """The transactions of the newest flashblock."""
-        return _executed_transactions(self.snapshot, self.snapshot.first_new_position)
+    def transactions(self) -> Sequence[Transaction]:
+        """The transactions, in block order."""
+        every = self.block.transactions
+        return [every[position] for position in self.positions]
+
+    @cached_property
+    def logs(self) -> Sequence[LogEntry]:
+        """Their logs."""
+        wanted = set(map(quantity, self.positions))
+        later = _log_entries(self.block, self.positions[0]) if wanted else []
+        entries = [each for each in later if each.as_json["transactionIndex"] in wanted]
+        return list(map(_mark_removed, entries)) if self.removed else entries
+
+    @cached_property
+    def executed_transactions(self) -> Sequence[dict[str, Any]]:
+        """The JSON of each transaction with its receipt fields."""
+        first = min(self.positions, default=self.block.transaction_count)
+        receipts = receipts_json(self.block, first)
+        mark = {"removed": True} if self.removed else {}
+        return [_transaction_with_receipt(self.block, each, receipts[each - first]) | mark for each in self.positions]
 
 
 class HeadChanged(msgspec.Struct, frozen=True, dict=True):
@@ -67,23 +83,10 @@ class HeadChanged(msgspec.Struct, frozen=True, dict=True):
         return [receipts_json(block) for block in self.added]
 
 
-class BlockInvalidated(msgspec.Struct, frozen=True, dict=True):
-    """The block preconfirmed at a height was replaced. `snapshot` is its last snapshot, if that is still kept."""
+class BlockInvalidated(msgspec.Struct, frozen=True):
+    """The block preconfirmed at a height was replaced."""
 
     invalidation: InvalidateAction
-    snapshot: PendingSnapshot | None
-
-    @cached_property
-    def logs(self) -> Sequence[LogEntry]:
-        """The logs of the lost transactions, marked `removed`."""
-        lost = {data(tx_hash) for tx_hash in self.invalidation.lost}
-        every = () if self.snapshot is None else _log_entries(self.snapshot)
-        return [_mark_removed(each) for each in every if each.as_json["transactionHash"] in lost]
-
-    @cached_property
-    def executed_transactions(self) -> ExecutedTransactions:
-        """All transactions that were preconfirmed in the block."""
-        return [] if self.snapshot is None else _executed_transactions(self.snapshot)
 
 
 class ChainRewound(msgspec.Struct, frozen=True):
@@ -99,7 +102,7 @@ class TransactionAccepted(msgspec.Struct, frozen=True):
 
 
 class TransactionsFirstSeen(msgspec.Struct, frozen=True):
-    """Transactions not previously sent through this node or preconfirmed.
+    """Transactions not previously sent through this node or included.
 
     Excludes deposits, which are never pending.
     """
@@ -108,7 +111,13 @@ class TransactionsFirstSeen(msgspec.Struct, frozen=True):
 
 
 ChainUpdate = (
-    FlashblockAppended | HeadChanged | BlockInvalidated | ChainRewound | TransactionAccepted | TransactionsFirstSeen
+    FlashblockAppended
+    | HeadChanged
+    | InclusionChanged
+    | BlockInvalidated
+    | ChainRewound
+    | TransactionAccepted
+    | TransactionsFirstSeen
 )
 
 
@@ -118,15 +127,7 @@ def _log_entries(block: ChainBlock | PendingSnapshot, first: int = 0) -> list[Lo
     return [LogEntry(log, block.number, block.hash, each) for log, each in zip(logs, as_json, strict=True)]
 
 
-def _executed_transactions(block: PendingSnapshot, first: int = 0) -> ExecutedTransactions:
-    receipts = receipts_json(block, first)
-    return [
-        (position, _transaction_with_receipt(block, position, receipts[position - first]))
-        for position in range(first, len(block.receipts))
-    ]
-
-
-def _transaction_with_receipt(block: PendingSnapshot, position: int, receipt: dict[str, Any]) -> dict[str, Any]:
+def _transaction_with_receipt(block: RpcBlock, position: int, receipt: dict[str, Any]) -> dict[str, Any]:
     """Return a transaction's JSON with the receipt fields that Base's node adds; only `gasUsed` is a JSON number."""
     added = {name: receipt[name] for name in ("status", "cumulativeGasUsed", "contractAddress", "logsBloom", "logs")}
     return included_transaction_json(block, position) | added | {"gasUsed": block.receipts[position].gas_used}

@@ -1,29 +1,29 @@
 """Notifications of each `eth_subscribe` kind, as pure functions from chain updates to JSON values.
 
-The standard kinds report sealed blocks; the Flashblocks kinds report each flashblock as it arrives. An invalidated
-preconfirmation is always reported: `pendingLogs` and full transactions are repeated with `removed: true`, and
-`flashblockInvalidations` names the block and the lost transaction hashes.
+The standard kinds report sealed blocks. The Flashblocks kinds report each flashblock as it arrives, and at the seal the
+transactions that had none. An invalidated preconfirmation is always reported: `pendingLogs` and full transactions are
+repeated with `removed: true`, and `flashblockInvalidations` names the block and the lost transaction hashes.
 """
 
 from collections import OrderedDict
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any
+from typing import Any, TypeGuard
 
 import msgspec
 
 from flashblocks.execution.primitives.transaction import Transaction
-from flashblocks.execution.rpc.arguments import LATEST, LogFilter, parse_log_filter
+from flashblocks.execution.rpc.arguments import LATEST, PENDING, LogFilter, parse_log_filter
 from flashblocks.execution.rpc.serialization import block_json, block_time_ms, header_json, transaction_json
 from flashblocks.rpc_node.chain_updates import (
     BlockInvalidated,
     ChainUpdate,
     FlashblockAppended,
     HeadChanged,
+    InclusionChanged,
     LogEntry,
     TransactionAccepted,
     TransactionsFirstSeen,
 )
-from flashblocks.rpc_node.pending_snapshot import PendingSnapshot
 from flashblocks.wire.hexadecimal import data, quantity, to_bytes, to_object
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, METHOD_NOT_FOUND, RpcError
 
@@ -31,6 +31,8 @@ Emitter = Callable[[ChainUpdate], list[Any]]
 
 ANNOUNCED_TRANSACTIONS_MAX = 20_000
 TRANSACTION_HASHES_MAX = 200  # per `transactionReceipts` subscription, as in geth
+LOGS_THROUGH_PENDING = "logsThroughPending"
+"""The kind of a polled log filter whose range ends at `pending`. Unlike `pendingLogs`, it covers 200 ms blocks."""
 
 
 class Subscription(msgspec.Struct, frozen=True):
@@ -62,6 +64,12 @@ def parse_subscription(kind: Any, parameter: Any = None) -> Subscription:
         case "newHeads" | "newFlashblocks" | "flashblockInvalidations" | "syncing":
             return Subscription(kind)
     raise RpcError(METHOD_NOT_FOUND, f'no "{kind}" subscription in eth namespace')
+
+
+def parse_polled_log_filter(criteria: Any) -> Subscription:
+    """Parse the argument of `eth_newFilter`."""
+    kind = LOGS_THROUGH_PENDING if parse_log_filter(criteria).to_block == PENDING else "logs"
+    return Subscription(kind, _parse_log_filter(criteria))
 
 
 def _parse_log_filter(parameter: Any) -> LogFilter:
@@ -103,7 +111,7 @@ def _invalidations(update: ChainUpdate, _: Any) -> list[Any]:
 
 
 class FirstSeenTracker:
-    """Reports each transaction once, when it is accepted or first seen in a flashblock. Shared by all subscribers."""
+    """Reports each transaction once, when it is accepted or first seen in a block. Shared by all subscribers."""
 
     def __init__(self) -> None:
         self._seen: OrderedDict[bytes, None] = OrderedDict()
@@ -116,8 +124,8 @@ class FirstSeenTracker:
             return None
         if isinstance(update, TransactionAccepted):
             candidates: Sequence[Transaction] = (update.transaction,)
-        elif isinstance(update, FlashblockAppended):
-            candidates = update.snapshot.transactions[update.snapshot.first_new_position :]
+        elif isinstance(update, InclusionChanged) and not update.removed:
+            candidates = update.transactions
         else:
             return None
         fresh = [tx for tx in candidates if tx.is_signed and tx.hash not in self._seen]
@@ -140,9 +148,18 @@ def _logs(update: ChainUpdate, wanted: LogFilter) -> list[Any]:
     return _matching_logs(update.logs, wanted) if isinstance(update, HeadChanged) else []
 
 
+def _logs_through_pending(update: ChainUpdate, wanted: LogFilter) -> list[Any]:
+    """Return the matching logs of newly included transactions. Those of lost ones are repeated with `removed` set."""
+    return _matching_logs(update.logs, wanted) if isinstance(update, InclusionChanged) else []
+
+
 def _pending_logs(update: ChainUpdate, wanted: LogFilter) -> list[Any]:
-    """Return the matching logs of the newest flashblock. Logs of lost transactions are repeated with `removed` set."""
-    return _matching_logs(update.logs, wanted) if isinstance(update, FlashblockAppended | BlockInvalidated) else []
+    return _logs_through_pending(update, wanted) if _is_flashblock_inclusion(update) else []
+
+
+def _is_flashblock_inclusion(update: ChainUpdate) -> TypeGuard[InclusionChanged]:
+    """Return whether the Flashblocks kinds report this update. As on Base, they are silent with 200 ms blocks."""
+    return isinstance(update, InclusionChanged) and block_time_ms(update.block) is None
 
 
 def _matching_logs(entries: Sequence[LogEntry], wanted: LogFilter) -> list[Any]:
@@ -152,37 +169,20 @@ def _matching_logs(entries: Sequence[LogEntry], wanted: LogFilter) -> list[Any]:
 
 
 def _new_flashblock_transactions(update: ChainUpdate, criteria: LogFilter | bool) -> list[Any]:
-    """Return the newest flashblock's transactions: as hashes, in full with receipts, or those with matching logs.
+    """Return newly included transactions: as hashes, in full with receipts, or in full if one of their logs matches.
 
     A lost transaction is repeated with `removed: true`, except in a subscription to hashes, which cannot express that.
     """
-    if isinstance(update, FlashblockAppended):
-        snapshot = update.snapshot
-        if criteria is False:
-            return [data(transaction.hash) for transaction in snapshot.transactions[snapshot.first_new_position :]]
-        return [
-            as_json
-            for position, as_json in update.executed_transactions
-            if _matches_transaction(snapshot, position, criteria)
-        ]
-    if isinstance(update, BlockInvalidated) and criteria is not False and update.snapshot is not None:
-        found = {update.snapshot.find(tx_hash) for tx_hash in update.invalidation.lost}
-        lost = [
-            (lost_position, as_json)
-            for lost_position, as_json in update.executed_transactions
-            if lost_position in found
-        ]
-        return [
-            as_json | {"removed": True}
-            for lost_position, as_json in lost
-            if _matches_transaction(update.snapshot, lost_position, criteria)
-        ]
-    return []
-
-
-def _matches_transaction(snapshot: PendingSnapshot, position: int, criteria: LogFilter | bool) -> bool:
-    """Return whether a full transaction matches the criteria. It is then sent with all its logs, matching or not."""
-    return isinstance(criteria, bool) or any(criteria.matches(log) for log in snapshot.receipts[position].logs)
+    if not _is_flashblock_inclusion(update):
+        return []
+    if criteria is False:
+        return [] if update.removed else [data(transaction.hash) for transaction in update.transactions]
+    receipts = update.block.receipts
+    return [
+        as_json
+        for position, as_json in zip(update.positions, update.executed_transactions, strict=True)
+        if criteria is True or any(map(criteria.matches, receipts[position].logs))
+    ]
 
 
 def _transaction_receipts(update: ChainUpdate, wanted: frozenset[bytes]) -> list[Any]:
@@ -220,6 +220,7 @@ _EMITTERS: Mapping[str, Callable[[ChainUpdate, Any], list[Any]]] = {
     "newPendingTransactions": _new_pending_transactions,
     "newFlashblocks": _new_flashblocks,
     "pendingLogs": _pending_logs,
+    LOGS_THROUGH_PENDING: _logs_through_pending,
     "newFlashblockTransactions": _new_flashblock_transactions,
     "transactionReceipts": _transaction_receipts,
     "flashblockInvalidations": _invalidations,

@@ -7,8 +7,8 @@ import pytest
 from flashblocks.execution.chain.flashblock_executor import FlashblockExecutor
 from flashblocks.rpc_node import subscriptions
 from flashblocks.rpc_node.chain_updates import (
-    FlashblockAppended,
     HeadChanged,
+    InclusionChanged,
     TransactionAccepted,
     TransactionsFirstSeen,
 )
@@ -18,7 +18,7 @@ from flashblocks.wire.hexadecimal import data
 from tests.execution.block_factory import BlockFactory
 
 
-def appended_flashblocks(forge: BlockFactory) -> list[FlashblockAppended]:
+def appended_flashblocks(forge: BlockFactory) -> list[InclusionChanged]:
     """Return the updates for a deposit flashblock followed by two flashblocks with one transfer each."""
     follower = FlashblockExecutor(forge.chain())
     events = []
@@ -27,13 +27,13 @@ def appended_flashblocks(forge: BlockFactory) -> list[FlashblockAppended]:
         assert follower.apply(flashblock, committed=False).status == "VALID"
         followed = follower.followed_block(flashblock.payload_id)
         assert followed is not None
-        events.append(FlashblockAppended(PendingSnapshot(followed, flashblock.index)))
+        events.append(InclusionChanged(PendingSnapshot(followed, flashblock.index), [flashblock.index]))
     return events
 
 
 def test_transaction_is_first_seen_once_and_deposit_never() -> None:
     deposit, first, second = appended_flashblocks(BlockFactory())
-    (sent,), (other,) = (event.snapshot.transactions[event.snapshot.first_new_position :] for event in (first, second))
+    (sent,), (other,) = first.transactions, second.transactions
     tracker = FirstSeenTracker()
     assert tracker.extract_new(deposit) is None
     assert tracker.extract_new(TransactionAccepted(sent)) == TransactionsFirstSeen((sent,))
@@ -64,6 +64,14 @@ def test_pending_subscription_emits_hash_or_full_transaction() -> None:
     notifications: list[Any] = full(first_seen)
     assert (notifications[0]["hash"], notifications[0]["blockHash"]) == (data(tx.hash), None)
     assert hashes(first) == full(first) == []
+
+
+def test_flashblock_subscriptions_are_silent_with_200_ms_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
+    first = appended_flashblocks(BlockFactory())[1]
+    hashes = parse_subscription("newFlashblockTransactions")
+    assert len(hashes(first)) == 1
+    monkeypatch.setattr(subscriptions, "block_time_ms", lambda block: 200)
+    assert hashes(first) == []
 
 
 @pytest.mark.parametrize(

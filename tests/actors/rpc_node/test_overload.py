@@ -67,9 +67,10 @@ async def test_overload_is_rejected_before_decoding_and_strands_nothing(
     assert [await send(missing), *await asyncio.gather(*overtaking)] == [None] * 3
 
 
+@pytest.mark.parametrize("is_streamed", [True, False], ids=["in a flashblock", "sealed only"])
 @on_virtual_clock
 async def test_delay_includes_the_wait_before_decoding(
-    world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_streamed: bool
 ) -> None:
     waits_s = []
     monkeypatch.setattr(SendPacer, "wait", lambda self: asyncio.sleep(0.7))
@@ -79,6 +80,11 @@ async def test_delay_includes_the_wait_before_decoding(
     sequencer, _, client = await start(world, tmp_path)
     raw = sequencer.forge.transfer(0, 0)
     await client.call("eth_sendRawTransaction", data(raw))
+    if not is_streamed:
+        sequencer.withheld.add((1, 1))
+        sequencer.resendable = False
     sequencer.publish_flashblock(raw, from_pool=False)
+    await sequencer.seal()
+    sequencer.start_block()
     await asyncio.sleep(0.1)
     assert waits_s == [pytest.approx(0.7, abs=0.1)]

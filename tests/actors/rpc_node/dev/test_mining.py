@@ -361,6 +361,26 @@ def test_subsecond_blocks_have_automine_mining_and_time():
     run_on_dev_chain(scenario, subsecond=True)
 
 
+@pytest.mark.extended
+@BOTH_BLOCK_TIMES
+def test_filters_report_each_transaction_once_and_retract_it_after_a_revert(subsecond):
+    async def scenario(chain):
+        await asyncio.sleep(1)  # the first leader may hand over while its peers start
+        other = chain.nodes[1].call  # it does not see the sends
+        logs = await other("eth_newFilter", {"toBlock": "pending"})
+        first_seen = await other("eth_newPendingTransactionFilter")
+        snapshot = await chain.call("evm_snapshot")
+        sent = [await chain.transfer(to=None, data="0x5f5fa0") for _ in range(3)]  # each emits a log
+        await asyncio.sleep(1)
+        assert await other("eth_getFilterChanges", first_seen) == sent
+        await chain.call("evm_revert", snapshot)
+        await asyncio.sleep(1)
+        changes = [(log["transactionHash"], log["removed"]) for log in await other("eth_getFilterChanges", logs)]
+        assert changes == [*((each, False) for each in sent), *((each, True) for each in reversed(sent))]
+
+    run_on_dev_chain(scenario, subsecond=subsecond)
+
+
 @pytest.mark.long
 def test_send_is_rejected_if_the_clock_has_passed_the_requested_time():
     async def scenario(chain):
