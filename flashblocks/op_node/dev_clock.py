@@ -124,7 +124,8 @@ class DevClock(SlotClock):
         due_ms = _to_ms(now) + (0 if is_due else step_ms)
         self.offset_ms = time_ms - due_ms
         required_tx = next((each.required_tx for each in requests if each.required_tx and each.number == number), b"")
-        return Slot(time_ms, due_ms, is_on_demand, required_tx if is_on_demand else b"")
+        deposits = tuple(raw for each in timed if each.timestamp * SECOND_MS == time_ms for raw in each.deposits)
+        return Slot(time_ms, due_ms, is_on_demand, required_tx if is_on_demand else b"", deposits)
 
     def mark(self, now: float, head: L2BlockRef, slot: Slot, attributes: PayloadAttributes) -> PayloadAttributes:
         """Put the mark of a block on demand, and if necessary the time, into the parent beacon block root.

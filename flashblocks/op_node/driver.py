@@ -9,6 +9,7 @@ A block is inserted only after it is committed, so a sequencer that loses leader
 
 from __future__ import annotations
 
+from contextlib import suppress
 from enum import Enum
 from typing import Final
 
@@ -23,6 +24,7 @@ from flashblocks.op_node.actions import (
     StartBuildAction,
 )
 from flashblocks.op_node.attributes import next_attributes
+from flashblocks.op_node.deposits import DepositRejected
 from flashblocks.op_node.forced_deposits import ForcedDeposits
 from flashblocks.op_node.l1 import SimulatedL1
 from flashblocks.op_node.origin import NextOriginRequired, catch_up_origin, select_origin
@@ -214,6 +216,9 @@ class SequencerDriver:
             if lag_s > (SKIPPED_ORIGIN_LAG_S_MAX if may_skip else MAX_SEQUENCER_DRIFT_S):
                 origin = catch_up_origin(self._l1, origin, now, due_ms // 1000, self.deposits_synced_number)
             attributes = self.clock.mark(now, head, slot, next_attributes(config, self._l1, head, origin, time_ms))
+            with suppress(DepositRejected):  # the rpc-node learns why when it queues the deposits too
+                for deposit in slot.deposits:
+                    self.forced.add(deposit, attributes.gas_limit)
             transactions = attributes.transactions + self.forced.for_next_block(attributes.gas_limit)
             self._attributes = msgspec.structs.replace(attributes, transactions=transactions, era=self._era)
             if self.recover_mode:

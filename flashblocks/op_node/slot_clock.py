@@ -16,6 +16,7 @@ class Slot(NamedTuple):
     due_ms: int
     is_on_demand: bool = False
     required_tx: bytes = b""
+    deposits: tuple[bytes, ...] = ()
 
 
 class SlotClock:

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 import msgspec
 
-from flashblocks.wire.hexadecimal import data, quantity, to_bytes, to_int, to_object
+from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes, to_int, to_object
 
 SEAL_METHOD: Final = "flashblocks_requestSeal"
 FLUSH_METHOD: Final = "flashblocks_flushTransaction"
@@ -35,6 +35,8 @@ class SealRequest(msgspec.Struct, frozen=True, kw_only=True):
         single_flashblock: Whether those of these blocks that are not open yet are built as one flashblock each.
         required_tx: The hash of the transaction that block `number` is requested for, or empty. Such a request is
             tried once. It is void if the block has already been started, or if the builder cannot include it.
+        deposits: Raw deposits to force into the block with `timestamp`. A rewind drops those that are merely queued,
+            so this is how they get into the first block after one.
     """
 
     era: int
@@ -43,6 +45,7 @@ class SealRequest(msgspec.Struct, frozen=True, kw_only=True):
     interval_s: int = 0
     single_flashblock: bool = False
     required_tx: bytes = b""
+    deposits: tuple[bytes, ...] = ()
 
     def timestamp_of(self, number: int) -> int:
         """Return the requested Unix time of block `number`."""
@@ -61,12 +64,15 @@ class SealRequest(msgspec.Struct, frozen=True, kw_only=True):
             "interval": quantity(self.interval_s),
             "singleFlashblock": self.single_flashblock,
             "requiredTx": data(self.required_tx) if self.required_tx else None,
+            "deposits": list(map(data, self.deposits)),
         }
 
     @classmethod
     def from_json(cls, obj: Any) -> SealRequest:
         """Parse a request. Raises WireError."""
         fields = to_object(obj, "request")
+        if not isinstance(deposits := fields.get("deposits", []), list):
+            raise WireError("deposits: expected an array of raw transactions")
         return cls(
             era=to_int(fields.get("era"), "era", 5),
             number=to_int(fields.get("number"), "number", 64),
@@ -74,4 +80,5 @@ class SealRequest(msgspec.Struct, frozen=True, kw_only=True):
             interval_s=to_int(fields.get("interval"), "interval", TIMESTAMP_BITS),
             single_flashblock=fields.get("singleFlashblock") is True,
             required_tx=to_bytes(fields["requiredTx"], 32, "requiredTx") if fields.get("requiredTx") else b"",
+            deposits=tuple(map(to_bytes, deposits)),
         )

@@ -10,7 +10,7 @@ from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.links.jsonrpc.operator_methods import Operators
 from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.actors.rpc_node.anvil.arguments import parse_quantity
-from flashblocks.actors.rpc_node.anvil.deposit_injector import Deposit, DepositInjector
+from flashblocks.actors.rpc_node.anvil.deposit_injector import Deposit, DepositInjector, TakeTime
 from flashblocks.actors.rpc_node.transaction_filler import FilledTransaction
 from flashblocks.execution.primitives.transaction import intrinsic_and_floor_gas
 from flashblocks.execution.rpc.arguments import parse_address
@@ -85,7 +85,7 @@ class RpcAccounts:
             text = f"insufficient funds for transfer: address {data(filled.sender)} have {balance} want {value}"
             raise RpcError(SERVER_ERROR, text)
 
-    async def send_impersonated(self, filled: FilledTransaction, timestamp: int = 0) -> str:
+    async def send_impersonated(self, filled: FilledTransaction, take_time: TakeTime | None = None) -> str:
         """Send a checked transaction as a deposit, and return its hash once it has a receipt."""
         fields = filled.fields
         (tx_hash,) = await self._injector.inject(
@@ -96,7 +96,7 @@ class RpcAccounts:
                 gas=fields["gas_limit"],
                 data=fields.get("data", b""),
             ),
-            timestamp=timestamp,
+            take_time=take_time,
         )
         if _is_foundry():
             self._sent_by_foundry.append(tx_hash)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from secrets import token_bytes
 from typing import Any, Protocol
@@ -31,6 +31,9 @@ TRIES_MAX = 6
 """Half a minute in total. Retries cover a leader failing over to an op-node that missed the deposits."""
 FORK_TRIES_MAX = 8
 """How often a deposit is injected on a forked chain, if it keeps touching state that was not imported."""
+
+TakeTime = Callable[[Sequence[bytes]], Awaitable[int]]
+"""Given raw deposits that are about to be sent, returns the timestamp of their block, or 0 for any."""
 
 
 class Deposit(msgspec.Struct, frozen=True, kw_only=True):
@@ -75,21 +78,19 @@ class DepositInjector:
         )
         self._sender = sender
 
-    async def inject(self, *deposits: Deposit, timestamp: int = 0) -> list[str]:
-        """Inject the deposits, and return their hashes once all are in a flashblock. Raise RpcError on failure.
-
-        On a development chain, `timestamp` is the time of their block if it is not 0.
-        """
+    async def inject(self, *deposits: Deposit, take_time: TakeTime | None = None) -> list[str]:
+        """Inject the deposits, and return their hashes once all are in a flashblock. Raise RpcError on failure."""
         for _ in range(FORK_TRIES_MAX):
             raws = [_encode(each) for each in deposits]
             if self._fork is None:
-                await self._force(raws, timestamp)
+                await self._force(raws, take_time)
             else:
                 decoded = [decode_transaction(raw) for raw in raws]
                 imports = await self._fork.imports_for(decoded)
                 nonce = await self._fork.nonce(decoded[0].sender)
-                await self._force([*imports, *raws], timestamp)
+                await self._force([*imports, *raws], take_time)
                 if all([await self._fork.missed_state(each, nonce) for each in decoded]):
+                    take_time = None  # the failed attempt has used it up
                     continue
             return [data(keccak256(raw)) for raw in raws]
         raise RpcError(SERVER_ERROR, FORK_STATE_UNAVAILABLE + UNPREDICTABLE_STATE)
@@ -103,8 +104,9 @@ class DepositInjector:
         if receipt is None or receipt["status"] != "0x1":
             raise RpcError(SERVER_ERROR, "the account was changed or reverted at the same time; try again")
 
-    async def _force(self, raws: list[bytes], timestamp: int = 0) -> None:
+    async def _force(self, raws: list[bytes], take_time: TakeTime | None = None) -> None:
         """Send the deposits to every op-node, and wait for the last one's flashblock."""
+        timestamp = 0 if take_time is None else await take_time(raws)
         params: list[Any] = [[data(raw) for raw in raws]]
         if self.sealer is not None and timestamp:
             params.append(self.sealer.request_for(timestamp).to_json())

@@ -31,7 +31,7 @@ class DevChain(AnvilMethods):
         self._queues = ClusterQueues(node)
         self._rewind = RpcRewind(node, self._queues, sealer)
         self._info.snapshots = self._rewind.snapshots
-        self._clock = RpcClock(node.follower, sealer, self._rewind.discard_empty_block)
+        self._clock = RpcClock(node.follower, sealer, self._rewind.replace_empty_block)
         self._miner = RpcMiner(node, self._queues, sealer, self._clock)
         self._pool = RpcPool(node.view, node.reads, node.sent, self._queues, sealer)
 
@@ -80,7 +80,7 @@ class DevChain(AnvilMethods):
     async def _send_impersonated(self, filled: FilledTransaction) -> str:
         await self._miner.preconfirm_accepted()  # as with automine, earlier transactions run first
         await self._accounts.check_impersonated(filled)
-        return await self._accounts.send_impersonated(filled, await self._clock.take_for_deposit())
+        return await self._accounts.send_impersonated(filled, self._clock.take_for_deposits)
 
     async def _send_unsigned(self, transaction: Any) -> str:
         if to_object(transaction, "transaction").get("from") is None:

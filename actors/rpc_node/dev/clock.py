@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
 from flashblocks.actors.links.jsonrpc.server import Method
@@ -26,11 +26,14 @@ class RpcClock:
     """Holds the time that a client requests, and starts the block that has it."""
 
     def __init__(
-        self, follower: PreconfFollower, sealer: Sealer, discard_empty_block: Callable[[], Awaitable[None]]
+        self,
+        follower: PreconfFollower,
+        sealer: Sealer,
+        replace_empty_block: Callable[[int, Sequence[bytes]], Awaitable[bool]],
     ) -> None:
         self._follower = follower
         self._sealer = sealer
-        self._discard_empty_block = discard_empty_block
+        self._replace_empty_block = replace_empty_block
         self._lock = asyncio.Lock()
 
     def operator_methods(self) -> dict[str, Method]:
@@ -75,7 +78,7 @@ class RpcClock:
         async with self._lock:  # a concurrent send must not overtake the jump
             timestamp, is_exact = self._take()
             if is_exact:
-                await self._ensure_not_passed(timestamp, gap_s=0)
+                await self._ensure_not_passed(timestamp)
             return await self._sealer.advance_to(timestamp) if timestamp else None
 
     async def mine_at_requested_time(self) -> bool:
@@ -83,23 +86,22 @@ class RpcClock:
         async with self._lock:
             timestamp, is_exact = self._take()
             if is_exact:
-                await self._ensure_not_passed(timestamp, gap_s=0)
+                await self._ensure_not_passed(timestamp)
             if timestamp:
                 await self._sealer.seal_at(timestamp)
             return bool(timestamp)
 
-    async def take_for_deposit(self) -> int:
-        """Return the requested time, or 0, for a deposit. A deposit is not in the open block but in the one after."""
+    async def take_for_deposits(self, deposits: Sequence[bytes]) -> int:
+        """Return the requested time, or 0, for raw deposits that are about to be forced into the next block."""
         async with self._lock:
             timestamp, is_exact = self._take()
             if is_exact:
-                await self._ensure_not_passed(timestamp, gap_s=1)
+                await self._ensure_not_passed(timestamp, deposits)
             return timestamp
 
     async def replace_open_block(self, timestamp: int) -> None:
         """Give the open block another timestamp, unless a client has a preconfirmation from it."""
-        with self._sealer.timestamp_after_rewind(timestamp):
-            await self._discard_empty_block()
+        await self._replace_empty_block(timestamp, ())
 
     async def next_block(self, timestamp: int = 0) -> RpcBlock:
         """Return the open block once there is one, or the head if blocks are never open. A new one gets `timestamp`."""
@@ -114,14 +116,19 @@ class RpcClock:
         self._sealer.requested_time = requested.applied()
         return timestamp, bool(requested.timestamp)
 
-    async def _ensure_not_passed(self, timestamp: int, gap_s: int) -> None:
-        """Have the open block be at least `gap_s` before this time, or raise RpcError."""
-        head_time = self._follower.chain.head.header.timestamp
-        if timestamp > head_time + OPEN_BLOCK_LEAD_S_MAX:
+    async def _ensure_not_passed(self, timestamp: int, deposits: Sequence[bytes] = ()) -> None:
+        """Have the open block be no later than this time, or raise RpcError.
+
+        Deposits cannot join an open block. It must therefore be earlier, or start again with them.
+        """
+        chain = self._follower.chain
+        if timestamp > chain.head.header.timestamp + OPEN_BLOCK_LEAD_S_MAX:
             return
-        latest = timestamp if self._sealer.has_subsecond_blocks else timestamp - gap_s
-        if (await self.next_block(0 if gap_s else timestamp)).header.timestamp > latest > head_time:
-            await self.replace_open_block(latest)
+        latest = timestamp - 1 if deposits and not self._sealer.has_subsecond_blocks else timestamp
+        block = await self.next_block(0 if deposits else timestamp)
+        is_replaceable = block.header.timestamp > latest and timestamp > chain.head.header.timestamp
+        if is_replaceable and await self._replace_empty_block(timestamp, deposits):
+            latest = timestamp
         if (reached := (await self.next_block()).header.timestamp) > latest:
             raise RpcError(
                 SERVER_ERROR,

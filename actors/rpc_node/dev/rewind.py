@@ -7,7 +7,7 @@ call returns once the local chain is back at the snapshot and the leader builds 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -107,14 +107,17 @@ class RpcRewind:
             await self._restore(EvmSnapshot(BlockRef(chain.genesis_number, genesis_hash)), "anvil_reset")
             self.snapshots.clear()
 
-    async def discard_empty_block(self) -> None:
-        """Rewind to the head, so that the open block starts again, unless it has more than its L1 attributes."""
+    async def replace_empty_block(self, timestamp: int, deposits: Sequence[bytes]) -> bool:
+        """Start the open block again with this time and these deposits. Return False if it has a user's transaction."""
         async with self._lock:
             queued = await self._queues.read()
             pending = self._follower.pending()
-            if pending is not None and pending.transaction_count == 1:
-                head = BlockRef(pending.number - 1, pending.header.parent_hash)
+            if pending is None or pending.transaction_count > 1:
+                return False
+            head = BlockRef(pending.number - 1, pending.header.parent_hash)
+            with self._sealer.block_after_rewind(timestamp, deposits):
                 await self._restore(EvmSnapshot(head, queued, self._sealer.requested_time), "a new block timestamp")
+            return True
 
     def _unsealed(self, queued: QueueContents) -> QueueContents:
         chain = self._follower.chain

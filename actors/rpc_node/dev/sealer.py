@@ -200,9 +200,9 @@ class Sealer:
         return self.newest_block()
 
     @contextmanager
-    def timestamp_after_rewind(self, timestamp: int) -> Iterator[None]:
-        """Request this timestamp for the first block after the rewind that is made in the context."""
-        request = SealRequest(era=self._next_era, timestamp=timestamp)
+    def block_after_rewind(self, timestamp: int, deposits: Sequence[bytes]) -> Iterator[None]:
+        """Request this time and these deposits for the first block after the rewind that is made in the context."""
+        request = SealRequest(era=self._next_era, timestamp=timestamp, deposits=tuple(deposits))
         with self._requesting(request, keep_era=True):
             yield
 

@@ -8,8 +8,8 @@ from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from flashblocks.execution.block.genesis_files import read_alloc
 from flashblocks.execution.evm.assembler import assemble
 from flashblocks.wire.hexadecimal import data
-from tests.actors.rpc_node.dev.simulated_chain import RECIPIENT, SENDER, run_on_dev_chain
-from tests.actors.rpc_node.dev.test_mining import BOTH_BLOCK_TIMES, KEYLESS, mined_time, send_raw
+from tests.actors.rpc_node.dev.simulated_chain import RECIPIENT, SENDER, run_on_dev_chain, signed
+from tests.actors.rpc_node.dev.test_mining import BOTH_BLOCK_TIMES, KEYLESS, idle_until_next_block, mined_time, send_raw
 
 DAY_S = 86_400
 ONCE_PER_BLOCK = "5f544314600f57435f5560014355005b00"  # if (last != number) { last = number; seen[number] = 1; }
@@ -85,6 +85,67 @@ def test_impersonated_send_has_the_requested_time_whenever_the_next_block_opens(
             assert (await chain.block_of(sent))["timestamp"] == wanted, delay_ms
 
     run_on_dev_chain(scenario, subsecond=subsecond)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("step_s", [1, 2])
+@pytest.mark.parametrize("method", ["evm_setNextBlockTimestamp", "evm_setTime"])
+def test_impersonated_send_can_have_the_time_of_the_open_block(method, step_s):
+    async def scenario(chain):
+        await asyncio.sleep(1)  # the first leader may hand over while its peers start
+        await chain.call("anvil_impersonateAccount", KEYLESS)
+        for idle_s in (0, 0.095, 0.1, 0.3, None):  # the leader opens a block 0.1 s after a mined one
+            await (idle_until_next_block(chain) if idle_s is None else mined_time(chain))
+            wanted = (await chain.block())["timestamp"] + step_s
+            await asyncio.sleep(idle_s or 0)
+            await chain.call(method, wanted)
+            sent = await chain.transfer(**{"from": KEYLESS, "value": "0x0"})
+            assert (await chain.block_of(sent))["timestamp"] == wanted, idle_s
+        await asyncio.sleep(3)
+        assert await chain.number("eth_getTransactionCount", KEYLESS, "pending") == 5
+        await chain.assert_groups_agree()
+
+    run_on_dev_chain(scenario)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("kill_after_s", [0.002, 0.006, 0.012])
+def test_impersonated_send_at_the_next_second_runs_once_across_a_failover(kill_after_s):
+    async def scenario(chain):
+        await asyncio.sleep(1)
+        await chain.call("anvil_impersonateAccount", KEYLESS)
+        wanted = await mined_time(chain) + 1
+        await asyncio.sleep(0.3)
+        await chain.call("evm_setNextBlockTimestamp", wanted)
+        chain.kill_leader(kill_after_s)
+        sent = await chain.transfer(**{"from": KEYLESS, "value": "0x0"})
+        assert (await chain.block_of(sent))["timestamp"] == wanted
+        await asyncio.sleep(5)
+        assert await chain.number("eth_getTransactionCount", KEYLESS, "pending") == 1
+
+    run_on_dev_chain(scenario, groups=3)
+
+
+@pytest.mark.extended
+def test_impersonated_send_that_is_refused_at_the_next_second_never_runs():
+    async def scenario(chain):
+        await asyncio.sleep(1)
+        await chain.call("anvil_impersonateAccount", KEYLESS)
+        message = {"from": KEYLESS, "value": "0x0"}
+        snapshot = await chain.call("evm_snapshot")
+        await chain.call("evm_setNextBlockTimestamp", await mined_time(chain) + 1)
+        with pytest.raises(RpcRejected, match="gas limit 1000000000 is out of range"):
+            await chain.transfer(**message, gas=hex(10**9))
+        await chain.call("evm_setNextBlockTimestamp", await mined_time(chain) + 1)
+        preconfirmed = await chain.nodes[1].call("eth_sendRawTransactionSync", signed(-1, 0))
+        with pytest.raises(RpcRejected, match="too late"):
+            await chain.transfer(**message)
+        assert (await chain.call("eth_getTransactionReceipt", preconfirmed["transactionHash"]))["status"] == "0x1"
+        await chain.call("evm_revert", snapshot)
+        await chain.call("anvil_mine", 2)
+        assert await chain.number("eth_getTransactionCount", KEYLESS, "pending") == 0
+
+    run_on_dev_chain(scenario)
 
 
 def test_impersonated_send_that_cannot_run_is_rejected_and_keeps_the_requested_time():
