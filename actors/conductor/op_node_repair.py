@@ -150,15 +150,30 @@ class OpNodeRepair:
         block = await read_block(number)
         if block is None or block.payload.block_hash != block_hash:
             raise WireError(f"block {number} cannot be read; add debug to the client's --http.api")
+        if block.payload.parent_hash == ZERO_HASH:  # the genesis block has no sibling
+            await self._switch_to(await self._first_new_block(number + 1, read_block))
+            return
         attributes = sibling_attributes(block)
         parent = ForkchoiceState(block.payload.parent_hash, ZERO_HASH, ZERO_HASH)
         payload_id = await self._engine.start_build(parent, attributes)
         sibling = await self._engine.get_payload(
             payload_id, version=self._op_node.payload_version(attributes.timestamp)
         )
-        await self._engine.new_payload(sibling)
-        await self._engine.set_head(ForkchoiceState(sibling.payload.block_hash, ZERO_HASH, ZERO_HASH))
+        await self._switch_to(sibling)
         await self._engine.set_head(target)
+
+    async def _first_new_block(self, first: int, read_block: BlockReader) -> Envelope:
+        """Return the oldest committed block, from `first` on, that is not on the execution client's chain."""
+        for number in range(first, first + BACKFILL_BATCH_BLOCKS):
+            if (block := await read_block(number)) is None:
+                break
+            if block.payload.block_hash != await self.execution_hash_at(number):
+                return block
+        raise WireError("the client cannot go back to the genesis block, so it waits for a block of the new chain")
+
+    async def _switch_to(self, block: Envelope) -> None:
+        await self._engine.new_payload(block)
+        await self._engine.set_head(ForkchoiceState(block.payload.block_hash, ZERO_HASH, ZERO_HASH))
 
     async def _wait_for_reset(
         self, before: OpNodeStatus, number: int, block_hash: bytes, read_block: BlockReader

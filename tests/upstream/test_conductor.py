@@ -3,6 +3,7 @@
 import asyncio
 
 import pytest
+from msgspec.structs import replace
 
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from flashblocks.conductor.orphaned_origins import ORPHANED_ORIGIN_REASON
@@ -124,6 +125,22 @@ async def test_rewind_without_the_debug_api(stack):
 @on_stacks(DOUBLES, client="op-reth", reset_s=20.0)
 async def test_rewind_on_op_reth_with_slow_resets(stack):
     await rewind_two_blocks(stack)
+
+
+@on_stacks(DOUBLES)
+async def test_op_reth_follows_a_rewind_to_the_genesis_block_with_the_new_chain(stack):
+    stack.options = replace(stack.options, client="op-reth")
+    await stack.kill("c/client")
+    await stack.start("c/client")
+    leader = await stack.start_conductors()
+    await wait_for_blocks(stack, 2)
+    discarded = await stack.block("c", "latest")
+    await stack.set_recover_mode(True)
+    await stack.call(f"{leader}/conductor", "conductor_rewind", "0x0", None, "test")
+    await stack.wait_until_steady()
+    await wait_for_blocks(stack, 2)
+    rebuilt = {(await stack.block(group, discarded["number"]))["hash"] for group in stack.groups}
+    assert len(rebuilt) == 1 and discarded["hash"] not in rebuilt
 
 
 @on_stacks(client_apis=WITHOUT_DEBUG)
