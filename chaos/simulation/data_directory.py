@@ -70,6 +70,7 @@ class DataDirectory:
         A simulated kill still runs `finally` blocks and flushes buffers, which SIGKILL does not.
         """
         before = self._read_files()
+        inodes = {path: self._hold(path) for path in before}
         yield
         _release_files(component)
         after = self._read_files()
@@ -78,6 +79,13 @@ class DataDirectory:
         for path, content in before.items():
             if after.get(path) != content:
                 path.write_bytes(content)
+            if (inode := self._hold(path)) != inodes[path]:  # it was deleted or replaced
+                self._move_record(inodes[path], inode)
+
+    def _move_record(self, old_inode: int, new_inode: int) -> None:
+        self._contents[new_inode] = self._contents.get(old_inode, b"")
+        for names in self._names.values():
+            names.update({name: new_inode for name, inode in names.items() if inode == old_inode})
 
     def _read_files(self) -> dict[Path, bytes]:
         return {path: path.read_bytes() for directory in self._directories() for path in _files_in(directory)}

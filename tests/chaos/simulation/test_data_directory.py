@@ -42,6 +42,16 @@ def test_kill_keeps_what_was_written_and_nothing_that_cleanup_code_writes(disk):
     reopened.close()
 
 
+@pytest.mark.parametrize("keeps_directory", [False, True])
+def test_synced_file_survives_a_power_loss_although_cleanup_code_has_replaced_it(disk, keeps_directory):
+    write_durably(disk, "snapshot", b"old")
+    with disk.killing(object()):
+        (disk.path / "snapshot.new").write_bytes(b"new")
+        (disk.path / "snapshot.new").replace(disk.path / "snapshot")
+    disk.lose_power(iter([keeps_directory, False]).__next__)
+    assert files(disk) == {"snapshot": b"old"}
+
+
 def test_power_loss_undoes_unsynced_writes_creations_and_deletions(disk):
     write_durably(disk, "log", b"synced")
     write_durably(disk, "old", b"old")
