@@ -82,11 +82,16 @@ class Selection(msgspec.Struct, frozen=True, kw_only=True):
 
     def options_for(self, seed: int) -> SimulationOptions:
         """Return the options with which `seed` is simulated."""
+        is_upstreams_turn = not self.mutant and seed % UPSTREAM_STACK_PERIOD == UPSTREAM_STACK_PERIOD - 2
+        if is_upstreams_turn or any(kind in UPSTREAM_KINDS for kind in self.kinds):
+            options = MUTANTS[self.mutant].options if self.mutant else SimulationOptions()
+            return _among_upstreams_programs(options, seed, self.kinds or tuple(KINDS))
+        return self.options_with_our_op_nodes(seed)
+
+    def options_with_our_op_nodes(self, seed: int) -> SimulationOptions:
+        """Return the options that `seed` has unless it is among upstream's programs."""
         mutant = MUTANTS.get(self.mutant)
         options = SimulationOptions() if mutant is None else mutant.options
-        is_upstreams_turn = mutant is None and seed % UPSTREAM_STACK_PERIOD == UPSTREAM_STACK_PERIOD - 2
-        if is_upstreams_turn or any(kind in UPSTREAM_KINDS for kind in self.kinds):
-            return _among_upstreams_programs(options, seed, self.kinds or tuple(KINDS))
         rewindable = mutant is None and seed % REWINDABLE_PERIOD == REWINDABLE_PERIOD - 1
         pruned = options.pruned or (mutant is None and not rewindable and seed % PRUNED_PERIOD == PRUNED_PERIOD - 1)
         kinds = self.kinds or options.kinds

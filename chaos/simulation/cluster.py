@@ -168,7 +168,7 @@ class SimulatedCluster:
         self._injector = FaultInjector(self.network, self.groups, self.skews, self.history)
         self._reset_s = 0.0 if options.upstream is None else L1_BLOCK_S + options.upstream.reset_s + self.shape.block_s
         """The time that upstream's op-node needs from a start, or a request for a reset, until it builds again."""
-        self._settle_s_max = SETTLE_S_MAX + RESETS_TO_SETTLE_MAX * self._reset_s
+        self._upstream_op_nodes: list[UpstreamOpNode] = []
         begin_s = STEADY_S + self._reset_s
         end_s = self._end_s = begin_s + self.shape.chaos_s
         fork_s = options.fork_s or random_fork_time(seed, end_s)
@@ -200,6 +200,19 @@ class SimulatedCluster:
             KEEP_BLOCKS if options.pruned else 0,
         )
         self._build()
+
+    @property
+    def _orphaned_heads_s(self) -> float:
+        """The time for one reset of each op-node that was to build on an orphaned L1 origin.
+
+        A conductor that has not seen its op-node leave such blocks learns of the reorg only from that reset. It cannot
+        tell why an op-node resets, or for how long, so it lets the next group try meanwhile.
+        """
+        return self._reset_s * sum(each.has_met_orphaned_head for each in self._upstream_op_nodes)
+
+    @property
+    def _settle_s_max(self) -> float:
+        return SETTLE_S_MAX + RESETS_TO_SETTLE_MAX * self._reset_s + self._orphaned_heads_s
 
     # Construction
 
@@ -252,6 +265,8 @@ class SimulatedCluster:
 
         def create(process: Process, disk: Any) -> Any:
             component = make(process, disk)
+            if isinstance(component, UpstreamOpNode):
+                self._upstream_op_nodes.append(component)
             if isinstance(component, UpstreamRollupBoost | UpstreamOpNode):
                 return component
             if not self._options.stories:
@@ -272,7 +287,7 @@ class SimulatedCluster:
         self.execution.add_rpc_nodes(addresses, record)
         all_streams = [(address, True) for address in addresses] + [(stream, False) for stream in conductor_streams]
         network.add("witness", EDGE, lambda process, _: StreamObserver(network, process, all_streams, record))
-        self.execution.add_users(record)
+        self.execution.add_users(record, is_upstream=self._options.upstream is not None)
         for slot in network.slots.values():
             self.clock.at(0.02 * self.clock.draw(), None, slot.start)
         for number, plan in enumerate(self.schedule):
@@ -290,7 +305,7 @@ class SimulatedCluster:
             violations = [*self._wait_for_recovery(end_s), *self.execution.violations(), *self._raft_rules.violations]
             self.history += self.execution.observe_blocks()
             simulated_s = self.clock.now
-        report = evaluate(self.history, self.shape.groups, self.shape.block_s + self._reset_s)
+        report = evaluate(self.history, self.shape.groups, self.shape.block_s + self._reset_s + self._orphaned_heads_s)
         report = msgspec.structs.replace(report, violations=(*report.violations, *violations))
         return SimulationRun(
             seed=self.seed,

@@ -163,13 +163,15 @@ class ExecutionLayer:
             )
             self._add(name, EDGE, RpcNode, settings, skew)
 
-    def add_users(self, record: EventRecorder) -> None:
-        """Register the wallets."""
+    def add_users(self, record: EventRecorder, *, is_upstream: bool) -> None:
+        """Register the wallets. Upstream's execution clients follow a rewind only once their op-nodes have reset."""
 
         def create(process: Process, _: object) -> Wallets:
             platform = create_platform(self._network, process, [float(GENESIS_TIME_S)])
             urls = [_url(name) for name in RPC_NODES]
-            return Wallets(self._network, platform, urls, _url(INGRESS), record, self._rewindable, self._pools_version)
+            users = Wallets(self._network, platform, urls, _url(INGRESS), record, self._rewindable, self._pools_version)
+            users.skips_unverified_reads = is_upstream
+            return users
 
         self._network.add(CLIENTS, EDGE, create)
 
@@ -239,7 +241,9 @@ class ExecutionLayer:
     def drain(self) -> bool:
         """Stop the wallets, and return whether every transaction that was accepted is sealed or reported."""
         self._wallets.sending = False
-        return not self._wallets.unresolved(self._sealed_hashes())
+        sealed = self._sealed_hashes()
+        self._wallets.discarded = {each for block in self._stored.values() for each in block.transactions} - sealed
+        return not self._wallets.unresolved(sealed)
 
     def violations(self) -> list[Violation]:
         """Return the violations of the wallets' rules."""

@@ -85,6 +85,7 @@ class UpstreamOpNode:
     Attributes:
         head: The unsafe head, or None at the start and during a reset.
         resets_requested: The number of calls of `admin_resetDerivationPipeline`.
+        has_met_orphaned_head: Whether its sequencer has reset because it was to build on an orphaned L1 origin.
     """
 
     def __init__(
@@ -97,6 +98,7 @@ class UpstreamOpNode:
     ) -> None:
         self.head: L2BlockRef | None = None
         self.resets_requested = 0
+        self.has_met_orphaned_head = False
         self._now = platform.schedule_time
         self._reach_fault_point = platform.fault_point
         self._config = config
@@ -240,6 +242,7 @@ class UpstreamOpNode:
         """Start from the engine's latest block, and walk back to one whose L1 origin is canonical."""
         self.head = self._payload_id = None
         await asyncio.sleep(self._reset_s)
+        self._l1_head = self._l1.head(self._now())  # derivation starts anew, so earlier reorgs cause no second reset
         head = await self._read_block("latest")
         while not self._is_canonical(head.l1_origin):
             head = await self._read_block(quantity(head.number - 1))
@@ -298,6 +301,7 @@ class UpstreamOpNode:
     async def _start_build(self) -> None:
         head = self._known_head
         if not self._is_canonical(head.l1_origin):
+            self.has_met_orphaned_head = True
             await self._reset()
             return
         confirmed = max(0, self._l1_head.number - L1_CONFIRMATIONS)

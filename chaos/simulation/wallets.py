@@ -40,6 +40,7 @@ PAUSE_S_MAX: Final = 0.4
 RETRY_S: Final = 0.1
 READ_S: Final = 0.25
 CALL_S_MAX: Final = 1.0
+RESEND_DISCARDED_S: Final = 5.0
 REVERT_STEP_S_MAX: Final = 2.0
 REVERT_S_MAX: Final = 4.0
 RECEIPT_SHARE: Final = 0.2
@@ -64,6 +65,9 @@ class Wallets:
 
     The ingress and the pools back each other up. If both may have lost a transaction, its nonce can be offered again,
     and the wallet resends it. `pools_version` changes whenever the pools may have lost one.
+
+    After a rewind, an ingress resends only what was sealed since it started, and the leader's pool may never have had
+    the discarded block. The wallet therefore resends such a transaction too, if it still waits at the end of the run.
     """
 
     def __init__(
@@ -78,6 +82,10 @@ class Wallets:
     ) -> None:
         self.sending = True
         """Whether the wallets start new transactions."""
+        self.discarded: Container[str] = ()
+        """The transactions that only discarded blocks have, once `sending` has ended."""
+        self.skips_unverified_reads = False
+        """Whether `pending` is not read from a node that cannot tell yet if a rewind has discarded its blocks."""
         self._network = network
         self._platform = platform
         self._record = record
@@ -153,6 +161,11 @@ class Wallets:
             self._record(TransactionAcknowledged(now(), tx_hash))
             if draw() < RECEIPT_SHARE:
                 await self._request_receipt(accepted_by, tx_hash)
+        while True:  # the end of the run is the limit
+            await asyncio.sleep(RESEND_DISCARDED_S)
+            for each in used.values():
+                if each.hash in self.discarded and each.ingress is not self._ingress.process:
+                    await self._send(each.raw, next(nodes))
 
     async def _send(self, raw: bytes, node: RpcClient) -> RpcClient | None:
         """Send a transaction until its outcome is known. Return the node that accepted it, or None if rejected."""
@@ -192,6 +205,8 @@ class Wallets:
         process = None
         while True:
             await asyncio.sleep(READ_S)
+            if self.skips_unverified_reads and slot.component and slot.component.follower.machine.disputable_number:
+                continue
             try:
                 responses = await call_batch(
                     node, [("eth_getBlockByNumber", (t, False)) for t in ("latest", "pending")]

@@ -20,6 +20,7 @@ SEEDS_THAT_FOUND_FAULTS = (
     *(157, 265, 321, 1031, 1101, 1106, 2008, 2231, 2283),
     *(2361, 2520, 2526, 2563, 2720, 3354, 3490, 4069, 5034, 5055),
 )
+UPSTREAM_SEEDS_THAT_FOUND_FAULTS = (100_643, 100_718, 100_833, 101_178, 101_348, 101_663, 120_028, 120_038)
 LONG_SEEDS = 120
 SEEDS_PER_TEST = 8
 SHORT_STREAMS = {34: 10}
@@ -56,7 +57,14 @@ def test_guarantees_hold_under_random_schedules(first):
 @pytest.mark.long
 @pytest.mark.parametrize("seed", SEEDS_THAT_FOUND_FAULTS)
 def test_seed_that_found_a_fault_passes(seed):
-    assert not failures([run_seed(seed, Selection())])
+    assert simulate(seed, Selection().options_with_our_op_nodes(seed)).report.violations == ()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", UPSTREAM_SEEDS_THAT_FOUND_FAULTS)
+def test_seed_that_found_a_fault_among_upstreams_programs_passes(seed):
+    run = Selection().create_cluster(seed).run()
+    assert run.options.upstream and run.report.violations == ()
 
 
 @pytest.mark.slow
