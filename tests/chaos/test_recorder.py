@@ -3,6 +3,7 @@
 import asyncio
 
 import msgspec
+import pytest
 
 from flashblocks.chaos.history import TransactionAcknowledged
 from flashblocks.chaos.recorder import StreamProgress, wait_for_backlog
@@ -24,6 +25,7 @@ def test_stream_progress_tracks_newest_flashblock_and_epoch():
     assert stream.counts == {"text": 1, "frames": 2, "late": 1}
 
 
+@pytest.mark.extended
 async def test_recording_waits_for_a_backlog_until_it_is_streamed_or_stalls():
     history = [TransactionAcknowledged(at=1.0, transaction="0x01")]
     await wait_for_backlog(history, stall_s=0.01)

@@ -80,6 +80,7 @@ def test_down_names_the_hosts_it_could_not_clean(directory: RunDirectory) -> Non
     assert "only this host's files were removed" in only
 
 
+@pytest.mark.extended
 async def test_serving_cluster_keeps_running_when_stream_is_unreachable(
     directory: RunDirectory, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -72,6 +72,7 @@ def test_options_that_choose_the_kind_of_chain_replace_the_defaults(
     assert up_arguments(options) == options.split()
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(("options", "is_said"), [("--groups 1", True), ("--groups 1 --dev=false", False)])
 def test_one_line_says_when_the_defaults_were_added(options: str, is_said: bool, tmp_path: Path) -> None:
     (tmp_path / "pytest.ini").write_text(f"[pytest]\nflashblocks_up = {options}\nfilterwarnings = error\n")

@@ -72,6 +72,7 @@ def test_loads_a_node_without_a_stream_within_the_stated_cost(stack, key_file, c
     assert 0 < before - balance() <= stated * 10**18
 
 
+@pytest.mark.extended
 def test_needs_consent_unless_the_node_is_local(stack, key_file, capsys, monkeypatch):
     monkeypatch.setattr(remote_load, "is_loopback", lambda host: False)
     arguments = ["--rpc", stack.url, "--key-file", str(key_file)]

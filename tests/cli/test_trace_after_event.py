@@ -170,6 +170,7 @@ async def test_open_block_is_awaited(conductor, capsys):
     assert (await printed_trace(command, capsys))["name"] == names.BLOCK
 
 
+@pytest.mark.extended
 async def test_transaction_is_awaited_until_every_component_has_exported(conductor, capsys, monkeypatch):
     monkeypatch.setattr(trace, "EXPORT_S", WAIT_S_MAX)
     now = time.time()

@@ -53,6 +53,7 @@ def test_errors_match_other_nodes(stack: RpcStack) -> None:
         web3.eth.send_raw_transaction(signed.raw_transaction)
 
 
+@pytest.mark.extended
 def test_wallet_is_unaffected_by_leader_failure(stack: RpcStack) -> None:
     """The stream pauses for a second and the next leader continues the block, without errors or lost transactions."""
     session = WalletSession(stack.url, SECOND_KEY)

@@ -228,6 +228,7 @@ async def test_contracts_of_a_recorded_block_of_op_sepolia(block_vectors: list[P
         assert await user.call_int("eth_getBalance", RECIPIENT, "latest") == 5
 
 
+@pytest.mark.extended
 async def test_dev_methods_work_on_untouched_accounts(tmp_path: Path):
     """Impersonation and anvil_setBalance work for accounts that were never imported."""
     exchange = live_exchange()

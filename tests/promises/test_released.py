@@ -19,7 +19,13 @@ def test_released_options_are_accepted() -> None:
     assert missing("options", options()) == {}
 
 
-@pytest.mark.parametrize(("line", "status"), released("exit").items())
+@pytest.mark.parametrize(
+    ("line", "status"),
+    [
+        pytest.param(line, status, marks=[pytest.mark.extended] * ("--seeds 1" in line or "--duration 1" in line))
+        for line, status in released("exit").items()
+    ],
+)
 def test_exit_status_is_unchanged(line: str, status: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv(ROOT_VARIABLE, str(tmp_path / "none"))
     monkeypatch.setenv("HOME", str(tmp_path))

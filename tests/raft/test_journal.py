@@ -263,6 +263,7 @@ def test_journal_matches_list_model(tmp_path_factory, steps):
 
 
 class TestDamage:
+    @pytest.mark.extended
     def test_flipped_bit_is_detected_or_harmless(self, tmp_path):
         journal = filled_journal(tmp_path, 12, command_bytes=40)
         before = contents(journal)

@@ -93,6 +93,7 @@ class TestProposals:
         await claim(leader)
         assert leader.replicated_state.owner == leader.node_id
 
+    @pytest.mark.extended
     async def test_proposal_without_quorum_has_unknown_outcome(self, make_group, until):
         group = make_group()
         await group.start()
@@ -341,6 +342,7 @@ class TestRestart:
         await until(lambda: victim.status()["rejoining"] is False)
         assert leader.is_leader
 
+    @pytest.mark.extended
     async def test_rejoining_node_does_not_vote(self, make_group):
         group = make_group()
         await group.start()
@@ -437,6 +439,7 @@ class TestAuthentication:
         assert group.nodes["n2"].status()["connected"] == []
         assert group.nodes["n2"].leader() is None
 
+    @pytest.mark.extended
     async def test_rejects_member_with_other_genesis(self, make_group):
         group = make_group()
         await group.start()

@@ -34,7 +34,7 @@ from tests.raft.simulated_members import (
 )
 
 
-@pytest.mark.parametrize("seed", [*range(4), *(pytest.param(n, marks=pytest.mark.extended) for n in range(4, 12))])
+@pytest.mark.parametrize("seed", [0, *(pytest.param(n, marks=pytest.mark.extended) for n in range(1, 12))])
 def test_acknowledged_flashblocks_survive_random_faults(seed, tmp_path, monkeypatch):
     world = simulate(tmp_path, seed, monkeypatch)
     assert len(world.acknowledged) > 20, "the fault schedule must allow progress"

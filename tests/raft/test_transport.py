@@ -194,6 +194,7 @@ def test_new_leader_resets_idle_timers(harness):
         silent.transport.destroy()
 
 
+@pytest.mark.extended
 def test_idle_links_are_kept_alive(harness):
     a, b = harness.connect()
     started_at = harness.clock.now

@@ -45,6 +45,7 @@ def write_state(directory: RunDirectory, marker: str = "m", ports: tuple[int, ..
     directory.state.write_bytes(msgspec.json.encode(state))
 
 
+@pytest.mark.extended
 def test_a_claim_is_held_until_it_is_released() -> None:
     first = claim_name("one")
     assert first.directory.is_running()

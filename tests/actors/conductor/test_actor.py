@@ -97,6 +97,7 @@ async def assert_nothing_lost(deployment: Cluster, listener: StreamObserver) -> 
     assert listener.lost(deployment) == []
 
 
+@pytest.mark.extended
 async def test_planned_transfer_loses_no_flashblocks(tmp_path: Path) -> None:
     async with cluster(tmp_path, 3) as deployment, StreamObserver(deployment) as listener:
         await until(lambda: len(listener.order) > 5, "flashblocks")

@@ -71,6 +71,7 @@ async def test_a_stopped_conductor_stays_stopped_and_its_own_stop_of_the_sequenc
         assert switches(group) == ({}, {})
 
 
+@pytest.mark.extended
 async def test_leader_overrides_are_shown_and_end_with_their_process(tmp_path: Path) -> None:
     async with cluster(tmp_path) as deployment:
         group = await until(lambda: deployment.leader, "a leader")
@@ -81,6 +82,7 @@ async def test_leader_overrides_are_shown_and_end_with_their_process(tmp_path: P
         assert switches(group) == ({}, {})
 
 
+@pytest.mark.extended
 async def test_the_latest_throttle_reaches_every_group_even_if_its_conductor_was_down(tmp_path: Path) -> None:
     async with cluster(tmp_path, 3) as deployment:
         first, second, third = deployment.groups

@@ -125,6 +125,7 @@ def remove_method(chain, component, method):
         del (found.server if component == "conductor" else found.client.engine_server).methods[method]
 
 
+@pytest.mark.extended
 def test_unpruned_chain_rewinds_beyond_the_states_in_memory_and_survives_a_restart():
     async def scenario(chain):
         await chain.call("eth_sendRawTransaction", signed(ACCOUNT, 0))

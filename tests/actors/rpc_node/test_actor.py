@@ -231,6 +231,7 @@ async def test_divergence_is_counted_and_the_chain_goes_on(
     assert (await wallet.call("eth_getBlockByNumber", "latest", False))["hash"] == data(other.header.hash)
 
 
+@pytest.mark.extended
 async def test_pending_block_remains_while_stream_is_stale(sequencer: SingleSequencer) -> None:
     async with following_rpc_node(sequencer, stale_after_ms=300) as node:
         client = RpcClient(node.server.url, timeout_s=10)

@@ -43,6 +43,7 @@ async def test_abandon_resumes_paused_conductor(tmp_path: Path, target: DrillTar
         await asyncio.to_thread(fault.abandon)
 
 
+@pytest.mark.extended
 async def test_paused_conductor_passes_on_transferred_leadership(
     idle_clock: IdleClock, tmp_path: Path, target: DrillTarget
 ) -> None:

@@ -36,6 +36,7 @@ async def test_reconnects_and_resumes_from_last_position():
     await second.close()
 
 
+@pytest.mark.extended
 async def test_detects_hung_peer_by_pong_timeout():
     async def hang(reader, writer):
         request = await reader.readuntil(b"\r\n\r\n")

@@ -174,6 +174,7 @@ def test_block_requested_for_a_rejected_transaction_is_abandoned():
     run_on_dev_chain(scenario)
 
 
+@pytest.mark.extended
 def test_send_after_a_revert_makes_a_single_flashblock_block():
     async def scenario(chain):
         await asyncio.sleep(1)  # the first leader may hand over while its peers start
