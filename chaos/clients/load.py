@@ -211,7 +211,7 @@ class LoadGenerator:
         self._stopped = False
         self._history: LoadHistory | None = None  # only if the load has a verdict of its own
         self._is_subscribed = asyncio.Event()
-        self._stream_error = ""
+        self._stream_error = self._node_error = ""
         self._streamed_up_to = 0
 
     async def run(self) -> LoadReport:
@@ -461,13 +461,16 @@ class LoadGenerator:
 
     async def _watch_sealed(self) -> None:
         while True:
-            with contextlib.suppress(RpcNoResponse, RpcRejected, WireError):
+            try:
                 head = int(await self._rpc.call("eth_blockNumber"), 16)
                 while self._sealed_up_to < head:  # above the head, the rpc-node would return the open block
                     block = await self._rpc.call("eth_getBlockByNumber", hex(self._sealed_up_to + 1), False)
                     if block is None:
                         break
                     self._on_sealed(parse_sealed_block("the node", block), time.time())
+                self._node_error = ""
+            except (RpcNoResponse, RpcRejected, WireError) as error:
+                self._node_error = str(error)
             await asyncio.sleep(SEALED_POLL_S)
 
     def _on_sealed(self, block: ObservedBlock, at: float) -> None:
@@ -536,7 +539,7 @@ class LoadGenerator:
         seen = [timing for timing in timings if timing.seen]
         gas = await self._gas_meter.total(SEND_S_MAX)
         unknown = self._counts["due"] - sum(self._counts[each] for each in ("sent", "refused", "not_sent_in_time"))
-        verdict = {} if self._history is None else self._history.conclude(self._doubts(unknown))
+        verdict = {} if self._history is None else self._history.conclude(self._doubts(unknown), self._node_error)
         return LoadReport(
             **verdict,
             due=self._counts["due"],

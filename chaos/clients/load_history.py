@@ -35,11 +35,16 @@ class LoadHistory:
             self._rewound_at = len(self._events)  # the load does not read the replaced blocks again
         self._events.append(event)
 
-    def conclude(self, doubts: Sequence[str]) -> dict[str, Any]:
-        """Return the verdict's fields of a `LoadReport`. `doubts` are the load's own."""
+    def conclude(self, doubts: Sequence[str], node_error: str) -> dict[str, Any]:
+        """Return the verdict's fields of a `LoadReport`. `doubts` are the load's own.
+
+        `node_error` is why the last attempt to read the new blocks failed, if it did.
+        """
         forgotten = check_accepted_included(self._events, math.inf)
         # After the last sealed transaction, the stream goes on with blocks that are no part of the load.
         report = check([*self._events[: self._rewound_at], *([RecordingEnded(time.time())] if forgotten else [])])
+        if forgotten and node_error:
+            forgotten, doubts = [], [*doubts, f"the node no longer serves its blocks: {node_error}"]
         violations = forgotten + [f"{each.rule}: {each.text}" for each in report.violations]
         doubts = [*doubts, *(report.doubts if self._has_stream and not doubts and not forgotten else [])]
         if self._rewound_at is not None:

@@ -95,6 +95,7 @@ def test_audit_does_not_exit_0_if_nobody_reads_its_output(changes, options):
     ("changes", "options", "status", "text"),
     [
         ({"forgets_at": 0}, "load --burst 3 --key-file key", 1, "3 accepted transactions are in no block"),
+        ({"node_stalls_at": 1}, "load --burst 10 --key-file key", 2, "the node no longer serves its blocks"),
         ({"has_traffic": False}, "audit --fault true", 2, "no transaction was preconfirmed"),
     ],
 )
