@@ -1,4 +1,4 @@
-"""Election timing: when a member starts an election, implemented on top of PySyncObj's state.
+"""When a member starts an election. PySyncObj then requests and counts the votes.
 
 Elections start with a pre-vote, so that a node returning from a partition does not depose a healthy leader. When the
 leader's connection breaks, the remaining members start elections immediately, in staggered order.
@@ -10,184 +10,168 @@ not have its newest entries. The first election on such a log therefore waits fo
 from __future__ import annotations
 
 import random
-from typing import Any, Final, Protocol
+from typing import Final
 
 from flashblocks.raft.journal import EMPTY_LOG_INDEX, Journal
 from flashblocks.raft.leader_loss import LeaderWatch
 from flashblocks.raft.membership import Membership
-from flashblocks.raft.replication import Message, PreVotes, election_rank, is_log_up_to_date
+from flashblocks.raft.rejoin import Rejoin
+from flashblocks.raft.replication import (
+    PREVOTE_RETRY_S,
+    Message,
+    PreVotes,
+    election_rank,
+    is_log_up_to_date,
+    prevote_retry_s,
+)
 from flashblocks.raft.settings import RaftSettings
-from flashblocks.raft.transport import Peer, Transport
-from flashblocks.replicated_state.commands import StateChange
+from flashblocks.raft.syncobj import FOLLOWER, LEADER, Library, clock
+from flashblocks.raft.transport import Peer
 
-FOLLOWER: Final = 0
-CANDIDATE: Final = 1
-LEADER: Final = 2
-
-PREVOTE_RETRY_S: Final = (0.04, 0.08)
-"""Range of the random delay before a failed pre-vote is retried. A pre-vote does not disrupt other members."""
-PREVOTE_FAST_ROUNDS: Final = 3
-PREVOTE_DOUBLINGS_MAX: Final = 3
-"""How often the retry delay doubles after the fast rounds have failed, up to a delay of 0.64 s.
-
-Responses take a round trip, which between distant hosts is longer than the fast rounds wait.
-"""
 LOW_PRIORITY_DELAY_S: Final = 0.25
 """Extra delay before a low-priority member starts an election; about the time another member needs to win."""
 PREVOTE_HOLD_S: Final = 0.05
 """How long a granted pre-vote excludes other candidates; about the length of an election on a busy machine."""
 UNANIMOUS_ELECTION_S_MAX: Final = 20.0
 """How long after its start a node whose log has no stored members waits for all voters, before a majority suffices."""
+NEVER: Final = float("inf")
 
 
-def prevote_retry_s(rounds: int) -> tuple[float, float]:
-    """Return the range of the delay, in seconds, before the next pre-vote after `rounds` without a leader."""
-    longer = 2 ** min(max(0, rounds - PREVOTE_FAST_ROUNDS), PREVOTE_DOUBLINGS_MAX)
-    return PREVOTE_RETRY_S[0] * longer, PREVOTE_RETRY_S[1] * longer
+class Elections:
+    """Starts, permits and suppresses one member's elections. Runs on the Raft thread."""
 
+    def __init__(
+        self, settings: RaftSettings, journal: Journal, library: Library, membership: Membership, rejoin: Rejoin
+    ) -> None:
+        self._settings = settings
+        self._journal = journal
+        self._library = library
+        self._membership = membership
+        self._rejoin = rejoin
+        self.pre_votes = PreVotes(len(settings.peers), PREVOTE_HOLD_S)
+        self.leader_watch = LeaderWatch(settings.node_id)
+        self.low_priority = False
+        """Whether others campaign first. This member still campaigns, as it may have the only complete log."""
+        self._started_at = self._deadline = clock()
+        self._leader_contact_at = -1e9
+        self._deferred_for_contact_at: float | None = None  # the last leader contact for which this member has deferred
 
-class ConsensusListener(Protocol):
-    """Receiver of notifications from `Consensus`; called on the Raft thread."""
+    def start(self) -> None:
+        """Schedule the first pre-vote. It is not disruptive, so it need not wait a full election timeout."""
+        self._library.election_deadline = clock() + random.uniform(*PREVOTE_RETRY_S)
 
-    def on_change_applied(self, change: StateChange, replayed: bool) -> None:
-        """Handle a change applied by the state machine."""
+    def tick(self, now: float, wait_s_max: float) -> None:
+        """Run one iteration of the library, which may start an election only if the rules here allow it."""
+        library = self._library
+        may_campaign = self._may_start_election(now)
+        self._deadline = library.election_deadline
+        if not may_campaign:
+            library.election_deadline = NEVER  # however long this thread stalls before the library checks
+        library.tick(wait_s_max if library.role == LEADER else min(wait_s_max, max(0.0, self._deadline - now)))
+        if library.election_deadline == NEVER:
+            library.election_deadline = self._deadline
 
-    def on_role_changed(self, leading: bool, term: int) -> None:
-        """Handle this node gaining or losing leadership."""
+    def on_elected(self) -> None:
+        """Handle this member's own election."""
+        self.pre_votes.abandon()
+        self.leader_watch.on_leader_contact(self._settings.node_id, self._library.term)
 
-
-class ElectionMixin:
-    """The part of `Consensus` that starts, permits and suppresses elections. Runs on the Raft thread."""
-
-    _settings: RaftSettings
-    _journal: Journal
-    _listener: ConsensusListener
-    _pre_votes: PreVotes
-    _deadline: float
-    _leader_contact_at: float
-    _started_at: float
-    transport: Transport
-    membership: Membership
-    rejoining: bool
-    low_priority = False
-    """Whether to let other members campaign first. This one still campaigns, as it may have the only complete log."""
-    _deferred_for_contact_at: float | None = None  # the last leader contact for which this member has already deferred
-    leader_watch: LeaderWatch
-    _SyncObj__raftElectionDeadline: float
-    _SyncObj__raftState: int
-    _SyncObj__raftLeader: Any
-    _SyncObj__raftCurrentTerm: int
-    _SyncObj__connectedNodes: set[Any]
-    _SyncObj__otherNodes: set[Any]
-    _SyncObj__transferInProgress: bool
-    _SyncObj__setCurrentTerm: Any
-    _SyncObj__setState: Any
-
-    def clock(self) -> float:
-        """Return the monotonic time in seconds."""
-        raise NotImplementedError
+    def on_leader_contact(self, leader: str, term: int) -> None:
+        """Handle a message from the current leader."""
+        self._leader_contact_at = clock()
+        self.leader_watch.on_leader_contact(leader, term)
+        self.pre_votes.abandon()
 
     def leader_name(self) -> str | None:
-        """Return the name of the leader if it is this node or is connected, otherwise None."""
-        raise NotImplementedError
+        """Return the name of the leader if it is this node or is connected, otherwise None. Thread-safe."""
+        leader = self._library.leader
+        if leader is None or (leader.id != self._settings.node_id and leader not in self._library.connected):
+            return None
+        return leader.id
 
-    def _request_log_statuses(self, now: float) -> None:
-        """Query the peers' log statuses, which a rejoining member does instead of campaigning; see `rejoin`."""
-        raise NotImplementedError
-
-    def _on_state_changed(self, old: int, new: int) -> None:
-        if new == LEADER:
-            self._pre_votes.abandon()
-            self.leader_watch.on_leader_contact(self._settings.node_id, self._SyncObj__raftCurrentTerm)
-        if LEADER in (old, new):
-            self._listener.on_role_changed(new == LEADER, self._SyncObj__raftCurrentTerm)
-
-    def _on_peer_death(self, node: Peer) -> None:
+    def on_peer_death(self, node: Peer) -> None:
         """Schedule an early election, staggered by rank, if the leader's connection broke."""
-        self.leader_watch.on_connection_closed(node.id, self._SyncObj__raftCurrentTerm)
-        if self._SyncObj__raftState != FOLLOWER or node != self._SyncObj__raftLeader:
+        self.leader_watch.on_connection_closed(node.id, self._library.term)
+        if self._library.role != FOLLOWER or node != self._library.leader:
             return
-        names = {peer.id for peer in self._SyncObj__connectedNodes & self._SyncObj__otherNodes}
+        names = {peer.id for peer in self._library.connected & self._library.other_voters}
         rank = election_rank(self._settings.node_id, node.id, names)
-        soon = self.clock() + rank * self._settings.election_stagger_s
-        self._SyncObj__raftElectionDeadline = min(self._deadline, soon)
+        soon = clock() + rank * self._settings.election_stagger_s
+        self._library.election_deadline = min(self._deadline, soon)
 
     def _may_start_election(self, now: float) -> bool:
         """Return whether PySyncObj may start an election in this tick: the deadline passed and a pre-vote was won.
 
         If the deadline has passed without a won pre-vote, request pre-votes.
         """
-        if self._SyncObj__raftState == LEADER or self._SyncObj__raftElectionDeadline >= now:
+        if self._library.role == LEADER or self._library.election_deadline >= now:
             return False
-        if not self._SyncObj__transferInProgress:
-            self.leader_watch.on_election_timeout(self._SyncObj__raftCurrentTerm)
-        if self.rejoining:
-            self._request_log_statuses(now)
+        if not self._library.is_transfer_target:
+            self.leader_watch.on_election_timeout(self._library.term)
+        if self._rejoin.is_active:
+            self._rejoin.request_log_statuses(now)
             return False
-        if self._settings.node_id not in self.membership.voters:
-            self._SyncObj__raftElectionDeadline = now + self._settings.raft_max_timeout_s
+        if self._settings.node_id not in self._membership.voters:
+            self._library.election_deadline = now + self._settings.raft_max_timeout_s
             return False
-        if self._SyncObj__transferInProgress or self._pre_votes.consume_win() or not self._SyncObj__otherNodes:
+        if self._library.is_transfer_target or self.pre_votes.consume_win() or not self._library.other_voters:
             return True
         if self.low_priority and self._deferred_for_contact_at != self._leader_contact_at:
             self._deferred_for_contact_at = self._leader_contact_at
-            self._SyncObj__raftElectionDeadline = now + LOW_PRIORITY_DELAY_S
+            self._library.election_deadline = now + LOW_PRIORITY_DELAY_S
             return False
-        if self._is_quorum_connected():
+        if self.is_quorum_connected():
             self._request_pre_votes(now)
         else:  # no quorum is connected: do not count a round, so that the backoff is still short when one connects
-            self._SyncObj__raftElectionDeadline = now + random.uniform(*PREVOTE_RETRY_S)
+            self._library.election_deadline = now + random.uniform(*PREVOTE_RETRY_S)
         return False
 
-    def _is_quorum_connected(self) -> bool:
-        return self.membership.is_quorum([self._settings.node_id, *(node.id for node in self._SyncObj__connectedNodes)])
+    def is_quorum_connected(self) -> bool:
+        """Return whether this member and those connected to it are a majority of the voters."""
+        return self._membership.is_quorum([self._settings.node_id, *(node.id for node in self._library.connected)])
 
     def _request_pre_votes(self, now: float) -> None:
-        round_number = self._pre_votes.start_round(now, self._settings.node_id)
-        self._SyncObj__raftElectionDeadline = now + random.uniform(*prevote_retry_s(self._pre_votes.rounds))
+        round_number = self.pre_votes.start_round(now, self._settings.node_id)
+        self._library.election_deadline = now + random.uniform(*prevote_retry_s(self.pre_votes.rounds))
         _, last_index, last_term = self._journal[-1]
-        for node in self._SyncObj__otherNodes:
-            self.transport.send(
+        for node in self._library.other_voters:
+            self._library.transport.send(
                 node,
                 {
                     "type": "pre_vote",
-                    "term": self._SyncObj__raftCurrentTerm,
+                    "term": self._library.term,
                     "last_log_index": last_index,
                     "last_log_term": last_term,
                     "round": round_number,
                 },
             )
 
-    def _on_pre_vote(self, node: Peer, message: Message) -> None:
-        term = self._SyncObj__raftCurrentTerm
+    def on_pre_vote(self, node: Peer, message: Message) -> None:
+        """Grant a pre-vote if this member knows no live leader, and the candidate's log is complete."""
+        term = self._library.term
         if message["term"] < term:
-            self.transport.send(node, {"type": "higher_term", "term": term})
+            self._library.transport.send(node, {"type": "higher_term", "term": term})
             return
         complete = is_log_up_to_date(message["last_log_term"], message["last_log_index"], self._journal)
-        free = not self.rejoining and not self._has_live_leader()
-        if complete and free and self._pre_votes.try_grant(node.id, self.clock()):
-            self.transport.send(node, {"type": "pre_vote_granted", "round": message["round"]})
+        free = not self._rejoin.is_active and not self._has_live_leader()
+        if complete and free and self.pre_votes.try_grant(node.id, clock()):
+            self._library.transport.send(node, {"type": "pre_vote_granted", "round": message["round"]})
 
     def _has_live_leader(self) -> bool:
-        if self._SyncObj__raftState == LEADER:
+        if self._library.role == LEADER:
             return True
-        recently = self.clock() - self._leader_contact_at < self._settings.raft_min_timeout_s
+        recently = clock() - self._leader_contact_at < self._settings.raft_min_timeout_s
         return recently and self.leader_name() is not None
 
-    def _on_pre_vote_granted(self, node: Peer, message: Message) -> None:
-        leading = self._SyncObj__raftState == LEADER
-        if not leading and self._pre_votes.record_grant(
+    def on_pre_vote_granted(self, node: Peer, message: Message) -> None:
+        """Count a pre-vote, and let the next tick start the election if it wins the round."""
+        leading = self._library.role == LEADER
+        if not leading and self.pre_votes.record_grant(
             node.id, message["round"], self._leader_contact_at, unanimous=self._needs_all_voters()
         ):
-            self._SyncObj__raftElectionDeadline = 0.0
+            self._library.election_deadline = 0.0
 
     def _needs_all_voters(self) -> bool:
         is_first_election = self._leader_contact_at < self._started_at
-        is_unstored = not self.membership.is_stored and self._journal.last_index > EMPTY_LOG_INDEX
-        return is_first_election and is_unstored and self.clock() - self._started_at < UNANIMOUS_ELECTION_S_MAX
-
-    def _step_down(self, term: int) -> None:
-        """Become a follower in a higher term that a peer reported (Raft, section 5.1)."""
-        self._SyncObj__setCurrentTerm(term, None)
-        self._SyncObj__setState(FOLLOWER)
-        self._SyncObj__raftLeader = None
+        is_unstored = not self._membership.is_stored and self._journal.last_index > EMPTY_LOG_INDEX
+        return is_first_election and is_unstored and clock() - self._started_at < UNANIMOUS_ELECTION_S_MAX

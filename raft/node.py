@@ -17,22 +17,20 @@ from typing import Any, Final
 
 import msgspec
 
-from flashblocks.raft.elections import LEADER
+from flashblocks.raft.consensus import COMMAND_ENTRY_PREFIX, Consensus, GroupHead
 from flashblocks.raft.journal import Journal, StorageError, is_disk_full
 from flashblocks.raft.leader_loss import DISK_FULL, LeaderLoss, LeaderLossCallback
 from flashblocks.raft.membership import MemberChange, MemberChangeRejected, Membership
 from flashblocks.raft.probe import identify_member
 from flashblocks.raft.settings import RaftSettings
 from flashblocks.raft.syncobj import (
-    COMMAND_ENTRY_PREFIX,
     DISCARDED,
+    LEADER,
     MISSING_LEADER,
     NOT_LEADER,
     QUEUE_FULL,
     ROLES,
     SUCCESS,
-    Consensus,
-    GroupHead,
 )
 from flashblocks.raft.transport import Transport
 from flashblocks.replicated_state.commands import (
@@ -136,8 +134,8 @@ class RaftNode:
         self._journal = await asyncio.to_thread(self._open_journal)
         try:
             self._consensus = Consensus(self._settings, self._journal, self, self._transport_class)
-            self._consensus.low_priority = self._low_priority
-            self._consensus.leader_watch.on_change = partial(self._call_on_loop, self._on_leader_loss)
+            self._consensus.elections.low_priority = self._low_priority
+            self._consensus.elections.leader_watch.on_change = partial(self._call_on_loop, self._on_leader_loss)
             try:
                 self._consensus.transport.listen()
             except BaseException:
@@ -176,7 +174,7 @@ class RaftNode:
         """Set whether this node delays its candidacy in elections so that other members win."""
         self._low_priority = low_priority
         if self._consensus is not None:
-            self._consensus.low_priority = low_priority
+            self._consensus.elections.low_priority = low_priority
 
     def set_group_head(self, head: GroupHead) -> None:
         """Set the head that this member reports to the leader."""
@@ -251,7 +249,7 @@ class RaftNode:
 
     def leader(self) -> str | None:
         """Return the name of the leader as known to this node, or None."""
-        return self._consensus.leader_name() if self._running and self._consensus is not None else None
+        return self._consensus.elections.leader_name() if self._running and self._consensus is not None else None
 
     @property
     def term(self) -> int:

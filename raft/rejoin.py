@@ -19,15 +19,15 @@ import logging
 import random
 from collections.abc import Collection
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from flashblocks.raft.elections import prevote_retry_s
 from flashblocks.raft.journal import EMPTY_LOG_INDEX, REJOINING_FILE, Journal
-from flashblocks.raft.replication import Message, election_rank, term_at
+from flashblocks.raft.replication import Message, election_rank, prevote_retry_s, term_at
 from flashblocks.raft.settings import RaftSettings
-from flashblocks.raft.transport import Peer, Transport
+from flashblocks.raft.syncobj import Library, clock
+from flashblocks.raft.transport import Peer
 from flashblocks.wire.durable import sync_directory, write_file
 
 if TYPE_CHECKING:
@@ -92,40 +92,29 @@ def needs_rejoin(directory: Path, journal: Journal) -> bool:
     return marker.exists()
 
 
-class RejoinMixin:
-    """The part of `Consensus` that rejoins a member after data loss. Runs on the Raft thread."""
+class Rejoin:
+    """Rejoins a member after data loss. `is_active` starts as the result of `needs_rejoin`. Runs on the Raft thread."""
 
-    _settings: RaftSettings
-    _journal: Journal
-    _peer_log_statuses: PeerLogStatuses
-    _log_status_rounds: int
-    transport: Transport
-    membership: Membership
-    rejoining: bool
-    _SyncObj__raftElectionDeadline: float
-    _SyncObj__raftCommitIndex: int
-    _SyncObj__raftCurrentTerm: int
-    _SyncObj__otherNodes: set[Any]
-    _SyncObj__setCurrentTerm: Any
-
-    def clock(self) -> float:
-        """Return the monotonic time in seconds."""
-        raise NotImplementedError
-
-    def _init_rejoin_state(self) -> None:
+    def __init__(
+        self, settings: RaftSettings, journal: Journal, library: Library, membership: Membership, *, is_active: bool
+    ) -> None:
+        self._settings = settings
+        self._journal = journal
+        self._library = library
+        self._membership = membership
         self._peer_log_statuses = PeerLogStatuses()
         self._log_status_rounds = 0
-        self.rejoining = needs_rejoin(self._settings.data_dir, self._journal)
+        self.is_active = is_active
 
     def _other_voters(self) -> set[str]:
-        return set(self.membership.voters) - {self._settings.node_id}
+        return set(self._membership.voters) - {self._settings.node_id}
 
-    def _request_log_statuses(self, now: float) -> None:
+    def request_log_statuses(self, now: float) -> None:
         """Request the log status of all peers and schedule the next round."""
         self._log_status_rounds += 1
-        self._SyncObj__raftElectionDeadline = now + random.uniform(*prevote_retry_s(self._log_status_rounds))
-        for node in self._SyncObj__otherNodes:
-            self.transport.send(node, {"type": "ask_memory"})
+        self._library.election_deadline = now + random.uniform(*prevote_retry_s(self._log_status_rounds))
+        for node in self._library.other_voters:
+            self._library.transport.send(node, {"type": "ask_memory"})
         unreported = self._peer_log_statuses.unreported(self._other_voters())
         if self._log_status_rounds % WAIT_LOG_INTERVAL_ROUNDS == 0:
             _log.warning(
@@ -135,19 +124,21 @@ class RejoinMixin:
             )
         self._evaluate_log_statuses()
 
-    def _send_log_status(self, node: Peer) -> None:
-        self.transport.send(
+    def send_log_status(self, node: Peer) -> None:
+        """Tell a peer this member's term, the end of its log, and whether it is rejoining."""
+        self._library.transport.send(
             node,
             {
                 "type": "memory",
-                "term": self._SyncObj__raftCurrentTerm,
+                "term": self._library.term,
                 "last_log_index": self._journal.last_index,
-                "whole": not self.rejoining,
+                "whole": not self.is_active,
             },
         )
 
-    def _on_log_status(self, node: Peer, message: Message) -> None:
-        if self.rejoining:
+    def on_log_status(self, node: Peer, message: Message) -> None:
+        """Take a peer's response to `request_log_statuses`."""
+        if self.is_active:
             self._peer_log_statuses.record(
                 node.id, LogStatus(message["term"], message["last_log_index"], message["whole"])
             )
@@ -165,15 +156,15 @@ class RejoinMixin:
             self._finish_rejoin()
             # First start: the first member campaigns first, because a cluster starts that member's group first.
             rank = election_rank(self._settings.node_id, "", others)
-            self._SyncObj__raftElectionDeadline = self.clock() + rank * self._settings.election_stagger_s
+            self._library.election_deadline = clock() + rank * self._settings.election_stagger_s
 
     def _forfeit_votes_up_to(self, term: int) -> None:
         """Store a vote for this node in `term`, because it may already have voted in any term up to that one."""
-        self._SyncObj__setCurrentTerm(max(term, self._SyncObj__raftCurrentTerm), self._settings.node_id)
+        self._library.store_term(max(term, self._library.term), self._settings.node_id)
 
-    def _finish_rejoin_if_caught_up(self, message: Message) -> None:
+    def finish_if_caught_up(self, message: Message) -> None:
         """Finish rejoining if this member has caught up with a leader that has committed in its own term."""
-        committed = self._SyncObj__raftCommitIndex
+        committed = self._library.commit_index
         if committed >= message["commit_index"] and term_at(self._journal, committed) == message["term"]:
             self._forfeit_votes_up_to(message["term"])
             self._finish_rejoin()
@@ -182,6 +173,6 @@ class RejoinMixin:
         self._journal.sync()  # must be durable before the marker is removed
         (self._settings.data_dir / REJOINING_FILE).unlink(missing_ok=True)
         sync_directory(self._settings.data_dir)
-        self.rejoining = False
-        for node in self._SyncObj__otherNodes:
-            self._send_log_status(node)
+        self.is_active = False
+        for node in self._library.other_voters:
+            self.send_log_status(node)

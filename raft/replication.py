@@ -31,6 +31,15 @@ class Log(Protocol):
 TERM_STEP_MAX: Final = 2**32
 """Maximum lead of a peer's term, so that terms cannot be exhausted. Real elections would need decades to reach it."""
 
+PREVOTE_RETRY_S: Final = (0.04, 0.08)
+"""Range of the random delay before a failed pre-vote is retried. A pre-vote does not disrupt other members."""
+PREVOTE_FAST_ROUNDS: Final = 3
+PREVOTE_DOUBLINGS_MAX: Final = 3
+"""How often the retry delay doubles after the fast rounds have failed, up to a delay of 0.64 s.
+
+Responses take a round trip, which between distant hosts is longer than the fast rounds wait.
+"""
+
 
 class RepairedAppend(msgspec.Struct, frozen=True):
     """An append message to pass to PySyncObj. `keep_suffix` means that the log must not be truncated after it."""
@@ -133,6 +142,12 @@ def election_rank(self_id: str, leader: str, connected: set[str]) -> int:
     """Return how many of the surviving members campaign before this node after the leader fails."""
     survivors = sorted((connected | {self_id}) - {leader})
     return survivors.index(self_id)
+
+
+def prevote_retry_s(rounds: int) -> tuple[float, float]:
+    """Return the range of the delay, in seconds, before the next pre-vote after `rounds` without a leader."""
+    longer = 2 ** min(max(0, rounds - PREVOTE_FAST_ROUNDS), PREVOTE_DOUBLINGS_MAX)
+    return PREVOTE_RETRY_S[0] * longer, PREVOTE_RETRY_S[1] * longer
 
 
 class PreVotes:

@@ -2,35 +2,55 @@
 
 from __future__ import annotations
 
-from flashblocks.raft.elections import ConsensusListener
-from flashblocks.raft.journal import Journal, JournalDamaged, NewerFormat
+from collections.abc import Callable
+
+from flashblocks.raft.journal import SNAPSHOT_FILE, Journal, JournalDamaged, NewerFormat
 from flashblocks.raft.membership import Membership, MembershipOverlay
 from flashblocks.raft.replication import term_at
 from flashblocks.raft.settings import RaftSettings
 from flashblocks.raft.snapshots import Snapshot, SnapshotHeader, SnapshotStore, first_index_to_keep
+from flashblocks.raft.syncobj import Library, clock
+from flashblocks.replicated_state.commands import StateChange
 from flashblocks.replicated_state.state import NewerSnapshot
 from flashblocks.replicated_state.state_machine import SnapshotError, StateMachine
 
 
-class RestoreMixin:
-    """The part of `Consensus` that restores log, state and membership from a snapshot. Runs on the Raft thread."""
+class Restorer:
+    """Owns a member's snapshots, and restores its log, state and membership from them. Runs on the Raft thread."""
 
-    state_machine: StateMachine
-    membership: Membership
-    _settings: RaftSettings
-    _journal: Journal
-    _listener: ConsensusListener
-    _snapshots: SnapshotStore
-    _replayed_to: int
-    _SyncObj__raftLastApplied: int
-    _SyncObj__raftCommitIndex: int
-    _SyncObj__raftCurrentTerm: int
+    def __init__(
+        self,
+        settings: RaftSettings,
+        journal: Journal,
+        library: Library,
+        membership: Membership,
+        state_machine: StateMachine,
+        on_change_applied: Callable[[StateChange, bool], None],
+        on_members_changed: Callable[[], None],
+    ) -> None:
+        self._settings = settings
+        self._journal = journal
+        self._library = library
+        self._membership = membership
+        self._state_machine = state_machine
+        self._on_change_applied = on_change_applied
+        self._on_members_changed = on_members_changed
+        self.replayed_to = journal.last_index
+        """Entries up to this index were committed before this member applies them, so their changes are old news."""
+        self.snapshots = SnapshotStore(
+            settings.data_dir / SNAPSHOT_FILE,
+            get_state=lambda: state_machine.state,
+            first_index_to_keep=self._first_index_to_keep,
+            overlay=membership.overlay,
+            backlog_bytes=library.transport.backlog_bytes,
+            on_no_chunk=library.skip_member,
+            clock=clock,
+        )
+        library.use_snapshots(self.snapshots)
 
-    def _apply_membership(self) -> None:
-        raise NotImplementedError
-
-    def _restore_from_disk(self) -> None:
-        snapshot = self._snapshots.load()
+    def restore_from_disk(self) -> None:
+        """Restore this member's own snapshot, if it has one. Raises JournalDamaged if the journal does not fit it."""
+        snapshot = self.snapshots.load()
         if snapshot is None:
             if self._journal[0][1] != 1:
                 raise JournalDamaged(f"the journal begins at entry {self._journal[0][1]} and there is no snapshot")
@@ -43,42 +63,42 @@ class RestoreMixin:
         if term_at(self._journal, index) != term:
             self._replace_log(snapshot.header)
         self._restore_members(snapshot.header.members, index)
-        self._SyncObj__raftCurrentTerm = max(self._SyncObj__raftCurrentTerm, term)
+        self._library.term = max(self._library.term, term)
 
     def _restore_members(self, snapshot_overlay: MembershipOverlay, index: int) -> None:
-        if self.membership.restore(snapshot_overlay, index, self._journal):
-            self._apply_membership()
+        if self._membership.restore(snapshot_overlay, index, self._journal):
+            self._on_members_changed()
 
     def _install_snapshot(self, snapshot: Snapshot) -> None:
         try:
-            restored = self.state_machine.restore(snapshot.state_bytes)
+            restored = self._state_machine.restore(snapshot.state_bytes)
         except NewerSnapshot as error:
             raise NewerFormat(str(error)) from error
         except SnapshotError as error:
             raise JournalDamaged(str(error)) from error
         index = snapshot.header.last[1]
-        self._SyncObj__raftLastApplied = index
-        self._SyncObj__raftCommitIndex = max(index, self._SyncObj__raftCommitIndex)
-        self._replayed_to = max(index, self._replayed_to)
-        self._listener.on_change_applied(restored, True)
+        self._library.last_applied = index
+        self._library.commit_index = max(index, self._library.commit_index)
+        self.replayed_to = max(index, self.replayed_to)
+        self._on_change_applied(restored, True)
 
     def _replace_log(self, header: SnapshotHeader) -> None:
         self._journal.clear()
         self._journal.add(*header.previous)
         self._journal.add(*header.last)
-        self._SyncObj__raftCommitIndex = self._replayed_to = header.last[1]
+        self._library.commit_index = self.replayed_to = header.last[1]
 
     def _first_index_to_keep(self) -> int:
-        applied = self._SyncObj__raftLastApplied - 1
+        applied = self._library.last_applied - 1
         return first_index_to_keep(
             self._journal, applied, self._settings.trailing_entries, self._settings.trailing_bytes_max
         )
 
-    def _SyncObj__loadDumpFile(self, clearJournal: bool) -> None:
+    def restore_received(self) -> None:
         """Install the snapshot that a leader has just sent."""
-        snapshot = self._snapshots.load()
-        assert snapshot is not None and clearJournal
-        applied = self._SyncObj__raftLastApplied
+        snapshot = self.snapshots.load()
+        assert snapshot is not None
+        applied = self._library.last_applied
         if snapshot.header.last[1] <= applied:
             # The snapshot is older than the applied state. PySyncObj next reports the log's end as matching, so keep
             # only the entries known to match.

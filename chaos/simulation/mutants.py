@@ -42,7 +42,7 @@ from flashblocks.execution.chain.chain import Chain
 from flashblocks.execution.chain.flashblock_executor import FlashblockExecutor
 from flashblocks.execution.chain.historical_states import HistoricalStates
 from flashblocks.execution.errors import MissingState
-from flashblocks.raft import syncobj
+from flashblocks.raft import consensus, syncobj
 from flashblocks.raft.journal import Journal
 from flashblocks.raft.node import RaftNode
 from flashblocks.raft.settings import RaftSettings, library_options
@@ -102,7 +102,9 @@ def _unfence(conductor: Conductor) -> None:
     raft.propose = forward_to_leader
 
 
-_Unfenced = ClusterParts(overrides=((syncobj, "StateMachine", _UnfencedStateMachine),), patches={"conductor": _unfence})
+_Unfenced = ClusterParts(
+    overrides=((consensus, "StateMachine", _UnfencedStateMachine),), patches={"conductor": _unfence}
+)
 
 
 # Publish before commit
@@ -215,7 +217,7 @@ def _apply_as_uncommitted(executor: FlashblockExecutor, flashblock: Flashblock, 
 
 _RestartsOpenBlock = ClusterParts(
     overrides=(
-        (syncobj, "StateMachine", _OverwritingStateMachine),
+        (consensus, "StateMachine", _OverwritingStateMachine),
         (FlashblockSource, "start", _start_at_index_zero),
         (FlashblockExecutor, "apply_steps", _apply_as_uncommitted),
     ),
@@ -259,7 +261,7 @@ def _seal_unchecked(conductor: Conductor) -> None:
 
 
 _UncheckedSeal = ClusterParts(
-    overrides=((syncobj, "StateMachine", _UncheckedSealStateMachine),),
+    overrides=((consensus, "StateMachine", _UncheckedSealStateMachine),),
     patches={"rollup-boost": _return_fallback_payload, "conductor": _seal_unchecked},
 )
 

@@ -15,11 +15,11 @@ from flashblocks.chaos.simulation import raft_links
 from flashblocks.chaos.simulation.kernel import NULL_LOGGER, Override, Process, VirtualClock, running_process
 from flashblocks.chaos.simulation.network import Network
 from flashblocks.chaos.simulation.raft_links import SimulatedTransport, find_listener
-from flashblocks.raft import elections, journal, rejections, rejoin, snapshots, syncobj
+from flashblocks.raft import consensus, elections, journal, rejections, rejoin, snapshots, syncobj
+from flashblocks.raft.consensus import Consensus
 from flashblocks.raft.journal import Journal
 from flashblocks.raft.node import RaftNode
 from flashblocks.raft.settings import RaftSettings
-from flashblocks.raft.syncobj import Consensus
 from flashblocks.raft.transport import Message
 
 SMALL_LOG: Final = {
@@ -37,14 +37,14 @@ SNAPSHOT_WRITE_S: Final = 0.005
 
 def raft_overrides(clock: VirtualClock) -> list[Override]:
     """Return what gives `raft/` and PySyncObj the virtual clock, its random numbers and no thread of their own."""
-    library = syncobj.library  # type: ignore[attr-defined]
+    library = syncobj.pysyncobj_module  # type: ignore[attr-defined]
     return [
         *raft_links.OVERRIDES,
         (syncobj, "monotonic", clock.time),
         (library, "monotonicTime", clock.time),
         (journal, "time", SimpleNamespace(monotonic=clock.time)),
-        *((module, "random", clock.random) for module in (library, syncobj, elections, rejoin)),
-        *((module, "_log", NULL_LOGGER) for module in (syncobj, rejoin, rejections, snapshots)),
+        *((module, "random", clock.random) for module in (library, elections, rejoin)),
+        *((module, "_log", NULL_LOGGER) for module in (consensus, rejoin, rejections, snapshots)),
         (library, "createPoller", lambda kind: _Poller(running_process())),
         (syncobj, "Waker", lambda poller: poller),
         (snapshots, "threading", SimpleNamespace(Thread=_SnapshotThread)),
@@ -72,12 +72,12 @@ class SimulatedRaftNode(RaftNode):
         self.on_journal_opened(opened)
         return opened
 
-    def _start_thread(self, consensus: Consensus) -> Any:
-        poller: _Poller = consensus._poller
+    def _start_thread(self, member: Consensus) -> Any:
+        poller: Any = member.library.poller
 
         def run_once() -> bool:
             self._requests.appendleft(lambda _: poller.poll(0.0))  # the previous tick's wait ends with these reads
-            return self._run_once(consensus)
+            return self._run_once(member)
 
         poller.start(run_once)
         return SimpleNamespace(join=poller.join)

@@ -13,10 +13,11 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from flashblocks.raft import syncobj
+from flashblocks.raft.consensus import Consensus
 from flashblocks.raft.journal import Journal, quarantine_journal
 from flashblocks.raft.membership import MemberChange, MemberChangeRejected
 from flashblocks.raft.settings import RaftSettings
-from flashblocks.raft.syncobj import LEADER, Consensus
+from flashblocks.raft.syncobj import LEADER
 from flashblocks.raft.transport import _decode_message, _encode
 from flashblocks.replicated_state.state_machine import Accepted, Claim, EpochClaimed, Seal, encode_command
 from tests.raft.member import next_append
@@ -184,10 +185,10 @@ class CheckedConsensus(Consensus):
         self._world = world
         super().__init__(*arguments)
 
-    def _SyncObj__doApplyCommand(self, entry: bytes):
-        index = self._SyncObj__raftLastApplied + 1
+    def apply_entry(self, entry: bytes):
+        index = self.library.last_applied + 1
         assert self._world.applied.setdefault(index, entry) == entry, f"two entries at position {index}"
-        return super()._SyncObj__doApplyCommand(entry)
+        return super().apply_entry(entry)
 
 
 class NoPoller:
@@ -224,7 +225,7 @@ class SimulatedNode:
     def start(self) -> None:
         journal = Journal(self.settings.data_dir, self.settings.segment_bytes, 1)
         self.consensus = CheckedConsensus(self.world, self.settings, journal, self, SimulatedTransport)
-        self.consensus._poller = NoPoller()
+        self.consensus.library.poller = NoPoller()
 
     def crash(self) -> None:
         consensus = self.consensus
@@ -254,8 +255,8 @@ class SimulatedNode:
         self.transport.receive()
         self.consensus.tick()
         self.members = len(self.consensus.membership.voters)
-        if self.consensus._snapshots._writer is not None:
-            self.consensus._snapshots._writer.join()
+        if self.consensus._restorer.snapshots._writer is not None:
+            self.consensus._restorer.snapshots._writer.join()
         if self.consensus.role() == LEADER and self.world.proposes and self.world.random.random() < 0.3:
             self.propose()
 
@@ -396,7 +397,9 @@ def has_converged(world: World) -> bool:
     consensuses = [node.consensus for node in world.nodes.values()]
     if any(consensus is not None and len(consensus.membership.voters) < len(NAMES) for consensus in consensuses):
         return False
-    if any(consensus is None or not consensus.is_caught_up() or consensus.rejoining for consensus in consensuses):
+    if any(
+        consensus is None or not consensus.is_caught_up() or consensus.rejoin.is_active for consensus in consensuses
+    ):
         return False
     return len({consensus.stats()["last_applied"] for consensus in consensuses}) == 1
 
@@ -407,7 +410,7 @@ def create_world(directory: Path, seed: int, monkeypatch) -> Iterator[World]:
     world = World(directory, seed)
     monkeypatch.setattr(SimulatedTransport, "world", world, raising=False)
     monkeypatch.setattr(syncobj, "monotonic", lambda: world.now)
-    monkeypatch.setattr(syncobj.library, "monotonicTime", lambda: world.now)
+    monkeypatch.setattr(syncobj.pysyncobj_module, "monotonicTime", lambda: world.now)
     monkeypatch.setattr("tests.raft.member.os.urandom", world.random.randbytes)
     monkeypatch.setattr(os, "fsync", world.sync)
     monkeypatch.setattr(os, "fdatasync", world.sync)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from flashblocks.raft.elections import prevote_retry_s
+from flashblocks.raft.replication import prevote_retry_s
 
 
 @pytest.mark.parametrize(

@@ -116,4 +116,4 @@ def test_wiped_member_does_not_lead_alone_when_its_partly_refilled_log_has_no_ot
         wiped.consensus._journal.add(encode_change(MemberChange(node.name, address_of(node.name), False)), index, 1)
     assert wiped.consensus.membership.voters == {wiped.name}
     run(world, 1.0, with_faults=False)
-    assert wiped.consensus.rejoining
+    assert wiped.consensus.rejoin.is_active

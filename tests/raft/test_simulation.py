@@ -15,10 +15,12 @@ from collections import Counter
 
 import pytest
 
-from flashblocks.raft import rejoin, syncobj
+from flashblocks.raft import consensus as consensus_module
+from flashblocks.raft import rejoin
+from flashblocks.raft.consensus import REPORT_INTERVAL_S
 from flashblocks.raft.journal import Journal, JournalDamaged
 from flashblocks.raft.replication import RepairedAppend
-from flashblocks.raft.syncobj import LEADER, REPORT_INTERVAL_S
+from flashblocks.raft.syncobj import LEADER
 from flashblocks.replicated_state.state_machine import Accepted, Claim, encode_command
 from tests.raft.member import next_append
 from tests.raft.simulated_members import (
@@ -84,7 +86,7 @@ def test_leader_sleeps_until_a_heartbeat_or_a_response_is_overdue(tmp_path, monk
     with create_world(tmp_path, 0, monkeypatch) as world:
         world.proposes = False
         consensus = wait_for_claimed_leader(world).consensus
-        responded_at = consensus._SyncObj__lastResponseTime
+        responded_at = consensus.library.responded_at
         now = consensus._appended_at
         responded_at.update(dict.fromkeys(responded_at, now))
         waits_s = [consensus._leader_wait_s(now + after_s) for after_s in (0.0, 0.04, 0.06, 0.29, 0.31)]
@@ -200,12 +202,12 @@ def test_wiped_member_does_not_elect_leader_missing_committed_entries(at_once, t
         wiped.start()
         run(world, 5.0, with_faults=False)
         assert not any(is_ready_leader(node) for node in (wiped, *behind))
-        assert wiped.consensus.rejoining
+        assert wiped.consensus.rejoin.is_active
         hung.paused = False
         if at_once:  # the two may never have voted, in which case they need the other intact node
             leader.start()
-        run(world, CALM_S, False, until=lambda: not wiped.consensus.rejoining)
-        assert not wiped.consensus.rejoining
+        run(world, CALM_S, False, until=lambda: not wiped.consensus.rejoin.is_active)
+        assert not wiped.consensus.rejoin.is_active
         if not at_once:
             leader.start()
         run(world, CALM_S, False, until=lambda: has_converged(world))
@@ -245,7 +247,7 @@ def test_first_start_needs_all_members_then_only_a_majority(tmp_path, monkeypatc
         last = world.nodes[NAMES[-1]]
         last.crash()
         run(world, 5.0, with_faults=False)
-        assert all(node.consensus.rejoining for node in world.nodes.values() if node is not last)
+        assert all(node.consensus.rejoin.is_active for node in world.nodes.values() if node is not last)
         last.start()
         wait_for_claimed_leader(world)
         run(world, CALM_S, False, until=lambda: has_converged(world))
@@ -300,18 +302,18 @@ def forget_votes(context) -> None:
 
 def trust_snapshot_chunks(context) -> None:
     """Mutant: any append message may advance the commit index over any log, as in unmodified PySyncObj 0.3.17."""
-    context.setattr(syncobj, "repair_append", lambda message, log: RepairedAppend(message, keep_suffix=False))
+    context.setattr(consensus_module, "repair_append", lambda message, log: RepairedAppend(message, keep_suffix=False))
 
 
 def vote_after_losing_journal(context) -> None:
     """Mutant: a node that lost its journal votes immediately, as if it had never acknowledged anything."""
-    context.setattr(rejoin, "needs_rejoin", lambda directory, journal: False)
+    context.setattr(consensus_module, "needs_rejoin", lambda directory, journal: False)
     context.setattr(Journal, "has_stored_vote", True)
 
 
 def vote_with_an_empty_disk(context) -> None:
     """Mutant: only a quarantined journal triggers a rejoin; an empty disk is treated as a new member's."""
-    context.setattr(rejoin, "needs_rejoin", lambda directory, journal: (directory / "rejoining").exists())
+    context.setattr(consensus_module, "needs_rejoin", lambda directory, journal: (directory / "rejoining").exists())
     context.setattr(Journal, "has_stored_vote", True)
 
 
@@ -332,7 +334,7 @@ def bootstrap_with_a_majority(context) -> None:
 
 def ignore_non_members(context) -> None:
     """Mutant: a node that missed a membership change ignores unknown nodes, so elections can get stuck."""
-    context.setattr(syncobj, "NON_MEMBER_MESSAGE_TYPES", ())
+    context.setattr(consensus_module, "NON_MEMBER_MESSAGE_TYPES", ())
 
 
 def never_sync(context) -> None:
@@ -400,7 +402,7 @@ def test_member_gets_one_message_per_heartbeat_while_no_snapshot_chunk_is_ready(
             return 1 << 30
 
         with monkeypatch.context() as patched:
-            patched.setattr(leader.consensus._snapshots, "_backlog_bytes", full_link)
+            patched.setattr(leader.consensus._restorer.snapshots, "_backlog_bytes", full_link)
             behind.start()
             run(world, 1.0, with_faults=False)
         assert asked_at and leader.consensus.role() == LEADER
