@@ -16,7 +16,6 @@ from flashblocks.actors.links.jsonrpc.payload_backfill import PayloadBackfill
 from flashblocks.conductor.catch_up import rewind_candidates
 from flashblocks.conductor.events import OpNodeStatus
 from flashblocks.conductor.external_build import from_payload
-from flashblocks.op_node.rewinds import RESEND_AFTER_S, TIMEOUT_S_MIN
 from flashblocks.replicated_state.state import ReplicatedState
 from flashblocks.tracing.logs import Logger
 from flashblocks.wire.assembly import attributes_from_flashblock
@@ -27,6 +26,9 @@ from flashblocks.wire.hexadecimal import WireError, quantity, to_bytes, to_int
 BACKFILL_BATCH_BLOCKS: Final = 256
 STALL_S_MAX: Final = 15.0
 """How long to wait for the op-node's head to move once it has the blocks that it needs."""
+TIMEOUT_S_MIN: Final = 0.5
+"""An error that took this long may be a timeout, which rollup-boost reports as an error response."""
+SLOW_REWIND_S_MAX: Final = 20.0
 POLL_S: Final = 0.1
 CALL_ERRORS: Final = (EngineRejected, EngineNoResponse, RpcRejected, RpcNoResponse, WireError)
 ZERO_HASH: Final = bytes(32)  # leaves the safe and finalized heads unspecified
@@ -199,9 +201,9 @@ class OpNodeRepair:
         return to_int(await self._execution.call("eth_blockNumber"))
 
     async def _wait_for_execution_rewind(self, number: int) -> bool:
-        """Return whether the execution client's head gets down to `number` within RESEND_AFTER_S."""
+        """Return whether the execution client's head gets down to `number` within SLOW_REWIND_S_MAX."""
         loop = asyncio.get_running_loop()
-        deadline = loop.time() + RESEND_AFTER_S
+        deadline = loop.time() + SLOW_REWIND_S_MAX
         while loop.time() < deadline:
             with contextlib.suppress(RpcRejected, RpcNoResponse, WireError):  # it may be too busy to respond
                 if await self._execution_head_number() <= number:

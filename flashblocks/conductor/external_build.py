@@ -14,11 +14,10 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from flashblocks.execution.primitives.post_exec import POST_EXEC_TYPE
 from flashblocks.replicated_state.state import OpenBlock, ReplicatedState
 from flashblocks.wire.assembly import assemble, attributes_from_flashblock
 from flashblocks.wire.dialects import OMITTED_HASH, has_hashes
-from flashblocks.wire.engine import Envelope, PayloadAttributes
+from flashblocks.wire.engine import POST_EXEC_PREFIX, Envelope, PayloadAttributes
 from flashblocks.wire.flashblock import (
     Flashblock,
     FlashblockBase,
@@ -63,7 +62,7 @@ def extend(block: PartialBlock | None, flashblock: Flashblock) -> PartialBlock |
 def from_payload(envelope: Envelope) -> PartialBlock:
     """Return a complete block in the form of a streamed one. It has no receipts and no balances."""
     payload = envelope.payload
-    has_refunds = bool(payload.transactions) and payload.transactions[-1][:1] == bytes((POST_EXEC_TYPE,))
+    has_refunds = bool(payload.transactions) and payload.transactions[-1][:1] == POST_EXEC_PREFIX
     base = FlashblockBase(
         envelope.parent_beacon_block_root,
         payload.parent_hash,

@@ -18,6 +18,7 @@ from flashblocks.wire.seal_request import ON_DEMAND_PREFIX
 PAYLOAD_ID_BYTES = 8
 ENVELOPE_VERSION = 1
 DEPOSIT_PREFIX = b"\x7e"
+POST_EXEC_PREFIX = b"\x7d"
 TRANSACTIONS_PER_BLOCK_MAX = 1_048_576
 ENGINE_SYNC_GAP_BLOCKS = 32
 """An engine that lacks more blocks than this is given only the head, and fetches the rest from its peers."""

@@ -9,8 +9,9 @@ from typing import NamedTuple
 
 from flashblocks.execution.errors import InvalidEncoding, InvalidTransaction
 from flashblocks.execution.primitives.rlp import RlpItem, decode_list, encode, minimal_bytes
+from flashblocks.wire.engine import POST_EXEC_PREFIX
 
-POST_EXEC_TYPE = 0x7D
+POST_EXEC_TYPE = POST_EXEC_PREFIX[0]
 POST_EXEC_VERSION = 1
 
 
