@@ -12,6 +12,7 @@ import sys
 import time
 import weakref
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -36,20 +37,29 @@ class LogFile:
     """An append-only log file that is rotated when it reaches `bytes_max`."""
 
     def __init__(self, path: Path, bytes_max: int = LOG_FILE_BYTES_MAX) -> None:
-        path.parent.mkdir(parents=True, exist_ok=True)
         self._path = path
         self._bytes_max = bytes_max
-        self._open()
+        self._size = 0
+        self._descriptor = -1
+        self._finalizer: weakref.finalize[Any, Any] | None = None  # None while the file is not open
+        self._has_failed = False
+        self.write(b"")
 
     def write(self, line: bytes) -> int:
-        """Append a line. If the disk is full, the line is dropped and no error is raised."""
-        if self._size + len(line) > self._bytes_max:
-            self.close()
-            os.replace(self._path, self._path.with_name(self._path.name + ".1"))
-            self._open()
+        """Append a line, or drop it if the file cannot be written. The first such error goes to stderr."""
         try:
+            if self._finalizer is None:
+                self._open()
+            if self._size + len(line) > self._bytes_max:
+                self.close()
+                os.replace(self._path, self._path.with_name(self._path.name + ".1"))
+                self._open()
             written = os.write(self._descriptor, line)
-        except OSError:
+        except OSError as error:
+            if not self._has_failed:
+                self._has_failed = True
+                with suppress(OSError):
+                    print(f"WARNING: cannot write the log {self._path}: {error.strerror}", file=sys.stderr)
             return 0
         self._size += written
         return written
@@ -59,10 +69,14 @@ class LogFile:
 
     def close(self) -> None:
         """Close the file. This also happens when the object is garbage-collected."""
-        self._finalizer()
+        if self._finalizer is not None:
+            self._finalizer()
+            self._finalizer = None
 
     def _open(self) -> None:
-        self._descriptor = os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o644)
+        self._path.parent.mkdir(parents=True, exist_ok=True)
+        flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC | os.O_NONBLOCK
+        self._descriptor = os.open(self._path, flags, 0o644)
         self._size = os.fstat(self._descriptor).st_size
         self._finalizer = weakref.finalize(self, os.close, self._descriptor)
 

@@ -5,8 +5,10 @@ Jaeger's UI can open these files directly, and `flashblocks trace` reads them to
 
 from __future__ import annotations
 
+import logging
 import os
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
 from typing import Any
@@ -24,11 +26,13 @@ FILES_KEPT_MAX = 3
 ATTRIBUTE_CACHE_SIZE = 128  # the spans of one flashblock share nearly all attributes
 NO_ERROR = {"code": StatusCode.UNSET.value, "message": ""}
 
+_log = logging.getLogger("opentelemetry.flashblocks")
+
 
 class FileExporter:
     """Appends one OTLP JSON object per batch to `path`, and rotates the file to `path.1` and so on.
 
-    At most FILES_KEPT_MAX files of FILE_SIZE_BYTES_MAX each are kept. If the disk is full, the batch is dropped.
+    At most FILES_KEPT_MAX files of FILE_SIZE_BYTES_MAX each are kept. A batch that cannot be written is dropped.
     """
 
     def __init__(self, path: Path, size_bytes_max: int = FILE_SIZE_BYTES_MAX, files_max: int = FILES_KEPT_MAX) -> None:
@@ -36,7 +40,8 @@ class FileExporter:
         self.dropped = 0
         self._size_bytes_max = size_bytes_max
         self._files_max = files_max
-        path.parent.mkdir(parents=True, exist_ok=True)
+        with suppress(OSError):  # `export` reports it
+            path.parent.mkdir(parents=True, exist_ok=True)
 
     def export(self, resource: Resource, spans: Sequence[SpanRecord]) -> SpanExportResult:
         """Write one batch."""
@@ -48,7 +53,9 @@ class FileExporter:
                 self._rotate()
             with self.path.open("ab") as file:
                 file.write(line)
-        except OSError:
+        except OSError as error:
+            if not self.dropped:
+                _log.warning("cannot write the traces to %s: %s", self.path, error.strerror)
             self.dropped += len(spans)
             return SpanExportResult.FAILURE
         return SpanExportResult.SUCCESS

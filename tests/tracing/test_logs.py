@@ -157,3 +157,22 @@ def test_long_values_are_truncated_and_invalid_utf8_is_escaped(tmp_path: Path) -
     assert (long["event"], long["number"]) == ("asked", 7)
     assert str(long["method"]).startswith("mmm")
     assert broken["value"] == "\\udcff"
+
+
+def test_unwritable_log_is_reported_once_and_resumes(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    (tmp_path / "logs").touch()
+    file = LogFile(tmp_path / "logs" / "log")
+    assert file.write(b"lost\n") == 0
+    assert capsys.readouterr().err.count("cannot write the log") == 1
+    (tmp_path / "logs").unlink()
+    file.write(b"kept\n")
+    assert (tmp_path / "logs" / "log").read_text() == "kept\n"
+
+
+def test_rotation_survives_a_deleted_file(tmp_path: Path) -> None:
+    file = LogFile(tmp_path / "log", bytes_max=10)
+    file.write(b"deleted\n")
+    (tmp_path / "log").unlink()
+    file.write(b"lost\n")
+    file.write(b"kept\n")
+    assert (tmp_path / "log").read_text() == "kept\n"

@@ -131,3 +131,14 @@ def test_unreachable_collector_only_loses_spans(tmp_path):
         ending.join(THREAD_EXIT_S_MAX)
         assert not ending.is_alive()
     assert read_files(tmp_path), "the file does not wait for the collector"
+
+
+def test_unwritable_traces_are_dropped_with_a_warning(tmp_path, caplog):
+    caplog.set_level("WARNING", "opentelemetry")
+    (tmp_path / "traces").touch()
+    exporter = FileExporter(tmp_path / "traces" / "spans.jsonl")
+    tracer = Tracer("builder", "sequencer-0", exporter)
+    tracer.record_span(TraceContext(1, 2), "span", 1.0, 2.0, {})
+    tracer.close()
+    assert exporter.dropped == 1
+    assert "cannot write the traces" in caplog.text
