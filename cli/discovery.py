@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import os
+import time
 from pathlib import Path
 
 from flashblocks.actors.cluster.endpoints import Endpoints, decode_endpoints, read_endpoints
@@ -17,6 +18,8 @@ from flashblocks.wire.keys import Secret
 DEFAULT_NAME = "default"
 NAME_BYTES_MAX = 255
 CONTROLLER_S_MAX = 2.0
+RESTORE_S_MAX = 10.0
+RESTORE_POLL_S = 0.1
 
 
 def add_name_option(parser: argparse.ArgumentParser) -> None:
@@ -57,6 +60,7 @@ def find_cluster(name: str | None) -> RunDirectory:
         if name not in running and running:
             raise CommandError(f"several clusters are running; choose one with --name: {', '.join(running)}")
     if name in running:
+        _wait_for_deleted_files(running[name])
         return running[name]
     others = f"; running: {', '.join(running)}" if running else ""
     hint = (
@@ -66,6 +70,25 @@ def find_cluster(name: str | None) -> RunDirectory:
     )
     text = f"no cluster named {name!r} is running{others}; start one with: flashblocks up --name {name}{hint}"
     raise CommandError(text)
+
+
+def _wait_for_deleted_files(run: RunDirectory) -> None:
+    """Give the supervisor time to restore the files that a cleaner of the temporary directory has deleted."""
+    deadline = time.monotonic() + RESTORE_S_MAX
+    while not (run.state.exists() and run.endpoints.exists()) and run.processes() and not _is_starting(run):
+        if time.monotonic() > deadline:
+            raise CommandError(
+                f"the cluster {run.name!r} is running, but its files in {run.path} were deleted; "
+                f"stop it with: flashblocks down --name {run.name}"
+            )
+        time.sleep(RESTORE_POLL_S)
+
+
+def _is_starting(run: RunDirectory) -> bool:
+    try:
+        return b'"event":"ready"' not in run.progress.read_bytes()
+    except OSError:
+        return False
 
 
 def load_endpoints(run: RunDirectory) -> Endpoints:

@@ -13,6 +13,7 @@ import msgspec
 
 from flashblocks.actors.cluster.endpoints import Endpoints
 from flashblocks.actors.component.host_health import with_host_problems
+from flashblocks.cli.cluster_warnings import describe_warnings
 from flashblocks.cli.discovery import add_name_option, find_cluster, load_endpoints
 from flashblocks.cli.output import print_json, print_line, print_notice
 
@@ -76,6 +77,8 @@ def run(options: argparse.Namespace) -> int:
         for line in (*describe_switches(snapshot), *describe_unfinished(unfinished)):
             print_line(line)
     for line in halt or describe_unused_builder(snapshot):
+        print_notice(line)
+    for line in describe_warnings(directory, endpoints):
         print_notice(line)
     for host in endpoints.hosts:
         if not host.alive:

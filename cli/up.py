@@ -20,6 +20,7 @@ from flashblocks.actors.cluster.endpoints import Endpoints, Process, read_endpoi
 from flashblocks.actors.cluster.jaeger import JAEGER, JaegerError, find_jaeger
 from flashblocks.actors.cluster.plan import GENESIS_FILE, ClusterOptions, OptionsError, parse_block_time
 from flashblocks.actors.cluster.ports import INSTANCE_STEP, RPC_PORT, NoFreePorts
+from flashblocks.actors.cluster.progress import WARNING_EVENT
 from flashblocks.actors.cluster.run_directory import AlreadyRunning
 from flashblocks.actors.cluster.storage.data_directory import ChainMismatch, CustomGenesis, read_custom_genesis
 from flashblocks.actors.cluster.storage.own_files import own_paths
@@ -34,6 +35,7 @@ from flashblocks.actors.hosts import start as multi_host
 from flashblocks.actors.hosts.start import MissingRayToken, MultiHostClusterHandle
 from flashblocks.actors.local.start import LocalClusterHandle, start
 from flashblocks.cli import access_options, fork_options
+from flashblocks.cli.cluster_warnings import describe_warnings
 from flashblocks.cli.first_flashblock import StartFailed, read_launched, wait_for_first_flashblock
 from flashblocks.cli.init_process import limit_shutdown_time
 from flashblocks.cli.output import (
@@ -539,6 +541,7 @@ async def _run_cluster(
         for line in (*format_hosts(endpoints), "", *fork_options.format_fork_summary(endpoints), *summary, ""):
             print_line(line)
     remarks += describe_unfinished(find_unfinished(cluster.directory, endpoints))
+    remarks += describe_warnings(cluster.directory, endpoints)
     for line in remarks:
         print_notice(line)
     if resumed and first_at is not None and not options.skip_gap:
@@ -649,6 +652,8 @@ async def _show_until_exit(
         async for event in progress_events(cluster):
             if event["event"] == "failed":
                 failures.append(event["error"])
+            elif event["event"] == WARNING_EVENT:
+                print_notice(f"WARNING: {event['text']}")
 
     failures: list[str] = []
     polling = asyncio.create_task(poll_snapshots())

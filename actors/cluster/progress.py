@@ -12,6 +12,7 @@ from typing import Any, BinaryIO
 import orjson
 
 READ_BYTES = 1 << 16
+WARNING_EVENT = "warning"
 
 
 class ProgressWriter:

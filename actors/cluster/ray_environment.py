@@ -16,6 +16,7 @@ TOKEN_FILE = "ray-token"  # in the run directory of a single-machine cluster
 DASHBOARD_MODULES = ("aiohttp_cors", "grpc", "opencensus", "opentelemetry.exporter.prometheus", "pydantic")
 DASHBOARD_VARIABLES = ("RAY_task_events_report_interval_ms", "RAY_enable_metrics_collection", "RAY_event_stats")
 HEAD_ABSENT_S_MAX = 7 * 24 * 3600
+HEALTH_CHECK_FAILURES_MAX = 2**31 - 1
 OBJECT_STORE_BYTES = 80 * 1024 * 1024  # Ray's minimum; no application data goes through the object store
 TOKEN_PATH_DEFAULT = "~/.ray/auth_token"  # Ray's default
 GCS = "gcs_server"
@@ -93,6 +94,8 @@ def local_ray_environment(workers: int, token_path: Path, *, dashboard: bool = F
         "RAY_AUTH_TOKEN_PATH": str(token_path),
         "RAY_worker_maximum_startup_concurrency": str(workers),
         "RAY_enable_worker_prestart": "1",
+        # No other node could take over, so a raylet that stalls is never declared dead. Its exit is noticed anyway.
+        "RAY_health_check_failure_threshold": str(HEALTH_CHECK_FAILURES_MAX),
         "RAY_gcs_server_port_wait_time_s": "90",  # tolerate a busy machine
         # The raylet exits if the runtime-environment agent, which starts on demand, takes longer than this.
         "RAY_agent_register_timeout_ms": "600000",

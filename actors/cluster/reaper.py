@@ -23,6 +23,7 @@ PR_SET_PDEATHSIG = 1
 PR_SET_CHILD_SUBREAPER = 36
 KILL_ROUNDS_MAX = 100
 KILL_PAUSE_S = 0.05
+SUPERVISOR_MODULE = "flashblocks.actors.local.supervisor"
 
 libc = ctypes.CDLL(None, use_errno=True)
 
@@ -140,6 +141,31 @@ def marked_processes(marker: str) -> list[int]:
     return [pid for pid in found if pid != os.getpid()]
 
 
+def reapers_and_supervisors() -> dict[int, tuple[list[str], list[str]]]:
+    """Return the arguments and the environment of the other processes that have the supervisor's command, by pid.
+
+    Those of other users, and those that see other file systems, as in a container, are left out.
+    """
+    found = {}
+    for pid in set(_all_pids()) - {os.getpid()}:
+        try:
+            arguments = _read_strings(f"/proc/{pid}/cmdline")
+            if (
+                SUPERVISOR_MODULE in arguments
+                and os.stat(f"/proc/{pid}").st_uid == os.geteuid()
+                and os.path.samefile(f"/proc/{pid}/ns/mnt", "/proc/self/ns/mnt")
+            ):
+                found[pid] = arguments, _read_strings(f"/proc/{pid}/environ")
+        except OSError:
+            continue
+    return found
+
+
+def _read_strings(path: str) -> list[str]:
+    with open(path, "rb") as file:
+        return os.fsdecode(file.read()).split("\0")
+
+
 def kill_marked_processes(marker: str) -> int:
     """SIGKILL all processes with *marker* and return their number. Used when a cluster's reaper has died."""
     ended: set[int] = set()
@@ -176,7 +202,8 @@ def remove_path(path: str) -> None:
 
 
 def _all_pids() -> list[int]:
-    return [int(name) for name in os.listdir("/proc") if name.isdigit()]
+    names = os.listdir("/proc") if os.path.isdir("/proc") else []  # commands on macOS look for clusters too
+    return [int(name) for name in names if name.isdigit()]
 
 
 def _kill(pid: int) -> None:

@@ -2,7 +2,7 @@
 
 ``/tmp/flashblocks-<uid>/<name>/`` (mode 0700) exists while the cluster runs. The supervisor and its reaper hold an
 flock on its ``lock`` file as long as either is alive. A directory whose lock is free was left by a crash or a power
-loss.
+loss, unless a cleaner of ``/tmp`` has deleted the lock: the two processes are then found through ``/proc``.
 """
 
 from __future__ import annotations
@@ -14,11 +14,14 @@ import shutil
 import stat
 import time
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
+from typing import NamedTuple
 
 import msgspec
 
-from flashblocks.actors.cluster.reaper import kill_marked_processes, remove_path
+from flashblocks.actors.cluster.ray_environment import TOKEN_FILE
+from flashblocks.actors.cluster.reaper import kill_marked_processes, reapers_and_supervisors, remove_path
 
 ROOT_VARIABLE = "FLASHBLOCKS_RUN_ROOT"  # for tests, and for machines without /tmp
 MARKER_VARIABLE = "FLASHBLOCKS_RUN"  # set in the environment of every process of a cluster
@@ -45,6 +48,15 @@ class RunState(msgspec.Struct, frozen=True, kw_only=True):
     keeper_urls: tuple[str, ...] = ()  # multi-host only: controller URLs that may serve endpoints.json
 
 
+class ManagingProcess(NamedTuple):
+    """The reaper or the supervisor of a single-machine cluster."""
+
+    pid: int
+    name: str  # the cluster's
+    marker: str
+    is_reaper: bool
+
+
 class AlreadyRunning(Exception):
     """A cluster with this name is already running."""
 
@@ -68,6 +80,7 @@ class RunDirectory:
         self.requests = self.path / "requests"
         self.operation_lock = self.path / "operation"
         self.unfinished = self.path / "unfinished"  # a file for each unfinished operation, with its command line
+        self.warnings = self.path / "warnings"  # the supervisor's, one on each line
         self.ray = self.path / "r"
         self.temporary_data = self.path / "data"
 
@@ -84,17 +97,29 @@ class RunDirectory:
         return state is not None and bool(state.ray_address)
 
     def is_running(self) -> bool:
-        """Return whether the cluster's supervisor or reaper is alive, according to the lock file.
+        """Return whether the cluster's supervisor or reaper is alive.
 
         A multi-host cluster has no local process, so it counts as running until ``flashblocks down``.
         """
         if self.is_multi_host():
             return True
-        return is_locked(self.lock)
+        return is_locked(self.lock) or bool(self.processes())
+
+    def processes(self) -> list[ManagingProcess]:
+        """Return those of the cluster's reaper and supervisor that are alive, other than this process."""
+        return [each for each in _managing_processes() if each.name == self.name]
 
     def remove(self) -> None:
         """Remove the directory, and the run root too if this was the last cluster."""
         remove_path(str(self.path))
+
+
+def _managing_processes() -> Iterator[ManagingProcess]:
+    for pid, (arguments, environment) in reapers_and_supervisors().items():
+        variables = dict(each.partition("=")[::2] for each in environment)
+        token = Path(variables.get("RAY_AUTH_TOKEN_PATH", ""))
+        if token.name == TOKEN_FILE and token.parent.parent == run_root() and MARKER_VARIABLE in variables:
+            yield ManagingProcess(pid, token.parent.name, variables[MARKER_VARIABLE], "--lock" in arguments)
 
 
 def is_locked(path: Path) -> bool:
@@ -146,7 +171,9 @@ def claim_name(name: str) -> NameClaim:
             descriptor = _try_lock(directory.lock)
         except FileNotFoundError:  # the last cluster's reaper is removing the root right now
             continue
-        if descriptor is not None:
+        if descriptor is not None and directory.processes():  # their lock file was deleted
+            os.close(descriptor)
+        elif descriptor is not None:
             if directory.is_multi_host():
                 os.close(descriptor)
                 break
@@ -180,7 +207,7 @@ def clean_after_crash(directory: RunDirectory) -> int:
     Returns:
         The number of processes killed.
     """
-    descriptor = _try_lock(directory.lock) if directory.path.is_dir() and not directory.is_multi_host() else None
+    descriptor = _try_lock(directory.lock) if directory.path.is_dir() and not directory.is_running() else None
     if descriptor is None:
         return 0
     try:
@@ -209,11 +236,10 @@ def _clear_directory(directory: RunDirectory) -> None:
 
 def all_runs() -> Iterator[RunDirectory]:
     """Yield all run directories of this user, including those of crashed clusters, sorted by name."""
-    try:
-        names = sorted(entry.name for entry in run_root().iterdir() if entry.is_dir())
-    except OSError:
-        return
-    for name in names:
+    names = {each.name for each in _managing_processes()}
+    with suppress(OSError):
+        names.update(entry.name for entry in run_root().iterdir() if entry.is_dir())
+    for name in sorted(names):
         yield RunDirectory(name)
 
 

@@ -30,8 +30,17 @@ async def wait_for_exit(pid: int) -> None:
 
 def is_alive(pid: int) -> bool:
     """Return whether the process exists and is not a zombie."""
+    return _read_state(pid) not in (b"Z", b"X")
+
+
+def is_stalled(pid: int) -> bool:
+    """Return whether a process is stopped by a signal or a debugger, or is in an uninterruptible wait."""
+    return _read_state(pid) in (b"T", b"t", b"D")
+
+
+def _read_state(pid: int) -> bytes:
     try:
         with open(f"/proc/{pid}/stat", "rb") as file:
-            return file.read().rpartition(b")")[2].split()[0] not in (b"Z", b"X")
+            return file.read().rpartition(b")")[2].split()[0]
     except OSError:
-        return False
+        return b"X"

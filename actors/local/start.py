@@ -14,12 +14,13 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Collection, Iterator, Sequence
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
 import msgspec
 
 from flashblocks.actors.cluster import reaper
+from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.actors.cluster.jaeger import JAEGER, choose_jaeger_ports
 from flashblocks.actors.cluster.placement import LOOPBACK
 from flashblocks.actors.cluster.plan import ClusterOptions, ComponentPlan, OptionsError, build_plan
@@ -293,7 +294,7 @@ def launch(
     command = [
         *(sys.executable, "-I", "-S", reaper.__file__, "--lock", str(claim.descriptor), "--alive", str(read_end)),
         *(part for path in removed for part in ("--remove", path)),
-        *("--", sys.executable, "-P", "-m", "flashblocks.actors.local.supervisor"),
+        *("--", sys.executable, "-P", "-m", reaper.SUPERVISOR_MODULE),
         *(directory.name, str(claim.descriptor), str(read_end)),
     ]
     with open(directory.supervisor_log, "ab") as log:
@@ -315,34 +316,43 @@ def stop(directory: RunDirectory) -> bool:
 
     The supervisor gets SIGTERM, then SIGKILL, and its reaper kills the rest. If the reaper is dead, this function
     cleans up instead.
+
+    Raises:
+        ClusterError: If a process is left.
     """
-    if not directory.is_running():
-        clean_after_crash(directory)
-        return False
-    state = directory.read_state()
-    marker = f"{MARKER_VARIABLE}={state.marker}" if state is not None else ""
+    was_running = directory.is_running()
+    markers = {each.marker for each in directory.processes()}
+    if (state := directory.read_state()) is not None:
+        markers.add(state.marker)
     for number, timeout_s in ((signal.SIGTERM, STOP_S_MAX), (signal.SIGKILL, KILL_S_MAX)):
         deadline = time.monotonic() + timeout_s
         signalled = False
         while directory.is_running() and time.monotonic() < deadline:
             signalled = signalled or _signal_supervisor(directory, number)
             time.sleep(STOP_POLL_S)
+    left = []
+    for marker in (f"{MARKER_VARIABLE}={each}" for each in markers):
+        reaper.kill_marked_processes(marker)  # the reaper is dead or stalled
+        left += reaper.marked_processes(marker)
     clean_after_crash(directory)
-    deadline = time.monotonic() + KILL_S_MAX
-    while marker and reaper.marked_processes(marker) and time.monotonic() < deadline:
-        time.sleep(STOP_POLL_S)  # the reaper is about to exit
-    return True
+    if left:
+        raise ClusterError(f"{directory.name}: these processes survived SIGKILL: {', '.join(map(str, left))}")
+    return was_running
 
 
 def _signal_supervisor(directory: RunDirectory, number: signal.Signals) -> bool:
-    """Send signal *number* to the supervisor. Return False if its pid is not known yet."""
+    """Send signal *number* to the supervisor. Return False if it has not started yet, or has exited."""
     state = directory.read_state()
-    if state is None or state.supervisor_pid == 0:
+    if state is not None and state.supervisor_pid == 0 and number != signal.SIGKILL:
         return False
+    pids = [each.pid for each in directory.processes() if not each.is_reaper]
     # The pid may have been reused, so signal the process only if it has this run's marker.
-    if state.supervisor_pid in reaper.marked_processes(f"{MARKER_VARIABLE}={state.marker}"):
-        os.kill(state.supervisor_pid, number)
-    return True
+    if state is not None and state.supervisor_pid in reaper.marked_processes(f"{MARKER_VARIABLE}={state.marker}"):
+        pids = [state.supervisor_pid]
+    for pid in pids:
+        with suppress(ProcessLookupError):
+            os.kill(pid, number)
+    return bool(pids)
 
 
 @contextmanager

@@ -18,7 +18,7 @@ import time
 import traceback
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -32,7 +32,7 @@ from flashblocks.actors.cluster.operator_config import OPERATOR_CONFIG_FILE, ope
 from flashblocks.actors.cluster.plan import ComponentPlan, count_needed_for_first_block
 from flashblocks.actors.cluster.preparation import watching_preparations
 from flashblocks.actors.cluster.process_registry import OUT_OF_MEMORY, MemoryKills, ProcessRegistry
-from flashblocks.actors.cluster.progress import ProgressWriter
+from flashblocks.actors.cluster.progress import WARNING_EVENT, ProgressWriter
 from flashblocks.actors.cluster.ray_actor import create_wake_pipe, read_pid_file, start_error_path
 from flashblocks.actors.cluster.ray_environment import GCS, RAY_PROCESSES
 from flashblocks.actors.cluster.reaper import descendants, find_descendants_by_name
@@ -42,10 +42,11 @@ from flashblocks.actors.cluster.size import ClusterSize, describe_resize, instan
 from flashblocks.actors.cluster.storage import data_directory
 from flashblocks.actors.cluster.storage.stored_secrets import LocalSecrets
 from flashblocks.actors.component.host_health import describe_host_problems, with_host_problems
-from flashblocks.actors.component.processes import EXIT_POLL_S, is_alive, wait_for_exit
+from flashblocks.actors.component.processes import EXIT_POLL_S, is_alive, is_stalled, wait_for_exit
 from flashblocks.actors.local.fast_start.preloaded_workers import PreloadedWorkers
 from flashblocks.actors.local.request_server import RequestServer
 from flashblocks.actors.local.rollout import LocalRollout
+from flashblocks.actors.local.run_files import RunFileKeeper
 from flashblocks.actors.local.scaling import resized_spec, store_spec
 from flashblocks.actors.local.start import DETACH_MESSAGE, LaunchSpec
 from flashblocks.wire.durable import write_file
@@ -55,6 +56,10 @@ START_S_MAX = 180.0
 PID_FILE_POLL_S = 0.05
 WRITE_RETRY_S = 1.0
 MEMORY_KILLS_POLL_S = 1.0
+RUN_FILES_POLL_S = 1.0
+STALL_POLL_S = 1.0
+STALL_S_MIN = 5.0
+NO_RESTARTS = "components that crash will no longer be restarted"
 FIRST_BATCH_S_MAX = 2.0
 """How long the remaining components wait for those that the first block needs.
 
@@ -95,6 +100,7 @@ class Supervisor:
         self._actor_watchers: dict[str, asyncio.Task[None]] = {}  # by actor name
         self._resizing = asyncio.Lock()
         self._endpoints_retry: asyncio.TimerHandle | None = None
+        self._warnings: dict[str, str] = {}  # by subject
         self._rollout: LocalRollout | None = None
         self._secrets = LocalSecrets(self._data_dir, lambda: self._spec.plan)
         self._request_server = RequestServer(directory, self._data_dir, self.requests)
@@ -169,6 +175,7 @@ class Supervisor:
             for pid, process in find_descendants_by_name(os.getpid(), RAY_PROCESSES).items():
                 if is_alive(pid):  # skip zombies of an earlier attempt
                     self._start_watcher(self._watch_ray(process, pid))
+                    self._start_watcher(self._report_stalls(process, pid))
             self._start_watcher(self._recreate_killed_actors())
             self._start_watcher(self._poll_memory_kills())
             first = count_needed_for_first_block(plan)
@@ -182,6 +189,8 @@ class Supervisor:
             self._directory, self._cluster, self._preloaded, self._in_ray_thread, self._registry
         )
         await self._request_server.start()
+        self._start_watcher(self._keep_run_files())
+        await asyncio.sleep(0)  # it protects the files before the cluster counts as ready
         self._progress.emit("ready")
 
     async def _create_actors(self, plan: Sequence[ComponentPlan]) -> asyncio.Future[Any]:
@@ -376,9 +385,45 @@ class Supervisor:
             raise RuntimeError(f"Ray's {process} (pid {pid}) exited{reason}")
         self._is_gcs_lost = True
         self._cluster.stop_polling_gcs()
-        self._progress.emit(
-            "ray-lost", process=process, pid=pid, remark="components that crash will no longer be restarted"
-        )
+        self._progress.emit("ray-lost", process=process, pid=pid, remark=NO_RESTARTS)
+        self._warn(process, f"Ray's {process} has exited, so {NO_RESTARTS}; run `down` and `up` when convenient")
+
+    async def _report_stalls(self, process: str, pid: int) -> None:
+        """Warn while a process of Ray is stopped or blocked in the kernel. The chain does not wait for it."""
+        while is_alive(pid):
+            since = time.monotonic()
+            has_warned = False
+            while is_stalled(pid):
+                if not has_warned and time.monotonic() - since >= STALL_S_MIN:
+                    has_warned = True
+                    effect = "the chain goes on, but no component is restarted until it resumes"
+                    self._warn(process, f"Ray's {process} (pid {pid}) is stalled; {effect}")
+                await asyncio.sleep(STALL_POLL_S)
+            if has_warned and is_alive(pid):
+                self._warn(
+                    process, f"Ray's {process} was stalled for {time.monotonic() - since:.0f} s, and has resumed"
+                )
+            await asyncio.sleep(STALL_POLL_S)
+
+    async def _keep_run_files(self) -> None:
+        directory = self._directory
+        text = f"a cleaner or another program deleted files in {directory.path}; the necessary ones were restored"
+        if self._data_dir == directory.temporary_data:
+            text += ", except any of the chain's own, which --data-dir would keep elsewhere"
+        with closing(RunFileKeeper(directory)) as keeper:
+            while True:
+                with suppress(OSError):  # a full disk, or the cleaner is still at work
+                    if keeper.restore():
+                        self._write_endpoints()
+                        self._warn("files", text)
+                await asyncio.sleep(RUN_FILES_POLL_S)
+
+    def _warn(self, subject: str, text: str) -> None:
+        """Show *text* in a running ``up`` and in ``status``, where it replaces the last warning about *subject*."""
+        self._warnings[subject] = text
+        self._progress.emit(WARNING_EVENT, text=text)
+        with suppress(OSError):
+            write_file(self._directory.warnings, "\n".join(self._warnings.values()).encode(), durable=False)
 
     def _start_watcher(self, watcher: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         task = asyncio.create_task(watcher)

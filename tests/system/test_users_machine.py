@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 
 from flashblocks.actors.cluster.ray_environment import missing_dashboard_extra
+from flashblocks.actors.cluster.run_directory import RunDirectory
 from tests.system.command_line import FLASHBLOCKS
 from tests.system.namespaces import loopback_only
 from tests.system.test_data_directory import NAME, call, run, wait_for_status
@@ -148,3 +149,20 @@ def test_no_process_contacts_an_outside_address(kind, private_root, tmp_path, mo
         finally:
             machine.run(FLASHBLOCKS, *stop, check=False)
         assert "packets 0 " in machine.run("nft", "list", "ruleset")
+
+
+@pytest.mark.long
+def test_chain_runs_without_its_logs_and_up_fails_with_its_supervisor(private_root, tmp_path):
+    (tmp_path / "logs").touch()
+    (tmp_path / "sequencer-0/builder").mkdir(parents=True)
+    (tmp_path / "sequencer-0/builder/traces").touch()
+    command = [FLASHBLOCKS, "up", "--name", NAME, *SMALL[:-1], "--data-dir", tmp_path]
+    with (
+        subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True) as up,
+        stopped_afterwards(),
+    ):
+        assert any("logs are being lost" in line for line in up.stderr)
+        assert "traces are being lost" in run("status").stderr
+        os.kill(RunDirectory(NAME).read_state().supervisor_pid, signal.SIGKILL)
+        assert "its supervisor ended with status 137" in up.stderr.read()
+        assert up.wait() == 1

@@ -1,6 +1,7 @@
 """Real Ray with tiny components: startup, restart after a kill, and complete cleanup."""
 
 import os
+import shutil
 import signal
 import socket
 import subprocess
@@ -24,6 +25,8 @@ from flashblocks.actors.cluster.run_directory import (
     ports_of_running_clusters,
 )
 from flashblocks.actors.local.start import LaunchSpec, LocalClusterHandle, launch, stop, write_state
+from flashblocks.cli.discovery import find_cluster
+from flashblocks.cli.main import main
 from tests.actors.local import ray_user
 from tests.ports import free_ports
 from tests.waiting import wait_until
@@ -243,9 +246,9 @@ def test_components_close_cleanly_on_stop(tmp_path: Path) -> None:
     assert '"event":"ended"' in kept.read_text()
 
 
-def kill_ray(supervisor: int, process: str) -> None:
+def kill_ray(supervisor: int, process: str, number: int = signal.SIGKILL) -> None:
     (pid,) = (pid for pid in reaper.descendants(supervisor) if Path(f"/proc/{pid}/comm").read_text().strip() == process)
-    os.kill(pid, signal.SIGKILL)
+    os.kill(pid, number)
 
 
 @pytest.mark.long
@@ -259,8 +262,69 @@ def test_cluster_survives_gcs_loss_and_stops_cleanly() -> None:
     wait_until(lambda: any(event["event"] == "ray-lost" for event in events(directory)))
     assert query_pid(entry) == entry["pid"]
     assert directory.is_running()
+    wait_for_warning(directory, "gcs_server has exited")
     started.stop()
     assert_nothing_is_left(directory, marker)
+
+
+def wait_for_warning(directory: RunDirectory, text: str) -> None:
+    wait_until(lambda: directory.warnings.exists() and text in directory.warnings.read_text())
+
+
+def assert_restarts_after_kill(directory: RunDirectory) -> None:
+    (entry,) = entries(directory)
+    assert query_pid(entry) == entry["pid"]
+    os.kill(entry["pid"], signal.SIGKILL)
+    wait_until(lambda: query_pid(entry) == entries(directory)[0]["pid"] != entry["pid"])
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("process", ["raylet", "gcs_server"])
+def test_cluster_outlasts_a_stall_of_ray(process: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    for setting in ("initial_delay", "period", "timeout"):  # Ray's default limit is then reached before the warning
+        monkeypatch.setenv(f"RAY_health_check_{setting}_ms", "100")
+    started = start_tiny_cluster("stalled", 1)
+    directory = started.directory
+    wait_ready(started)
+    marker = marker_of(directory)
+    kill_ray(supervisor_pid(directory), process, signal.SIGSTOP)
+    wait_for_warning(directory, "is stalled")
+    kill_ray(supervisor_pid(directory), process, signal.SIGCONT)
+    wait_for_warning(directory, f"{process} was stalled")
+    assert_restarts_after_kill(directory)
+
+    kill_ray(supervisor_pid(directory), process, signal.SIGSTOP)
+    assert main(["down"]) == 0
+    started.wait(WAIT_S_MAX)
+    assert not reaper.marked_processes(marker)
+
+
+@pytest.mark.long
+def test_cluster_stays_manageable_after_its_files_are_deleted(run_root: Path) -> None:
+    started = start_tiny_cluster("cleaned", 1)
+    directory = started.directory
+    wait_ready(started)
+    marker = marker_of(directory)
+    supervisor = supervisor_pid(directory)
+
+    def stall_supervisor_and_delete_files() -> None:
+        os.kill(supervisor, signal.SIGSTOP)
+        shutil.rmtree(run_root, ignore_errors=True)
+
+    stall_supervisor_and_delete_files()
+    assert directory.is_running()
+    with pytest.raises(AlreadyRunning):
+        claim_name("cleaned")
+    os.kill(supervisor, signal.SIGCONT)
+    assert find_cluster(None).endpoints.exists()
+    wait_for_warning(directory, "deleted files")
+    assert_restarts_after_kill(directory)
+
+    stall_supervisor_and_delete_files()
+    assert main(["down"]) == 0
+    started.wait(WAIT_S_MAX)
+    assert not reaper.marked_processes(marker)
+    assert not directory.path.exists()
 
 
 @pytest.mark.long
