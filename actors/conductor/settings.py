@@ -51,7 +51,9 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     metrics_host: Annotated[str, Meta(description="IP address of that port; if empty, the value of --host")] = ""
     metrics_port: Annotated[int, Meta(description="Port that serves only metrics and health probes")] = 7300
     raft_host: Annotated[str, Meta(description="IP address on which Raft listens; if empty, the value of --host")] = ""
-    raft_port: Annotated[int, Meta(description="Port on which Raft listens")] = 50050
+    raft_port: Annotated[
+        int, Meta(description="Port on which Raft listens; the default is op-conductor's, but 'up' uses 5050")
+    ] = 50050
     raft_peers: Annotated[
         dict[str, str],
         Meta(
@@ -88,13 +90,14 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
         ),
     ] = ""
     rollup_boost_ws_url: Annotated[
-        str, Meta(description="WebSocket URL of the flashblock stream of this group's rollup-boost, ours or upstream's")
+        str,
+        Meta(description="WebSocket URL of the flashblock stream of this group's rollup-boost, built-in or upstream's"),
     ]
     rollup_boost_debug_url: Annotated[
         str,
         Meta(
             description="URL of the debug port of upstream's rollup-boost, to read its execution mode; not needed "
-            "with ours"
+            "with the built-in one"
         ),
     ] = ""
     jwt_secret_path: Annotated[

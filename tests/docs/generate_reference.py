@@ -4,7 +4,12 @@ import argparse
 import importlib
 import re
 
+import msgspec
+
+from flashblocks.actors.component.command_line import HelpFormatter
+from flashblocks.actors.component.process import settings_type
 from flashblocks.actors.component.registry import COMPONENTS
+from flashblocks.actors.links.jsonrpc.limits import ServerLimits
 from flashblocks.chaos.cli import parser as drill_parser
 from flashblocks.cli.host_ray import build_parser as ray_parser
 from flashblocks.cli.main import COMMANDS
@@ -18,6 +23,10 @@ Every command also has `--help`. An argument `@FILE` is replaced with the argume
 SETTINGS_INTRODUCTION = """\
 These are the options of `flashblocks run COMPONENT`. `flashblocks up --set COMPONENT.KEY=VALUE` sets one for a whole
 cluster, where `KEY` is the option's name with underscores, such as `builder.max_gas_per_txn`."""
+SERVER_LIMITS_POINTER = "It also has the [server limits](#server-limits)."
+SERVER_LIMITS_INTRODUCTION = """\
+A component's own table lists one of these only if its default differs. [Limits](limits.md#resources) says what happens
+when one is exceeded."""
 
 
 def create_parser(command, *arguments):
@@ -34,15 +43,31 @@ def cell(text):
     return escaped.replace("|", "\\|")
 
 
-def table(parser, actions):
-    formatter = argparse.HelpFormatter(parser.prog)
+def documented(parser):
+    return [each for each in parser._actions if each.help not in (None, argparse.SUPPRESS) and each.dest != "help"]
+
+
+def syntax(action):
+    value = action.metavar or (action.dest.upper() if action.choices is None else "|".join(action.choices))
+    value = {0: "", "?": f"[{value}]", "*": f"[{value} …]", "+": f"{value} …"}.get(action.nargs, value)
+    return f"{', '.join(action.option_strings)} {value}".strip()
+
+
+def usage(name, actions):
+    """Return a usage line with the positional arguments and the required options. The table has the other options."""
+    words = [syntax(each) for each in actions if not each.option_strings]
+    words += [syntax(each) for each in actions if each.option_strings and each.required]
+    if len(words) < len(actions):
+        words.append("[OPTIONS]")
+    return f"Usage: `{' '.join(['flashblocks', name, *words])}`"
+
+
+def table(actions):
+    formatter = HelpFormatter("flashblocks")
     rows = []
     for action in actions:
-        if action.help not in (None, argparse.SUPPRESS) and action.dest != "help":
-            value = action.metavar or (action.dest.upper() if action.choices is None else "|".join(action.choices))
-            value = {0: "", "?": f"[{value}]"}.get(action.nargs, value)
-            usage = f"{', '.join(action.option_strings)} {value}".strip()
-            rows.append(f"| {cell(f'`{usage}`')} | {cell(formatter._expand_help(action))} |")
+        meaning = formatter._expand_help(action) + (" (required)" if action.option_strings and action.required else "")
+        rows.append(f"| {cell(f'`{syntax(action)}`')} | {cell(meaning)} |")
     return ["\n".join(["| Argument | Meaning |", "|---|---|", *rows])] if rows else []
 
 
@@ -50,10 +75,30 @@ def command_sections(name, summary, parser):
     groups = [each for each in parser._actions if isinstance(each, argparse._SubParsersAction)]
     yield f"## flashblocks {name}"
     yield f"{cell(summary[0].upper() + summary[1:])}."
-    yield from table(parser, [each for each in parser._actions if each not in groups])
+    actions = [each for each in documented(parser) if each not in groups]
+    yield usage(f"{name} SUBCOMMAND …" if groups else name, actions)
+    yield from table(actions)
     for group in groups:
         for each in group._choices_actions:
             yield from command_sections(f"{name} {each.dest}", each.help, group.choices[each.dest])
+
+
+def defaults(settings):
+    return {field.name: field.default for field in msgspec.structs.fields(settings)}
+
+
+def settings_sections():
+    """Yield a section for each component, and one for the server limits that several of them inherit."""
+    limits = {}
+    for component in COMPONENTS:
+        actions = {each.dest: each for each in documented(create_parser("run", component)) if each.option_strings}
+        yield f"## {component}"
+        if issubclass(settings := settings_type(component), ServerLimits):
+            yield SERVER_LIMITS_POINTER
+            own = defaults(settings)
+            limits |= {name: actions.pop(name) for name, value in defaults(ServerLimits).items() if own[name] == value}
+        yield from table(actions.values())
+    yield from ("## Server limits", SERVER_LIMITS_INTRODUCTION, *table(limits.values()))
 
 
 def generate():
@@ -61,10 +106,7 @@ def generate():
     commands = ["# Commands", NOTICE, COMMANDS_INTRODUCTION]
     for name, (_, summary) in COMMANDS.items():
         commands += command_sections(name, summary, create_parser(name))
-    settings = ["# Component settings", NOTICE, SETTINGS_INTRODUCTION]
-    for component in COMPONENTS:
-        parser = create_parser("run", component)
-        settings += [f"## {component}", *table(parser, [each for each in parser._actions if each.option_strings])]
+    settings = ["# Component settings", NOTICE, SETTINGS_INTRODUCTION, *settings_sections()]
     pages = {"commands.md": commands, "settings.md": settings}
     return {ROOT / "docs" / "reference" / name: "\n\n".join(parts) + "\n" for name, parts in pages.items()}
 

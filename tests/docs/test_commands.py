@@ -102,6 +102,14 @@ def test_generated_pages_are_up_to_date() -> None:
         assert path.read_text() == text, "run `make docs`"
 
 
+def test_command_reference_has_usage_lines_defaults_and_required_options() -> None:
+    page = (ROOT / "docs" / "reference" / "commands.md").read_text()
+    assert page.count("\nUsage: `flashblocks ") == page.count("\n## ")
+    assert "Usage: `flashblocks restore BACKUP --data-dir DIR [OPTIONS]`" in page
+    assert re.search(r"`--stream WSS` .*\(required\)", page)
+    assert re.search(r"`--flashblock-time MS` .*\(default: 200\)", page)
+
+
 def test_changelog_starts_with_the_policy_and_dates_every_release() -> None:
     version = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
     policy, *releases = re.findall(r"^## (?!Unreleased$)(.*)$", (ROOT / "CHANGELOG.md").read_text(), re.M)
