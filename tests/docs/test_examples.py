@@ -30,6 +30,7 @@ OTHER_PROGRAMS = {"docker": "needs Docker", "cast": "needs Foundry", "forge": "n
 NEEDS_HOSTS = "needs OpenSSH and seven hosts; tests/hosts runs its equivalent on emulated ones"
 NEEDS_OP_NODE = "needs upstream's op-node; see tests/system/test_external_binaries.py"
 NEEDS_ROLLUP_BOOST = "needs upstream's rollup-boost; see tests/system/test_external_binaries.py"
+NEEDS_INDEX = "installs a release, which needs a package index"
 EXEMPT = {
     "make test": "runs the test suite itself, as CI does",
     "flashblocks up --jaeger": "needs Jaeger; see tests/tracing/test_jaeger.py",
@@ -44,6 +45,9 @@ EXEMPT = {
     '--fault "docker kill sequencer-0" --recover "docker start sequencer-0" --count 10 --report out.html': (
         "needs Docker; see tests/cli/test_audit_drill.py"
     ),
+    "python3 -m venv ~/new-venv": NEEDS_INDEX,
+    "~/new-venv/bin/pip install --require-hashes -r requirements.lock": NEEDS_INDEX,
+    "~/new-venv/bin/pip install --no-deps --no-build-isolation .": NEEDS_INDEX,
     "ray up -y cluster.yaml": NEEDS_HOSTS,
     "ray exec cluster.yaml 'flashblocks up --address auto --wait 300 --detach --data-dir /var/lib/flashblocks'": (
         NEEDS_HOSTS
