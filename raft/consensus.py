@@ -75,6 +75,9 @@ class ConsensusListener(Protocol):
     def on_role_changed(self, leading: bool, term: int) -> None:
         """Handle this node gaining or losing leadership."""
 
+    def on_leader_lost(self, term: int, loss: LeaderLoss | None) -> None:
+        """Handle the loss of the leader of `term` or, with None, its presence."""
+
 
 class Consensus:
     """One member's Raft state. Construct it, call `transport.listen()`, call `tick` in a loop, then `shut_down`."""
@@ -111,9 +114,7 @@ class Consensus:
         library = self.library = Library(settings, journal, self._nodes.values(), self, transport_class)
         self.transport = library.transport
         self.rejoin = Rejoin(settings, journal, library, self.membership, is_active=is_rejoining)
-        self.elections = Elections(settings, journal, library, self.membership, self.rejoin)
-        self.transport.on_peer_death = self.elections.on_peer_death
-        self.transport.create_non_member = lambda name: MemberNode(name, "")
+        self.elections = Elections(settings, journal, library, self.membership, self.rejoin, listener.on_leader_lost)
         callbacks = listener.on_change_applied, self._apply_membership
         self._restorer = Restorer(settings, journal, library, self.membership, self.state_machine, *callbacks)
         self._restorer.restore_from_disk()
@@ -274,6 +275,10 @@ class Consensus:
             self.elections.on_elected()
         if LEADER in (old, new):
             self._listener.on_role_changed(new == LEADER, self.library.term)
+
+    def on_peer_death(self, node: Peer) -> None:
+        """Start an early election if the leader has closed its connection."""
+        self.elections.on_peer_death(node)
 
     def before_proposals(self) -> None:
         """Store the initial members in the log, if no leader has yet."""

@@ -13,7 +13,7 @@ import random
 from typing import Final
 
 from flashblocks.raft.journal import EMPTY_LOG_INDEX, Journal
-from flashblocks.raft.leader_loss import LeaderWatch
+from flashblocks.raft.leader_loss import LeaderLossCallback, LeaderWatch
 from flashblocks.raft.membership import Membership
 from flashblocks.raft.rejoin import Rejoin
 from flashblocks.raft.replication import (
@@ -41,7 +41,13 @@ class Elections:
     """Starts, permits and suppresses one member's elections. Runs on the Raft thread."""
 
     def __init__(
-        self, settings: RaftSettings, journal: Journal, library: Library, membership: Membership, rejoin: Rejoin
+        self,
+        settings: RaftSettings,
+        journal: Journal,
+        library: Library,
+        membership: Membership,
+        rejoin: Rejoin,
+        on_leader_loss: LeaderLossCallback,
     ) -> None:
         self._settings = settings
         self._journal = journal
@@ -49,7 +55,7 @@ class Elections:
         self._membership = membership
         self._rejoin = rejoin
         self.pre_votes = PreVotes(len(settings.peers), PREVOTE_HOLD_S)
-        self.leader_watch = LeaderWatch(settings.node_id)
+        self.leader_watch = LeaderWatch(settings.node_id, on_leader_loss)
         self.low_priority = False
         """Whether others campaign first. This member still campaigns, as it may have the only complete log."""
         self._started_at = self._deadline = clock()

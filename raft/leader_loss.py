@@ -49,8 +49,8 @@ LeaderLossCallback = Callable[[int, LeaderLoss | None], None]
 class LeaderWatch:
     """Follows the current leader and reports its loss once, or again if a transfer turns into a failure."""
 
-    def __init__(self, node: str) -> None:
-        self.on_change: LeaderLossCallback = lambda term, loss: None
+    def __init__(self, node: str, on_change: LeaderLossCallback) -> None:
+        self._on_change = on_change
         self._node = node
         self._leader: str | None = None
         self._term = -1
@@ -91,4 +91,4 @@ class LeaderWatch:
 
     def _report(self, loss: LeaderLoss | None) -> None:
         self._loss = loss
-        self.on_change(self._term, loss)
+        self._on_change(self._term, loss)

@@ -135,7 +135,6 @@ class RaftNode:
         try:
             self._consensus = Consensus(self._settings, self._journal, self, self._transport_class)
             self._consensus.elections.low_priority = self._low_priority
-            self._consensus.elections.leader_watch.on_change = partial(self._call_on_loop, self._on_leader_loss)
             try:
                 self._consensus.transport.listen()
             except BaseException:
@@ -482,6 +481,10 @@ class RaftNode:
     def on_role_changed(self, leading: bool, term: int) -> None:
         """Forward a leadership change from the Raft thread to the event loop."""
         self._call_on_loop(self._notify_leadership, leading, term)
+
+    def on_leader_lost(self, term: int, loss: LeaderLoss | None) -> None:
+        """Forward a leader's loss from the Raft thread to the event loop."""
+        self._call_on_loop(self._on_leader_loss, term, loss)
 
     def _on_result(self, future: asyncio.Future[ProposalOutcome], result: CommandResult | None, reason: int) -> None:
         self._call_on_loop(_resolve, future, _to_outcome(result, reason))

@@ -88,6 +88,9 @@ class Hooks(Interceptor, Protocol):
     def on_role_changed(self, old: int, new: int) -> None:
         """Handle a change between FOLLOWER, CANDIDATE and LEADER."""
 
+    def on_peer_death(self, node: Peer) -> None:
+        """Handle a member closing its connection."""
+
     def before_proposals(self) -> None:
         """Run in each tick of a leader, before it appends the queued proposals to its log."""
 
@@ -144,7 +147,9 @@ class Library:
         transport_class: type[Transport],
     ) -> None:
         def create_transport(syncobj: Any, _own: Peer, others: set[Peer]) -> InterceptedTransport:
-            self.transport = transport_class(settings, syncobj._poller, monotonic)
+            self.transport = transport_class(
+                settings, syncobj._poller, monotonic, hooks.on_peer_death, lambda name: MemberNode(name, "")
+            )
             for node in others:
                 self.transport.addNode(node)
             syncobj.addOnTickCallback(self.transport.maintain_links)

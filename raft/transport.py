@@ -97,7 +97,14 @@ class Transport:
 
     ready = True
 
-    def __init__(self, settings: RaftSettings, poller: Poller, clock: Callable[[], float]) -> None:
+    def __init__(
+        self,
+        settings: RaftSettings,
+        poller: Poller,
+        clock: Callable[[], float],
+        on_peer_death: Callable[[Peer], None],
+        create_non_member: Callable[[str], Peer] | None = None,
+    ) -> None:
         self._settings = settings
         self._poller = poller
         self._clock = clock
@@ -125,9 +132,9 @@ class Transport:
         self._message_callback: Callable[[Peer, Message], None] | None = None
         self._connected_callback: Callable[[Peer], None] | None = None
         self._disconnected_callback: Callable[[Peer], None] | None = None
-        self.on_peer_death: Callable[[Peer], None] | None = None
+        self._on_peer_death: Callable[[Peer], None] | None = on_peer_death
         """Called after the disconnected callback if the peer closed the connection."""
-        self.create_non_member: Callable[[str], Peer] | None = None
+        self._create_non_member = create_non_member
         """Creates the PySyncObj node for a non-member. If unset, non-members are rejected."""
         self.rejected_connections = 0
         """Number of connections closed because the other side did not authenticate as a member."""
@@ -416,9 +423,9 @@ class Transport:
     def _admit(self, name: str) -> bool:
         if name in self._peers or name in self._non_members:
             return True
-        if self.create_non_member is None or len(self._non_members) >= NON_MEMBERS_MAX:
+        if self._create_non_member is None or len(self._non_members) >= NON_MEMBERS_MAX:
             return False
-        self._non_members[name] = self.create_non_member(name)
+        self._non_members[name] = self._create_non_member(name)
         return True
 
     def _on_closed(self, link: Link, peer_closed: bool) -> None:
@@ -445,8 +452,8 @@ class Transport:
         if self._disconnected_callback is not None:
             self._disconnected_callback(peer)
         # A peer that accepts this node's new link closes the old one, possibly before its handshake arrives here.
-        if peer_closed and link.peer not in self._dialling and self.on_peer_death is not None:
-            self.on_peer_death(peer)
+        if peer_closed and link.peer not in self._dialling and self._on_peer_death is not None:
+            self._on_peer_death(peer)
 
     def _report_rejection(self, link: Link, error: ValueError) -> None:
         peer = link.remote if link.channel.peer is None else link.channel.peer.member
@@ -504,7 +511,7 @@ class Transport:
 
     def destroy(self) -> None:
         """Close the port and all links without calling any callback."""
-        self._message_callback = self._connected_callback = self._disconnected_callback = self.on_peer_death = None
+        self._message_callback = self._connected_callback = self._disconnected_callback = self._on_peer_death = None
         if self._listener is not None:
             self._poller.unsubscribe(self._listener.fileno())
             self._listener.close()

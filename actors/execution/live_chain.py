@@ -102,8 +102,7 @@ class LiveChain:
         self.stages = stages
         self.log = log
         self.build_trace = BuildTrace(stages, chain.spec.chain_id)
-        self.follower = FlashblockExecutor(chain)
-        self.follower.on_bad_shared_result = self._on_bad_shared_result
+        self.follower = FlashblockExecutor(chain, on_bad_shared_result=self._on_bad_shared_result)
         self.pool = TransactionPool(self.spec, self._pool_head(), pool)
         self.pool.pending_state = self._pending_state
         self.pool.pending_transactions = lambda: (tx for each in self._pending_blocks() for tx in each.transactions())

@@ -45,9 +45,9 @@ class SimulatedTransport(Transport):
         on_sent: Callable[[str, Message], None],
         settings: RaftSettings,
         poller: Any,
-        clock: Callable[[], float],
+        *arguments: Any,
     ) -> None:
-        super().__init__(settings, poller, clock)
+        super().__init__(settings, poller, *arguments)
         self._network = network
         self._process = process
         self._on_sent = on_sent

@@ -91,14 +91,15 @@ class SimulatedTransport:
     rejected_connections = 0
     world: World
 
-    def __init__(self, settings, poller, clock) -> None:
+    def __init__(self, settings, poller, clock, on_peer_death, create_non_member) -> None:
         self.name = settings.node_id
         self.timeout_s = settings.connection_timeout_s
         self.peers = {}
         self.open: dict[str, int] = {}
         self.last_contact_at: dict[str, float] = {}
         self.inbox: dict[str, deque] = {name: deque() for name in NAMES}
-        self.on_peer_death = None
+        self.on_peer_death = on_peer_death
+        self.create_non_member = create_non_member
 
     def setOnMessageReceivedCallback(self, callback) -> None:
         self.deliver = callback
@@ -243,6 +244,9 @@ class SimulatedNode:
             return
         leads_in_it = self.consensus.role() == LEADER and self.consensus.stats()["term"] == change.epoch
         assert not (leads_in_it and replayed), f"{self.name} received its live claim {change.epoch} marked as replayed"
+
+    def on_leader_lost(self, term, loss) -> None:
+        pass
 
     def on_role_changed(self, leading: bool, term: int) -> None:
         if leading:

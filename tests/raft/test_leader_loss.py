@@ -40,8 +40,7 @@ SUCCESSOR = ("on_leader_contact", "c", 4)
 )
 def test_end_of_term(events, expected):
     losses = {}
-    watch = LeaderWatch("b")
-    watch.on_change = losses.__setitem__
+    watch = LeaderWatch("b", losses.__setitem__)
     for method, *arguments in (HEARTBEAT, *events):
         getattr(watch, method)(*arguments)
     assert losses[3] == expected

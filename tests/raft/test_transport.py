@@ -59,13 +59,12 @@ class Endpoint:
 
     def __init__(self, settings: RaftSettings, clock: Clock) -> None:
         self.poller = ManualPoller()
-        self.transport = Transport(settings, self.poller, clock)
+        self.transport = Transport(settings, self.poller, clock, lambda node: self.events.append(("dead", node.id)))
         self.messages = []
         self.events = []
         self.transport.setOnMessageReceivedCallback(lambda node, message: self.messages.append((node.id, message)))
         self.transport.setOnNodeConnectedCallback(lambda node: self.events.append(("up", node.id)))
         self.transport.setOnNodeDisconnectedCallback(lambda node: self.events.append(("down", node.id)))
-        self.transport.on_peer_death = lambda node: self.events.append(("dead", node.id))
         for name in settings.peers:
             if name != settings.node_id:
                 self.transport.addNode(SimpleNamespace(id=name, address=settings.peers[name]))

@@ -101,12 +101,18 @@ class FlashblockExecutor:
     A validator requires every hash in a flashblock. With `hashes_optional`, streams that omit them are accepted too.
     """
 
-    def __init__(self, chain: Chain, *, hashes_optional: bool = False) -> None:
+    def __init__(
+        self,
+        chain: Chain,
+        *,
+        hashes_optional: bool = False,
+        on_bad_shared_result: Callable[[int, str], None] = lambda number, error: None,
+    ) -> None:
         self.chain = chain
         self._hashes_optional = hashes_optional
         self._followed: dict[bytes, FollowedBlock] = {}
         self._candidate: FlashblockRun | None = None
-        self.on_bad_shared_result: Callable[[int, str], None] = lambda number, error: None
+        self._on_bad_shared_result = on_bad_shared_result
         """Called with the block number and the error when a shared execution result fails verification."""
 
     def followed_block(self, payload_id: bytes) -> FollowedBlock | None:
@@ -364,7 +370,7 @@ class FlashblockExecutor:
         def start() -> OpenBlock:
             return OpenBlock.start(self.chain.spec, header, state, attributes, block_hashes=hashes)
 
-        return FollowedBlock(flashblock.payload_id, start, base, state, self.on_bad_shared_result)
+        return FollowedBlock(flashblock.payload_id, start, base, state, self._on_bad_shared_result)
 
     def _execute(
         self,

@@ -150,9 +150,8 @@ def full_results(stream, validator):
 
 def follow_with_full_results(forge, stream, full_results, materialize_at=()):
     """Apply the flashblocks with shared outcomes, materializing the block at the given indexes."""
-    follower = FlashblockExecutor(forge.chain())
     bad_results = []
-    follower.on_bad_shared_result = lambda number, error: bad_results.append(error)
+    follower = FlashblockExecutor(forge.chain(), on_bad_shared_result=lambda number, error: bad_results.append(error))
     for flashblock, each in zip(stream, full_results, strict=True):
         result = run_to_completion(follower.apply_steps(flashblock, committed=True, shared_result=each))
         assert (result.status, result.block_hash, result.error) == ("VALID", flashblock.diff.block_hash, None)
