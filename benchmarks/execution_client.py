@@ -78,7 +78,7 @@ def measure(directory: Path, accounts: int, transactions: int, blocks: int) -> N
     genesis = default_genesis(funded=funded)
     persistence = ChainPersistence(ChainStore(directory), checkpoint_every_blocks=1)
     chain = persistence.open(*load_genesis(genesis))
-    follower = FlashblockExecutor(chain)
+    executor = FlashblockExecutor(chain)
     wallets = Wallets(accounts)
     validation_s: list[float] = []
     import_s: list[float] = []
@@ -90,14 +90,14 @@ def measure(directory: Path, accounts: int, transactions: int, blocks: int) -> N
         flashblocks = build(
             chain, [[wallets.transfer() for _ in range(transactions)] for _ in range(FLASHBLOCKS_PER_BLOCK)]
         )
-        validation_s += [time_validation(follower, flashblock) for flashblock in flashblocks][1:]
+        validation_s += [time_validation(executor, flashblock) for flashblock in flashblocks][1:]
         block = block_from_envelope(chain.spec, assemble(flashblocks))
         reexecution_s.append(time_reexecution(chain, block))
         started_at = time.process_time()
-        assert follower.import_block(block).status == "VALID"
+        assert executor.import_block(block).status == "VALID"
         import_s.append(time.process_time() - started_at)
         chain.set_head(block.hash)
-        follower.prune_below(chain.head.number + 1)
+        executor.prune_below(chain.head.number + 1)
     report("validate a flashblock", validation_s)
     report("import and store a followed block", import_s)
     report("re-execute that block", reexecution_s)
@@ -132,10 +132,10 @@ def with_senders(raws: Sequence[bytes]) -> tuple[Transaction, ...]:
     return decoded
 
 
-def time_validation(follower: FlashblockExecutor, flashblock: Flashblock) -> float:
+def time_validation(executor: FlashblockExecutor, flashblock: Flashblock) -> float:
     decoded = with_senders(flashblock.diff.transactions)
     started_at = time.process_time()
-    assert follower.apply(flashblock, decoded=decoded).status == "VALID"
+    assert executor.apply(flashblock, decoded=decoded).status == "VALID"
     return time.process_time() - started_at
 
 

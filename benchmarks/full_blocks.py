@@ -171,7 +171,7 @@ def measure_building() -> Figures:
         budget = flashblock_budget(BlockLimits(gas_limit=block.gas_limit), 1, 1)
         started_at = time.thread_time()
         builder = FlashblockBuilder(bytes(8), 1, block, pool, BundlePool(), budget, time.time)
-        builder.refresh_candidates()
+        builder.refresh_transactions()
         builder.run(math.inf, math.inf)
         built = builder.seal()
         encode_body(built.flashblock)

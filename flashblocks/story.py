@@ -22,7 +22,21 @@ SEGMENT_BYTES_MAX: Final = 1024 * 1024
 SIZE_CHECK_INTERVAL_STEPS: Final = 16
 VERSION: Final = 2
 V1_TYPES_FILE: Final = "story_v1_types.json"
-"""Maps each type in the steps of a version 1 file to its current name and its renamed fields or enum members."""
+"""Maps each type in the steps of a version 1 file to its stable name and its renamed fields or enum members."""
+STABLE_NAMES: Final = {
+    "flashblocks.conductor.successors.Successor": "flashblocks.conductor.candidates.Candidate",
+    "flashblocks.conductor.successors.PeerReport": "flashblocks.conductor.candidates.PeerReport",
+    "flashblocks.conductor.successors.Readiness": "flashblocks.conductor.candidates.Readiness",
+    "flashblocks.conductor.successors.Voter": "flashblocks.conductor.candidates.Voter",
+    "flashblocks.op_node.driver.ResumePoint": "flashblocks.op_node.driver.OpenBlock",
+    "flashblocks.replicated_state.state.CommittedFlashblocks": "flashblocks.replicated_state.state.OpenBlock",
+    "flashblocks.rollup_boost.selection.PayloadSummary": "flashblocks.rollup_boost.selection.PayloadCandidate",
+    "flashblocks.websocket_proxy.restart_detector.SuspectedRestart": (
+        "flashblocks.websocket_proxy.restart_detector.CandidateStream"
+    ),
+}
+"""A file names a type by the path under which it was first released. These types have since been renamed or moved."""
+_CURRENT_NAMES: Final = {stable: current for current, stable in STABLE_NAMES.items()}
 CORE_PACKAGES: Final = (
     "flashblocks.conductor.",
     "flashblocks.op_node.",
@@ -129,12 +143,9 @@ def read_story(lines: Iterable[bytes | str]) -> tuple[Any, list[Step], float]:
     """
     decoded: list[Any] = [msgspec.json.decode(line) for line in lines if line.strip()]
     header = decoded[0] if decoded and isinstance(decoded[0], dict) else {}
-    if header.get("version") == VERSION:
-        decoder = _Decoder()
-    elif header.get("version") == 1:
-        decoder = _Version1FileDecoder()
-    else:
+    if header.get("version") not in (1, VERSION):
         raise ValueError(f"not a story file of version 1 to {VERSION}")
+    decoder = _Decoder(load_v1_types() if header["version"] == 1 else None)
     core = decoder.decode(header["core"])
     return core, [Step(*(decoder.decode(part) for part in step)) for step in decoded[1:]], float(header["ahead_s"])
 
@@ -218,7 +229,7 @@ class _Encoder:
             case None | bool() | int() if not isinstance(value, Enum):
                 return value if value is None or abs(value) <= INT_MAX else {"int": str(value)}
             case Enum():
-                return {"enum": _qualified_name(type(value)), "name": value.name}
+                return {"enum": _stable_name(type(value)), "name": value.name}
             case float():
                 return value if math.isfinite(value) else {"float": str(value)}
             case str():
@@ -250,15 +261,19 @@ class _Encoder:
             fields = dict(_attributes(value))
         return {
             "#": number,
-            "is": _qualified_name(type(value)),
+            "is": _stable_name(type(value)),
             **{name: self.encode(each) for name, each in fields.items()},
         }
 
 
 class _Decoder:
-    """Rebuild values from the output of `_Encoder`."""
+    """Rebuild values from the output of `_Encoder`.
 
-    def __init__(self) -> None:
+    A type that no longer exists becomes None; only a core's private state has such types. `v1_types` is for version 1.
+    """
+
+    def __init__(self, v1_types: Mapping[str, tuple[str, Mapping[str, str]]] | None) -> None:
+        self._v1_types = v1_types
         self._known: dict[int, Any] = {}
 
     def decode(self, encoded: Any) -> Any:
@@ -290,11 +305,25 @@ class _Decoder:
                 return self._known[number]
         return encoded
 
+    def _find(self, type_name: str) -> tuple[Any, Mapping[str, str]]:
+        """Return a type, or None, and the current names of its renamed fields or members."""
+        if self._v1_types is None:
+            return resolve_type(type_name), {}
+        name, renamed = self._v1_types.get(type_name, ("", {}))
+        return resolve_type(name) if name else None, renamed
+
     def _enum_member(self, type_name: str, member: str) -> Any:
-        return _resolve_type(type_name)[member]
+        kind, renamed = self._find(type_name)
+        return None if kind is None else kind[renamed.get(member, member)]
 
     def _object(self, number: int, type_name: str, fields: dict[str, Any]) -> Any:
-        kind = _resolve_type(type_name)
+        kind, renamed = self._find(type_name)
+        fields = {renamed.get(name, name): each for name, each in fields.items()}
+        if kind is None:
+            self._known[number] = None
+            for each in fields.values():
+                self.decode(each)  # a step may refer to an object that is defined in here
+            return None
         # A file of an earlier release may have fields that a type has lost since.
         if issubclass(kind, msgspec.Struct):
             values = {name: self.decode(each) for name, each in fields.items()}
@@ -310,41 +339,23 @@ class _Decoder:
         return instance
 
 
-class _Version1FileDecoder(_Decoder):
-    """Decode a version 1 file, translating its names. Types that only a core's private state used become None."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self._types = load_v1_types()
-
-    def _enum_member(self, type_name: str, member: str) -> Any:
-        if type_name not in self._types:
-            return None
-        current_name, renamed = self._types[type_name]
-        return super()._enum_member(current_name, renamed.get(member, member))
-
-    def _object(self, number: int, type_name: str, fields: dict[str, Any]) -> Any:
-        if type_name not in self._types:
-            self._known[number] = None
-            for each in fields.values():
-                self.decode(each)  # a step may refer to an object that is defined in here
-            return None
-        current_name, renamed = self._types[type_name]
-        return super()._object(number, current_name, {renamed.get(name, name): each for name, each in fields.items()})
-
-
 def load_v1_types() -> Mapping[str, tuple[str, Mapping[str, str]]]:
     """Return the content of `V1_TYPES_FILE`."""
     content = resources.files("flashblocks").joinpath(V1_TYPES_FILE).read_bytes()
     return msgspec.json.decode(content, type=dict[str, tuple[str, dict[str, str]]])
 
 
-def _qualified_name(kind: type) -> str:
-    return f"{kind.__module__}.{kind.__qualname__}"
+def _stable_name(kind: type) -> str:
+    path = f"{kind.__module__}.{kind.__qualname__}"
+    return STABLE_NAMES.get(path, path)
 
 
-def _resolve_type(name: str) -> Any:
-    module, _, kind = name.rpartition(".")
+def resolve_type(stable_name: str) -> Any:
+    """Return the type that a file names, or None if it no longer exists."""
+    module, _, kind = _CURRENT_NAMES.get(stable_name, stable_name).rpartition(".")
     if not module.startswith(ALLOWED_PACKAGES):
-        raise ValueError(f"story file names a type outside the allowed packages: {name}")
-    return getattr(import_module(module), kind)
+        raise ValueError(f"story file names a type outside the allowed packages: {stable_name}")
+    try:
+        return getattr(import_module(module), kind, None)
+    except ModuleNotFoundError:
+        return None

@@ -99,12 +99,12 @@ class FlashblockFactory:
             ExecutionError: If the attributes cannot be built on this parent.
         """
         began = time.perf_counter()
-        follower = self._live.follower
-        found = follower.header_and_state(parent_hash)
+        executor = self._live.executor
+        found = executor.header_and_state(parent_hash)
         if found is None:
             raise InvalidAttributes("the state of the parent block is not available")
         header, state = found
-        hashes = follower.ancestor_hashes(header.hash)
+        hashes = executor.ancestor_hashes(header.hash)
         built = None
         try:
             block = OpenBlock.start(self._live.spec, header, state, attributes, block_hashes=hashes)
@@ -124,7 +124,7 @@ class FlashblockFactory:
     def create_builder(self, build: BuildFlashblockAction) -> FlashblockBuilder | None:
         """Create the builder of a flashblock, or return None if its predecessor is not the last one followed."""
         live = self._live
-        followed = live.follower.followed_block(build.payload_id)
+        followed = live.executor.followed_block(build.payload_id)
         if (-1 if followed is None else followed.last_index) != build.index - 1:
             live.log.error(
                 "cannot build flashblock: the previous index is not the last one followed", index=build.index
@@ -288,7 +288,7 @@ class CandidateBuilder:
         return due_s
 
     def _scan(self, builder: FlashblockBuilder, pacer: BuildPacer, began_s: float, revision: int) -> None:
-        builder.refresh_candidates()
+        builder.refresh_transactions()
         ended_s = self._platform.schedule_time()
         pacer.record_scan(began_s, ended_s, revision)
         observe_with_gauge(self._metrics, "transaction_pool_fetch_duration", ended_s - began_s)

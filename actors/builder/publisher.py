@@ -51,20 +51,20 @@ class FlashblockPublisher:
         return max(self._block_hashes) - max(indexes) if indexes else None
 
     def adopt(self, built: BuiltFlashblock) -> bool:
-        """Append a flashblock to the follower's open block without streaming it. Return whether it was the next one."""
+        """Append a flashblock to the executor's open block without streaming it. Return whether it was the next one."""
         flashblock = built.flashblock
-        follower = self._live.follower
-        known = follower.followed_block(flashblock.payload_id)
+        executor = self._live.executor
+        known = executor.followed_block(flashblock.payload_id)
         if flashblock.index != (0 if known is None else known.last_index + 1):
             return False  # already adopted (no_tx_pool), or the chain has passed this block and pruned it
-        if flashblock.base is not None and follower.header_and_state(flashblock.base.parent_hash) is None:
+        if flashblock.base is not None and executor.header_and_state(flashblock.base.parent_hash) is None:
             return False  # a rewind has discarded the parent
-        follower.adopt(flashblock.payload_id, flashblock, built.sealed, built.working, transactions=built.transactions)
+        executor.adopt(flashblock.payload_id, flashblock, built.sealed, built.working, transactions=built.transactions)
         self._block_hashes[flashblock.index] = flashblock.diff.block_hash
         return True
 
     def publish(self, candidate: Candidate, parent_hash: bytes, action: PublishAction) -> None:
-        """Adopt a candidate and stream it, unless the follower no longer expects it."""
+        """Adopt a candidate and stream it, unless the executor no longer expects it."""
         assert candidate.built.flashblock.index == action.index
         began = time.perf_counter()
         built = candidate.built if candidate.builder is None else candidate.builder.freeze()

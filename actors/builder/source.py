@@ -102,7 +102,7 @@ class FlashblockSource:
 
     def start(self, payload_id: bytes, parent: Header, attributes: PayloadAttributes) -> None:
         """Start a build, or continue after the payload's followed flashblocks. Raises InvalidAttributes."""
-        followed = self._live.follower.followed_block(payload_id)
+        followed = self._live.executor.followed_block(payload_id)
         last = None if followed is None or followed.last_index < 0 else followed.last_index
         if self.core.payload_id != payload_id:
             self._start_job(parent, attributes, [] if followed is None else followed.flashblocks())
@@ -135,7 +135,7 @@ class FlashblockSource:
         ending = self._job if self.core.payload_id == payload_id else None
         scheduled = len(self.core.triggers)
         self._dispatch(GetPayloadEvent(payload_id))
-        followed = self._live.follower.followed_block(payload_id)
+        followed = self._live.executor.followed_block(payload_id)
         if followed is None or followed.last_index < 0:
             raise UnknownPayload(payload_id.hex())
         sealed = followed.sealed()

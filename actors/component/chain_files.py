@@ -32,7 +32,7 @@ def read_genesis_hash(given: str, genesis_path: str) -> bytes:
     """
     if given:
         return to_bytes(given, 32, "genesis_hash")
-    for path in _chain_file_candidates(genesis_path):
+    for path in _chain_file_paths(genesis_path):
         try:
             chain = read_json(path)
             found = chain["genesis_hash"] if path.name == CHAIN_FILE else chain["genesis"]["l2"]["hash"]
@@ -47,7 +47,7 @@ def read_genesis_hash(given: str, genesis_path: str) -> bytes:
 
 def read_chain_id(genesis_path: str) -> int:
     """Return the chain id from `chain.json` or, failing that, the genesis file itself; 0 if neither has it."""
-    for path in _chain_file_candidates(genesis_path):
+    for path in _chain_file_paths(genesis_path):
         try:
             if found := parse_chain_id(read_json_outline(path)):
                 return found
@@ -65,7 +65,7 @@ def parse_chain_id(document: Any) -> int:
     return 0
 
 
-def _chain_file_candidates(genesis_path: str) -> tuple[Path, ...]:
+def _chain_file_paths(genesis_path: str) -> tuple[Path, ...]:
     return (Path(genesis_path).with_name(CHAIN_FILE), Path(genesis_path)) if genesis_path else ()
 
 

@@ -45,10 +45,10 @@ class ArgumentParser(argparse.ArgumentParser):
         self.exit(USAGE_STATUS, f"{self.prog}: error: {message.removesuffix('.')} (see {self.prog} --help)\n")
 
 
-def suggest(word: str, candidates: Collection[str]) -> str:
-    """Return the end of a sentence about an unknown *word*: a question that names a similar candidate, or a period."""
+def suggest(word: str, known: Collection[str]) -> str:
+    """Return the end of a sentence about an unknown *word*: a question that names a similar word, or a period."""
     import difflib
 
-    extended = [each for each in candidates if word.startswith(f"{each}-") or each.startswith(f"{word}_")]
-    similar = extended or difflib.get_close_matches(word, candidates, n=1, cutoff=SIMILARITY_MIN)
+    extended = [each for each in known if word.startswith(f"{each}-") or each.startswith(f"{word}_")]
+    similar = extended or difflib.get_close_matches(word, known, n=1, cutoff=SIMILARITY_MIN)
     return f"; did you mean {similar[0]}?" if similar else "."

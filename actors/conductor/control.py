@@ -368,7 +368,7 @@ class ControlLoop:
         self.dispatch(TransferResultEvent(request, ok))
 
     async def transfer(self, target: str | None, reason: str = REQUESTED) -> bool:
-        """Transfer leadership to `target` (None: the best candidate) and return whether it has moved."""
+        """Transfer leadership to `target` (None: the best successor) and return whether it has moved."""
         token = next(self._tokens)
         finished: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
         self._transfers[token] = (reason, finished)

@@ -11,9 +11,9 @@ from typing import Any
 from flashblocks.actors.component.switches import CONDUCTOR_USER_AGENT
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import BatchResponse, call_batch
-from flashblocks.conductor.candidates import format_fork_schedule
 from flashblocks.conductor.events import OpNodeStatus
 from flashblocks.conductor.operations import is_stopped
+from flashblocks.conductor.successors import format_fork_schedule
 from flashblocks.tracing.logs import Logger
 from flashblocks.wire.engine import Envelope, ExecutionPayload
 from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes

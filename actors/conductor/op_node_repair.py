@@ -13,7 +13,7 @@ from flashblocks.actors.conductor.op_node_client import OpNodeClient, RewindOutc
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.engine_client import EngineClient, EngineNoResponse, EngineRejected
 from flashblocks.actors.links.jsonrpc.payload_backfill import PayloadBackfill
-from flashblocks.conductor.catch_up import rewind_candidates
+from flashblocks.conductor.catch_up import rewind_targets
 from flashblocks.conductor.events import OpNodeStatus
 from flashblocks.conductor.external_build import from_payload
 from flashblocks.replicated_state.state import ReplicatedState
@@ -93,10 +93,10 @@ class OpNodeRepair:
         try:
             if await self.execution_hash_at(number) != block_hash:
                 return None  # the execution client is already moving to another chain
-            for candidate in rewind_candidates(number, state):
-                if await self.execution_hash_at(candidate[0]) == candidate[1]:
-                    self._log.warning("op-node is on a discarded branch; rewinding", head=number, block=candidate[0])
-                    return candidate
+            for target in rewind_targets(number, state):
+                if await self.execution_hash_at(target[0]) == target[1]:
+                    self._log.warning("op-node is on a discarded branch; rewinding", head=number, block=target[0])
+                    return target
         except (RpcNoResponse, WireError) as error:
             self._log.info("failed to compare the op-node's chain with the committed chain", error=str(error))
         return None

@@ -8,9 +8,9 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
-from flashblocks.conductor.candidates import PeerReport
 from flashblocks.conductor.events import PeerReportEvent
 from flashblocks.conductor.health import Readiness
+from flashblocks.conductor.successors import PeerReport
 from flashblocks.tracing.logs import Logger
 
 POLL_INTERVAL_S = 1.0

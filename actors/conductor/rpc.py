@@ -200,7 +200,7 @@ class ConductorRpc:
         return {"id": leader, "addr": "" if member is None else member.address, "suffrage": VOTER}
 
     async def transfer_leader(self) -> None:
-        """Transfer leadership to the best candidate; a no-op on a follower."""
+        """Transfer leadership to the best successor; a no-op on a follower."""
         if self._raft.is_leader and not await self.active():
             await self._peers.refresh()  # one that was paused a moment ago could not give leadership back
         if self._raft.is_leader and self._control.core.transfers.no_eligible_target:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
-from flashblocks.conductor.candidates import Voter
 from flashblocks.conductor.events import RaftStatus
+from flashblocks.conductor.successors import Voter
 from flashblocks.raft.node import RaftNode, StateChangeCallback
 from flashblocks.replicated_state.commands import Claim, Command, ProposalOutcome, Rewind, StateChange
 from flashblocks.replicated_state.standalone import StandaloneStateMachine

@@ -221,7 +221,7 @@ class ExecutionClient:
     def status(self) -> dict[str, Any]:
         """Return the result of `flashblocks_status`."""
         head = self.live.chain.head
-        followed = self.live.follower.blocks()
+        followed = self.live.executor.blocks()
         return {
             "component": self._role.component,
             "name": self._settings.name,
@@ -245,7 +245,7 @@ class ExecutionClient:
 
     async def _execution_result(self, payload_id: str, index: int) -> str | None:
         """Return a flashblock's encoded execution result for another follower, or None if it has no long runs."""
-        found = self.live.follower.execution_result(to_bytes(payload_id, 8, "payloadId"), index)
+        found = self.live.executor.execution_result(to_bytes(payload_id, 8, "payloadId"), index)
         return data(found.to_bytes()) if found.runs else None
 
     async def _oldest_state(self, number: Any, block_hash: Any) -> str | None:

@@ -65,7 +65,7 @@ class ChainCallbacks(NamedTuple):
 
 
 class LiveChain:
-    """The chain, flashblock follower, transaction pool and persistence of one execution client.
+    """The chain, flashblock executor, transaction pool and persistence of one execution client.
 
     If `persistence` is None, the chain is kept in memory only. `request_block(block_hash)` is called when a flashblock
     arrives whose parent is unknown.
@@ -102,7 +102,7 @@ class LiveChain:
         self.stages = stages
         self.log = log
         self.build_trace = BuildTrace(stages, chain.spec.chain_id)
-        self.follower = FlashblockExecutor(chain, on_bad_shared_result=self._on_bad_shared_result)
+        self.executor = FlashblockExecutor(chain, on_bad_shared_result=self._on_bad_shared_result)
         self.pool = TransactionPool(self.spec, self._pool_head(), pool)
         self.pool.pending_state = self._pending_state
         self.pool.pending_transactions = lambda: (tx for each in self._pending_blocks() for tx in each.transactions())
@@ -173,7 +173,7 @@ class LiveChain:
         if self.prefetcher is None or state is None:
             return []
         header = self.chain.head.header
-        block = DryRunBlock(self.spec, header, state, self.follower.ancestor_hashes(header.hash), BLOCK_TIME_S_DEFAULT)
+        block = DryRunBlock(self.spec, header, state, self.executor.ancestor_hashes(header.hash), BLOCK_TIME_S_DEFAULT)
         return await self.prefetcher.state_deposits_for(transactions, block)
 
     def on_prefetch_done(self, tx_hash: bytes, failure: str = "") -> None:
@@ -229,14 +229,14 @@ class LiveChain:
                 skip_decoding = shared_result.outcome is not None or self._is_duplicate(flashblock)
                 decoded = None if skip_decoding else await self._decode_flashblock(flashblock, shared_result)
             except InvalidTransaction as error:
-                followed = self.follower.followed_block(flashblock.payload_id)
+                followed = self.executor.followed_block(flashblock.payload_id)
                 expected = followed.last_index + 1 if followed else 0
                 return ValidationResult("INVALID", expected, b"", str(error)), 0.0
             if committed and decoded and not shared_result.runs:
-                longest = self.follower.max_transaction_gas(flashblock)
+                longest = self.executor.max_transaction_gas(flashblock)
                 await asyncio.sleep(self._stagger.delay_s(self.platform.monotonic(), longest))  # stagger the groups
             began = self.platform.monotonic()
-            steps = self.follower.apply_steps(
+            steps = self.executor.apply_steps(
                 flashblock, committed=committed, decoded=decoded, shared_result=shared_result
             )
             result = await run_in_slices(steps, low_priority=committed)
@@ -257,25 +257,25 @@ class LiveChain:
         self, flashblock: Flashblock, shared_result: ExecutionResult
     ) -> tuple[Transaction, ...]:
         raws = flashblock.diff.transactions
-        if known := self.follower.executed_prefix(flashblock.payload_id, flashblock.index, raws):
+        if known := self.executor.executed_prefix(flashblock.payload_id, flashblock.index, raws):
             return known + await self.decode(raws[len(known) :])
         return await self.decode(raws, shared_result)
 
     async def execute_candidate(self, payload_id: bytes, index: int, raws: Sequence[bytes]) -> None:
         """Execute the transactions that the builder has chosen so far for the next flashblock. Errors are ignored."""
         async with self.apply_lock:
-            known = self.follower.executed_prefix(payload_id, index, raws)
+            known = self.executor.executed_prefix(payload_id, index, raws)
             if known is not None:
                 with suppress(InvalidTransaction):
                     transactions = known + await self.decode(raws[len(known) :])
-                    await run_in_slices(self.follower.candidate_steps(payload_id, index, transactions))
+                    await run_in_slices(self.executor.candidate_steps(payload_id, index, transactions))
 
     def _on_bad_shared_result(self, number: int, error: str) -> None:
         self.log.warning("shared execution result failed verification", error=error, number=number)
 
     def _is_duplicate(self, flashblock: Flashblock) -> bool:
         """Return whether this exact flashblock was already applied."""
-        followed = self.follower.followed_block(flashblock.payload_id)
+        followed = self.executor.followed_block(flashblock.payload_id)
         if followed is None or flashblock.index > followed.last_index:
             return False
         return followed.flashblock(flashblock.index) == flashblock
@@ -320,17 +320,17 @@ class LiveChain:
         """Return the block's import result if it is known without executing the block, else None."""
         known = self.chain.known_status(block.header)
         here = known is not None and known.status != "SYNCING"
-        return known if here or self.follower.header_and_state(block.header.parent_hash) is None else None
+        return known if here or self.executor.header_and_state(block.header.parent_hash) is None else None
 
     async def _import(self, block: Block) -> ImportResult:
         began = time.perf_counter()
         try:
-            if self.follower.insert_into_chain(block.header.hash):  # fully followed: nothing has to be decoded
+            if self.executor.insert_into_chain(block.header.hash):  # fully followed: nothing has to be decoded
                 result = ImportResult("VALID", block.header.hash)
             else:
-                decoded = self.follower.decoded_prefix(block)
+                decoded = self.executor.decoded_prefix(block)
                 decoded += await self.decode(block.transactions[len(decoded) :])
-                result = await run_in_slices(self.follower.import_block_steps(block, decoded))
+                result = await run_in_slices(self.executor.import_block_steps(block, decoded))
         except InvalidTransaction as error:
             return self.chain.reject(block.header, str(error))
         except StoreError as error:
@@ -351,9 +351,9 @@ class LiveChain:
         return result
 
     def set_head(self, head: bytes, safe: bytes, finalized: bytes) -> HeadChange:
-        """Move the head and update the pool, the follower and the callbacks. Raises UnknownBlock or StoreError."""
+        """Move the head and update the pool, the executor and the callbacks. Raises UnknownBlock or StoreError."""
         try:
-            self.follower.insert_into_chain(head)
+            self.executor.insert_into_chain(head)
             change = self.chain.set_head(head, safe, finalized)
         except StoreError as error:
             self.on_store_error(error)
@@ -376,7 +376,7 @@ class LiveChain:
 
     def _on_head_change(self, change: HeadChange) -> None:
         if change.added or change.removed:
-            outdated = self.follower.blocks() if change.removed else ()
+            outdated = self.executor.blocks() if change.removed else ()
             self._rewound_tips = {(followed.payload_id, followed.last_index) for followed in outdated}
             now = self.platform.schedule_time()
             joined = {tx_hash for block in change.added for tx_hash in block.transaction_hashes()}
@@ -387,7 +387,7 @@ class LiveChain:
             for block in () if self.is_dev_chain else reversed(change.removed):
                 self.pool.reinject([tx for tx in block.transactions if tx.hash not in joined], now)
             self.bundles.on_new_head(self.chain.head.number, joined)
-            self.follower.prune_below(self.chain.head.number)
+            self.executor.prune_below(self.chain.head.number)
             if change.removed:
                 self.log.warning("reorganised", removed=len(change.removed), number=self.chain.head.number)
             self.build_trace.on_transactions_included(*joined)
@@ -401,11 +401,11 @@ class LiveChain:
     def open_blocks(self) -> list[FollowedBlock]:
         """Return the followed blocks above the head, newest last, without those that a rewind or reorg has discarded.
 
-        The follower keeps discarded blocks, because the head may return to their branch.
+        The executor keeps discarded blocks, because the head may return to their branch.
         """
         return [
             followed
-            for followed in self.follower.blocks()
+            for followed in self.executor.blocks()
             if followed.number > self.chain.head.number
             and payload_era(followed.payload_id) == self.era
             and (followed.payload_id, followed.last_index) not in self._rewound_tips

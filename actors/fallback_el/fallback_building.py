@@ -20,7 +20,7 @@ SLICE_S = 0.004  # yield to the event loop after this much work
 async def build_fallback_flashblock(
     live: LiveChain, payload_id: bytes, index: int, base_flashblock: Callable[[], BuiltFlashblock | FlashblockBuilder]
 ) -> Flashblock:
-    """Build flashblock `index` of a payload, add it to the follower and return it.
+    """Build flashblock `index` of a payload, add it to the executor and return it.
 
     Filling takes at most EXECUTION_S_MAX. Index 1 may run a long-running transaction before that.
 
@@ -32,7 +32,7 @@ async def build_fallback_flashblock(
     """
     clock = live.platform.monotonic
     async with live.apply_lock:
-        followed = live.follower.followed_block(payload_id)
+        followed = live.executor.followed_block(payload_id)
         expected = 0 if followed is None else followed.last_index + 1
         if index != expected:
             raise UnexpectedIndex(f"cannot build flashblock {index}: the next index is {expected}")
@@ -44,7 +44,7 @@ async def build_fallback_flashblock(
             if index == 1:  # early enough in the block to afford a delay
                 await run_long_running(builder)
             built = await _fill_and_seal(builder, clock)
-        live.follower.adopt(payload_id, built.flashblock, built.sealed, built.working, transactions=built.transactions)
+        live.executor.adopt(payload_id, built.flashblock, built.sealed, built.working, transactions=built.transactions)
         return built.flashblock
 
 
@@ -71,7 +71,7 @@ async def run_long_running(builder: FlashblockBuilder) -> None:
 
 
 async def _fill_and_seal(builder: FlashblockBuilder, clock: Callable[[], float]) -> BuiltFlashblock:
-    builder.refresh_candidates()
+    builder.refresh_transactions()
     deadline_s = clock() + EXECUTION_S_MAX
     exhausted = False
     while not exhausted and clock() < deadline_s:

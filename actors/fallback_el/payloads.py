@@ -61,7 +61,7 @@ class BlockBuild:
         deadline_s = self._live.platform.monotonic() + BUILD_LIFETIME_S
         while self._live.platform.monotonic() < deadline_s:
             await asyncio.sleep(FILL_PAUSE_S)
-            if self._live.follower.followed_block(self._payload_id) is None and seen != pool.revision:
+            if self._live.executor.followed_block(self._payload_id) is None and seen != pool.revision:
                 revision = pool.revision
                 exhausted = False
                 builder = self._start_flashblock()
@@ -102,7 +102,7 @@ class BlockBuild:
     def _start_flashblock(self) -> FlashblockBuilder:
         """Start the next flashblock with a new snapshot of the pool."""
         builder = create_flashblock_builder(self._live, self._payload_id, len(self.flashblocks()), self.block)
-        builder.refresh_candidates()
+        builder.refresh_transactions()
         self._flashblock_builder = builder
         return builder
 
@@ -161,7 +161,7 @@ class SingleFlashblockBuild:
     def final_fill(self) -> None:
         """Fill the block from the pool for a short period and seal it, just before the payload is returned."""
         builder = self._flashblock_builder or self.base_flashblock
-        builder.refresh_candidates()
+        builder.refresh_transactions()
         until_s = self._live.platform.monotonic() + FINAL_FILL_S
         builder.run(until_s, until_s + FINAL_FILL_S)  # a transaction started in time may finish
         self._built = builder.seal()

@@ -42,7 +42,7 @@ from flashblocks.op_node.actions import (
     SyncEngineAction,
 )
 from flashblocks.op_node.core import OpNodeCore
-from flashblocks.op_node.driver import NoOpenBlock, OpenBlock
+from flashblocks.op_node.driver import NoOpenBlock, ResumePoint
 from flashblocks.op_node.engine_sync import EngineSyncPhase
 from flashblocks.op_node.events import (
     DepositsForcedEvent,
@@ -289,7 +289,7 @@ class OpNodeDriver:
         if self._gossip.has_peers:
             self.tasks.spawn(self._gossip.send(envelope), "gossip")
 
-    async def _query_open_block(self) -> OpenBlock | NoOpenBlock | None:
+    async def _query_open_block(self) -> ResumePoint | NoOpenBlock | None:
         if self._conductor is None:
             return None
         try:
@@ -302,7 +302,7 @@ class OpNodeDriver:
             return None
         if "number" not in obj:
             return NoOpenBlock(to_int(obj["era"], "era", 5))
-        return OpenBlock(
+        return ResumePoint(
             number=to_int(obj["number"], "number"),
             payload_id=to_bytes(obj["payloadId"], 8, "payloadId"),
             parent_hash=to_bytes(obj["parentHash"], 32, "parentHash"),

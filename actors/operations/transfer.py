@@ -35,9 +35,9 @@ async def transfer(cluster: ClusterClient, wanted: str | None) -> dict[str, Any]
     if leader.name == wanted and status.active:
         return {"group": wanted, "epoch": status.epoch, "active": True, "took_ms": 0.0}
     obstacles = dict(zip(names, await asyncio.gather(*(_obstacle(cluster, group) for group in groups)), strict=True))
-    candidates = [wanted] if wanted else [name for name in names if name != leader.name]
-    if all(obstacles[name] for name in candidates):
-        reasons = ", ".join(f"the conductor of {name} {obstacles[name]}" for name in candidates)
+    targets = [wanted] if wanted else [name for name in names if name != leader.name]
+    if all(obstacles[name] for name in targets):
+        reasons = ", ".join(f"the conductor of {name} {obstacles[name]}" for name in targets)
         raise ClusterError(f"{leader.name} remains the leader: {reasons or 'there is no other group'}")
     started = time.monotonic()
     if leader.name == wanted:
@@ -49,7 +49,7 @@ async def transfer(cluster: ClusterClient, wanted: str | None) -> dict[str, Any]
         result = await cluster.wait_for_successor(leader, status, started, TRANSFER_S_MAX)
     if result["group"] != leader.name:
         await _wait_until_stopped(cluster, leader, is_paused=obstacles[leader.name] == PAUSED)
-    if result["group"] not in candidates:
+    if result["group"] not in targets:
         successor = wanted or "the successor"
         raise ClusterError(
             f"{successor} did not keep leadership, and {result['group']} leads; see `flashblocks status`"

@@ -35,7 +35,7 @@ from flashblocks.rollup_boost.events import (
     GetPayloadEvent,
     PayloadIdReceivedEvent,
 )
-from flashblocks.rollup_boost.selection import PayloadCandidate, PayloadSource
+from flashblocks.rollup_boost.selection import PayloadSource, PayloadSummary
 from flashblocks.tracing import names
 from flashblocks.tracing.engine_calls import payload_key
 from flashblocks.tracing.logs import Logger
@@ -363,7 +363,7 @@ class EngineProxy:
         method = f"engine_getPayloadV{version}"
         payloads: dict[PayloadSource, Any] = {}
         self._client_payloads[action.token] = payloads
-        builder: PayloadCandidate | None = None
+        builder: PayloadSummary | None = None
         l2_call = asyncio.create_task(self._fetch_l2_payload(method, action))
         if action.builder_id is not None:
             raw = await self._call_builder_or_none(method, [data(action.builder_id)])
@@ -374,7 +374,7 @@ class EngineProxy:
         except RpcError as error:
             self._fail(action.token, error)  # the payload id is wrong; the client is not at fault
             return
-        l2 = None if payloads[PayloadSource.L2] is None else _parse_candidate(payloads[PayloadSource.L2])
+        l2 = None if payloads[PayloadSource.L2] is None else _summarise_payload(payloads[PayloadSource.L2])
         if builder is not None and l2 is not None:
             self._metrics.observe("block_building_gas_delta", builder.gas_used - l2.gas_used)
             self._metrics.observe("block_building_tx_count_delta", builder.transactions - l2.transactions)
@@ -383,14 +383,14 @@ class EngineProxy:
         )
         self._dispatch(ClientPayloadsEvent(action.token, action.client_id, l2, builder, flashblocks))
 
-    async def _validate_builder_payload(self, raw: Any) -> PayloadCandidate | None:
+    async def _validate_builder_payload(self, raw: Any) -> PayloadSummary | None:
         """Validate the builder's payload on the fallback EL. It may be returned to op-node only if it is VALID."""
         try:
             envelope = Envelope.from_json(raw)
         except WireError:
             return None
         result = await self._l2.validate_block(envelope)
-        return PayloadCandidate(
+        return PayloadSummary(
             envelope.payload.gas_used, result.status is ApplyStatus.VALID, len(envelope.payload.transactions)
         )
 
@@ -485,9 +485,9 @@ def _parse_payload_id(response: Any) -> bytes | None:
         return None
 
 
-def _parse_candidate(raw: Any) -> PayloadCandidate | None:
+def _summarise_payload(raw: Any) -> PayloadSummary | None:
     try:
         payload = Envelope.from_json(raw).payload
-        return PayloadCandidate(payload.gas_used, transactions=len(payload.transactions))
+        return PayloadSummary(payload.gas_used, transactions=len(payload.transactions))
     except WireError:
         return None

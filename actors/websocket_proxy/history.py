@@ -75,14 +75,14 @@ class HistoryFetcher:
             self.done.set()
             return
         connected = self._upstreams()
-        candidates = [candidate for candidate in connected if candidate[0] not in self._without_history]
-        if connected and not candidates:
+        usable = [upstream for upstream in connected if upstream[0] not in self._without_history]
+        if connected and not usable:
             self.done.set()  # no upstream has the history
             return
         self._timer = loop.call_later(self._wait_s, self._try_next_upstream)
-        if not candidates:
+        if not usable:
             return  # no upstream is connected right now
-        number, url = min(candidates, key=self._upstream_rank)
+        number, url = min(usable, key=self._upstream_rank)
         self._request_counts[number] += 1
         history = HistoryCollector(self._first, self._blocks)
         start = history.start
@@ -91,10 +91,10 @@ class HistoryFetcher:
         self._link = self._frame_client(url, on_frame, start=lambda: start, tasks=self._tasks, secret=secret)
         self._tasks.spawn(self._link.start())
 
-    def _upstream_rank(self, candidate: tuple[int, str]) -> tuple[int, bool]:
+    def _upstream_rank(self, upstream: tuple[int, str]) -> tuple[int, bool]:
         # Rotate through the upstreams, and prefer a follower to the busy leader, which sent the first flashblock.
         assert self._first is not None
-        return self._request_counts[candidate[0]], candidate[0] == self._first.upstream
+        return self._request_counts[upstream[0]], upstream[0] == self._first.upstream
 
     def _on_frame(self, number: int, history: HistoryCollector, frame: Frame) -> None:
         if self.done.is_set() or not isinstance(frame, FlashblockFrame):

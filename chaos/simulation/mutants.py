@@ -47,7 +47,7 @@ from flashblocks.raft.journal import Journal
 from flashblocks.raft.node import RaftNode
 from flashblocks.raft.settings import RaftSettings, library_options
 from flashblocks.replicated_state.commands import Accepted, Append, Command, ProposalOutcome, Seal, SealWithPayload
-from flashblocks.replicated_state.state_machine import ApplyResult, OpenBlock, StateMachine
+from flashblocks.replicated_state.state_machine import ApplyResult, CommittedFlashblocks, StateMachine
 from flashblocks.rollup_boost.block_registry import BlockRegistry
 from flashblocks.rollup_boost.block_state import BlockState
 from flashblocks.rollup_boost.events import EngineTarget
@@ -177,7 +177,7 @@ _DeposedLeaderPublishes = _with_router(_DeposedLeaderRouter)
 class _OverwritingStateMachine(StateMachine):
     """A state machine that lets a later leader overwrite committed flashblocks of the open block."""
 
-    def _extend_block(self, block: OpenBlock, command: Append) -> ApplyResult:
+    def _extend_block(self, block: CommittedFlashblocks, command: Append) -> ApplyResult:
         if command.index < len(block.entries) and block.entries[command.index].digest != command.digest:
             kept = block.entries[: command.index]
             shorter = msgspec.structs.replace(block, entries=kept) if kept else None
@@ -207,7 +207,7 @@ _apply_steps = FlashblockExecutor.apply_steps
 
 def _start_at_index_zero(source: FlashblockSource, identifier: bytes, *arguments: Any) -> None:
     if source.core.payload_id != identifier:
-        source._live.follower._followed.pop(identifier, None)
+        source._live.executor._followed.pop(identifier, None)
     _start_build(source, identifier, *arguments)
 
 

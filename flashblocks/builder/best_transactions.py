@@ -16,7 +16,7 @@ from flashblocks.execution.pool.best_transactions import effective_tip
 from flashblocks.execution.primitives.transaction import Transaction
 
 
-class CandidateTransaction(msgspec.Struct, frozen=True):
+class RankedTransaction(msgspec.Struct, frozen=True):
     """A pool or bundle transaction as the packer sees it. The tip is in wei per gas; ``arrival`` breaks ties."""
 
     hash: bytes
@@ -34,26 +34,26 @@ class CandidateTransaction(msgspec.Struct, frozen=True):
 
 
 class BestTransactions(Protocol):
-    """An iterator of candidates, best first. The last one counts as included unless its sender is skipped."""
+    """An iterator of transactions, best first. The last one counts as included unless its sender is skipped."""
 
-    def pop_best(self) -> CandidateTransaction | None:
-        """Remove and return the best remaining candidate, or None."""
+    def pop_best(self) -> RankedTransaction | None:
+        """Remove and return the best remaining transaction, or None."""
 
     def skip_sender(self, sender: bytes) -> None:
         """Skip this sender's remaining transactions in this iteration."""
 
 
-class CandidateQueue:
-    """A small set of candidates ordered by effective tip, highest first, and by nonce within a sender."""
+class RankedQueue:
+    """A small set of transactions ordered by effective tip, highest first, and by nonce within a sender."""
 
-    def __init__(self, candidates: Iterable[CandidateTransaction]) -> None:
-        queues: defaultdict[bytes, list[CandidateTransaction]] = defaultdict(list)
-        for candidate in candidates:
-            queues[candidate.sender].append(candidate)
-        self._queues: dict[bytes, list[CandidateTransaction]] = {}
+    def __init__(self, transactions: Iterable[RankedTransaction]) -> None:
+        queues: defaultdict[bytes, list[RankedTransaction]] = defaultdict(list)
+        for ranked in transactions:
+            queues[ranked.sender].append(ranked)
+        self._queues: dict[bytes, list[RankedTransaction]] = {}
         self._heads: list[tuple[int, int, bytes]] = []
         for sender, queue in queues.items():
-            queue.sort(key=lambda candidate: candidate.nonce, reverse=True)
+            queue.sort(key=lambda ranked: ranked.nonce, reverse=True)
             self._queues[sender] = queue
             self._push(sender)
         heapq.heapify(self._heads)
@@ -63,8 +63,8 @@ class CandidateQueue:
         if queue:
             heapq.heappush(self._heads, (-queue[-1].tip, queue[-1].arrival, sender))
 
-    def pop_best(self) -> CandidateTransaction | None:
-        """Remove and return the best remaining candidate, or None. Its sender's next nonce becomes eligible."""
+    def pop_best(self) -> RankedTransaction | None:
+        """Remove and return the best remaining transaction, or None. Its sender's next nonce becomes eligible."""
         while self._heads:
             _, _, sender = heapq.heappop(self._heads)
             queue = self._queues[sender]
@@ -91,9 +91,9 @@ class PoolIterator(Protocol):
 
 
 class MergedBestTransactions:
-    """Merges pool and bundle candidates, highest tip first. The pool wins ties."""
+    """Merges pool and bundle transactions, highest tip first. The pool wins ties."""
 
-    def __init__(self, pool: PoolIterator, bundles: CandidateQueue, base_fee: int) -> None:
+    def __init__(self, pool: PoolIterator, bundles: RankedQueue, base_fee: int) -> None:
         self._pool = pool
         self._bundles = bundles
         self._base_fee = base_fee
@@ -101,8 +101,8 @@ class MergedBestTransactions:
         self._from_bundles = bundles.pop_best()
         self._pool_needs_advance = self._bundle_was_last = False
 
-    def pop_best(self) -> CandidateTransaction | None:
-        """Remove and return the best remaining candidate, or None."""
+    def pop_best(self) -> RankedTransaction | None:
+        """Remove and return the best remaining transaction, or None."""
         if self._pool_needs_advance:
             # Advance lazily: the pool's next transaction depends on whether the previous one was included.
             self._from_pool = self._next_from_pool()
@@ -118,7 +118,7 @@ class MergedBestTransactions:
         return pooled
 
     def skip_sender(self, sender: bytes) -> None:
-        """Skip this sender's remaining bundles, and its pool transactions if the last candidate came from the pool.
+        """Skip this sender's remaining bundles, and its pool transactions if the last transaction came from the pool.
 
         A deferred bundle says nothing about the sender's pool transaction with the same nonce.
         """
@@ -128,24 +128,24 @@ class MergedBestTransactions:
         if self._from_bundles is not None and self._from_bundles.sender == sender:
             self._from_bundles = self._bundles.pop_best()
 
-    def _next_from_pool(self) -> CandidateTransaction | None:
+    def _next_from_pool(self) -> RankedTransaction | None:
         try:
             tx = next(self._pool)  # type: ignore[call-overload]
         except StopIteration:
             return None
-        return to_candidate(tx, self._base_fee)
+        return rank_transaction(tx, self._base_fee)
 
 
-def to_candidate(
+def rank_transaction(
     tx: Transaction,
     base_fee: int,
     *,
     arrival: int = 0,
     bundle: tuple[int, int | None, bool] | None = None,
-) -> CandidateTransaction:
-    """Create the candidate for a transaction. For a bundle, pass (first index, last index, revert protection)."""
+) -> RankedTransaction:
+    """Rank a transaction. For a bundle, pass (first index, last index, revert protection)."""
     index_min, index_max, revert_protected = bundle or (0, None, False)
-    return CandidateTransaction(
+    return RankedTransaction(
         hash=tx.hash,
         sender=tx.sender,
         nonce=tx.nonce,

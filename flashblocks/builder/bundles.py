@@ -1,7 +1,7 @@
 """``eth_sendBundle``: one transaction with block, flashblock and time ranges, and optional revert protection.
 
 Rules and limits follow op-rbuilder, plus Flashbots' ``blockNumber``. Bundles are kept apart from the pool. A bundle is
-a candidate only within its block range, and is dropped once its last block has passed.
+eligible only within its block range, and is dropped once its last block has passed.
 """
 
 from collections.abc import Container, Iterator, Mapping
@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from flashblocks.builder.best_transactions import CandidateTransaction, to_candidate
+from flashblocks.builder.best_transactions import RankedTransaction, rank_transaction
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.pool.pool import TransactionPool
 from flashblocks.execution.pool.validation import decode_for_pool
@@ -160,7 +160,7 @@ class BundlePool:
         self._dropped.pop(transaction.hash, None)
         return transaction.hash
 
-    def candidates(self, number: int, timestamp: int, base_fee: int) -> list[CandidateTransaction]:
+    def eligible(self, number: int, timestamp: int, base_fee: int) -> list[RankedTransaction]:
         """Return the bundles that are valid for this block and pay its base fee (wei), one per transaction."""
         found = []
         for entry in self._entries.values():
@@ -168,9 +168,11 @@ class BundlePool:
                 bundle = entry.by_target.get(target)
                 if bundle is not None and bundle.is_valid_for_block(number, timestamp):
                     conditions = (bundle.index_min, bundle.index_max, bundle.revert_protected)
-                    found.append(to_candidate(entry.transaction, base_fee, arrival=entry.arrival, bundle=conditions))
+                    found.append(
+                        rank_transaction(entry.transaction, base_fee, arrival=entry.arrival, bundle=conditions)
+                    )
                     break
-        return [candidate for candidate in found if candidate.tip >= 0]
+        return [ranked for ranked in found if ranked.tip >= 0]
 
     def on_new_head(self, head_number: int, included: Container[bytes]) -> None:
         """Remove the bundles whose transactions the new blocks include, and drop those whose last block has passed.

@@ -12,7 +12,7 @@ from typing import TypeVar
 
 import msgspec
 
-from flashblocks.builder.best_transactions import CandidateQueue, CandidateTransaction, MergedBestTransactions
+from flashblocks.builder.best_transactions import MergedBestTransactions, RankedQueue, RankedTransaction
 from flashblocks.builder.budget import BlockUsage, FlashblockBudget
 from flashblocks.builder.bundles import BundlePool
 from flashblocks.builder.crash_guard import CrashGuard
@@ -74,9 +74,9 @@ class OpenBlockExecutor:
         self._clock = clock
         self._marks: list[BlockCheckpoint] = []  # a checkpoint before each included transaction
 
-    def execute(self, candidate: CandidateTransaction) -> Executed | Unexecutable:
+    def execute(self, ranked: RankedTransaction) -> Executed | Unexecutable:
         """Append the transaction, or leave the block unchanged and return the reason."""
-        transaction = candidate.transaction
+        transaction = ranked.transaction
         if self._prefetcher.is_prefetching(transaction.hash):
             return Unexecutable("the transaction's fork state is still being fetched")
         record = self._guard.records.get(transaction.hash)
@@ -87,7 +87,7 @@ class OpenBlockExecutor:
         mark = self.block.checkpoint()
         append = self._append if record is None else self._append_suspect
         try:
-            outcome = self._guard.run_marked((transaction,), partial(append, candidate))
+            outcome = self._guard.run_marked((transaction,), partial(append, ranked))
         except BaseException:
             self.block.rollback(mark)  # a fallback EL survives the exception, and continues with this block
             raise
@@ -97,15 +97,15 @@ class OpenBlockExecutor:
             self._guard.on_completed(record)
         return outcome
 
-    def _append_suspect(self, candidate: CandidateTransaction) -> Executed | Unexecutable:
+    def _append_suspect(self, ranked: RankedTransaction) -> Executed | Unexecutable:
         """Append the transaction, then seal and encode it on trial, so that a crash in those steps is its own."""
-        outcome = self._append(candidate)
+        outcome = self._append(ranked)
         if isinstance(outcome, Executed):
             encode_body(_seal(self.block, TRIAL_PAYLOAD_ID, 1, self.block.transaction_count - 1, ()).flashblock)
         return outcome
 
-    def _append(self, candidate: CandidateTransaction) -> Executed | Unexecutable:
-        transaction = candidate.transaction
+    def _append(self, ranked: RankedTransaction) -> Executed | Unexecutable:
+        transaction = ranked.transaction
         began_s = self._clock()
         try:
             receipt = self.block.append(transaction, deadline=self.deadline_s, clock=self._clock)
@@ -119,8 +119,8 @@ class OpenBlockExecutor:
             return Unexecutable(str(error), stale=transaction.nonce < self.block.state.get_nonce(transaction.sender))
         self._prefetcher.on_executed(transaction)
         reverted = receipt.status == 0
-        self.stats.append(ExecutionStats(receipt.gas_used, reverted, self._clock() - began_s, candidate.size_bytes))
-        return Executed(receipt.gas_used, reverted, candidate.size_bytes + size_of_receipt(receipt))
+        self.stats.append(ExecutionStats(receipt.gas_used, reverted, self._clock() - began_s, ranked.size_bytes))
+        return Executed(receipt.gas_used, reverted, ranked.size_bytes + size_of_receipt(receipt))
 
     def undo(self) -> None:
         """Roll back the last executed transaction."""
@@ -156,7 +156,7 @@ class FlashblockBuilder:
     The flashblock is index 1 or later, or the only one of a single-flashblock block. In that case it also contains
     ``forced``, the forced transactions already executed in ``block``.
 
-    ``refresh_candidates`` snapshots the pool, ``run`` executes transactions from that snapshot, ``seal`` creates a
+    ``refresh_transactions`` snapshots the pool, ``run`` executes transactions from that snapshot, ``seal`` creates a
     candidate, and ``freeze`` returns it without anything executed since. ``run`` skips long-running transactions, which
     need more than a flashblock interval. If the flashblock may be late, ``run_long_running`` goes first and runs one of
     them without a deadline.
@@ -190,7 +190,7 @@ class FlashblockBuilder:
         self._leading_transactions = forced  # followed by the fork state deposits
         self._imported_bytes = 0
         self.packer = TransactionPacker(
-            index, budget, self._block_usage(), CandidateQueue(()), self.executor, pool.is_long_running
+            index, budget, self._block_usage(), RankedQueue(()), self.executor, pool.is_long_running
         )
         self._import_fork_state()
         self.candidate: BuiltFlashblock | None = None
@@ -208,9 +208,9 @@ class FlashblockBuilder:
     @property
     def transactions(self) -> tuple[Transaction, ...]:
         """The flashblock's transactions so far."""
-        return (*self._leading_transactions, *(candidate.transaction for candidate in self.packer.included))
+        return (*self._leading_transactions, *(ranked.transaction for ranked in self.packer.included))
 
-    def refresh_candidates(self) -> None:
+    def refresh_transactions(self) -> None:
         """Take a new snapshot of the pool and the bundles for ``run``.
 
         If a new transaction pays more than some included ones, those are rolled back and re-executed in tip order.
@@ -231,7 +231,7 @@ class FlashblockBuilder:
             self._rollback_to(insert_at)
         packer.best = self._best_transactions()
 
-    def next_long_running(self) -> CandidateTransaction | None:
+    def next_long_running(self) -> RankedTransaction | None:
         """Return the best long-running transaction that should run now.
 
         Returns None if there is none, if the flashblock already has transactions, or if all of them are backing off.
@@ -241,21 +241,21 @@ class FlashblockBuilder:
         if self.packer.included or not any(each in pool or each in bundles for each in pool.long_running_hashes()):
             return None
         best_transactions = self._best_transactions()
-        while (candidate := best_transactions.pop_best()) is not None:
-            is_new = candidate.hash not in self.packer.considered
-            if is_new and pool.is_long_running(candidate.hash) and pool.may_start_long_run(candidate.hash):
-                pool.record_long_run(candidate.hash)
-                return candidate
-            best_transactions.skip_sender(candidate.sender)
+        while (ranked := best_transactions.pop_best()) is not None:
+            is_new = ranked.hash not in self.packer.considered
+            if is_new and pool.is_long_running(ranked.hash) and pool.may_start_long_run(ranked.hash):
+                pool.record_long_run(ranked.hash)
+                return ranked
+            best_transactions.skip_sender(ranked.sender)
         return None
 
-    def run_long_running(self, candidate: CandidateTransaction) -> None:
+    def run_long_running(self, ranked: RankedTransaction) -> None:
         """Execute a long-running transaction first, without a deadline, and pin it so that it is not re-executed.
 
         Call this in a thread, while nothing else uses this object. Afterwards call ``report_to_pool``.
         """
         self.executor.deadline_s = None
-        self.packer.best = CandidateQueue((candidate,))
+        self.packer.best = RankedQueue((ranked,))
         self.packer.run(lambda: False, allow_long_running=True)
         self._order_pinned = bool(self.packer.included)
 
@@ -284,10 +284,10 @@ class FlashblockBuilder:
             self._prefetcher.prefetch(transaction, self._block)
         self.executor.missing_state.clear()
         dropped = self.packer.dropped
-        for candidate, reason in dropped[self._dropped_reported :]:
-            self._bundles.drop(candidate.hash)
-            if not candidate.revert_protected:
-                self._pool.drop_permanently(candidate.hash, reason)
+        for ranked, reason in dropped[self._dropped_reported :]:
+            self._bundles.drop(ranked.hash)
+            if not ranked.revert_protected:
+                self._pool.drop_permanently(ranked.hash, reason)
         self._dropped_reported = len(dropped)
 
     def seal(self) -> BuiltFlashblock:
@@ -307,7 +307,7 @@ class FlashblockBuilder:
 
     def run_marked(self, work: Callable[[], T]) -> T:
         """Return ``work()``, and attribute a crash meanwhile to the transactions from the pools included so far."""
-        return self._guard.run_marked([candidate.transaction for candidate in self.packer.included], work)
+        return self._guard.run_marked([ranked.transaction for ranked in self.packer.included], work)
 
     def freeze(self) -> BuiltFlashblock | None:
         """Roll the block back to the candidate and return the candidate, or None before the first ``seal``."""
@@ -338,12 +338,12 @@ class FlashblockBuilder:
 
     def _best_transactions(self) -> MergedBestTransactions:
         block = self._block
-        bundled = self._bundles.candidates(block.number, block.timestamp, block.base_fee)
+        bundled = self._bundles.eligible(block.number, block.timestamp, block.base_fee)
         nonce_of = partial(_nonce_of, block, self._pool)  # a bound method would keep the block in a reference cycle
-        waiting = [candidate for candidate in bundled if candidate.nonce >= nonce_of(candidate.sender)]
-        included = self._hashes_before.union([candidate.hash for candidate in self.packer.included])
+        waiting = [ranked for ranked in bundled if ranked.nonce >= nonce_of(ranked.sender)]
+        included = self._hashes_before.union([ranked.hash for ranked in self.packer.included])
         best = self._pool.best(block.base_fee, nonce_of, included)
-        return MergedBestTransactions(best, CandidateQueue(waiting), block.base_fee)
+        return MergedBestTransactions(best, RankedQueue(waiting), block.base_fee)
 
     def _rollback_to(self, count: int) -> None:
         if count < self._sealed_count:

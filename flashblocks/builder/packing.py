@@ -11,7 +11,7 @@ from typing import Protocol
 
 import msgspec
 
-from flashblocks.builder.best_transactions import BestTransactions, CandidateTransaction
+from flashblocks.builder.best_transactions import BestTransactions, RankedTransaction
 from flashblocks.builder.budget import BlockUsage, ExceededLimit, FlashblockBudget
 
 
@@ -37,7 +37,7 @@ class Unexecutable(msgspec.Struct, frozen=True):
 class TransactionExecutor(Protocol):
     """The open block that the packer appends transactions to."""
 
-    def execute(self, candidate: CandidateTransaction) -> Executed | Unexecutable:
+    def execute(self, ranked: RankedTransaction) -> Executed | Unexecutable:
         """Append the transaction, or leave the block unchanged and return the reason."""
 
     def undo(self) -> None:
@@ -57,8 +57,8 @@ class TransactionPacker:
     best: BestTransactions
     executor: TransactionExecutor
     is_long_running: Callable[[bytes], bool] = lambda tx_hash: False  # known to need more than a flashblock interval
-    included: list[CandidateTransaction] = field(default_factory=list)
-    dropped: list[tuple[CandidateTransaction, str]] = field(default_factory=list)
+    included: list[RankedTransaction] = field(default_factory=list)
+    dropped: list[tuple[RankedTransaction, str]] = field(default_factory=list)
     counts: Counter[str] = field(default_factory=Counter)
     considered: set[bytes] = field(default_factory=set)
     _usages: list[BlockUsage] = field(default_factory=list)  # usage before each included transaction
@@ -90,81 +90,81 @@ class TransactionPacker:
         than a flashblock interval are executed too.
         """
         while not out_of_time():
-            candidate = self.best.pop_best()
-            if candidate is None:
+            ranked = self.best.pop_best()
+            if ranked is None:
                 return True
-            self._consider(candidate, allow_long_running)
+            self._consider(ranked, allow_long_running)
         return False
 
-    def _consider(self, candidate: CandidateTransaction, allow_long_running: bool) -> None:
+    def _consider(self, ranked: RankedTransaction, allow_long_running: bool) -> None:
         self.counts["payload_num_tx_considered"] += 1
-        self.considered.add(candidate.hash)
-        if candidate.hash in self._rolled_back or (not allow_long_running and self.is_long_running(candidate.hash)):
-            self.best.skip_sender(candidate.sender)
+        self.considered.add(ranked.hash)
+        if ranked.hash in self._rolled_back or (not allow_long_running and self.is_long_running(ranked.hash)):
+            self.best.skip_sender(ranked.sender)
             return
-        if candidate.tip < self.budget.limits.tip_wei_min:
-            self.best.skip_sender(candidate.sender)
+        if ranked.tip < self.budget.limits.tip_wei_min:
+            self.best.skip_sender(ranked.sender)
             return
-        if candidate.index_max is not None and candidate.index_max < self.index:
-            self.best.skip_sender(candidate.sender)
+        if ranked.index_max is not None and ranked.index_max < self.index:
+            self.best.skip_sender(ranked.sender)
             return
-        if candidate.index_min > self.index:
+        if ranked.index_min > self.index:
             # The sender's later transactions need this nonce, so execution would reject them one by one.
-            self.best.skip_sender(candidate.sender)
+            self.best.skip_sender(ranked.sender)
             return
         may_overdraw = not self.included and (allow_long_running or self.index > 1)
         exceeded = self.budget.exceeded_limit(
-            self.usage, candidate.gas_limit, candidate.da_bytes, candidate.size_bytes, may_overdraw=may_overdraw
+            self.usage, ranked.gas_limit, ranked.da_bytes, ranked.size_bytes, may_overdraw=may_overdraw
         )
-        if exceeded is None and self.included and not self._fits(candidate.size_bytes):
+        if exceeded is None and self.included and not self._fits(ranked.size_bytes):
             exceeded = ExceededLimit.UNCOMPRESSED
         if exceeded is not None:
             self.counts[exceeded.value] += 1
-            self.best.skip_sender(candidate.sender)
+            self.best.skip_sender(ranked.sender)
             return
-        self._execute(candidate)
+        self._execute(ranked)
 
-    def _execute(self, candidate: CandidateTransaction) -> None:
+    def _execute(self, ranked: RankedTransaction) -> None:
         self.counts["payload_num_tx_simulated"] += 1
-        outcome = self.executor.execute(candidate)
+        outcome = self.executor.execute(ranked)
         if isinstance(outcome, Unexecutable):
             self.counts["payload_num_tx_simulated_fail"] += 1
             if outcome.permanent:
-                self.dropped.append((candidate, outcome.reason))
+                self.dropped.append((ranked, outcome.reason))
             if not outcome.stale:
-                self.best.skip_sender(candidate.sender)
+                self.best.skip_sender(ranked.sender)
             return
         gas_cap = self.budget.limits.gas_per_transaction
         size_bytes_max = self.budget.limits.flashblock_bytes
         if outcome.size_bytes > size_bytes_max:
-            self._undo_and_drop(candidate, f"its result has {outcome.size_bytes} bytes, limit {size_bytes_max}")
+            self._undo_and_drop(ranked, f"its result has {outcome.size_bytes} bytes, limit {size_bytes_max}")
         elif not self._fits(outcome.size_bytes):
             self.counts[ExceededLimit.UNCOMPRESSED.value] += 1
-            self._undo(candidate)  # it can fit into the next flashblock
+            self._undo(ranked)  # it can fit into the next flashblock
         elif gas_cap is not None and outcome.gas_used > gas_cap:
-            self._undo_and_drop(candidate, "max gas per transaction exceeded")
-        elif outcome.reverted and candidate.revert_protected:
+            self._undo_and_drop(ranked, "max gas per transaction exceeded")
+        elif outcome.reverted and ranked.revert_protected:
             self.counts["bundles_reverted"] += 1
-            self._undo_and_drop(candidate, "bundle reverted")
+            self._undo_and_drop(ranked, "bundle reverted")
         else:
-            self._include(candidate, outcome)
+            self._include(ranked, outcome)
 
-    def _include(self, candidate: CandidateTransaction, outcome: Executed) -> None:
+    def _include(self, ranked: RankedTransaction, outcome: Executed) -> None:
         self.counts["payload_num_tx_simulated_success"] += 1
         self._usages.append(self.usage)
-        self._fees.append(candidate.tip * outcome.gas_used)
+        self._fees.append(ranked.tip * outcome.gas_used)
         self._sizes.append(self.size_bytes + outcome.size_bytes)
-        self.usage = self.usage.plus(outcome.gas_used, candidate.da_bytes, candidate.size_bytes)
-        self.included.append(candidate)
+        self.usage = self.usage.plus(outcome.gas_used, ranked.da_bytes, ranked.size_bytes)
+        self.included.append(ranked)
 
     def _fits(self, size_bytes: int) -> bool:
         return self.size_bytes + size_bytes <= self.budget.limits.flashblock_bytes
 
-    def _undo_and_drop(self, candidate: CandidateTransaction, reason: str) -> None:
-        self._undo(candidate)
-        self.dropped.append((candidate, reason))
+    def _undo_and_drop(self, ranked: RankedTransaction, reason: str) -> None:
+        self._undo(ranked)
+        self.dropped.append((ranked, reason))
 
-    def _undo(self, candidate: CandidateTransaction) -> None:
+    def _undo(self, ranked: RankedTransaction) -> None:
         self.executor.undo()
-        self._rolled_back.add(candidate.hash)
-        self.best.skip_sender(candidate.sender)
+        self._rolled_back.add(ranked.hash)
+        self.best.skip_sender(ranked.sender)

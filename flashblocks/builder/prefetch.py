@@ -11,7 +11,7 @@ class Prefetcher(Protocol):
     """Fetches the fork state that transactions need."""
 
     def prefetch(self, transaction: Transaction, block: OpenBlock) -> None:
-        """Start fetching the state that the transaction is missing in `block`. Afterwards it is a candidate again."""
+        """Start fetching the state that the transaction is missing in `block`. Afterwards it is eligible again."""
 
     def on_executed(self, transaction: Transaction) -> None:
         """Record that the transaction had all the state it needed."""

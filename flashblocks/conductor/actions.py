@@ -8,7 +8,7 @@ from flashblocks.conductor.control_table import PlannedOperation
 from flashblocks.conductor.health import Health
 from flashblocks.core_types import BaseAction
 from flashblocks.replicated_state.commands import Command
-from flashblocks.replicated_state.state import OpenBlock, SealedBlock
+from flashblocks.replicated_state.state import CommittedFlashblocks, SealedBlock
 from flashblocks.wire.frames import FlashblockFrame, Frame, RewindFrame
 
 
@@ -66,7 +66,7 @@ class AnnounceRewindAction(BaseAction, frozen=True):
 class StartBuildAction(BaseAction, frozen=True):
     """Start a build whose forced transactions are those of the open block. `no_tx_pool` allows no others."""
 
-    block: OpenBlock
+    block: CommittedFlashblocks
     no_tx_pool: bool
 
 

@@ -80,10 +80,10 @@ def may_be_discarded(number: int, block_hash: bytes, state: ReplicatedState) -> 
     return bool(state.rewinds) and number > state.rewinds[0].number and not state.is_canonical(number, block_hash)
 
 
-def rewind_candidates(head_number: int, state: ReplicatedState) -> list[tuple[int, bytes]]:
+def rewind_targets(head_number: int, state: ReplicatedState) -> list[tuple[int, bytes]]:
     """Return the committed blocks, newest first, that may be ancestors of a head that is not on the committed chain.
 
-    A discarded branch begins at the target of a rewind. The other candidates, at doubling distances, keep the rewind
+    A discarded branch begins at the target of a rewind. The other targets, at doubling distances, keep the rewind
     short for a branch that begins later.
     """
     top = min(head_number - 1, state.head_number)

@@ -6,8 +6,8 @@ from collections.abc import Callable
 from typing import Final, Generic, TypeVar
 
 from flashblocks.conductor.actions import Action
-from flashblocks.conductor.candidates import PeerReports
 from flashblocks.conductor.events import RaftStatus
+from flashblocks.conductor.successors import PeerReports
 
 NEVER: Final = float("inf")
 

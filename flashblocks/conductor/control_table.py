@@ -3,7 +3,7 @@
 `decide` implements the table (op-conductor, conductor/service.go `action`). `ControlState` holds the flags, runs one
 operation at a time and bounds every wait. The extensions are:
 
-- leadership goes only to a voter with strictly higher readiness (`candidates`), which prevents flapping;
+- leadership goes only to a voter with strictly higher readiness (`successors`), which prevents flapping;
 - an unhealthy leader without a better successor keeps sequencing instead of transferring to an unhealthy peer;
 - the wait for recovery is capped; a failed start is retried with backoff, then leadership is transferred;
 - a leader does not start sequencing before it has claimed an epoch, as all its output would be rejected;
@@ -17,8 +17,8 @@ from typing import Final
 
 import msgspec
 
-from flashblocks.conductor.candidates import Candidate, SuccessorSelector
 from flashblocks.conductor.health import Health, Readiness, UnhealthyReason
+from flashblocks.conductor.successors import Successor, SuccessorSelector
 
 RECOVERY_WAIT_S_MAX: Final = 5.0
 """How long a new leader that started on a stalled chain may stay unhealthy.
@@ -179,11 +179,11 @@ class ControlState:
         """Whether no operation is needed regardless of peers: an idle follower, or a healthy sequencing leader."""
         return self.leader == self.active and (not self.leader or self.health.healthy)
 
-    def next_operation(self, now: float, ranked: list[Candidate]) -> PlannedOperation | None:
+    def next_operation(self, now: float, ranked: list[Successor]) -> PlannedOperation | None:
         """Return the operation to start now; None if one is in progress, a backoff is pending, or none is needed.
 
         Args:
-            ranked: The other voters, best first (see `rank_candidates`).
+            ranked: The other voters, best first (see `rank_successors`).
         """
         if self._in_progress is not None or now < self._not_before:
             return None
@@ -265,7 +265,7 @@ class ControlState:
             has_successor=has_successor,
         )
 
-    def _choose_successor(self, now: float, ranked: list[Candidate]) -> Candidate | None:
+    def _choose_successor(self, now: float, ranked: list[Successor]) -> Successor | None:
         if not self.leader:
             return None
         own = self._own_readiness(now)

@@ -21,7 +21,6 @@ from functools import partial
 from typing import Final
 
 from flashblocks.conductor.actions import Action, ScheduleTickAction, SetElectionPriorityAction
-from flashblocks.conductor.candidates import PeerReports
 from flashblocks.conductor.catch_up import may_be_discarded
 from flashblocks.conductor.context import NEVER, StepContext
 from flashblocks.conductor.control_table import ControlState
@@ -81,6 +80,7 @@ from flashblocks.conductor.orphaned_origins import OrphanedOriginRecovery
 from flashblocks.conductor.reorgs import ReorgRecovery
 from flashblocks.conductor.sealing import Sealer
 from flashblocks.conductor.sealing_strategies import UpstreamStrategy
+from flashblocks.conductor.successors import PeerReports
 from flashblocks.conductor.watchdog import ProgressWatchdog
 from flashblocks.replicated_state.commands import (
     BlockSealed,

@@ -25,7 +25,7 @@ from flashblocks.conductor.actions import (
     TransferLeadershipAction,
     ValidatePayloadAction,
 )
-from flashblocks.conductor.candidates import PeerReport, Voter
+from flashblocks.conductor.successors import PeerReport, Voter
 from flashblocks.core_types import BaseEvent
 from flashblocks.replicated_state.commands import ProposalOutcome, StateChange
 from flashblocks.replicated_state.state import ReplicatedState
@@ -77,7 +77,7 @@ class OpNodeStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The p2p peer count; None if p2p is disabled and blocks arrive only from the conductor."""
     active: bool
     fork_schedule: str = ""
-    """The fork activation times of its configuration; see `candidates.format_fork_schedule`."""
+    """The fork activation times of its configuration; see `successors.format_fork_schedule`."""
     engine_syncing: bool = False
     """Whether its execution clients are fetching a large gap from their peers."""
     l1_origin_hash: bytes = b""
@@ -303,7 +303,7 @@ class PeerReportEvent(BaseEvent, frozen=True):
 
 
 class TransferRequestedEvent(BaseEvent, frozen=True):
-    """A request to transfer leadership to `target` (None: the best candidate).
+    """A request to transfer leadership to `target` (None: the best successor).
 
     The core replies with a `CompleteTransferRequestAction` that carries the same `token`, which must be above 0.
     """

@@ -14,7 +14,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from flashblocks.replicated_state.state import OpenBlock, ReplicatedState
+from flashblocks.replicated_state.state import CommittedFlashblocks, ReplicatedState
 from flashblocks.wire.assembly import assemble, attributes_from_flashblock
 from flashblocks.wire.dialects import OMITTED_HASH, has_hashes
 from flashblocks.wire.engine import POST_EXEC_PREFIX, Envelope, PayloadAttributes
@@ -124,7 +124,7 @@ def repeats_open_block(state: ReplicatedState, block: PartialBlock) -> bool:
     return block.diff.transactions == _committed_transactions(state.open_block)
 
 
-def prefix_attributes(open_block: OpenBlock, *, no_tx_pool: bool) -> PayloadAttributes:
+def prefix_attributes(open_block: CommittedFlashblocks, *, no_tx_pool: bool) -> PayloadAttributes:
     """Return the open block's attributes with its transactions forced. Raises WireError if its base is invalid."""
     flashblocks = [_decode(entry.body) for entry in open_block.entries]
     # The refunds must be the last transaction, so a block that goes on gets new ones.
@@ -132,5 +132,5 @@ def prefix_attributes(open_block: OpenBlock, *, no_tx_pool: bool) -> PayloadAttr
     return replace(attributes_from_flashblock(flashblocks[0]), transactions=forced, no_tx_pool=no_tx_pool)
 
 
-def _committed_transactions(open_block: OpenBlock) -> tuple[bytes, ...]:
+def _committed_transactions(open_block: CommittedFlashblocks) -> tuple[bytes, ...]:
     return tuple(raw for entry in open_block.entries for raw in _decode(entry.body).diff.transactions)

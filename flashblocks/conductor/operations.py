@@ -14,7 +14,6 @@ from flashblocks.conductor.actions import (
     StopSequencerAction,
     TransferLeadershipAction,
 )
-from flashblocks.conductor.candidates import Candidate
 from flashblocks.conductor.context import RequestSlot, StepContext
 from flashblocks.conductor.control_table import ControlState, Operation, PlannedOperation
 from flashblocks.conductor.events import (
@@ -26,6 +25,7 @@ from flashblocks.conductor.events import (
 from flashblocks.conductor.health import Readiness, UnhealthyReason
 from flashblocks.conductor.op_node_sync import OpNodeSync, SyncPhase, SyncResult
 from flashblocks.conductor.sealing import ENGINE_BEHIND, Sealer
+from flashblocks.conductor.successors import Successor
 
 ALREADY_RUNNING: Final = "sequencer already running"
 NOT_RUNNING: Final = "sequencer not running"
@@ -71,7 +71,7 @@ class OperationRunner:
             self._finish(False)  # a push to a hung op-node takes ten seconds to time out
         while not control.is_steady and control.in_progress is None and not context.raft_status.override_changing:
             can_transfer = control.leader and not context.raft_status.overridden
-            planned = control.next_operation(context.now, _ranked_candidates(context) if can_transfer else [])
+            planned = control.next_operation(context.now, _ranked_successors(context) if can_transfer else [])
             if planned is None:
                 return
             self._begin(planned)
@@ -201,7 +201,7 @@ class TransferQueue:
     @property
     def no_eligible_target(self) -> bool:
         """Whether all connected voters are known to be paused or unhealthy, so that a transfer needs a target."""
-        ranked = _ranked_candidates(self._context)
+        ranked = _ranked_successors(self._context)
         return bool(ranked) and ranked[0].readiness is Readiness.UNABLE
 
     @property
@@ -222,7 +222,7 @@ class TransferQueue:
             if not_leader or (target is None and self.no_eligible_target):
                 finished.append((self._requests.pop(0).token, not_leader))
                 continue
-            if target is None and (ranked := _ranked_candidates(self._context)):
+            if target is None and (ranked := _ranked_successors(self._context)):
                 target = ranked[0].node
             self._slot.send(TransferLeadershipAction(target, TRANSFER_S_MAX))
         return finished
@@ -239,5 +239,5 @@ def is_stopped(error: str | None) -> bool:
     return error is None or NOT_RUNNING in error
 
 
-def _ranked_candidates(context: StepContext) -> list[Candidate]:
-    return context.peers.ranked_candidates(context.now, context.raft_status.voters)
+def _ranked_successors(context: StepContext) -> list[Successor]:
+    return context.peers.ranked_successors(context.now, context.raft_status.voters)

@@ -19,7 +19,7 @@ from flashblocks.replicated_state.commands import (
     Seal,
     SealWithPayload,
 )
-from flashblocks.replicated_state.state import OpenBlock, ReplicatedState
+from flashblocks.replicated_state.state import CommittedFlashblocks, ReplicatedState
 from flashblocks.wire.assembly import assemble
 from flashblocks.wire.engine import Envelope, envelope_to_bytes
 from flashblocks.wire.flashblock import decode_body
@@ -94,7 +94,7 @@ def seal_command(state: ReplicatedState, epoch: int, node: str, envelope: Envelo
     return seal_by_reference_command(open_block, epoch, node) if _matches_open_block(open_block, envelope) else None
 
 
-def seal_by_reference_command(open_block: OpenBlock, epoch: int, node: str) -> Seal:
+def seal_by_reference_command(open_block: CommittedFlashblocks, epoch: int, node: str) -> Seal:
     """Build the command that seals exactly the committed flashblocks."""
     return Seal(
         epoch=epoch,
@@ -106,7 +106,7 @@ def seal_by_reference_command(open_block: OpenBlock, epoch: int, node: str) -> S
     )
 
 
-def to_payload(envelope: Envelope, open_block: OpenBlock | None) -> Payload:
+def to_payload(envelope: Envelope, open_block: CommittedFlashblocks | None) -> Payload:
     """Return the core's form of an envelope that arrives while `open_block` is open."""
     payload = envelope.payload
     return Payload(
@@ -120,7 +120,7 @@ def to_payload(envelope: Envelope, open_block: OpenBlock | None) -> Payload:
     )
 
 
-def _matches_open_block(open_block: OpenBlock, envelope: Envelope) -> bool:
+def _matches_open_block(open_block: CommittedFlashblocks, envelope: Envelope) -> bool:
     """Compare the payload with the committed flashblocks field by field, because a hash alone could be forged."""
     if envelope.payload.block_hash != open_block.block_hash:
         return False

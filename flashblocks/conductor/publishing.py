@@ -7,7 +7,7 @@ from typing import Final
 
 import msgspec
 
-from flashblocks.replicated_state.state import FlashblockEntry, OpenBlock, ReplicatedState, SealedBlock
+from flashblocks.replicated_state.state import CommittedFlashblocks, FlashblockEntry, ReplicatedState, SealedBlock
 from flashblocks.wire.base_time import read_millis_part
 from flashblocks.wire.engine import envelope_from_bytes, has_only_deposits
 from flashblocks.wire.frames import FlashblockFrame
@@ -18,7 +18,7 @@ REPUBLISHED_BLOCKS_MAX: Final = 10
 ASSUME_PUBLISHED_AFTER_S: Final = 0.1
 
 
-def frame_of(block: SealedBlock | OpenBlock, entry: FlashblockEntry, epoch: int) -> FlashblockFrame:
+def frame_of(block: SealedBlock | CommittedFlashblocks, entry: FlashblockEntry, epoch: int) -> FlashblockFrame:
     """Convert a committed flashblock to a frame of the given epoch."""
     assert block.payload_id is not None, "a fallback block has no flashblocks"
     return FlashblockFrame(
@@ -75,7 +75,9 @@ def frames_from(state: ReplicatedState, number: int, index: int) -> list[Flashbl
     They carry the current epoch, because a committed flashblock stays valid in all later epochs.
     """
     frames: list[FlashblockFrame] = []
-    blocks: list[SealedBlock | OpenBlock] = [block for block in state.sealed_blocks if block.number >= number]
+    blocks: list[SealedBlock | CommittedFlashblocks] = [
+        block for block in state.sealed_blocks if block.number >= number
+    ]
     if state.open_block is not None and state.open_block.number >= number:
         blocks.append(state.open_block)
     for block in blocks:
@@ -95,7 +97,7 @@ def _needs_no_flashblock(block: SealedBlock) -> bool:
     return has_only_deposits(transactions) and read_millis_part(transactions) is None
 
 
-def _frames(state: ReplicatedState, block: SealedBlock | OpenBlock, epoch: int) -> Iterator[FlashblockFrame]:
+def _frames(state: ReplicatedState, block: SealedBlock | CommittedFlashblocks, epoch: int) -> Iterator[FlashblockFrame]:
     return (with_previous_position(state, frame_of(block, entry, epoch)) for entry in block.entries)
 
 

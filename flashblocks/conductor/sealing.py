@@ -54,7 +54,7 @@ from flashblocks.conductor.proposals import (
 )
 from flashblocks.conductor.sealing_strategies import BuiltInStrategy, SealingStrategy, UpstreamStrategy
 from flashblocks.replicated_state.commands import Rewind, Seal, SealWithPayload
-from flashblocks.replicated_state.state import OpenBlock, ReplicatedState
+from flashblocks.replicated_state.state import CommittedFlashblocks, ReplicatedState
 from flashblocks.wire.engine import envelope_from_bytes
 from flashblocks.wire.frames import FlashblockFrame
 
@@ -95,7 +95,7 @@ class _Job:
     payload: Payload | None
     phase: Phase = Phase.QUEUED
     deadline: float = 0.0
-    built_on: OpenBlock | None = None
+    built_on: CommittedFlashblocks | None = None
     """The open block from which the conductor is having the payload built; None for the op-node's payload."""
     prefix_builds: int = 0
     fetch: GetPayloadAction | None = None

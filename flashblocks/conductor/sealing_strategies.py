@@ -21,7 +21,7 @@ from flashblocks.conductor.events import RollupBoostHealthEvent
 from flashblocks.conductor.external_build import PartialBlock, extend, next_frame, repeats_open_block
 from flashblocks.conductor.flashblock_router import FlashblockRouter
 from flashblocks.conductor.health import ROLLUP_BOOST_HEALTHY, ROLLUP_BOOST_PARTIAL, ROLLUP_BOOST_UNAVAILABLE
-from flashblocks.replicated_state.state import OpenBlock
+from flashblocks.replicated_state.state import CommittedFlashblocks
 from flashblocks.replicated_state.state_machine import FLASHBLOCKS_PER_BLOCK_MAX
 from flashblocks.wire.dialects import OMITTED_HASH
 from flashblocks.wire.engine import envelope_from_bytes, has_only_deposits
@@ -80,7 +80,7 @@ class BuiltInStrategy:
         """Return whether no flashblock of this payload is still on its way."""
         return True
 
-    def is_trusted(self, payload: Payload, block: OpenBlock | None, epoch: int | None) -> bool:
+    def is_trusted(self, payload: Payload, block: CommittedFlashblocks | None, epoch: int | None) -> bool:
         """Return whether comparing the op-node's payload with the open block is enough.
 
         If so, an equal payload is valid, and after the rejection of another the op-node submits the open block.
@@ -90,7 +90,7 @@ class BuiltInStrategy:
         # An earlier leader's rollup-boost may be upstream's.
         return block.entries[0].epoch == epoch or block.block_hash != payload.block_hash
 
-    def can_resume(self, block: OpenBlock) -> bool:
+    def can_resume(self, block: CommittedFlashblocks) -> bool:
         """Return whether a sequencer that starts now would continue the open block."""
         return block.block_hash != OMITTED_HASH
 
@@ -205,11 +205,11 @@ class UpstreamStrategy:
             return False
         return len(block.diff.transactions) + (block.diff.post_exec_tx is not None) >= payload.transaction_count
 
-    def is_trusted(self, payload: Payload, block: OpenBlock | None, epoch: int | None) -> bool:
+    def is_trusted(self, payload: Payload, block: CommittedFlashblocks | None, epoch: int | None) -> bool:
         """Return False: this rollup-boost validates no flashblock, and does not know which were committed."""
         return False
 
-    def can_resume(self, block: OpenBlock) -> bool:
+    def can_resume(self, block: CommittedFlashblocks) -> bool:
         """Return False: every build starts with the op-node's attributes alone."""
         return False
 

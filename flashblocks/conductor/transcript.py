@@ -23,7 +23,7 @@ from flashblocks.conductor.events import (
     TickEvent,
 )
 from flashblocks.replicated_state.commands import Append, ChainRewound, EpochClaimed, FlashblockAppended
-from flashblocks.replicated_state.state import OpenBlock, SealedBlock
+from flashblocks.replicated_state.state import CommittedFlashblocks, SealedBlock
 from flashblocks.story import Step
 from flashblocks.wire.frames import FlashblockFrame
 
@@ -101,7 +101,7 @@ def describe(value: Any) -> str:
     match value:
         case FlashblockFrame():
             return f"{value.number}/{value.index}"
-        case SealedBlock() | OpenBlock() | Payload():
+        case SealedBlock() | CommittedFlashblocks() | Payload():
             return f"block {value.number}"
         case Enum():
             return value.name.lower()

@@ -85,7 +85,7 @@ class Outbox:
             entry.replaces = old.transaction
             self._remove(old, "replaced")  # reported once the replacement is accepted
         actions: list[Action] = []
-        while (evicted := self.table.eviction_candidate(transaction)) is not None:
+        while (evicted := self.table.eviction_victim(transaction)) is not None:
             actions += self._drop(evicted, POOL_FULL, "crowded out", EVICTED_DETAIL)
         self.table.add(entry)
         self.drop_reasons.pop(transaction.hash, None)

@@ -141,7 +141,7 @@ class TransactionTable:
             return POOL_FULL
         return None
 
-    def eviction_candidate(self, transaction: Transaction) -> OutboxEntry | None:
+    def eviction_victim(self, transaction: Transaction) -> OutboxEntry | None:
         """Return the entry to evict before adding `transaction`: the heaviest sender's last unincluded one; or None."""
         if not self._is_full_for(transaction) or not self._usage.should_evict_for(transaction):
             return None

@@ -16,7 +16,7 @@ from flashblocks.wire.engine import Envelope, PayloadAttributes
 class QueryOpenBlockAction(BaseAction, frozen=True):
     """Query the conductor for the open block, in order to resume it instead of building a new one.
 
-    The result is an `OpenBlock`, a `NoOpenBlock`, or None if the conductor reports neither.
+    The result is an `ResumePoint`, a `NoOpenBlock`, or None if the conductor reports neither.
     """
 
     job: int

@@ -58,8 +58,8 @@ class StartRejected(Exception):
     """admin_startSequencer was rejected. The message matches upstream op-node's."""
 
 
-class OpenBlock(msgspec.Struct, frozen=True):
-    """The open block of the replicated state, as returned by `flashblocks_openBlock`."""
+class ResumePoint(msgspec.Struct, frozen=True):
+    """Where a new leader continues the open block, as returned by `flashblocks_openBlock`."""
 
     number: int
     payload_id: bytes
@@ -110,7 +110,7 @@ class SequencerDriver:
         self._step_in_flight = False
         self._due = 0.0
         self._phase = Phase.QUERY
-        self._open_block: OpenBlock | None = None
+        self._open_block: ResumePoint | None = None
         self._attributes: PayloadAttributes | None = None
         self._payload_id: bytes | None = None
         self._envelope: Envelope | None = None
@@ -255,13 +255,13 @@ class SequencerDriver:
         if self.clock.is_seal_requested(now, self._era, self.head.number + 1, self._attributes.timestamp):
             self._due = now
 
-    def on_open_block(self, now: float, job: int, response: OpenBlock | NoOpenBlock | None) -> None:
+    def on_open_block(self, now: float, job: int, response: ResumePoint | NoOpenBlock | None) -> None:
         """Handle the conductor's response: resume the open block, or start a new one."""
         if not self._finish_step(job):
             return
-        open_block = response if isinstance(response, OpenBlock) else None
+        open_block = response if isinstance(response, ResumePoint) else None
         if response is not None:
-            self._era = response.attributes.era if isinstance(response, OpenBlock) else response.era
+            self._era = response.attributes.era if isinstance(response, ResumePoint) else response.era
         if open_block is not None and self.head is not None and open_block.parent_hash != self.head.hash:
             if open_block.number > self.head.number:
                 # The replicated state is ahead, and the conductor is about to send the missing payloads.

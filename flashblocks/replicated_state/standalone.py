@@ -26,7 +26,7 @@ from flashblocks.replicated_state.commands import (
     SnapshotRestored,
     StateChange,
 )
-from flashblocks.replicated_state.state import OpenBlock, ReplicatedState, SealedBlock, snapshot_parts
+from flashblocks.replicated_state.state import CommittedFlashblocks, ReplicatedState, SealedBlock, snapshot_parts
 from flashblocks.replicated_state.state_machine import ApplyResult, StateMachine
 
 EPOCH_FIRST: Final = 1
@@ -106,7 +106,7 @@ class StandaloneStateMachine:
         return change.index < len(entries) and entries[change.index].digest == change.digest
 
 
-def append_commands_for(block: SealedBlock | OpenBlock, epoch: int, node: str) -> list[Append]:
+def append_commands_for(block: SealedBlock | CommittedFlashblocks, epoch: int, node: str) -> list[Append]:
     """Return the commands that append a block's flashblocks under the given epoch and node."""
     assert block.payload_id is not None, "a block without flashblocks has no payload id"
     payload_id = block.payload_id

@@ -40,8 +40,8 @@ class FlashblockEntry(msgspec.Struct, frozen=True, array_like=True):
     traceparent: str = ""
 
 
-class OpenBlock(msgspec.Struct, frozen=True, array_like=True):
-    """The block being built: its committed flashblocks from index 0, without gaps; never empty."""
+class CommittedFlashblocks(msgspec.Struct, frozen=True, array_like=True):
+    """The committed flashblocks of the open block, from index 0, without gaps; never empty."""
 
     number: int
     payload_id: bytes
@@ -89,7 +89,7 @@ class ReplicatedState(msgspec.Struct, frozen=True):
     owner: str
     head_number: int
     head_hash: bytes
-    open_block: OpenBlock | None
+    open_block: CommittedFlashblocks | None
     sealed_blocks: tuple[SealedBlock, ...]
     """The retained window: the newest sealed blocks, ascending and without gaps, bounded in count and bytes."""
     finalized_number: int = 0
@@ -196,7 +196,7 @@ class _SnapshotHeader(_SnapshotVersion, frozen=True):
     owner: str
     head_number: int
     head_hash: bytes
-    open_block: OpenBlock | None
+    open_block: CommittedFlashblocks | None
     sealed_count: int
     finalized_number: int = 0
     rewinds: tuple[RewindFrame, ...] = ()

@@ -55,8 +55,8 @@ from flashblocks.replicated_state.state import (
     REWOUND_HASHES_MAX,
     SEALED_BLOCKS_MAX,
     SEALED_BYTES_MAX,
+    CommittedFlashblocks,
     FlashblockEntry,
-    OpenBlock,
     ReplicatedState,
     SealedBlock,
     SnapshotError,
@@ -80,10 +80,10 @@ __all__ = [
     "Command",
     "CommandError",
     "CommandResult",
+    "CommittedFlashblocks",
     "EpochClaimed",
     "FlashblockAppended",
     "FlashblockEntry",
-    "OpenBlock",
     "Rejected",
     "RejectionReason",
     "ReplicatedState",
@@ -142,7 +142,7 @@ class StateMachine:
         return self._state.head
 
     @property
-    def open_block(self) -> OpenBlock | None:
+    def open_block(self) -> CommittedFlashblocks | None:
         """The block being built, or None between a seal and the next block's first flashblock."""
         return self._state.open_block
 
@@ -302,11 +302,11 @@ class StateMachine:
             return _reject(
                 RejectionReason.INDEX_GAP, f"expected index 0 for new block {command.number}, got {command.index}"
             )
-        opened = OpenBlock(command.number, command.payload_id, command.parent_hash, (_to_entry(command),))
+        opened = CommittedFlashblocks(command.number, command.payload_id, command.parent_hash, (_to_entry(command),))
         self._state = msgspec.structs.replace(state, open_block=opened)
         return Accepted(), (_to_appended_change(command),)
 
-    def _extend_block(self, block: OpenBlock, command: Append) -> ApplyResult:
+    def _extend_block(self, block: CommittedFlashblocks, command: Append) -> ApplyResult:
         if command.number == block.number + 1:
             return _reject(RejectionReason.NOT_SEALED, f"block {block.number} is still open")
         if command.number != block.number:
@@ -495,7 +495,7 @@ def _to_rewind_frame(command: Rewind, era: int) -> RewindFrame:
     return RewindFrame(command.epoch, command.number, command.block_hash, era, command.reason)
 
 
-def _to_sealed_block(block: OpenBlock, command: Seal | AppendAndSeal) -> SealedBlock:
+def _to_sealed_block(block: CommittedFlashblocks, command: Seal | AppendAndSeal) -> SealedBlock:
     return SealedBlock(
         number=block.number,
         block_hash=block.block_hash,

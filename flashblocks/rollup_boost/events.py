@@ -7,7 +7,7 @@ the actor. Times are in seconds.
 import enum
 
 from flashblocks.core_types import BaseEvent
-from flashblocks.rollup_boost.selection import ExecutionMode, PayloadCandidate
+from flashblocks.rollup_boost.selection import ExecutionMode, PayloadSummary
 from flashblocks.wire.engine import PayloadAttributes
 from flashblocks.wire.flashblock import Flashblock
 from flashblocks.wire.frames import FlashblockFrame
@@ -179,8 +179,8 @@ class ClientPayloadsEvent(BaseEvent, frozen=True):
 
     token: int
     client_id: bytes
-    l2: PayloadCandidate | None
-    builder: PayloadCandidate | None
+    l2: PayloadSummary | None
+    builder: PayloadSummary | None
     l2_flashblocks: tuple[tuple[FlashblockFrame, Flashblock], ...] = ()
 
 

@@ -40,7 +40,7 @@ class PayloadSource(enum.Enum):
     L2 = "l2"
 
 
-class PayloadCandidate(msgspec.Struct, frozen=True):
+class PayloadSummary(msgspec.Struct, frozen=True):
     """Summary of a client's payload: gas used, validity according to the fallback EL, and transaction count."""
 
     gas_used: int
@@ -67,8 +67,8 @@ def select_payload_source(
     committed: bool,
     mode: ExecutionMode,
     policy: BlockSelectionPolicy,
-    builder: PayloadCandidate | None,
-    l2: PayloadCandidate | None,
+    builder: PayloadSummary | None,
+    l2: PayloadSummary | None,
 ) -> PayloadSource | None:
     """Select the source of the getPayload response, or return None if no payload is available."""
     if committed:

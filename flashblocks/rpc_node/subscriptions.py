@@ -123,12 +123,12 @@ class FirstSeenTracker:
                 self._seen.pop(tx_hash, None)  # report it again if it reappears
             return None
         if isinstance(update, TransactionAccepted):
-            candidates: Sequence[Transaction] = (update.transaction,)
+            arrived: Sequence[Transaction] = (update.transaction,)
         elif isinstance(update, InclusionChanged) and not update.removed:
-            candidates = update.transactions
+            arrived = update.transactions
         else:
             return None
-        fresh = [tx for tx in candidates if tx.is_signed and tx.hash not in self._seen]
+        fresh = [tx for tx in arrived if tx.is_signed and tx.hash not in self._seen]
         for transaction in fresh:
             self._seen[transaction.hash] = None
         while len(self._seen) > ANNOUNCED_TRANSACTIONS_MAX:

@@ -402,8 +402,8 @@ class StreamMerger:
         """Return the next upstream to request a replay from, preferring those that sent flashblocks after the gap."""
         requested = self._gap.requested if self._gap is not None else []
         senders = [buffered.upstream for _, buffered in sorted(self._buffered.items())]
-        candidates = [*dict.fromkeys(senders), *sorted(self._live)]
-        usable = (upstream for upstream in candidates if upstream in self._live and self._resumable[upstream])
+        preferred = [*dict.fromkeys(senders), *sorted(self._live)]
+        usable = (upstream for upstream in preferred if upstream in self._live and self._resumable[upstream])
         return next((upstream for upstream in usable if upstream not in requested), None)
 
     def _request_replay(self, gap: _Gap, now: float) -> list[Action]:

@@ -10,7 +10,7 @@ import msgspec
 from flashblocks.websocket_proxy.events import Key
 
 
-class CandidateStream(msgspec.Struct):
+class SuspectedRestart(msgspec.Struct):
     """A stream that advances behind the delivered one: its epoch, first and last sighting, and newest position."""
 
     epoch: int
@@ -27,21 +27,21 @@ class RestartDetector:
 
     def __init__(self, confirm_after_s: float) -> None:
         self._confirm_after_s = confirm_after_s
-        self._candidate: CandidateStream | None = None
+        self._suspected: SuspectedRestart | None = None
 
     def clear(self) -> None:
-        """Discard the candidate, because the delivered stream has advanced."""
-        self._candidate = None
+        """Discard the suspicion, because the delivered stream has advanced."""
+        self._suspected = None
 
     def observe(self, epoch: int, key: Key, now: float) -> bool:
         """Record a flashblock that was dropped as stale or late, and return whether to switch to its stream."""
-        candidate = self._candidate
-        if candidate is None or epoch < candidate.epoch or now - candidate.last_seen_at > self._confirm_after_s:
-            self._candidate = CandidateStream(epoch, now, now, key)
+        suspected = self._suspected
+        if suspected is None or epoch < suspected.epoch or now - suspected.last_seen_at > self._confirm_after_s:
+            self._suspected = SuspectedRestart(epoch, now, now, key)
             return False
-        if key <= candidate.newest:
+        if key <= suspected.newest:
             return False  # a repeat from another upstream or after a reconnect
-        candidate.epoch = epoch
-        candidate.last_seen_at = now
-        candidate.newest = key
-        return now - candidate.since >= self._confirm_after_s
+        suspected.epoch = epoch
+        suspected.last_seen_at = now
+        suspected.newest = key
+        return now - suspected.since >= self._confirm_after_s

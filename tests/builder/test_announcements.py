@@ -28,7 +28,7 @@ def announce_after(base, pool, monkeypatch):
     def add(*transactions):
         for tx in transactions:
             pool.add(tx, 0.0)
-        builder.refresh_candidates()
+        builder.refresh_transactions()
         builder.run(NEVER, NEVER)
         frame = announcer.next_frame()
         return frame and frame.transactions

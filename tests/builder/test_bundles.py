@@ -96,7 +96,7 @@ def test_transaction_sent_for_several_blocks_is_a_candidate_in_exactly_those(tx:
     pool = BundlePool()
     pool.add(parse(tx, blockNumber=hex(102)))
     pool.add(parse(tx, blockNumber=hex(104), maxBlockNumber=hex(105)))
-    assert [len(pool.candidates(number, 0, base_fee=7)) for number in range(101, 106)] == [0, 1, 0, 1, 0]
+    assert [len(pool.eligible(number, 0, base_fee=7)) for number in range(101, 106)] == [0, 1, 0, 1, 0]
     pool.on_new_head(103, ())
     assert ([bundle.target_block for bundle in pool], pool.was_dropped(tx.hash)) == ([104], False)
     pool.on_new_head(104, ())
@@ -129,9 +129,9 @@ def test_candidates_match_the_block_and_pay_the_base_fee(sign: Sign) -> None:
     pool = BundlePool()
     pool.add(Bundle(sign(0, 0, tip=5), True, block_max=101))
     pool.add(Bundle(sign(1, 0, tip=6), True, block_max=105, block_min=103))
-    assert [candidate.tip for candidate in pool.candidates(101, 0, base_fee=7)] == [5]
-    assert [candidate.tip for candidate in pool.candidates(103, 0, base_fee=7)] == [6]
-    assert pool.candidates(101, 0, base_fee=10**11) == []
+    assert [candidate.tip for candidate in pool.eligible(101, 0, base_fee=7)] == [5]
+    assert [candidate.tip for candidate in pool.eligible(103, 0, base_fee=7)] == [6]
+    assert pool.eligible(101, 0, base_fee=10**11) == []
 
 
 def test_bundles_are_bounded_in_bytes(sign: Sign, monkeypatch: pytest.MonkeyPatch) -> None:

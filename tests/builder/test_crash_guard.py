@@ -35,7 +35,7 @@ def build(open_block, block_payload_id, deposit, pool, guard):
     def build():
         block = base.working.fork()
         builder = FlashblockBuilder(block_payload_id, 1, block, pool, BundlePool(), budget, lambda: 0.0, guard=guard)
-        builder.refresh_candidates()
+        builder.refresh_transactions()
         builder.run(NEVER, NEVER)
         return list(builder.seal().transactions)
 

@@ -75,7 +75,7 @@ def new_builder(
 
 
 def fill_and_seal(builder: FlashblockBuilder) -> BuiltFlashblock:
-    builder.refresh_candidates()
+    builder.refresh_transactions()
     assert builder.run(NEVER, NEVER)
     builder.seal()
     built = builder.freeze()
@@ -162,7 +162,7 @@ def test_order_does_not_depend_on_arrival_within_a_flashblock(base, pool, sign, 
     for batch in (earlier, later):
         for account, nonce, tip in batch:
             pool.add(sign(account, nonce, tip=tip), now=0)
-        builder.refresh_candidates()
+        builder.refresh_transactions()
         builder.run(NEVER, NEVER)
         builder.seal()
     assert tips(builder.freeze()) == tips(fill_and_seal(new_builder(base, pool))) == order
@@ -221,7 +221,7 @@ def test_transaction_running_past_the_deadline_is_rolled_back(
     pool.add(sign(1, 0), now=0)
     builder = new_builder(base, pool)
     builder._clock = builder.executor._clock = SteppingClock(step_s=0.001)
-    builder.refresh_candidates()
+    builder.refresh_transactions()
     builder.run(NEVER, deadline_s=0.02)
     built = builder.seal()
     assert len(builder.executor.timed_out) == 1
@@ -236,7 +236,7 @@ def test_long_running_transaction_times_out_once_then_runs_without_deadline(
     pool.add(sign(1, 0), now=0)
     first = new_builder(base, pool)
     first._clock = first.executor._clock = SteppingClock(step_s=0.02)
-    first.refresh_candidates()
+    first.refresh_transactions()
     assert first.next_long_running() is None
     first.run(NEVER, deadline_s=0.2)
     assert pool.is_long_running(long.hash)
@@ -350,7 +350,7 @@ def test_deferred_bundle_does_not_block_pool_transactions_of_its_sender(
 
 
 def fill(builder: FlashblockBuilder) -> None:
-    builder.refresh_candidates()
+    builder.refresh_transactions()
     assert builder.run(NEVER, NEVER)
 
 

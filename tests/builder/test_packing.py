@@ -4,7 +4,7 @@ from itertools import count
 from hypothesis import given
 from hypothesis import strategies as st
 
-from flashblocks.builder.best_transactions import CandidateQueue, CandidateTransaction
+from flashblocks.builder.best_transactions import RankedQueue, RankedTransaction
 from flashblocks.builder.budget import BlockLimits, BlockUsage, flashblock_budget
 from flashblocks.builder.packing import Executed, TransactionPacker, Unexecutable
 
@@ -12,10 +12,10 @@ NEVER = bool
 ARRIVALS = count()
 
 
-def candidate(sender: int, nonce: int, tip: int, gas: int = 100, **more: object) -> CandidateTransaction:
+def candidate(sender: int, nonce: int, tip: int, gas: int = 100, **more: object) -> RankedTransaction:
     arrival = next(ARRIVALS)
     fields = {"da_bytes": 10, "size_bytes": 20, "transaction": None, **more}
-    return CandidateTransaction(arrival.to_bytes(32, "big"), bytes([sender]), nonce, tip, arrival, gas, **fields)  # type: ignore[arg-type]
+    return RankedTransaction(arrival.to_bytes(32, "big"), bytes([sender]), nonce, tip, arrival, gas, **fields)  # type: ignore[arg-type]
 
 
 class FakeExecutor:
@@ -24,17 +24,17 @@ class FakeExecutor:
     def __init__(
         self,
         nonces: dict[int, int] | None = None,
-        reverting: tuple[CandidateTransaction, ...] = (),
+        reverting: tuple[RankedTransaction, ...] = (),
         gas_used: int = 100,
-        sizes: dict[CandidateTransaction, int] | None = None,
+        sizes: dict[RankedTransaction, int] | None = None,
     ) -> None:
         self.nonces = defaultdict(int, {bytes([sender]): nonce for sender, nonce in (nonces or {}).items()})
         self.reverting = reverting
         self.gas_used = gas_used
         self.sizes = sizes or {}
-        self.executed: list[CandidateTransaction] = []
+        self.executed: list[RankedTransaction] = []
 
-    def execute(self, candidate: CandidateTransaction) -> Executed | Unexecutable:
+    def execute(self, candidate: RankedTransaction) -> Executed | Unexecutable:
         expected = self.nonces[candidate.sender]
         if candidate.nonce != expected:
             return Unexecutable("nonce", stale=candidate.nonce < expected)
@@ -54,7 +54,7 @@ class FakeExecutor:
 
 def pack(
     executor: FakeExecutor,
-    pool: list[CandidateTransaction],
+    pool: list[RankedTransaction],
     index: int = 1,
     gas: int = 10_000,
     shares: int = 1,
@@ -64,7 +64,7 @@ def pack(
         index,
         flashblock_budget(BlockLimits(gas_limit=gas, **limits), index if shares > 1 else 1, shares),
         BlockUsage(),
-        CandidateQueue(pool),
+        RankedQueue(pool),
         executor,
     )
     assert packer.run(NEVER)
@@ -88,7 +88,7 @@ def test_transaction_over_budget_is_skipped_with_its_descendants_and_fits_later(
     assert first.included == [other]
     assert first.counts["block_gas_limit_exceeded_total"] == 1
     second = TransactionPacker(
-        2, flashblock_budget(BlockLimits(gas_limit=1000), 2, 2), first.usage, CandidateQueue([big, child]), executor
+        2, flashblock_budget(BlockLimits(gas_limit=1000), 2, 2), first.usage, RankedQueue([big, child]), executor
     )
     assert second.run(NEVER)
     assert second.included == [big, child]
@@ -112,7 +112,7 @@ def test_skips_stale_nonces_and_stops_at_a_nonce_gap() -> None:
 def test_stops_when_out_of_time_and_can_resume() -> None:
     pool = [candidate(sender, 0, tip=1) for sender in range(5)]
     packer = TransactionPacker(
-        1, flashblock_budget(BlockLimits(gas_limit=10_000), 1, 1), BlockUsage(), CandidateQueue(pool), FakeExecutor()
+        1, flashblock_budget(BlockLimits(gas_limit=10_000), 1, 1), BlockUsage(), RankedQueue(pool), FakeExecutor()
     )
     answers = iter((False, False, True))
     assert not packer.run(lambda: next(answers))
@@ -128,7 +128,7 @@ def test_rollback_frees_budget_and_allows_reinclusion() -> None:
     packer.rollback_to(1)
     assert (packer.included, packer.usage.gas) == (pool[:1], 100)
     better = candidate(7, 0, tip=8)
-    packer.best = CandidateQueue([*pool[1:], better])
+    packer.best = RankedQueue([*pool[1:], better])
     assert packer.run(NEVER)
     assert packer.included == [pool[0], better, pool[1]]
     packer.rollback_to(3)
@@ -138,7 +138,7 @@ def test_rollback_frees_budget_and_allows_reinclusion() -> None:
 def test_rolled_back_transaction_is_not_reexecuted_in_the_same_flashblock() -> None:
     bundle = candidate(2, 0, tip=5, revert_protected=True)
     packer = pack(FakeExecutor(reverting=(bundle,)), [bundle])
-    packer.best = CandidateQueue([bundle])
+    packer.best = RankedQueue([bundle])
     assert packer.run(NEVER)
     assert packer.counts["payload_num_tx_simulated"] == 1
     assert packer.dropped == [(bundle, "bundle reverted")]

@@ -5,7 +5,6 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from flashblocks.conductor.candidates import Candidate
 from flashblocks.conductor.control_table import (
     RECOVERY_WAIT_S_MAX,
     RETRY_S_FIRST,
@@ -19,6 +18,7 @@ from flashblocks.conductor.control_table import (
     decide,
 )
 from flashblocks.conductor.health import READINESS_BY_REASON, Health, Readiness, UnhealthyReason
+from flashblocks.conductor.successors import Successor
 
 F = False
 T = True
@@ -78,9 +78,9 @@ def health(reason: UnhealthyReason = UnhealthyReason.NONE) -> Health:
     return Health(reason, READINESS_BY_REASON[reason])
 
 
-READY = Candidate("b", Readiness.READY, 10, 0)
-NO_BUILDER = Candidate("b", Readiness.WITHOUT_BUILDER, 10, 0)
-UNREPORTED = Candidate("b", Readiness.UNKNOWN, -1, 0)
+READY = Successor("b", Readiness.READY, 10, 0)
+NO_BUILDER = Successor("b", Readiness.WITHOUT_BUILDER, 10, 0)
+UNREPORTED = Successor("b", Readiness.UNKNOWN, -1, 0)
 
 
 def leader(reason: UnhealthyReason = UnhealthyReason.NONE, active: bool = True) -> ControlState:
@@ -119,7 +119,7 @@ def test_paused_conductor_transfers_leadership_it_receives() -> None:
     control = ControlState(paused=True)
     control.on_health(health())
     control.on_leadership(True)
-    assert control.next_operation(0.0, [Candidate("b", Readiness.UNABLE, 10, 0)]) is None, "the candidate is paused too"
+    assert control.next_operation(0.0, [Successor("b", Readiness.UNABLE, 10, 0)]) is None, "the successor is paused too"
     assert control.next_operation(0.1, [READY]) == PlannedOperation(Operation.TRANSFER, "b")
     control.on_operation_finished(0.2, ok=True)
     assert control.next_operation(0.3, [READY]) is None
@@ -211,7 +211,7 @@ def test_health_change_cancels_backoff() -> None:
 
 
 @pytest.mark.parametrize(
-    ("reason", "candidate", "transfers"),
+    ("reason", "successor", "transfers"),
     [
         (UnhealthyReason.ROLLUP_BOOST_PARTIAL, READY, True),
         (UnhealthyReason.ROLLUP_BOOST_PARTIAL, NO_BUILDER, False),
@@ -223,8 +223,8 @@ def test_health_change_cancels_backoff() -> None:
         (UnhealthyReason.NONE, READY, False),
     ],
 )
-def test_transfers_only_to_readier_voter(reason, candidate, transfers) -> None:
-    planned = leader(reason).next_operation(0.0, [candidate])
+def test_transfers_only_to_readier_voter(reason, successor, transfers) -> None:
+    planned = leader(reason).next_operation(0.0, [successor])
     assert (planned == PlannedOperation(Operation.STOP_AND_TRANSFER, "b")) is transfers
 
 
@@ -246,7 +246,7 @@ def test_cooldown_prevents_leadership_flapping_on_stale_reports() -> None:
 
 def test_failed_transfer_target_is_skipped_during_cooldown() -> None:
     control = leader(UnhealthyReason.CONNECTION_DOWN)
-    other = Candidate("c", Readiness.UNKNOWN, 3, 0)
+    other = Successor("c", Readiness.UNKNOWN, 3, 0)
     assert control.next_operation(0.0, [READY, other]) == PlannedOperation(Operation.STOP_AND_TRANSFER, "b")
     control.on_operation_finished(0.1, ok=False)
     assert control.next_operation(0.5, [READY, other]) == PlannedOperation(Operation.STOP_AND_TRANSFER, "c")
@@ -401,7 +401,7 @@ class ControlStateInAnyOrder(RuleBasedStateMachine):
     @precondition(lambda self: self.control.in_progress is None)
     @rule(readiness=st.sampled_from(Readiness), known=st.booleans())
     def step(self, readiness: Readiness, known: bool) -> None:
-        planned = self.control.next_operation(self.now, [Candidate("b", readiness, 1, 0)] if known else [])
+        planned = self.control.next_operation(self.now, [Successor("b", readiness, 1, 0)] if known else [])
         if planned is None:
             return
         if planned.operation is Operation.START:
@@ -443,4 +443,4 @@ def test_steady_state_yields_no_operation(leader: bool, active: bool, reason: Un
     control.on_leadership(leader)
     control.on_active(active)
     control.on_health(Health(reason, Readiness.UNKNOWN))
-    assert not control.is_steady or control.next_operation(0.0, [Candidate("b", Readiness.READY, 1, 0)]) is None
+    assert not control.is_steady or control.next_operation(0.0, [Successor("b", Readiness.READY, 1, 0)]) is None

@@ -22,7 +22,6 @@ from flashblocks.conductor.actions import (
     StopSequencerAction,
     TransferLeadershipAction,
 )
-from flashblocks.conductor.candidates import PeerReport, Voter
 from flashblocks.conductor.core import ConductorCore
 from flashblocks.conductor.epoch_claim import CLAIM_RETRY_S, PEER_REPORTS_WAIT_S_MAX, STANDALONE_TRANSFER_S_MAX
 from flashblocks.conductor.events import (
@@ -57,6 +56,7 @@ from flashblocks.conductor.lag import FOLLOWER_BATCH_INTERVAL_S
 from flashblocks.conductor.op_node_sync import SELF_INSERT_GRACE_S, STALL_S_MAX
 from flashblocks.conductor.operations import ALREADY_RUNNING, STALE_HEAD_ERRORS
 from flashblocks.conductor.publishing import open_block_frames
+from flashblocks.conductor.successors import PeerReport, Voter
 from flashblocks.replicated_state.commands import (
     Accepted,
     BlockSealed,

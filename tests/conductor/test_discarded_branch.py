@@ -3,7 +3,7 @@
 import pytest
 
 from flashblocks.conductor.actions import FindRewindTargetAction, PushBlockAction, QueryOpNodeAction, RewindOpNodeAction
-from flashblocks.conductor.catch_up import rewind_candidates
+from flashblocks.conductor.catch_up import rewind_targets
 from flashblocks.conductor.events import (
     PushBlockResultEvent,
     RewindOpNodeResultEvent,
@@ -76,5 +76,5 @@ def test_rewind_candidates_are_the_rewind_targets_and_blocks_at_doubling_distanc
     rewind(harness, 2)
     harness.chain.add_blocks(18, flashblocks=1)
     state = harness.chain.state_machine.state
-    assert rewind_candidates(206, state) == [(number, state.hash_at(number)) for number in (20, 19, 17, 13, 5, 2)]
-    assert [number for number, _ in rewind_candidates(2, state)] == [1, 0]
+    assert rewind_targets(206, state) == [(number, state.hash_at(number)) for number in (20, 19, 17, 13, 5, 2)]
+    assert [number for number, _ in rewind_targets(2, state)] == [1, 0]

@@ -192,7 +192,7 @@ def test_post_exec_must_be_last_unique_and_not_from_pool(lagoon: Any, new_chain:
 def test_block_followed_without_refunds_is_reexecuted(lagoon: Any) -> None:
     """Flashblocks may be published before the sequencer has decided the final refunds."""
     chain = Chain(lagoon.spec, ChainBlock(lagoon.head, (), (), lagoon.state))
-    follower = FlashblockExecutor(chain)
+    executor = FlashblockExecutor(chain)
     raws = three_transactions(lagoon)
     working = OpenBlock.start(lagoon.spec, lagoon.head, lagoon.state, lagoon.attributes())
     for index, piece in enumerate(([lagoon.l1_deposit()], raws[:2])):
@@ -200,10 +200,10 @@ def test_block_followed_without_refunds_is_reexecuted(lagoon: Any) -> None:
         for raw in piece:
             working.append(raw)
         flashblock = build_flashblock(bytes(8), index, working.seal(), working.new_account_balances(), before)
-        assert follower.apply(flashblock).status == "VALID"
+        assert executor.apply(flashblock).status == "VALID"
     for refunds in ({1: 500}, {3: 500}):
         block = build_block(lagoon, refunds, raws)
-        assert follower.import_block(block.block).status == "VALID"
+        assert executor.import_block(block.block).status == "VALID"
         kept = chain.block(block.header.hash)
         assert kept is not None and kept.receipts == block.receipts
 
@@ -253,7 +253,7 @@ def test_activates_after_karst_with_deposit_only_block() -> None:
 def test_subblocks_may_revise_earlier_refunds(lagoon: Any) -> None:
     """Each subblock may change the refunds of earlier transactions. The last subblock's refunds are final."""
     chain = Chain(lagoon.spec, ChainBlock(lagoon.head, (), (), lagoon.state))
-    follower, (first, second, third) = FlashblockExecutor(chain, hashes_optional=True), three_transactions(lagoon)
+    executor, (first, second, third) = FlashblockExecutor(chain, hashes_optional=True), three_transactions(lagoon)
     published: list[bytes] = []
     pieces = [([lagoon.l1_deposit()], {}), ([first, second], {1: 500}), ([], {1: 500}), ([third], {1: 700, 3: 9})]
     for index, (piece, refunds) in enumerate([*pieces, ([], {})]):
@@ -267,10 +267,10 @@ def test_subblocks_may_revise_earlier_refunds(lagoon: Any) -> None:
         flashblock = build_flashblock(bytes(8), index, sealed, block.new_account_balances(), len(published))
         assert (flashblock.diff.transactions, flashblock.diff.post_exec_tx is not None) == (tuple(piece), bool(refunds))
         assert decode_body(encode_body(flashblock)) == flashblock == decode_json(encode_json(flashblock))
-        result = follower.apply(decode_json(as_subblock(encode_json(flashblock))))
+        result = executor.apply(decode_json(as_subblock(encode_json(flashblock))))
         assert (result.status, result.block_hash, result.error) == ("VALID", sealed.header.hash, None)
         published += piece
         if index in (3, 4):
-            assert follower.insert_into_chain(sealed.header.hash)
+            assert executor.insert_into_chain(sealed.header.hash)
             kept = chain.block(sealed.header.hash)
             assert kept is not None and kept.block() == sealed.block and kept.receipts == sealed.receipts

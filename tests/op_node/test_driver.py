@@ -16,7 +16,7 @@ from flashblocks.op_node.dev_clock import DevClock
 from flashblocks.op_node.driver import (
     COMMIT_REJECTIONS_MAX,
     PREFIX_RESEALS_MAX,
-    OpenBlock,
+    ResumePoint,
     SequencerDriver,
     StartRejected,
 )
@@ -43,7 +43,7 @@ def expect(driver: SequencerDriver, now: float, kind: type):
     return step
 
 
-def advance_to_build(driver: SequencerDriver, now: float, open_block: OpenBlock | None = None) -> StartBuildAction:
+def advance_to_build(driver: SequencerDriver, now: float, open_block: ResumePoint | None = None) -> StartBuildAction:
     query = expect(driver, now, QueryOpenBlockAction)
     driver.on_open_block(now, query.job, open_block)
     return expect(driver, now, StartBuildAction)
@@ -117,14 +117,14 @@ def test_an_open_block_is_resumed_with_its_own_attributes() -> None:
     import msgspec
 
     attributes = msgspec.structs.replace(attributes, gas_limit=77)
-    open_block = OpenBlock(1, b"\4" * 8, GENESIS.hash, attributes, 4)
+    open_block = ResumePoint(1, b"\4" * 8, GENESIS.hash, attributes, 4)
     build = advance_to_build(started_driver(NOW + 1.5), NOW + 1.5, open_block)
     assert build.attributes.gas_limit == 77
 
 
 def test_an_open_block_is_resumed_at_once_even_before_its_slot() -> None:
     origin = select_origin(CONFIG, L1, GENESIS, NOW)
-    open_block = OpenBlock(1, b"\4" * 8, GENESIS.hash, next_attributes(CONFIG, L1, GENESIS, origin), 4)
+    open_block = ResumePoint(1, b"\4" * 8, GENESIS.hash, next_attributes(CONFIG, L1, GENESIS, origin), 4)
     advance_to_build(started_driver(NOW - 5), NOW - 5, open_block)
 
 
@@ -133,7 +133,7 @@ def test_an_open_block_ahead_of_the_head_is_waited_for() -> None:
     query = expect(driver, NOW, QueryOpenBlockAction)
     origin = select_origin(CONFIG, L1, GENESIS, NOW)
     attributes = next_attributes(CONFIG, L1, GENESIS, origin)
-    driver.on_open_block(NOW, query.job, OpenBlock(3, b"\4" * 8, b"\x07" * 32, attributes, 4))
+    driver.on_open_block(NOW, query.job, ResumePoint(3, b"\4" * 8, b"\x07" * 32, attributes, 4))
     assert driver.next_step(NOW) is None
     expect(driver, NOW + 0.05, QueryOpenBlockAction)
 

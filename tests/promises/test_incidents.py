@@ -5,7 +5,6 @@ simulator.
 """
 
 import json
-import pkgutil
 import re
 from enum import Enum
 from pathlib import Path
@@ -56,6 +55,14 @@ def test_every_step_of_a_saved_story_is_decoded(incidents):
 
 def test_version_1_types_map_to_existing_names():
     for old_name, (name, renamed) in story.load_v1_types().items():
-        kind = pkgutil.resolve_name(name)
+        kind = story.resolve_type(name)
         members = kind.__members__ if issubclass(kind, Enum) else kind.__struct_fields__
         assert set(renamed.values()) <= set(members), old_name
+
+
+def test_every_type_that_a_release_may_have_written_keeps_its_name():
+    """After renaming or moving one of these types, add it to `STABLE_NAMES`."""
+    modules = json.loads(Path(__file__).with_name("story_types.json").read_text())
+    names = [f"{module}.{kind}" for module, kinds in modules.items() for kind in kinds.split()]
+    assert [name for name in names if story.resolve_type(name) is None] == []
+    assert [story._stable_name(story.resolve_type(name)) for name in names] == names

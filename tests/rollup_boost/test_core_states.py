@@ -39,7 +39,7 @@ from flashblocks.rollup_boost.events import (
     PayloadIdReceivedEvent,
     TickEvent,
 )
-from flashblocks.rollup_boost.selection import ExecutionMode, PayloadCandidate
+from flashblocks.rollup_boost.selection import ExecutionMode, PayloadSummary
 
 SALTS = ("", "other")
 
@@ -220,9 +220,7 @@ def build_state_machine(samples: SimpleNamespace, commit_required: bool) -> type
                 self.built_by_l2 |= {frame.digest for frame, _ in own}
                 self.validated |= self.built_by_l2
             self.dispatch(
-                ClientPayloadsEvent(
-                    request.token, request.client_id, PayloadCandidate(1) if has_l2 else None, None, own
-                )
+                ClientPayloadsEvent(request.token, request.client_id, PayloadSummary(1) if has_l2 else None, None, own)
             )
 
         @invariant()

@@ -28,7 +28,7 @@ from flashblocks.rollup_boost.events import (
     TickEvent,
 )
 from flashblocks.rollup_boost.fallback_building import BUILD_CUTOFF_S, BUILDER_TIMEOUT_INTERVALS, FAILURES_MAX, RETRY_S
-from flashblocks.rollup_boost.selection import ExecutionMode, PayloadCandidate
+from flashblocks.rollup_boost.selection import ExecutionMode, PayloadSummary
 from tests.rollup_boost.core_harness import BUILDER, EL, T0, CoreHarness, counted_reasons, of_type
 
 INTERVAL_S = 0.2
@@ -271,7 +271,7 @@ def test_late_fallback_flashblock_is_dropped_but_fallback_payload_is_used(harnes
     flashblock = harness.samples.flashblock(0, "l2")
     own = ((harness.samples.frame(flashblock), flashblock),)
     assert of_type(
-        harness.dispatch(ClientPayloadsEvent(9, harness.samples.payload_id, PayloadCandidate(5), None, own)),
+        harness.dispatch(ClientPayloadsEvent(9, harness.samples.payload_id, PayloadSummary(5), None, own)),
         SubmitFlashblockAction,
     ) == [SubmitFlashblockAction(harness.frame(0, "l2"))]
 

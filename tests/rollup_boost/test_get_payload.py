@@ -25,7 +25,7 @@ from flashblocks.rollup_boost.events import (
     TickEvent,
 )
 from flashblocks.rollup_boost.get_payload import COMMIT_WAIT_S_MAX, CONDUCTOR_ABSENCE_S_MAX, CONDUCTOR_WAIT_S_MAX
-from flashblocks.rollup_boost.selection import BlockSelectionPolicy, ExecutionMode, PayloadCandidate, PayloadSource
+from flashblocks.rollup_boost.selection import BlockSelectionPolicy, ExecutionMode, PayloadSource, PayloadSummary
 from tests.rollup_boost.core_harness import BUILDER, CoreHarness, counted_reasons, of_type
 
 
@@ -89,7 +89,7 @@ def test_returns_fallback_payload_when_nothing_is_committed(harness: CoreHarness
         FetchClientPayloadsAction(9, harness.samples.payload_id, None, flashblocks=True)
     ]
     assert of_type(
-        harness.dispatch(ClientPayloadsEvent(9, harness.samples.payload_id, PayloadCandidate(5), None)),
+        harness.dispatch(ClientPayloadsEvent(9, harness.samples.payload_id, PayloadSummary(5), None)),
         ReturnClientPayloadAction,
     ) == [ReturnClientPayloadAction(9, PayloadSource.L2)]
 
@@ -100,7 +100,7 @@ def test_returns_fallback_payload_when_nothing_is_committed(harness: CoreHarness
 def fallback_payload_event(harness: CoreHarness, *indices: int) -> ClientPayloadsEvent:
     built = [harness.samples.flashblock(index, "l2") for index in indices]
     flashblocks = tuple((harness.samples.frame(one), one) for one in built)
-    return ClientPayloadsEvent(9, harness.samples.payload_id, PayloadCandidate(5), None, flashblocks)
+    return ClientPayloadsEvent(9, harness.samples.payload_id, PayloadSummary(5), None, flashblocks)
 
 
 def test_fallback_payload_is_committed_as_flashblocks_before_it_is_returned(harness: CoreHarness) -> None:
@@ -205,7 +205,7 @@ def test_commit_during_client_fetch_takes_precedence(harness: CoreHarness) -> No
     harness.get_payload()
     assert len(of_type(harness.dispatch(TickEvent(), after=COMMIT_WAIT_S_MAX), FetchClientPayloadsAction)) == 1
     harness.commit(0)
-    responses = harness.dispatch(ClientPayloadsEvent(9, harness.samples.payload_id, PayloadCandidate(5), None))
+    responses = harness.dispatch(ClientPayloadsEvent(9, harness.samples.payload_id, PayloadSummary(5), None))
     assert of_type(responses, ReturnEnvelopeAction) == [ReturnEnvelopeAction(9, harness.envelope(""), 1)]
 
 
@@ -237,11 +237,11 @@ def test_builder_payload_may_be_selected_without_flashblocks(samples: SimpleName
         FetchClientPayloadsAction(9, identifier, b"\x03" * 8)
     ]
     assert of_type(harness.actions, StopBuilderJobAction) == []
-    actions = harness.dispatch(ClientPayloadsEvent(9, identifier, PayloadCandidate(100), PayloadCandidate(50)))
+    actions = harness.dispatch(ClientPayloadsEvent(9, identifier, PayloadSummary(100), PayloadSummary(50)))
     assert of_type(actions, ReturnClientPayloadAction) == [ReturnClientPayloadAction(9, PayloadSource.BUILDER)]
     harness.get_payload(10)
     actions = harness.dispatch(
-        ClientPayloadsEvent(10, identifier, PayloadCandidate(100), PayloadCandidate(50, valid=False))
+        ClientPayloadsEvent(10, identifier, PayloadSummary(100), PayloadSummary(50, valid=False))
     )
     assert of_type(actions, ReturnClientPayloadAction) == [ReturnClientPayloadAction(10, PayloadSource.L2)]
     assert harness.core.health.status == 206

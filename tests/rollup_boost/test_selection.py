@@ -3,8 +3,8 @@ import pytest
 from flashblocks.rollup_boost.selection import (
     BlockSelectionPolicy,
     ExecutionMode,
-    PayloadCandidate,
     PayloadSource,
+    PayloadSummary,
     allows_streaming,
     select_payload_source,
     should_send_to_builder,
@@ -13,15 +13,15 @@ from flashblocks.rollup_boost.selection import (
 ENABLED = ExecutionMode.ENABLED
 DRY_RUN = ExecutionMode.DRY_RUN
 DISABLED = ExecutionMode.DISABLED
-GOOD = PayloadCandidate(100)
-BAD = PayloadCandidate(100, valid=False)
+GOOD = PayloadSummary(100)
+BAD = PayloadSummary(100, valid=False)
 
 
 @pytest.mark.parametrize(
     "case",
     [
         (True, ENABLED, BlockSelectionPolicy.BUILDER, GOOD, GOOD, PayloadSource.FLASHBLOCKS),
-        (True, DISABLED, BlockSelectionPolicy.GAS_USED, None, PayloadCandidate(10**9), PayloadSource.FLASHBLOCKS),
+        (True, DISABLED, BlockSelectionPolicy.GAS_USED, None, PayloadSummary(10**9), PayloadSource.FLASHBLOCKS),
         (True, DRY_RUN, BlockSelectionPolicy.BUILDER, None, None, PayloadSource.FLASHBLOCKS),
         (False, ENABLED, BlockSelectionPolicy.BUILDER, GOOD, GOOD, PayloadSource.BUILDER),
         (False, ENABLED, BlockSelectionPolicy.BUILDER, None, GOOD, PayloadSource.L2),
@@ -30,21 +30,21 @@ BAD = PayloadCandidate(100, valid=False)
         (False, DISABLED, BlockSelectionPolicy.BUILDER, GOOD, GOOD, PayloadSource.L2),
         (False, ENABLED, BlockSelectionPolicy.BUILDER, GOOD, None, None),
         (False, DISABLED, BlockSelectionPolicy.BUILDER, None, None, None),
-        (False, ENABLED, BlockSelectionPolicy.GAS_USED, PayloadCandidate(99), PayloadCandidate(1000), PayloadSource.L2),
+        (False, ENABLED, BlockSelectionPolicy.GAS_USED, PayloadSummary(99), PayloadSummary(1000), PayloadSource.L2),
         (
             False,
             ENABLED,
             BlockSelectionPolicy.GAS_USED,
-            PayloadCandidate(100),
-            PayloadCandidate(1000),
+            PayloadSummary(100),
+            PayloadSummary(1000),
             PayloadSource.BUILDER,
         ),
         (
             False,
             ENABLED,
             BlockSelectionPolicy.GAS_USED,
-            PayloadCandidate(0),
-            PayloadCandidate(0),
+            PayloadSummary(0),
+            PayloadSummary(0),
             PayloadSource.BUILDER,
         ),
     ],
@@ -54,8 +54,8 @@ def test_payload_source_selection(
         bool,
         ExecutionMode,
         BlockSelectionPolicy,
-        PayloadCandidate | None,
-        PayloadCandidate | None,
+        PayloadSummary | None,
+        PayloadSummary | None,
         PayloadSource | None,
     ],
 ) -> None:

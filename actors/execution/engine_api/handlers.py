@@ -176,7 +176,7 @@ class EngineApi:
         if state.head == ZERO_HASH:
             return PayloadStatus(INVALID, None, "forkchoice requested update to zero hash")
         try:
-            known = live.follower.insert_into_chain(state.head)
+            known = live.executor.insert_into_chain(state.head)
             if known:
                 self._check_ancestors(state)
                 if live.set_head(state.head, state.safe, state.finalized).removed:
@@ -258,7 +258,7 @@ class EngineApi:
             raise RpcError(UNSUPPORTED_FORK, "Unsupported fork")
         try:
             block = block_from_envelope(
-                self._live.spec, envelope, self._live.follower.transactions_root(envelope.payload)
+                self._live.spec, envelope, self._live.executor.transactions_root(envelope.payload)
             )
         except InvalidBlock as error:
             return PayloadStatus(INVALID, None, str(error)).to_json()
@@ -312,8 +312,8 @@ class EngineApi:
         }
         # Share the result, so that this group's builder need not execute it again.
         if committed and shared_result == EMPTY_RESULT:
-            follower = self._live.follower
-            get_result = follower.full_execution_result if result.status == VALID else follower.execution_result
+            executor = self._live.executor
+            get_result = executor.full_execution_result if result.status == VALID else executor.execution_result
             response["found"] = get_result(frame.payload_id, frame.index).to_bytes()
         return PostResponse(msgpack.packb(response))
 
@@ -362,8 +362,8 @@ class EngineApi:
             return PostResponse.text(404, str(error))
         if built is None:
             return PostResponse.text(202, "the flashblock is still being built; repeat the request")
-        followed = self._live.follower.followed_block(name)
-        assert followed is not None, "the flashblock was just added to the follower"
+        followed = self._live.executor.followed_block(name)
+        assert followed is not None, "the flashblock was just added to the executor"
         frame = self._to_traced_frame(built, followed.parent_hash, began)
         return PostResponse(encode_frame(frame))
 

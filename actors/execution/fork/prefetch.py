@@ -1,7 +1,7 @@
 """Prefetch the fork state that transactions need, in the background, so that no block waits for the network.
 
 A transaction that touches unfetched state is left out of the flashblock. This module dry-runs it, fetches what it
-touches in as few round trips as possible, and makes it a candidate again. The fetched state enters the block as a
+touches in as few round trips as possible, and makes it eligible again. The fetched state enters the block as a
 deposit before the transaction.
 """
 

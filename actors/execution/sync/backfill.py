@@ -175,7 +175,7 @@ class ChainBackfill:
     async def _has_state(self, block_hash: bytes) -> bool:
         """Return whether the chain has the state after a block. A followed block may have lost its own ancestors."""
         await self._live.restore_state(block_hash)
-        return self._live.follower.insert_into_chain(block_hash) and self._live.chain.state(block_hash) is not None
+        return self._live.executor.insert_into_chain(block_hash) and self._live.chain.state(block_hash) is not None
 
     async def _import_by_number(self, end: int) -> bool:
         """Import the peers' canonical blocks after the common ancestor and before `end`; False after a state sync."""

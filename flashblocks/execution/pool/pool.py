@@ -365,7 +365,7 @@ class TransactionPool:
         if pooled.authorities:
             self._authorities.update(pooled.authorities)
         self.revision += 1
-        self._push_eviction_candidate(sender)
+        self._push_eviction_victim(sender)
 
     def _remove(self, pooled: PooledTransaction) -> None:
         tx = pooled.tx
@@ -382,7 +382,7 @@ class TransactionPool:
         if not queue:
             del self._queues[sender]
         else:
-            self._push_eviction_candidate(sender)
+            self._push_eviction_victim(sender)
 
     def _drop_invalid_after_fork(self, head: PoolHead) -> list[Transaction]:
         """Permanently drop the transactions that a newly active fork forbids, such as those above its gas cap."""
@@ -436,7 +436,7 @@ class TransactionPool:
         while count > 0 or size > 0:
             victim = self._pop_cheapest(state)
             if victim is not None and (victim.priority >= priority or victim.pooled.tx.sender == tx.sender):
-                self._push_eviction_candidate(victim.pooled.tx.sender)
+                self._push_eviction_victim(victim.pooled.tx.sender)
                 victim = None
             if victim is None:
                 for pooled in victims:
@@ -475,11 +475,11 @@ class TransactionPool:
         tip = min(effective_tip(pooled.tx, self.head.base_fee) for pooled in waiting)
         return int(reachable), tip, -last.arrival_index, last.tx.hash
 
-    def _push_eviction_candidate(self, sender: bytes) -> None:
+    def _push_eviction_victim(self, sender: bytes) -> None:
         if self._eviction_heap is not None and (entry := self._eviction_entry(sender, self._state())) is not None:
             heappush(self._eviction_heap, entry)
 
-    def _pop_cheapest(self, state: WorldState) -> "_EvictionCandidate | None":
+    def _pop_cheapest(self, state: WorldState) -> "_EvictionVictim | None":
         if self._eviction_heap is None:
             self._eviction_heap = sorted(filter(None, (self._eviction_entry(each, state) for each in self._queues)))
         while self._eviction_heap:
@@ -489,7 +489,7 @@ class TransactionPool:
                 continue
             current = self._eviction_entry(pooled.tx.sender, state)
             if current == entry:
-                return _EvictionCandidate(entry[:2], pooled)
+                return _EvictionVictim(entry[:2], pooled)
             if current is not None:  # a flashblock has raised its priority
                 heappush(self._eviction_heap, current)
         return None
@@ -501,7 +501,7 @@ class _PreconfirmedUsage(NamedTuple):
     size_bytes: int
 
 
-class _EvictionCandidate(NamedTuple):
+class _EvictionVictim(NamedTuple):
     priority: tuple[int, int]  # (whether it is executable, smallest tip in its sender's queue)
     pooled: PooledTransaction
 

@@ -175,7 +175,7 @@ async def test_builder_survives_the_chain_passing_the_block_being_built(world: W
     async with running_builder(tmp_path, world.platform) as driver:
         await driver.start_block()
         await driver.streamed(2)
-        driver.builder.client.live.follower.prune_below(100)  # as when blocks derived from L1 become the head
+        driver.builder.client.live.executor.prune_below(100)  # as when blocks derived from L1 become the head
         await asyncio.sleep(1)
         assert driver.indexes == [0, 1]
         await driver.build_block()

@@ -373,7 +373,7 @@ async def test_execution_results_are_shared_used_and_corrected(world: World, tmp
             for flashblock, shared in zip(built, (found[0], found[1], false), strict=True):
                 result = await driver.apply(flashblock, GENESIS_HASH, epoch=3, shared_result=shared)
                 assert (result["status"], result["block_hash"]) == ("VALID", flashblock.diff.block_hash)
-            followed = component.client.live.follower.followed_block(built[0].payload_id)
+            followed = component.client.live.executor.followed_block(built[0].payload_id)
             assert [tx.sender for tx in followed.transactions()[1:]] == [each.address for each in TEST_ACCOUNTS[:2]]
     assert [log["event"] for log in logs if log["log_level"] == "warning"] == [
         "shared execution result failed verification"

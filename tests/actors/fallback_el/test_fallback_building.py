@@ -110,7 +110,7 @@ async def test_rejects_invalid_request_without_changing_state(world: World, tmp_
         with pytest.raises(RpcRejected) as caught:
             await driver.engine.post_binary(FALLBACK_BUILD_PATH, body)
         assert caught.value.code == 404
-        followed = component.client.live.follower.followed_block(identifier)
+        followed = component.client.live.executor.followed_block(identifier)
         assert followed is not None
         assert followed.last_index == 0
 

@@ -157,7 +157,7 @@ class ScriptedSource:
         self.returns_payload = False
 
     def start(self, payload_id: bytes, parent: Header, attributes: PayloadAttributes) -> None:
-        found = self.live.follower.header_and_state(parent.hash)
+        found = self.live.executor.header_and_state(parent.hash)
         assert found is not None
         block = OpenBlock.start(self.live.spec, *found, attributes)
         built: list[BuiltFlashblock] = [build_base_flashblock(block, payload_id, attributes.transactions)]
@@ -168,7 +168,7 @@ class ScriptedSource:
             building = FlashblockBuilder(
                 payload_id, index, block.fork(), self.live.pool, BundlePool(), share, self.platform.schedule_time
             )
-            building.refresh_candidates()
+            building.refresh_transactions()
             building.run(float("inf"), float("inf"))
             built.append(building.seal())
         self.built = [build_frame(one.flashblock, encode_body(one.flashblock), parent.hash) for one in built]

@@ -165,7 +165,7 @@ async def test_new_leader_resumes_open_block_after_committed_prefix(world: World
             second.conductor.commit(frame)
         for client in (second.el.client, second.builder.client):
             await until(
-                lambda client=client: client.live.follower.followed_block(payload_id), "the new leader's clients follow"
+                lambda client=client: client.live.executor.followed_block(payload_id), "the new leader's clients follow"
             )
         second.conductor.epoch = 2
         second.conductor.set_leading(True)
@@ -199,13 +199,13 @@ async def test_committed_frames_reach_both_clients_of_a_follower(world: World, t
         harness.builder.source.script = lambda frames: []
         await harness.open_block(at_once=True)
         built = harness.builder.source.built[:count]
-        assert harness.el.client.live.follower.blocks() == []
+        assert harness.el.client.live.executor.blocks() == []
         for frame in built:
             harness.conductor.commit(frame)
         for client in (harness.el.client, harness.builder.client):
             await until(
                 lambda client=client: (
-                    client.live.follower.blocks() and client.live.follower.blocks()[0].committed_index == count - 1
+                    client.live.executor.blocks() and client.live.executor.blocks()[0].committed_index == count - 1
                 ),
                 "the client has executed them as committed",
             )
@@ -332,7 +332,7 @@ async def test_fallback_el_with_full_disk_is_unhealthy(
         def full(block_hash: bytes) -> bool:
             raise StoreFull("no space left on the disk")
 
-        monkeypatch.setattr(harness.el.client.live.follower, "insert_into_chain", full)
+        monkeypatch.setattr(harness.el.client.live.executor, "insert_into_chain", full)
         with pytest.raises(EngineRejected, match="no space left"):
             await harness.insert(envelope)
         assert harness.boost.core.health.status == 503
@@ -375,9 +375,9 @@ async def test_debug_port_sets_execution_mode(idle_clock: IdleClock, tmp_path: P
             assert len((await harness.produce_block()).payload.transactions) == 2, "the fallback EL's payload is used"
             assert harness.conductor.submissions == harness.streamed == []
             await debug.call("debug_setExecutionMode", {"execution_mode": "disabled"})
-            jobs = harness.builder.client.live.follower.blocks()
+            jobs = harness.builder.client.live.executor.blocks()
             await harness.produce_block()
-            assert harness.builder.client.live.follower.blocks() == jobs, "the disabled builder gets no new job"
+            assert harness.builder.client.live.executor.blocks() == jobs, "the disabled builder gets no new job"
             assert b"rollup_boost_execution_mode 1.0" in (await harness.rpc.get("/metrics"))[1]
         finally:
             await debug.close()

@@ -39,14 +39,14 @@ def partial_results(block_factory, stream):
 
 def follow_with_partial_results(forge, stream, partial_results):
     """Apply the flashblocks with shared results, all as VALID. Return the follower and each result's error."""
-    follower = FlashblockExecutor(forge.chain())
+    executor = FlashblockExecutor(forge.chain())
     results = []
     for flashblock, each in zip(stream, partial_results, strict=True):
         decoded = [decode_transaction(raw) for raw in flashblock.diff.transactions]
         each.assign_senders(decoded)
-        results.append(run_to_completion(follower.apply_steps(flashblock, decoded=decoded, shared_result=each)))
+        results.append(run_to_completion(executor.apply_steps(flashblock, decoded=decoded, shared_result=each)))
     assert {result.status for result in results} == {"VALID"}
-    return follower, [result.error for result in results]
+    return executor, [result.error for result in results]
 
 
 def test_shared_result_skips_sender_recovery_and_long_runs(block_factory, stream, partial_results, monkeypatch):
@@ -56,25 +56,25 @@ def test_shared_result_skips_sender_recovery_and_long_runs(block_factory, stream
     ran = []
     take = backend._acquire_instance
     monkeypatch.setattr(backend, "_acquire_instance", lambda: ran.append(1) or take())
-    follower, errors = follow_with_partial_results(block_factory, stream, partial_results)
+    executor, errors = follow_with_partial_results(block_factory, stream, partial_results)
     assert errors == [None] * 3
     assert len(ran) <= 1, "only the short deposit of index 0 is executed"
-    actual, expected = (each.followed_block(stream[0].payload_id) for each in (follower, reference))
+    actual, expected = (each.followed_block(stream[0].payload_id) for each in (executor, reference))
     for index in range(3):
         assert actual.sealed(index).receipts == expected.sealed(index).receipts
         assert actual.sealed(index).state.root == expected.sealed(index).state.root
     monkeypatch.undo()
     # Later transactions build on the same state, also from an earlier index.
     for index in (1, 2):
-        continued = [each.followed_block(stream[0].payload_id).fork_open_block(index) for each in (follower, reference)]
+        continued = [each.followed_block(stream[0].payload_id).fork_open_block(index) for each in (executor, reference)]
         for working in continued:
             working.append(block_factory.transfer(2, 0))
         assert continued[0].seal().header.hash == continued[1].seal().header.hash
 
 
 def test_shared_run_can_be_rolled_back(block_factory, stream, partial_results):
-    follower, _ = follow_with_partial_results(block_factory, stream[:1], partial_results[:1])
-    working = follower.followed_block(stream[0].payload_id).fork_open_block()
+    executor, _ = follow_with_partial_results(block_factory, stream[:1], partial_results[:1])
+    working = executor.followed_block(stream[0].payload_id).fork_open_block()
     before = working.seal().header.hash
     mark = working.checkpoint()
     raws = stream[1].diff.transactions
@@ -96,25 +96,25 @@ def test_block_hash_exposes_wrong_shared_result(block_factory, stream, partial_r
     else:
         runs[1] = runs[1][:-9]
     assert (senders, runs) != (list(partial_results[1].senders), dict(partial_results[1].runs))
-    follower, errors = follow_with_partial_results(
+    executor, errors = follow_with_partial_results(
         block_factory, stream[:2], [partial_results[0], ExecutionResult(tuple(senders), runs)]
     )
     assert errors[0] is None and errors[1].startswith("shared execution result: ")
-    (transfer, _) = follower.followed_block(stream[0].payload_id).steps[1].transactions
+    (transfer, _) = executor.followed_block(stream[0].payload_id).steps[1].transactions
     assert transfer.sender == TEST_ACCOUNTS[0].address, "the flashblock was re-executed in full"
 
 
 def test_max_transaction_gas_is_that_of_the_heaviest_transaction(block_factory, stream):
-    follower = FlashblockExecutor(block_factory.chain())
+    executor = FlashblockExecutor(block_factory.chain())
     heaviest = []
     for flashblock in stream:
-        heaviest.append(follower.max_transaction_gas(flashblock))
-        follower.apply(flashblock)
+        heaviest.append(executor.max_transaction_gas(flashblock))
+        executor.apply(flashblock)
     assert heaviest[0] < 100_000 and all(1_000_000 < gas < 1_200_000 for gas in heaviest[1:])
     without_receipts = msgspec.structs.replace(
         stream[2], metadata=msgspec.structs.replace(stream[2].metadata, receipts={})
     )
-    assert follower.max_transaction_gas(without_receipts) == stream[2].diff.gas_used - stream[1].diff.gas_used
+    assert executor.max_transaction_gas(without_receipts) == stream[2].diff.gas_used - stream[1].diff.gas_used
 
 
 def test_shared_runs_are_bounded_in_size():
@@ -134,9 +134,9 @@ def test_rejects_malformed_bytes(raw):
 
 @pytest.fixture
 def validator(block_factory, stream):
-    follower = FlashblockExecutor(block_factory.chain())
-    assert [follower.apply(each).status for each in stream] == ["VALID"] * 3
-    return follower
+    executor = FlashblockExecutor(block_factory.chain())
+    assert [executor.apply(each).status for each in stream] == ["VALID"] * 3
+    return executor
 
 
 @pytest.fixture
@@ -151,13 +151,13 @@ def full_results(stream, validator):
 def follow_with_full_results(forge, stream, full_results, materialize_at=()):
     """Apply the flashblocks with shared outcomes, materializing the block at the given indexes."""
     bad_results = []
-    follower = FlashblockExecutor(forge.chain(), on_bad_shared_result=lambda number, error: bad_results.append(error))
+    executor = FlashblockExecutor(forge.chain(), on_bad_shared_result=lambda number, error: bad_results.append(error))
     for flashblock, each in zip(stream, full_results, strict=True):
-        result = run_to_completion(follower.apply_steps(flashblock, committed=True, shared_result=each))
+        result = run_to_completion(executor.apply_steps(flashblock, committed=True, shared_result=each))
         assert (result.status, result.block_hash, result.error) == ("VALID", flashblock.diff.block_hash, None)
         if flashblock.index in materialize_at:
-            assert follower.followed_block(flashblock.payload_id).sealed().header.hash == flashblock.diff.block_hash
-    return follower, bad_results
+            assert executor.followed_block(flashblock.payload_id).sealed().header.hash == flashblock.diff.block_hash
+    return executor, bad_results
 
 
 def test_outcome_is_not_stacked_on_a_flashblock_that_only_this_client_has(block_factory, stream, full_results):
@@ -180,8 +180,8 @@ def test_shared_outcome_skips_execution_and_allows_building_on(
     with monkeypatch.context() as patched:
         patched.setattr(OpenBlock, "append", None)
         patched.setattr(transaction_module, "recover_address", None)
-        follower, bad_results = follow_with_full_results(block_factory, stream, full_results, ask_at)
-        actual, expected = (each.followed_block(stream[0].payload_id) for each in (follower, validator))
+        executor, bad_results = follow_with_full_results(block_factory, stream, full_results, ask_at)
+        actual, expected = (each.followed_block(stream[0].payload_id) for each in (executor, validator))
         for index in (2, 0, 1):
             assert actual.sealed(index) == msgspec.structs.replace(
                 expected.sealed(index), state=actual.sealed(index).state
@@ -198,10 +198,10 @@ def test_shared_outcome_skips_execution_and_allows_building_on(
 
 
 def test_block_from_shared_outcomes_joins_the_chain(block_factory, stream, validator, full_results):
-    follower, bad_results = follow_with_full_results(block_factory, stream, full_results)
-    for each in (follower, validator):
+    executor, bad_results = follow_with_full_results(block_factory, stream, full_results)
+    for each in (executor, validator):
         assert each.insert_into_chain(stream[-1].diff.block_hash)
-    actual, expected = (each.chain.block_in_memory(stream[-1].diff.block_hash) for each in (follower, validator))
+    actual, expected = (each.chain.block_in_memory(stream[-1].diff.block_hash) for each in (executor, validator))
     assert (actual.header, actual.receipts) == (expected.header, expected.receipts)
     assert [tx.sender for tx in actual.transactions] == [tx.sender for tx in expected.transactions]
     assert actual.state.root == expected.state.root and bad_results == []
@@ -214,42 +214,42 @@ def test_wrong_outcome_triggers_full_reexecution(block_factory, stream, validato
     full_results[1] = msgspec.structs.replace(
         full_results[1], outcome=msgspec.structs.replace(full_results[1].outcome, changes=corruption)
     )
-    follower, bad_results = follow_with_full_results(block_factory, stream, full_results)
-    assert follower.insert_into_chain(stream[-1].diff.block_hash)
+    executor, bad_results = follow_with_full_results(block_factory, stream, full_results)
+    assert executor.insert_into_chain(stream[-1].diff.block_hash)
     assert len(bad_results) == 1 and "state diff leads to" in bad_results[0]
     assert (
-        follower.chain.block_in_memory(stream[-1].diff.block_hash).receipts
+        executor.chain.block_in_memory(stream[-1].diff.block_hash).receipts
         == validator.followed_block(stream[0].payload_id).sealed().receipts
     )
 
 
 def test_ignores_outcome_of_another_flashblock(block_factory, stream, full_results):
-    follower = FlashblockExecutor(block_factory.chain())
-    assert run_to_completion(follower.apply_steps(stream[0], shared_result=full_results[0])).status == "VALID"
-    result = run_to_completion(follower.apply_steps(stream[1], shared_result=full_results[2]))
-    assert result.status == "VALID" and follower.followed_block(stream[0].payload_id).steps[1].shared_result is None
+    executor = FlashblockExecutor(block_factory.chain())
+    assert run_to_completion(executor.apply_steps(stream[0], shared_result=full_results[0])).status == "VALID"
+    result = run_to_completion(executor.apply_steps(stream[1], shared_result=full_results[2]))
+    assert result.status == "VALID" and executor.followed_block(stream[0].payload_id).steps[1].shared_result is None
 
 
 @pytest.mark.parametrize("uses_shared_results", [True, False])
 def test_import_of_partly_followed_block_executes_only_the_rest(
     block_factory, stream, validator, full_results, uses_shared_results, monkeypatch
 ):
-    follower = (
+    executor = (
         follow_with_full_results(block_factory, stream[:2], full_results[:2])[0]
         if uses_shared_results
         else FlashblockExecutor(block_factory.chain())
     )
     if not uses_shared_results:
-        assert [follower.apply(each).status for each in stream[:2]] == ["VALID"] * 2
+        assert [executor.apply(each).status for each in stream[:2]] == ["VALID"] * 2
     block = validator.followed_block(stream[0].payload_id).sealed().block
-    known = follower.decoded_prefix(block)
+    known = executor.decoded_prefix(block)
     assert [tx.raw for tx in known] == list(block.transactions[:-2]) and not any(tx.sender_unknown for tx in known)
     executed = []
     append = OpenBlock.append
     monkeypatch.setattr(
         OpenBlock, "append", lambda self, tx, **more: executed.append(tx.raw) or append(self, tx, **more)
     )
-    assert follower.import_block(block).status == "VALID"
+    assert executor.import_block(block).status == "VALID"
     assert executed == list(block.transactions[-2:])
 
 
@@ -267,5 +267,5 @@ def test_outcome_is_shared_for_empty_flashblock(block_factory, monkeypatch):
         for index in range(4)
     ]
     monkeypatch.setattr(OpenBlock, "seal", None)
-    follower, bad_results = follow_with_full_results(block_factory, stream, full_results)
-    assert follower.insert_into_chain(stream[-1].diff.block_hash) and bad_results == []
+    executor, bad_results = follow_with_full_results(block_factory, stream, full_results)
+    assert executor.insert_into_chain(stream[-1].diff.block_hash) and bad_results == []

@@ -38,14 +38,14 @@ streams()  # the EVM raises the recursion limit on first use, which Hypothesis r
 @given(st.integers(0, 2**32))
 def test_followed_block_is_always_a_valid_prefix_and_keeps_committed_flashblocks(seed: int) -> None:
     rng = random.Random(seed)
-    follower = FlashblockExecutor(FORGE.chain())
+    executor = FlashblockExecutor(FORGE.chain())
     payload_id = streams()[0][0].payload_id
     committed_stream = rng.choice(streams())  # the committed flashblocks, in order
     committed = 0
     for _ in range(25):
-        before = snapshot(follower, payload_id)
+        before = snapshot(executor, payload_id)
         if rng.random() < 0.3 and committed < LENGTH:
-            result = follower.apply(committed_stream[committed], committed=True)
+            result = executor.apply(committed_stream[committed], committed=True)
             if result.status in ("VALID", "DUPLICATE"):
                 committed += 1
             else:
@@ -54,10 +54,10 @@ def test_followed_block_is_always_a_valid_prefix_and_keeps_committed_flashblocks
             flashblock = rng.choice(rng.choice(streams()))
             if rng.random() < 0.3:
                 flashblock = corrupt(flashblock, rng)
-            result = follower.apply(flashblock)
+            result = executor.apply(flashblock)
         if result.status not in ("VALID", "DUPLICATE"):
-            assert snapshot(follower, payload_id) == before, "a rejection changes nothing"
-        followed = follower.followed_block(payload_id)
+            assert snapshot(executor, payload_id) == before, "a rejection changes nothing"
+        followed = executor.followed_block(payload_id)
         if followed is None:
             continue
         for index, step in enumerate(followed.steps):
@@ -71,8 +71,8 @@ def test_followed_block_is_always_a_valid_prefix_and_keeps_committed_flashblocks
         assert followed.fork_open_block().transaction_count == total
 
 
-def snapshot(follower: FlashblockExecutor, payload_id: bytes) -> list[bytes]:
-    followed = follower.followed_block(payload_id)
+def snapshot(executor: FlashblockExecutor, payload_id: bytes) -> list[bytes]:
+    followed = executor.followed_block(payload_id)
     return [] if followed is None else [each.diff.block_hash for each in followed.flashblocks()]
 
 

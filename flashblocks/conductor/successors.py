@@ -38,7 +38,7 @@ class Voter(msgspec.Struct, frozen=True, kw_only=True):
     lag_entries: int | None = None
 
 
-class Candidate(msgspec.Struct, frozen=True):
+class Successor(msgspec.Struct, frozen=True):
     """A voter that could become leader, with its last known readiness."""
 
     node: str
@@ -53,19 +53,19 @@ def format_fork_schedule(rollup: Mapping[str, Any]) -> str:
     return ", ".join(f"{fork} {time}" for fork, time in sorted(times.items()) if time is not None and fork != "block")
 
 
-def rank_candidates(now: float, voters: Iterable[Voter], reports: Iterable[PeerReport]) -> list[Candidate]:
+def rank_successors(now: float, voters: Iterable[Voter], reports: Iterable[PeerReport]) -> list[Successor]:
     """Rank the connected voters, best first. A voter without a recent report is UNKNOWN, a paused one UNABLE."""
     by_node = {report.node: report for report in reports if now - report.received_at <= REPORT_AGE_S_MAX}
-    ranked = [_to_candidate(voter, by_node.get(voter.node)) for voter in voters if voter.connected]
+    ranked = [_to_successor(voter, by_node.get(voter.node)) for voter in voters if voter.connected]
     return sorted(ranked, key=lambda one: (-one.readiness.value, -one.head_number, one.lag_entries, one.node))
 
 
-def _to_candidate(voter: Voter, report: PeerReport | None) -> Candidate:
+def _to_successor(voter: Voter, report: PeerReport | None) -> Successor:
     lag = 0 if voter.lag_entries is None else voter.lag_entries
     if report is None:
-        return Candidate(voter.node, Readiness.UNKNOWN, -1, lag)
+        return Successor(voter.node, Readiness.UNKNOWN, -1, lag)
     readiness = Readiness.UNABLE if report.paused else report.readiness
-    return Candidate(voter.node, readiness, report.head_number, lag)
+    return Successor(voter.node, readiness, report.head_number, lag)
 
 
 class PeerReports:
@@ -111,9 +111,9 @@ class PeerReports:
         """Return whether a majority of all members reports a fork schedule other than this one."""
         return "" not in (fork_schedule, self._majority_fork_schedule) and self._majority_fork_schedule != fork_schedule
 
-    def ranked_candidates(self, now: float, voters: Iterable[Voter]) -> list[Candidate]:
-        """Return all other connected voters, best candidate first."""
-        return rank_candidates(now, voters, self._reports.values())
+    def ranked_successors(self, now: float, voters: Iterable[Voter]) -> list[Successor]:
+        """Return all other connected voters, best successor first."""
+        return rank_successors(now, voters, self._reports.values())
 
 
 class SuccessorSelector:
@@ -126,14 +126,14 @@ class SuccessorSelector:
         """Record an attempt to transfer leadership to `node`."""
         self._attempted_at[node] = now
 
-    def choose(self, now: float, own_readiness: Readiness, ranked: Iterable[Candidate]) -> Candidate | None:
-        """Return the best candidate whose readiness is strictly higher than this node's, or None.
+    def choose(self, now: float, own_readiness: Readiness, ranked: Iterable[Successor]) -> Successor | None:
+        """Return the best successor whose readiness is strictly higher than this node's, or None.
 
         The comparison is strict because two equally ready groups would otherwise pass leadership back and forth.
         """
-        for candidate in ranked:
-            if candidate.readiness.value <= own_readiness.value:
+        for successor in ranked:
+            if successor.readiness.value <= own_readiness.value:
                 return None
-            if now - self._attempted_at.get(candidate.node, float("-inf")) >= TARGET_COOLDOWN_S:
-                return candidate
+            if now - self._attempted_at.get(successor.node, float("-inf")) >= TARGET_COOLDOWN_S:
+                return successor
         return None

@@ -1,14 +1,14 @@
-from flashblocks.conductor.candidates import (
+from flashblocks.conductor.health import Readiness
+from flashblocks.conductor.successors import (
     REPORT_AGE_S_MAX,
     TARGET_COOLDOWN_S,
-    Candidate,
     PeerReport,
+    Successor,
     SuccessorSelector,
     Voter,
     format_fork_schedule,
-    rank_candidates,
+    rank_successors,
 )
-from flashblocks.conductor.health import Readiness
 
 
 def report(node: str, readiness: Readiness, head: int = 10, paused: bool = False, at: float = 0.0) -> PeerReport:
@@ -29,11 +29,11 @@ def test_ranks_by_readiness_then_head_then_lag() -> None:
         report("e", Readiness.READY),
         report("f", Readiness.READY),
     ]
-    assert [one.node for one in rank_candidates(0.0, voters, reports)] == ["d", "f", "e", "c", "b", "a"]
+    assert [one.node for one in rank_successors(0.0, voters, reports)] == ["d", "f", "e", "c", "b", "a"]
 
 
-def test_disconnected_voter_is_not_a_candidate() -> None:
-    assert rank_candidates(0.0, [voter("a", connected=False)], [report("a", Readiness.READY)]) == []
+def test_disconnected_voter_is_not_a_successor() -> None:
+    assert rank_successors(0.0, [voter("a", connected=False)], [report("a", Readiness.READY)]) == []
 
 
 def test_fork_schedule_ignores_key_order_and_unset_forks() -> None:
@@ -43,25 +43,25 @@ def test_fork_schedule_ignores_key_order_and_unset_forks() -> None:
 
 
 def test_stale_report_gives_unknown_readiness() -> None:
-    ranked = rank_candidates(REPORT_AGE_S_MAX + 0.1, [voter("a")], [report("a", Readiness.READY)])
-    assert ranked == [Candidate("a", Readiness.UNKNOWN, -1, 0)]
+    ranked = rank_successors(REPORT_AGE_S_MAX + 0.1, [voter("a")], [report("a", Readiness.READY)])
+    assert ranked == [Successor("a", Readiness.UNKNOWN, -1, 0)]
 
 
 def test_paused_conductor_is_unable_to_lead() -> None:
     assert (
-        rank_candidates(0.0, [voter("a")], [report("a", Readiness.READY, paused=True)])[0].readiness is Readiness.UNABLE
+        rank_successors(0.0, [voter("a")], [report("a", Readiness.READY, paused=True)])[0].readiness is Readiness.UNABLE
     )
 
 
-def test_chooses_only_strictly_readier_candidate() -> None:
-    ranked = [Candidate("a", Readiness.WITHOUT_BUILDER, 10, 0)]
+def test_chooses_only_strictly_readier_successor() -> None:
+    ranked = [Successor("a", Readiness.WITHOUT_BUILDER, 10, 0)]
     successors = SuccessorSelector()
     assert successors.choose(0.0, Readiness.UNKNOWN, ranked) == ranked[0]
     assert successors.choose(0.0, Readiness.WITHOUT_BUILDER, ranked) is None
 
 
 def test_skips_recently_tried_candidate_during_cooldown() -> None:
-    ranked = [Candidate("a", Readiness.READY, 10, 0), Candidate("b", Readiness.READY, 9, 0)]
+    ranked = [Successor("a", Readiness.READY, 10, 0), Successor("b", Readiness.READY, 9, 0)]
     successors = SuccessorSelector()
     successors.on_transfer_attempt(0.0, "a")
     assert successors.choose(1.0, Readiness.UNABLE, ranked) == ranked[1]
