@@ -361,6 +361,8 @@ class ConductorCore:
         self.poller.on_op_node_status(event.request)
         if status is not None and self.op_node_up:
             self._orphaned_origins.on_op_node_status(status, self.epoch)
+        elif event.resetting:
+            self._orphaned_origins.on_op_node_resetting()
         is_withheld = status is not None and self._orphaned_origins.withholds_blocks
         self._op_node_resetting = (event.resetting or is_withheld) and self.op_node_up and self.health.head_number >= 0
         if self._op_node_resetting:

@@ -101,6 +101,21 @@ def test_second_retreat_of_a_sequencer_is_a_reorg_even_if_its_engine_moves_back_
     assert [each.number for each in harness.rewinds] == [3]
 
 
+@pytest.mark.parametrize(
+    ("engine_heads", "targets"),
+    [((5, 5), [3]), ((3, 5), []), ((5, 3), []), ((None, 5), [])],
+    ids=["reorg", "engine catches up", "engine loses blocks", "engine is down"],
+)
+def test_two_resets_that_end_below_the_engines_head_are_a_reorg_even_if_no_retreat_was_seen(engine_heads, targets):
+    harness = Harness()
+    harness.run(3, 0.7, engine_head=3)
+    for engine_head in engine_heads:
+        assert not harness.rewinds
+        harness.run(None, 0.1)
+        harness.run(3, 0.8, engine_head)
+    assert [each.number for each in harness.rewinds] == targets
+
+
 def test_follower_waits_for_the_leaders_rewind_but_not_for_ever():
     harness = Harness(leads=False)
     harness.run(3, HOLD_S_MAX - 1)
