@@ -443,7 +443,7 @@ class ControlLoop:
         )
 
     async def _backfill_op_node(self, request: BackfillOpNodeAction) -> None:
-        await self._op_node_repair.backfill(request.below_number)
+        await self._op_node_repair.backfill(request.below_number, self._read_block)
         self.dispatch(BackfillFinishedEvent(request))
 
     async def _rewind_op_node(self, request: RewindOpNodeAction) -> None:

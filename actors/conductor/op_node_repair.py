@@ -54,7 +54,7 @@ class OpNodeRepair:
         """Close the connections to the other groups."""
         await self._blocks.close()
 
-    async def backfill(self, below_number: int) -> None:
+    async def backfill(self, below_number: int, read_block: BlockReader) -> None:
         """Push every block that the op-node lacks below `below_number`, as far as the other groups have them."""
         status = await self._op_node.status()
         head = None if status is None else status.head_number
@@ -62,6 +62,9 @@ class OpNodeRepair:
             self._reset_from_hash = status.head_hash
             head = await self._head_number()
         self._log.warning("op-node stalled; backfilling blocks", block=head, below=below_number)
+        if head is not None and self._op_node.is_upstream and (known := await read_block(head)) is not None:
+            # Upstream's op-node retries a failed import only when it gets a block that is not in its queue.
+            await self._op_node.push_block(known)
         while head is not None and head + 1 < below_number:
             last = min(below_number - 1, head + BACKFILL_BATCH_BLOCKS)
             for number in range(head + 1, last + 1):

@@ -116,6 +116,8 @@ class UpstreamOpNode:
         self._must_reset = True
         self._is_active = self._is_overridden = self._is_recovering = False
         self._queue: dict[bytes, Envelope] = {}
+        self._has_import_failed = False
+        """Whether the queue waits for another block or a new head before its first block is tried again."""
         self._importing = asyncio.Lock()
         self._next_action_at = self._gap_check_at = 0.0
         methods: dict[str, Any] = {
@@ -174,9 +176,13 @@ class UpstreamOpNode:
     async def _post_payload(self, posted: Any) -> None:
         envelope = Envelope.from_json(posted)
         async with self._importing:
-            if len(self._queue) < QUEUED_BLOCKS_MAX:
-                self._queue[envelope.payload.block_hash] = envelope
+            self._enqueue(envelope)
         self._on_event()
+
+    def _enqueue(self, envelope: Envelope) -> None:
+        if len(self._queue) < QUEUED_BLOCKS_MAX and envelope.payload.block_hash not in self._queue:
+            self._queue[envelope.payload.block_hash] = envelope
+            self._has_import_failed = False
 
     async def _start_sequencer(self, block_hash: str) -> None:
         if not await self._leads():
@@ -260,6 +266,7 @@ class UpstreamOpNode:
     def _set_head(self, head: L2BlockRef) -> None:
         self.head = head
         self._payload_id = None
+        self._has_import_failed = False
         self._next_action_at = head.timestamp
         self._gap_check_at = self._now() + 2 * self._config.block_time_s
 
@@ -273,11 +280,16 @@ class UpstreamOpNode:
     async def _import_queue(self) -> None:
         """Import what extends the head, whatever its L1 origin. Other blocks up to the next height are dropped."""
         for envelope in sorted(self._queue.values(), key=lambda each: each.payload.block_number):
-            if envelope.payload.block_number > self._known_head.number + 1:
+            if self._has_import_failed or envelope.payload.block_number > self._known_head.number + 1:
                 return
-            del self._queue[envelope.payload.block_hash]
             if envelope.payload.parent_hash == self._known_head.hash:
-                await self._insert(envelope)
+                try:
+                    await self._insert(envelope)
+                except ENGINE_ERRORS as error:
+                    if not (isinstance(error, EngineRejected) and error.invalid):
+                        self._has_import_failed = True
+                        raise
+            del self._queue[envelope.payload.block_hash]
 
     async def _fill_gap(self) -> None:
         """Ask the peers for missing blocks after two block times without a new head and without a pending reset."""
@@ -293,7 +305,7 @@ class UpstreamOpNode:
             with suppress(*RPC_ERRORS):
                 for number in numbers:
                     block = Block.from_rlp(to_bytes(await client.call("debug_getRawBlock", quantity(number))))
-                    self._queue[block.hash] = envelope_from_block(block)
+                    self._enqueue(envelope_from_block(block))
                 return
 
     # Sequencing

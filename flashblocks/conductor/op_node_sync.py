@@ -176,6 +176,8 @@ class _PassProgress:
     failed_rewinds: int = 0
     offered_head: bool = False
     has_queried: bool = False
+    backfilled_hash: bytes = b""
+    """The op-node's head before the last backfill."""
 
 
 class _StallTimer:
@@ -352,6 +354,8 @@ class OpNodeSync:
         if head_hash != self._progress.last_base_hash or plan.replaces_head:
             self._progress.batch = _Batch(plan, head_hash)
             return self._enter(SyncPhase.PUSHING, _first_push(plan))
+        if head_hash == self._progress.backfilled_hash:
+            return self._fail()  # the next pass pushes again, and a start that waits for this one can give up
         if self.pushes_are_queued and not plan.needs_backfill and not self._stall_timer.has_expired(now):
             self.phase = SyncPhase.IMPORTING
             self._progress.query_at = now + max(IMPORT_POLL_S_MIN, (now - self._progress.pushed_at) / 2)
@@ -359,6 +363,7 @@ class OpNodeSync:
         if not self._stall_timer.has_expired(now):
             return self._fail()  # the op-node is waiting for blocks that it must fetch itself
         self._stall_timer.restart(now)
+        self._progress.backfilled_hash = head_hash
         return self._enter(SyncPhase.BACKFILLING, BackfillOpNodeAction(self._state.sealed_blocks[0].number))
 
     def on_push_result(self, event: PushBlockResultEvent) -> SyncResult:

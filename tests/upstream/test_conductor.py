@@ -164,6 +164,20 @@ async def test_blocks_built_under_an_override_are_read_through_rollup_boost(stac
     await stack.assert_nothing_lost()
 
 
+@on_stacks()
+async def test_op_node_imports_the_blocks_that_arrived_while_its_engine_was_down(stack):
+    leader = await stack.start_conductors()
+    away = next(each for each in stack.groups if each != leader)
+    await stack.kill(f"{away}/rollup-boost")
+    await wait_for_blocks(stack, 2)
+    await stack.call(f"{leader}/conductor", "conductor_pause")
+    await stack.call(f"{leader}/op-node", "admin_stopSequencer")
+    await asyncio.sleep(BLOCK_TIME_S)
+    await stack.start(f"{away}/rollup-boost")
+    await stack.wait_for_head(away, (await stack.head(leader))["number"])
+    assert stack.resets_requested(away) == 0
+
+
 async def return_after(stack, blocks):
     leader = await stack.start_conductors()
     away = next(each for each in stack.groups if each != leader)

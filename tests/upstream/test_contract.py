@@ -109,6 +109,26 @@ async def test_op_node_imports_a_posted_block_without_gossiping_it(stack):
 
 
 @on_stacks(groups="a")
+async def test_op_node_retries_a_failed_import_only_when_it_gets_another_block(stack):
+    await stack.start_sequencer_without_conductor("a")
+    await stack.wait_for_head("a", 3)
+    number = await stop_sequencer(stack)
+    last = envelope_from_block(await read_block(stack, number))
+    engine = EngineClient(stack.client(BOOST))
+    attributes = replace(sibling_attributes(last), timestamp=last.payload.timestamp + 2)
+    child = await engine.get_payload(await engine.start_build(forkchoice(last.payload.block_hash), attributes))
+    await stack.kill(BOOST)
+    await stack.call(OP_NODE, "admin_postUnsafePayload", child.to_json())
+    await asyncio.sleep(1)
+    await stack.start(BOOST)
+    await stack.call(OP_NODE, "admin_postUnsafePayload", child.to_json())
+    await asyncio.sleep(2 * L1_BLOCK_TIME_S)
+    assert (await stack.head("a"))["number"] == number
+    await stack.call(OP_NODE, "admin_postUnsafePayload", last.to_json())
+    await stack.wait_for_head("a", number + 1)
+
+
+@on_stacks(groups="a")
 async def test_op_node_moves_back_after_an_l1_reorg_and_its_client_does_not(stack):
     await stack.start_sequencer_without_conductor("a")
 

@@ -92,9 +92,13 @@ async def repair_for(op_node: FakeOpNode, top: int = 1000) -> AsyncIterator[OpNo
         await each.close()
 
 
+async def no_block(number: int) -> None:
+    return None
+
+
 async def head_after_backfill(op_node: FakeOpNode, below: int, top: int = 1000) -> int:
     async with repair_for(op_node, top) as repair:
-        await repair.backfill(below)
+        await repair.backfill(below, no_block)
     return op_node.head
 
 
@@ -113,7 +117,7 @@ async def test_op_node_is_reset_only_if_its_engine_lost_blocks_and_only_once(eng
     op_node.defers_resets = True
     async with repair_for(op_node, top=0) as repair:
         for _ in range(3):
-            await repair.backfill(500)
+            await repair.backfill(500, no_block)
     assert op_node.resets == resets
 
 
