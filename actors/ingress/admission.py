@@ -122,6 +122,9 @@ class AdmissionController:
         request = _Request(transaction, started_at, traceparent, client_ip, reply)
         parameters = self._chain.block_parameters
         account = self._chain.cached_account(transaction.sender)
+        queued_cost = self._outbox.table.queued_cost(transaction.sender, transaction.nonce)
+        if account is not None and account.balance < queued_cost + validation.max_cost_wei(transaction):
+            account = None  # a block without flashblocks may have funded it
         if parameters is None or (account is None and not is_executable):
             self._tasks.spawn(self._fetch_state_and_validate(request), "validate")
         else:
@@ -143,7 +146,7 @@ class AdmissionController:
             parameters = await self._chain.get_block_parameters()
         except RpcError as error:
             return self._record_and_reply(request, Rejection(error.code, error.message, "unavailable"))
-        self._validate_and_enqueue(request, parameters, await self._chain.get_account(request.transaction.sender))
+        self._validate_and_enqueue(request, parameters, await self._chain.fetch_account(request.transaction.sender))
 
     def _validate_and_enqueue(
         self, request: _Request, parameters: BlockParameters, account: AccountState | None, *, is_retry: bool = False

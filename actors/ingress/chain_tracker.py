@@ -129,33 +129,35 @@ class ChainTracker:
         """Return the sender's cached state, or None."""
         return self._accounts.get(sender, self._now())
 
-    async def get_account(self, sender: bytes) -> AccountState | None:
-        """Return the sender's state from the cache or an execution client, or None if the fetch fails.
+    async def fetch_account(self, sender: bytes) -> AccountState | None:
+        """Fetch the sender's state from an execution client and merge it into the cache. Return None if that fails.
 
         Concurrent calls for one sender share a single fetch.
         """
-        known = self.cached_account(sender)
-        if known is not None:
-            return known
         fetch = self._account_fetches.get(sender)
         if fetch is None:
-            fetch = self._account_fetches[sender] = asyncio.create_task(self._fetch_account(sender))
+            fetch = self._account_fetches[sender] = asyncio.create_task(self._query_account(sender))
             fetch.add_done_callback(lambda _: self._account_fetches.pop(sender, None))
         return await asyncio.shield(fetch)
 
-    async def _fetch_account(self, sender: bytes) -> AccountState | None:
+    async def _query_account(self, sender: bytes) -> AccountState | None:
         address = data(sender)
         try:
-            nonce, balance = await self._peers.call_many(
-                [("eth_getTransactionCount", (address, "latest")), ("eth_getBalance", (address, "latest"))]
+            number, nonce, balance = await self._peers.call_many(
+                [
+                    ("eth_blockNumber", ()),
+                    ("eth_getTransactionCount", (address, "latest")),
+                    ("eth_getBalance", (address, "latest")),
+                ]
             )
             account = AccountState(to_int(nonce), to_int(balance))
+            number = to_int(number)
         except (RpcNoResponse, RpcRejected, WireError) as error:
             self._log.warning(
                 "account fetch failed; leaving nonce and balance checks to the pools", address=address, error=str(error)
             )
             return None
-        return self._accounts.update(sender, account, self._now())
+        return self._accounts.update(sender, account, self._now(), number)
 
     async def find_block_number(self, transaction: Transaction) -> int | None:
         """Return the number of the sealed block with this transaction, or None if another one used its nonce.

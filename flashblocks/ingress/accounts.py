@@ -2,6 +2,7 @@
 
 import math
 from collections import OrderedDict, deque
+from itertools import islice
 
 from flashblocks.ingress.validation import AccountState
 
@@ -12,7 +13,8 @@ CACHE_AGE_S_MAX = 10.0  # refetch from an execution client after this long, even
 class AccountCache:
     """Nonce and balance of recently seen accounts. Flashblocks update an entry; a fetch replaces it.
 
-    The balances of the stream's newest `streamed_blocks` consecutive blocks take precedence over fetched ones.
+    The balances of the stream's newest `streamed_blocks` consecutive blocks take precedence over those fetched
+    at an older block.
     """
 
     def __init__(
@@ -31,14 +33,15 @@ class AccountCache:
             return None
         return cached[0]
 
-    def update(self, address: bytes, account: AccountState, now: float) -> AccountState:
-        """Cache the account state fetched from an execution client's latest block, and return the merged state.
+    def update(self, address: bytes, account: AccountState, now: float, number: int = -1) -> AccountState:
+        """Cache the account state fetched at an execution client's latest block `number`, and return the merged state.
 
-        A balance from the stream takes precedence because it is newer. The nonce never decreases.
+        A balance from the stream takes precedence if it is newer. The nonce never decreases.
         """
         cached = self._cached.get(address)
         nonce = max(account.nonce, cached[0].nonce) if cached is not None else account.nonce
-        balance = next((each[address] for each in self._streamed if address in each), account.balance)
+        newer = islice(self._streamed, max(0, self._open_number - number))
+        balance = next((each[address] for each in newer if address in each), account.balance)
         merged = AccountState(nonce, balance)
         self._cached[address] = (merged, now)
         self._cached.move_to_end(address)

@@ -58,6 +58,7 @@ class FakeExecutionClient:
             port,
             {
                 "eth_chainId": self.chain_id,
+                "eth_blockNumber": self.block_number,
                 "eth_getBlockByNumber": self.block,
                 "eth_getBlockByHash": self.block_by_hash,
                 "eth_getTransactionCount": self.nonce,
@@ -87,6 +88,9 @@ class FakeExecutionClient:
 
     async def chain_id(self) -> str:
         return quantity(self.spec.chain_id)
+
+    async def block_number(self) -> str:
+        return quantity(len(self.blocks) - 1)
 
     async def block(self, tag: str, full: bool) -> dict[str, Any] | None:
         if tag in ("safe", "finalized"):

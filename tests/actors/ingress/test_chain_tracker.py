@@ -8,6 +8,8 @@ import pytest
 import structlog
 
 from flashblocks.actors.ingress.chain_tracker import ChainTracker
+from flashblocks.actors.links.jsonrpc.client import RpcRejected
+from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.ingress.validation import AccountState, decode_with_sender
 from flashblocks.wire.flashblock import Flashblock, FlashblockDiff, FlashblockMetadata, encode_body
 from flashblocks.wire.frames import Frame, RewindFrame, build_frame
@@ -72,7 +74,20 @@ async def test_streamed_funding_counts_while_the_execution_client_is_a_few_block
     for number in range(1, 16):
         stream.publish(flashblock(number, epoch=1, balances={funded: 10**18} if number == 1 else None))
     await asyncio.sleep(0.1)
-    assert await tracker.get_account(funded) == AccountState(0, 10**18)
+    assert await tracker.fetch_account(funded) == AccountState(0, 10**18)
+
+
+@on_virtual_clock
+async def test_funds_from_a_block_without_flashblocks_can_be_spent_at_once(world: World) -> None:
+    stream = await world.start(world.platform.frame_server("127.0.0.1", 0))
+    (pool,) = spawn_pools(world, 1)
+    wallet = client_of(world, await spawn_ingress(world, [pool], stream_urls=(f"ws://127.0.0.1:{stream.port}",)))
+    stream.publish(flashblock(1, epoch=1, balances={TEST_ACCOUNTS[0].address: 7}))
+    await asyncio.sleep(0.1)
+    with pytest.raises(RpcRejected, match="insufficient funds"):
+        await wallet.call("eth_sendRawTransaction", signed_transfer_hex())
+    pool.component.blocks += [[], []]  # the client's state has the funds
+    assert to_bytes(await wallet.call("eth_sendRawTransaction", signed_transfer_hex())) in pool.component.pool
 
 
 @pytest.mark.parametrize("rewindable", [False, True])
