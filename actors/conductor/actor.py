@@ -34,6 +34,7 @@ from flashblocks.actors.conductor.peers import QUERY_S_MAX as PEER_S_MAX
 from flashblocks.actors.conductor.peers import PeerPoller
 from flashblocks.actors.conductor.protocol_limit import ProtocolLimit
 from flashblocks.actors.conductor.raft_supervisor import RaftSupervisor
+from flashblocks.actors.conductor.rewind_check import RewindCheck
 from flashblocks.actors.conductor.rewinds import RewindRpc
 from flashblocks.actors.conductor.rollup_boost_client import RollupBoostClient
 from flashblocks.actors.conductor.rpc import ConductorRpc
@@ -58,7 +59,7 @@ from flashblocks.raft.channel import check_tls_policy
 from flashblocks.raft.node import RaftNode
 from flashblocks.raft.settings import RaftSettings, read_password, scale_for_round_trip
 from flashblocks.tracing.logs import Logger, last_warning
-from flashblocks.wire.frames import Frame
+from flashblocks.wire.frames import Frame, RewindFrame
 from flashblocks.wire.hexadecimal import to_bytes
 from flashblocks.wire.jwt import derive_stream_secret
 
@@ -93,7 +94,20 @@ class Conductor:
         self.trace = ConductorTrace(
             self.raft, stages, settings.name, settings.genesis_path, settings.block_time_s, platform.monotonic
         )
-        self._secret = secret = read_jwt_secret(settings.jwt_secret_path)
+        self._secret = read_jwt_secret(settings.jwt_secret_path)
+        self._create_streams(restore, registry)
+        self._create_control(raft_settings.genesis_number)
+        self._create_peer_links()
+        self._create_servers(registry)
+        self._lifeline = platform.lifeline(settings.op_node_url, self._on_op_node_connection)
+        for callback in (self.trace.on_state_change, self.control.on_state_change):
+            self.state_selector.on_state_change(callback)
+        self.raft.on_leadership(self._on_leadership)
+        self.raft.on_leader_loss(self.trace.on_leader_loss)
+
+    def _create_streams(self, restore: RewindFrame | None, registry: CollectorRegistry) -> None:
+        """Create the link on which rollup-boost submits flashblocks, and the stream that publishes them."""
+        settings, platform, secret, log = self.settings, self._platform, self._secret, self.log
         self.rollup_boost = platform.frame_client(
             settings.rollup_boost_ws_url,
             self._on_rollup_boost_frame,
@@ -124,6 +138,10 @@ class Conductor:
             publishing=lambda: self.control.core.epoch is not None,
             overridden=lambda: self.override.requested,
         )
+
+    def _create_control(self, genesis_number: int) -> None:
+        """Create the clients of this group's components, and the control loop that uses them."""
+        settings, platform, secret, log = self.settings, self._platform, self._secret, self.log
         op_node = platform.rpc_client(settings.op_node_url, jwt_secret=secret, timeout_s=QUERY_S_MAX)
         self.op_node = OpNodeClient(op_node, self.trace.headers, platform.schedule_time, log, self.trace.on_imported)
         self.engine = EngineClient(platform.rpc_client(settings.rollup_boost_url, jwt_secret=secret))
@@ -135,6 +153,18 @@ class Conductor:
         debug_client = query_client(settings.rollup_boost_debug_url) if settings.rollup_boost_debug_url else None
         boost_client = RollupBoostClient(query_client(settings.rollup_boost_url, jwt_secret=secret), debug_client, log)
         self.neighbours = NeighbourCheck(lambda: self.settings, self.op_node, boost_client, self.execution, log)
+        self._rewind_execution = platform.rpc_client(  # rollup-boost forwards the calls to the same client
+            settings.execution_url or settings.rollup_boost_url, jwt_secret=secret
+        )
+        self._rewind_check = RewindCheck(
+            settings.name,
+            self.state_selector,
+            self._rewind_execution,
+            self._operator_clients(),
+            log,
+            genesis_number=genesis_number,
+            rewindable=settings.rewindable,
+        )
         self.control = ControlLoop(
             settings,
             self.state_selector,
@@ -145,12 +175,17 @@ class Conductor:
             boost_client,
             self.execution,
             BlockAdopter(self.raft, settings.name, own_blocks, log),
+            self._rewind_check,
             platform.random_float,
             self.trace,
             self.metrics,
             log,
         )
         self.override = LeaderOverride(self.state_selector, self.control, self.trace, log)
+
+    def _create_peer_links(self) -> None:
+        """Create what talks to the other conductors, besides Raft."""
+        settings, platform, secret, log = self.settings, self._platform, self._secret, self.log
         self.peers = PeerPoller(
             self._polling_clients(),
             self.control.dispatch,
@@ -158,21 +193,18 @@ class Conductor:
             self.trace.blocks.on_imported,
             self.trace.on_peer_gap,
         )
-        operator_clients = self._operator_clients()
         self.miner_relay = MinerRelay(
             settings.name,
             self.switches,
             platform.rpc_client(settings.rollup_boost_url, jwt_secret=secret),
-            list(operator_clients.values()),
+            list(self._rewind_check.peers.values()),
             platform.schedule_time,
             log,
         )
         self._peer_tasks: list[asyncio.Task[None]] = []
-        self._lifeline = platform.lifeline(settings.op_node_url, self._on_op_node_connection)
-        for callback in (self.trace.on_state_change, self.control.on_state_change):
-            self.state_selector.on_state_change(callback)
-        self.raft.on_leadership(self._on_leadership)
-        self.raft.on_leader_loss(self.trace.on_leader_loss)
+
+    def _create_servers(self, registry: CollectorRegistry) -> None:
+        settings, platform, secret, log = self.settings, self._platform, self._secret, self.log
         self.rpc = ConductorRpc(
             settings,
             self.state_selector,
@@ -186,20 +218,7 @@ class Conductor:
             self.trace,
             log,
         )
-        self._rewind_execution = platform.rpc_client(  # rollup-boost forwards the calls to the same client
-            settings.execution_url or settings.rollup_boost_url, jwt_secret=secret
-        )
-        self.rewinds = RewindRpc(
-            settings.name,
-            self.state_selector,
-            self.control,
-            self._rewind_execution,
-            log,
-            genesis_number=raft_settings.genesis_number,
-            rewindable=settings.rewindable,
-        )
-        self.rewinds.peers = operator_clients
-        self.control.may_follow_reorg = self.rewinds.may_follow_reorg
+        self.rewinds = RewindRpc(settings.name, self.state_selector, self.control, self._rewind_check, log)
         commit = {"conductor_commitUnsafePayload": self.control.commit_unsafe_payload}
         self.server = platform.rpc_server(
             settings.host,
@@ -291,8 +310,8 @@ class Conductor:
         self.control.dispatch(PeersChangedEvent(tuple(self._peer_urls), health_limits(settings).min_peer_count))
         await self._peer_blocks.set_urls(settings.peer_execution_urls)
         await self.peers.set_clients(self._polling_clients())
-        self.rewinds.peers = self._operator_clients()
-        await self.miner_relay.set_peers(list(self.rewinds.peers.values()))
+        self._rewind_check.peers = self._operator_clients()
+        await self.miner_relay.set_peers(list(self._rewind_check.peers.values()))
         self._start_peer_tasks()
 
     @property

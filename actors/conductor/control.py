@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 
 import msgspec
 
@@ -17,6 +17,7 @@ from flashblocks.actors.conductor.engine_calls import EngineCalls
 from flashblocks.actors.conductor.metrics import ConductorMetrics
 from flashblocks.actors.conductor.op_node_client import OpNodeClient, RewindOutcome
 from flashblocks.actors.conductor.op_node_repair import OpNodeRepair
+from flashblocks.actors.conductor.rewind_check import RewindCheck
 from flashblocks.actors.conductor.rollup_boost_client import RollupBoostClient
 from flashblocks.actors.conductor.settings import Settings
 from flashblocks.actors.conductor.state_selector import StateSelector
@@ -109,9 +110,6 @@ STANDALONE_PEER = LeaderLoss(Cause.TRANSFER, "", "another group led without a qu
 class ControlLoop:
     """Run a `ConductorCore` on the event loop."""
 
-    may_follow_reorg: Callable[[int, bytes], Awaitable[bool]]
-    """Returns whether a quorum can rewind to a common ancestor. The conductor sets it before the loop runs."""
-
     def __init__(
         self,
         settings: Settings,
@@ -123,6 +121,7 @@ class ControlLoop:
         rollup_boost: RollupBoostClient,
         execution: RpcClient,
         adopter: BlockAdopter,
+        rewind_check: RewindCheck,
         random: Callable[[], float],
         trace: ConductorTrace,
         metrics: ConductorMetrics,
@@ -142,6 +141,7 @@ class ControlLoop:
         self._head_arrival = HeadArrival() if settings.rewindable else None
         self.tasks = Tasks()
         self.adopter = adopter
+        self._rewind_check = rewind_check
         self._state_selector = state_selector
         self._raft = state_selector.raft
         self._op_node = op_node
@@ -479,7 +479,7 @@ class ControlLoop:
             if local_hash is None:
                 break
             if committed_hash == local_hash:
-                if not await self.may_follow_reorg(number, committed_hash):
+                if not await self._rewind_check.may_follow_reorg(number, committed_hash):
                     break
                 self.dispatch(CommonAncestorResultEvent(request, number, committed_hash))
                 return

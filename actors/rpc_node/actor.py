@@ -33,7 +33,7 @@ from flashblocks.actors.links.injected_faults import InjectedFaults
 from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.operator_methods import Operators
-from flashblocks.actors.links.jsonrpc.server import Method, Probes
+from flashblocks.actors.links.jsonrpc.server import Method, Probes, RpcServer
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.actors.rpc_node.admin import RpcAdmin
 from flashblocks.actors.rpc_node.anvil.method_table import snapshot_rejections
@@ -51,6 +51,7 @@ from flashblocks.actors.rpc_node.simulate import RpcSimulation
 from flashblocks.actors.rpc_node.subscriptions import RpcSubscriptions
 from flashblocks.actors.rpc_node.transaction_filler import TransactionFiller
 from flashblocks.actors.rpc_node.view import PreconfView
+from flashblocks.execution.accounts import FundedAccount
 from flashblocks.ingress.rate_limit import RateLimiter
 from flashblocks.rpc_node.chain_updates import ChainUpdate
 from flashblocks.rpc_node.sent_transactions import SentTransactions
@@ -91,9 +92,9 @@ class RpcNode:
         self._stale_after_ms = settings.stale_after_ms or 3 * settings.flashblock_time_ms
         data_dir = Path(settings.data_dir) if settings.data_dir else None
         genesis = load_genesis_file(settings.genesis_path, data_dir, log)
-        is_dev_chain = genesis[0].is_dev_chain or bool(settings.conductor_urls)
+        self._is_dev_chain = genesis[0].is_dev_chain or bool(settings.conductor_urls)
         self._sent = SentTransactions()
-        secret = read_jwt_secret(settings.jwt_secret_path)
+        self._secret = secret = read_jwt_secret(settings.jwt_secret_path)
         self._local = LocalChain(
             genesis,
             data_dir,
@@ -103,13 +104,13 @@ class RpcNode:
             use_thread=not platform.simulated,
             known_transaction=self._sent.get,
         )
-        follower = self.follower = PreconfFollower(
+        self.follower = PreconfFollower(
             self._local,
             stream_urls=settings.stream_urls,
             execution_urls=settings.execution_urls,
             stale_after_s=self._stale_after_ms / 1000,
-            max_unconfirmed_blocks=settings.max_unconfirmed_blocks * (DEV_BLOCKS_FACTOR if is_dev_chain else 1),
-            is_dev_chain=is_dev_chain,
+            max_unconfirmed_blocks=settings.max_unconfirmed_blocks * (DEV_BLOCKS_FACTOR if self._is_dev_chain else 1),
+            is_dev_chain=self._is_dev_chain,
             registry=self._registry,
             log=log,
             trace=PendingTrace(self._stages, sends),
@@ -120,6 +121,18 @@ class RpcNode:
         self._trusted_proxies = trusted_proxies(settings.trusted_proxy_addresses, log)
         self._background = CallExecutor(trusted_proxies=self._trusted_proxies, platform=platform)
         self._per_ip = RateLimiter(settings.per_ip_rate, settings.per_ip_burst)
+        accounts = unlocked_accounts(settings.host, genesis[2], settings.unlock_accounts)
+        self.server = self._create_server(self._create_methods(sends, accounts))
+
+    def _create_methods(self, sends: SendTrace, accounts: tuple[FundedAccount, ...]) -> dict[str, Method]:
+        """Create the handlers of the RPC methods. The node signs for `accounts`."""
+        settings, platform, secret, follower, log = (
+            self.settings,
+            self._platform,
+            self._secret,
+            self.follower,
+            self._log,
+        )
         archive = self._local.historical_states
         past = None if archive is None else HistoricalStateReader(follower.chain, archive, self._background)
         self._reader = open_reader(settings.genesis_path)
@@ -146,12 +159,10 @@ class RpcNode:
         reads = forked.wrap_methods(
             RpcReads(view, run, self._sender.pool_nonce, self._sender.find_queued_transaction, platform.monotonic)
         )
-        inline_clock = platform.monotonic if is_dev_chain and self._reader is None else None
+        inline_clock = platform.monotonic if self._is_dev_chain and self._reader is None else None
         calls = forked.wrap_methods(RpcCalls(view, self._background, settings, inline_clock))
         filler = TransactionFiller(view.spec.chain_id, reads, calls)
-        keys = RpcKeys(
-            unlocked_accounts(settings.host, genesis[2], settings.unlock_accounts), filler, self._sender, run
-        )
+        keys = RpcKeys(accounts, filler, self._sender, run)
         methods = self._with_pre_fork_history(
             {
                 **reads.methods(),
@@ -189,10 +200,14 @@ class RpcNode:
             parts = NodeParts(settings, secret, platform, *chain, reads, calls, self._sent, self._sender, keys)
             self._anvil = AnvilMethods(parts) if sealer is None else DevChain(parts, sealer)
             methods = self._anvil.methods(methods)
-        operators = None if self._anvil is None else Operators(secret, settings.operators)
+        return methods
+
+    def _create_server(self, methods: dict[str, Method]) -> RpcServer:
+        settings, platform, follower, log = self.settings, self._platform, self.follower, self._log
+        operators = None if self._anvil is None else Operators(self._secret, settings.operators)
         injected = InjectedFaults(self._registry, log)
         public = PublicEndpoint(lambda: follower.chain, operators, self._trusted_proxies, injected, platform.monotonic)
-        self.server = platform.rpc_server(
+        return platform.rpc_server(
             settings.host,
             settings.port,
             methods,

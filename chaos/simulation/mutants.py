@@ -15,7 +15,7 @@ import msgspec
 from flashblocks.actors.builder.source import FlashblockSource
 from flashblocks.actors.conductor.actor import Conductor
 from flashblocks.actors.conductor.membership import MembershipRpc
-from flashblocks.actors.conductor.rewinds import RewindRpc
+from flashblocks.actors.conductor.rewind_check import RewindCheck
 from flashblocks.actors.rollup_boost.actor import RollupBoost
 from flashblocks.actors.websocket_proxy.actor import WebsocketProxy
 from flashblocks.chaos.checking.checker import (
@@ -320,7 +320,7 @@ _UnannouncedRewind = _with_router(_UnannouncedRewindRouter)
 # A rewind that is committed whether or not the execution clients can follow it
 
 
-async def _any_block_is_possible(rewinds: RewindRpc, number: int, *_: object) -> int:
+async def _any_block_is_possible(check: RewindCheck, number: int, *_: object) -> int:
     return number
 
 
@@ -335,7 +335,7 @@ def _rebuild_above_newest_checkpoint(states: HistoricalStates, chain: Chain, blo
 
 _UncheckedRewind = ClusterParts(
     overrides=(
-        (RewindRpc, "_oldest_possible", _any_block_is_possible),
+        (RewindCheck, "_oldest_possible", _any_block_is_possible),
         (HistoricalStates, "_rebuild_and_cache", _rebuild_above_newest_checkpoint),
     )
 )

@@ -68,6 +68,7 @@ DEFAULT_LIMITS = ServerLimits()
 TOO_LARGE_ERROR = RpcError(RESPONSE_TOO_LARGE, "response too large")
 TIMED_OUT_ERROR = RpcError(REQUEST_TIMED_OUT, "request timed out")
 
+Route = tuple[str, str, Callable[[web.Request], Awaitable[web.StreamResponse]]]
 Method = Callable[..., Awaitable[Any]]
 Post = Callable[[bytes], Awaitable[PostResponse]]
 
@@ -152,7 +153,7 @@ class RpcServer:
         session_methods: Mapping[str, Method] | None = None,
         jwt_secret: Secret | None = None,
         open_methods: frozenset[str] = frozenset(),
-        routes: Iterable[tuple[str, str, Callable[[web.Request], Awaitable[web.StreamResponse]]]] = (),
+        routes: Iterable[Route] = (),
         posts: Mapping[str, Post] | None = None,
         links: Mapping[str, WebSocketEndpoint] | None = None,
         filters: Mapping[str, Callable[[web.Request], CallFilter]] | None = None,
@@ -194,35 +195,41 @@ class RpcServer:
         self._home = home
         self._check_query = check_query
         self._open_methods = open_methods
-        self._app = web.Application(
-            client_max_size=limits.request_size_bytes_max, middlewares=[self._access_middleware]
-        )
-        self._app.on_response_prepare.append(self._add_cors_headers)
-        self._app.router.add_post("/", self._handle_http)
-        self._app.router.add_get("/", self._handle_websocket)
-        self._app.router.add_get("/ws", self._handle_websocket)
-        self._app.router.add_get("/lifeline", self._handle_lifeline)
-        self._app.router.add_get("/healthz", self._handle_probe)
-        self._app.router.add_get("/readyz", self._handle_probe)
-        self._app.router.add_get("/livez", self._handle_livez)
-        self._app.router.add_get("/metrics", self._handle_metrics)
-        for verb, path, handler in routes:
-            self._app.router.add_route(verb, path, handler)
-        for path, create_filter in (filters or {}).items():
-            self._app.router.add_post(path, partial(_with_filter, create_filter, self._handle_http))
-            self._app.router.add_get(path, partial(_with_filter, create_filter, self._handle_websocket))
         self._posts = dict(posts or {})
-        for path in self._posts:
-            self._app.router.add_post(path, self._handle_binary_post)
         self._links = dict(links or {})
-        for path in self._links:
-            self._app.router.add_get(path, self._handle_link)
+        self._app = self._create_app(routes, filters or {})
         self._runner: web.AppRunner | None = None
         self._listener: asyncio.Server | None = None
         self._limiter: ConnectionLimiter | None = None
         self._last_valid_host = "\n"  # matches no real Host header
         self._request_budget = MemoryBudget(limits.arriving_bytes_max)
         self._response_budget = MemoryBudget(limits.unread_bytes_max)
+
+    def _create_app(
+        self, routes: Iterable[Route], filters: Mapping[str, Callable[[web.Request], CallFilter]]
+    ) -> web.Application:
+        app = web.Application(
+            client_max_size=self._limits.request_size_bytes_max, middlewares=[self._access_middleware]
+        )
+        app.on_response_prepare.append(self._add_cors_headers)
+        app.router.add_post("/", self._handle_http)
+        app.router.add_get("/", self._handle_websocket)
+        app.router.add_get("/ws", self._handle_websocket)
+        app.router.add_get("/lifeline", self._handle_lifeline)
+        app.router.add_get("/healthz", self._handle_probe)
+        app.router.add_get("/readyz", self._handle_probe)
+        app.router.add_get("/livez", self._handle_livez)
+        app.router.add_get("/metrics", self._handle_metrics)
+        for verb, path, handler in routes:
+            app.router.add_route(verb, path, handler)
+        for path, create_filter in filters.items():
+            app.router.add_post(path, partial(_with_filter, create_filter, self._handle_http))
+            app.router.add_get(path, partial(_with_filter, create_filter, self._handle_websocket))
+        for path in self._posts:
+            app.router.add_post(path, self._handle_binary_post)
+        for path in self._links:
+            app.router.add_get(path, self._handle_link)
+        return app
 
     async def start(self) -> None:
         """Bind and serve; raise OSError, naming the address, if the port is in use."""

@@ -6,7 +6,7 @@ from functools import partial
 import msgspec
 import pytest
 
-from flashblocks.actors.conductor import rewinds
+from flashblocks.actors.conductor import rewind_check
 from flashblocks.actors.execution.sync import state_sync
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import OLDEST_STATE_METHOD
@@ -35,7 +35,7 @@ def small_limits(monkeypatch):
     monkeypatch.setattr(pruning, "SEGMENT_SIZE_BYTES_MIN", 2_000)
     monkeypatch.setattr(state_sync, "PIVOT_DEPTH_BLOCKS_MIN", REACH_BLOCKS)
     monkeypatch.setattr(sync_pivot, "PIVOT_DEPTH_BLOCKS_MIN", REACH_BLOCKS)
-    monkeypatch.setattr(rewinds, "PREVIOUS_RELEASE_BLOCKS_MAX", REACH_BLOCKS)
+    monkeypatch.setattr(rewind_check, "PREVIOUS_RELEASE_BLOCKS_MAX", REACH_BLOCKS)
     monkeypatch.setattr(safety_labels, "SAFE_DEPTH_L1_BLOCKS", safety_labels.FINALIZED_DEPTH_L1_BLOCKS)
 
 
@@ -209,7 +209,7 @@ def test_silent_minority_does_not_delay_a_rewind_and_a_silent_majority_prevents_
         first.pause()
         began = chain.now
         await rewind(chain, 6)
-        assert chain.now - began < rewinds.CLIENT_S_MAX / 2
+        assert chain.now - began < rewind_check.CLIENT_S_MAX / 2
         second.kill()
         with pytest.raises(RpcError, match=r"only 1 of 3 execution clients .* try again"):
             await rewind(chain, 2)
