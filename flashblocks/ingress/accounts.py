@@ -23,6 +23,7 @@ class AccountCache:
         self._accounts_max = accounts_max
         self._age_s_max = age_s_max
         self._cached: OrderedDict[bytes, tuple[AccountState, float]] = OrderedDict()
+        self._streamed_nonces: dict[bytes, int] = {}  # of cached accounts only
         self._streamed = deque[dict[bytes, int]](maxlen=streamed_blocks)  # balances by block, newest first
         self._open_number = -1
 
@@ -36,17 +37,17 @@ class AccountCache:
     def update(self, address: bytes, account: AccountState, now: float, number: int = -1) -> AccountState:
         """Cache the account state fetched at an execution client's latest block `number`, and return the merged state.
 
-        A balance from the stream takes precedence if it is newer. The nonce never decreases.
+        A balance from the stream takes precedence if it is newer, and a nonce if it is higher. A nonce that was fetched
+        earlier does not, because that client may not have followed a rewind yet.
         """
-        cached = self._cached.get(address)
-        nonce = max(account.nonce, cached[0].nonce) if cached is not None else account.nonce
+        nonce = max(account.nonce, self._streamed_nonces.get(address, 0))
         newer = islice(self._streamed, max(0, self._open_number - number))
         balance = next((each[address] for each in newer if address in each), account.balance)
         merged = AccountState(nonce, balance)
         self._cached[address] = (merged, now)
         self._cached.move_to_end(address)
         if len(self._cached) > self._accounts_max:
-            self._cached.popitem(last=False)
+            self._streamed_nonces.pop(self._cached.popitem(last=False)[0], None)
         return merged
 
     def on_flashblock(self, number: int, balances: dict[bytes, int]) -> None:
@@ -67,8 +68,9 @@ class AccountCache:
     def on_included(self, address: bytes, nonce: int) -> None:
         """Advance the cached nonce of `address` past a transaction that a flashblock included."""
         cached = self._cached.get(address)
-        if cached is not None and cached[0].nonce <= nonce:
-            self._cached[address] = (AccountState(nonce + 1, cached[0].balance), cached[1])
+        if cached is not None:
+            self._streamed_nonces[address] = max(nonce + 1, self._streamed_nonces.get(address, 0))
+            self._cached[address] = (AccountState(max(nonce + 1, cached[0].nonce), cached[0].balance), cached[1])
 
     def on_nonce_raised(self, address: bytes, nonce: int) -> None:
         """Record the nonce that a state edit has set, also for an account that has yet to be fetched."""

@@ -44,6 +44,13 @@ def test_included_transactions_advance_the_nonce() -> None:
     assert accounts.update(A, AccountState(3, 90), 1.0) == AccountState(4, 90)
 
 
+def test_nonce_from_a_client_that_had_not_followed_a_rewind_is_corrected_by_the_next_fetch() -> None:
+    accounts = AccountCache()
+    accounts.update(A, AccountState(23, 100), 0.0)
+    accounts.on_included(A, 7)
+    assert accounts.update(A, AccountState(7, 100), 11.0).nonce == 8
+
+
 def test_cache_size_is_bounded() -> None:
     accounts = AccountCache(accounts_max=2)
     for byte in range(5):

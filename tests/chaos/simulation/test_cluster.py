@@ -21,16 +21,8 @@ SEEDS_THAT_FOUND_FAULTS = (
     *(2361, 2520, 2526, 2563, 2720, 3354, 3490, 4069, 5034, 5055),
 )
 UPSTREAM_SEEDS_THAT_FOUND_FAULTS = (
-    100_643,
-    100_718,
-    100_833,
-    101_178,
-    101_348,
-    101_663,
-    120_028,
-    120_038,
-    120_468,
-    120_563,
+    *(100_643, 100_718, 100_833, 101_178, 101_348, 101_663, 120_028, 120_038, 120_468, 120_563, 121_553),
+    121_703,  # a member needs a snapshot that is still being written, which 2283 no longer reaches
 )
 LONG_SEEDS = 120
 SEEDS_PER_TEST = 8
