@@ -1,7 +1,10 @@
 # Targets install their dependencies into .venv on first use.
-PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
+# An existing .venv keeps its Python. A new one gets the newest that is supported and has venv, because it is faster.
+PYTHONS := $(BIN)/python python3.14 python3.13 python3.12 python3.11
+IS_USABLE := import ensurepip, venv
+PYTHON ?= $(or $(shell for each in $(PYTHONS); do $$each -c '$(IS_USABLE)' 2>/dev/null && echo $$each && break; done),python3)
 # Tests and clusters start hundreds of processes; without cached bytecode each would compile every module.
 unexport PYTHONDONTWRITEBYTECODE
 STAMP := $(VENV)/.installed
