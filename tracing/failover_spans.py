@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from itertools import accumulate, pairwise
 from typing import Any
 
@@ -14,6 +14,9 @@ from flashblocks.tracing.span_record import Attribute
 from flashblocks.tracing.stages import StageRecorder
 
 TERMS_TRACKED_MAX = 16
+FAULT_LEAD_S_MAX = 1.0
+"""How long a fault may precede the last commit: an entry may be under way, and a builder outlives a hung op-node."""
+OLD_LEADER_STAGES = (names.STILL_LEADING, names.DETECT, names.LEADERSHIP_TRANSFER)
 OVERRIDE_EPOCH_OFFSET = 1 << 63
 """An override continues the last epoch, so its trace id is derived from an epoch that no leader will reach."""
 
@@ -56,16 +59,23 @@ class FailoverTrace:
 
     A failover lasts from the last commit of one leader to the first of the next. Leaders in between that commit nothing
     belong to it, and its cause is what ended the first one. Times are monotonic seconds, so that a clock jump does not
-    distort the stages; `unix_offset` returns what to add for Unix time.
+    distort the stages; `unix_offset` returns what to add for Unix time. `fault_times` returns when faults were injected
+    into a group; the time before the fault is then a stage of its own, instead of a part of the detection.
     """
 
     def __init__(
-        self, stages: StageRecorder, chain_id: int, node: str, unix_offset: Callable[[], float] = lambda: 0.0
+        self,
+        stages: StageRecorder,
+        chain_id: int,
+        node: str,
+        unix_offset: Callable[[], float] = lambda: 0.0,
+        fault_times: Callable[[str], Iterable[float]] = lambda group: (),
     ) -> None:
         self._stages = stages
         self._chain_id = chain_id
         self._node = node
         self._unix_offset = unix_offset
+        self._fault_times = fault_times
         self._last_commit: float | None = None
         self._last_committer = ("", 0)  # node and epoch
         self._detections: dict[int, Detection | None] = {}  # by Raft term, from the last committer's on
@@ -144,6 +154,10 @@ class FailoverTrace:
         if gap is not None:
             election = names.ELECT if detection.cause == names.CAUSE_LEADER_LOST else names.LEADERSHIP_TRANSFER
             ends = {names.DETECT: min(detection.at, takeover.elected), election: takeover.elected, **ends}
+            earliest = gap.started - FAULT_LEAD_S_MAX
+            if faults := [at for at in self._fault_times(gap.leader) if earliest <= at <= takeover.elected]:
+                broke = min((at for at in faults if at >= gap.started), default=gap.started)
+                ends = {names.STILL_LEADING: min(broke, ends[names.DETECT]), **ends}
         start = takeover.elected if gap is None else min(gap.started, takeover.elected)
         offset = self._unix_offset()
         times = [offset + at for at in accumulate(ends.values(), max, initial=start)]
@@ -167,7 +181,7 @@ class FailoverTrace:
         failure = f"{detection.component}: {detection.reason}" if detection.component else None
         for name, (started, ended) in stages.items():
             self._stages.observe(name, ended - started, root)
-            instance = previous if name in (names.DETECT, names.LEADERSHIP_TRANSFER) else self._node
+            instance = previous if name in OLD_LEADER_STAGES else self._node
             error = failure if name == names.DETECT else None
             self._stages.tracer.record_stage(root, name, started, ended, attributes, instance=instance, error=error)
         self._stages.observe(names.FAILOVER, now - start, root)

@@ -16,6 +16,8 @@ COMMITTED = "committed"
 
 STAGE = "stage"
 """The stage of a span, for spans whose name also includes an instance or an index."""
+SAMPLE_WEIGHT = "sample.weight"
+"""How many transactions a traced one stands for, if more than itself."""
 RUN = "flashblocks.run"
 CLUSTER = "flashblocks.cluster"
 HOST = "host.name"
@@ -72,6 +74,7 @@ PRECONFIRM = "transaction preconfirm"
 
 # Spans of a failover trace
 FAILOVER = "failover"
+STILL_LEADING = "failover still leading"
 DETECT = "failover detect"
 LEADERSHIP_TRANSFER = "failover hand-over"
 ELECT = "failover elect"

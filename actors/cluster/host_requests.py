@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from flashblocks.actors.cluster.requests import find_handler
+from flashblocks.actors.component.fault_times import record_fault
 
 HOST_HANDLERS: dict[str, str] = {
     "start-copy": "flashblocks.actors.operations.backup_source:start_copy",
@@ -16,6 +17,7 @@ HOST_HANDLERS: dict[str, str] = {
     "remove-instances": "flashblocks.actors.cluster.size:remove_instances",
     "inspect-installation": "flashblocks.actors.operations.installation:inspect_installation",
     "read-start-error": "flashblocks.actors.operations.installation:read_start_error",
+    "record-fault": "flashblocks.actors.cluster.host_requests:record_host_fault",
 }
 """``module:function`` by request name. The function takes a `HostPaths` and the request's arguments, and may block."""
 
@@ -25,6 +27,11 @@ class HostPaths(NamedTuple):
 
     data_dir: Path
     run_dir: Path
+
+
+def record_host_fault(host: HostPaths, group: str) -> None:
+    """Record that a fault is being injected into *group*, which may run on another host."""
+    record_fault(host.run_dir, group)
 
 
 async def handle_host_request(host: HostPaths, name: str, arguments: dict[str, Any]) -> Any:

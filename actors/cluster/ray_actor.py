@@ -139,12 +139,14 @@ class ComponentActor:
         skip_unneeded_imports()
         from flashblocks.actors.component.crash_report import record_crashes
         from flashblocks.actors.component.fault_points import install_fault_hooks
+        from flashblocks.actors.component.fault_times import set_own_group
         from flashblocks.actors.component.log_levels import parse_log_level
         from flashblocks.actors.component.open_files import raise_open_files_limit
         from flashblocks.actors.component.process import display_name
         from flashblocks.tracing.logs import forward_standard_library, get_logger
 
         install_fault_hooks()
+        set_own_group(self._pid_file.parent.parent, self._pid_file.stem)
         raise_open_files_limit()
         group = int(self._settings.get("group", 0))
         name = display_name(self._component_name)

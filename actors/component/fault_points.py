@@ -21,6 +21,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import ParamSpec
 
+from flashblocks.actors.component.fault_times import record_own_fault
+
 P = ParamSpec("P")
 FAULT_POINTS_VARIABLE = "FLASHBLOCKS_FAULT_POINTS"
 CLOCK = "clock"
@@ -68,6 +70,7 @@ def crash_if_exists(marker: Path) -> None:
     """Remove a marker file and kill this process with SIGKILL, if the file exists."""
     if marker.exists():
         marker.unlink()
+        record_own_fault()
         os.kill(os.getpid(), signal.SIGKILL)
 
 

@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 
 from flashblocks.actors.component.chain_files import read_chain_id
+from flashblocks.actors.component.fault_times import read_fault_times
 from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.raft.leader_loss import LeaderLoss
 from flashblocks.raft.node import RaftNode
@@ -51,7 +52,7 @@ class ConductorTrace:
         self.blocks = BlockTrace(self.stages, chain_id, node, block_time_s)
         self.last_imported = (0, 0.0)
         """Number of the newest block that the local op-node accepted from this conductor, and when it did."""
-        self.failover = FailoverTrace(self.stages, chain_id, node, lambda: time.time() - monotonic())
+        self.failover = FailoverTrace(self.stages, chain_id, node, lambda: time.time() - monotonic(), read_fault_times)
         self.monotonic = monotonic
         self._raft = raft
         self._node = node

@@ -3,7 +3,9 @@
 A helper process calls the hosts' agents through Ray, and the agents send the signals. Each remote process gets a number
 above the local pid range (`remote_pid`). These numbers appear in a mirror of the controller's ``endpoints.json``.
 
-    python -P -m flashblocks.actors.hosts.remote_signals NAME RAY   reads "ADDRESS PID SIGNAL" lines, prints "1" or "0"
+    python -P -m flashblocks.actors.hosts.remote_signals NAME RAY
+
+It reads lines of "ADDRESS PID SIGNAL [GROUP]" and prints "1" or "0" for each. Every host records a fault in GROUP.
 """
 
 from __future__ import annotations
@@ -28,6 +30,7 @@ REMOTE_PIDS_PER_HOST = 10_000_000  # above Linux's pid limit of 4,194,304
 MIRROR_PERIOD_S = 0.1
 FETCH_S_MAX = 2.0
 SIGNAL_S_MAX = 10.0
+CONNECT_S_MAX = 1.0
 READY = "ready"
 
 
@@ -41,6 +44,7 @@ class RemoteHosts:
         self.endpoints = directory.path / f"far-endpoints-{uuid.uuid4().hex}.json"  # commands may run side by side
         self._urls = [f"{url}/endpoints.json" for url in state.keeper_urls]
         self._hosts: list[str] = []
+        self._groups: dict[int, str] = {}  # by `remote_pid`
         self._command = [
             sys.executable,
             "-P",
@@ -81,9 +85,10 @@ class RemoteHosts:
     def signal(self, encoded_pid: int, number: signal.Signals) -> None:
         """Signal the process with the `remote_pid` *encoded_pid*. Raise `ProcessLookupError` if there is none."""
         index, pid = divmod(encoded_pid, REMOTE_PIDS_PER_HOST)
+        group = "" if number == signal.SIGCONT else self._groups.get(encoded_pid, "")
         assert self._helper.stdin is not None and self._helper.stdout is not None
         with self._lock:
-            self._helper.stdin.write(f"{self._hosts[index - 1]} {pid} {int(number)}\n")
+            self._helper.stdin.write(f"{self._hosts[index - 1]} {pid} {int(number)} {group}\n")
             self._helper.stdin.flush()
             while (response := self._helper.stdout.readline().strip()) not in ("0", "1", ""):
                 pass  # skip Ray's own log lines
@@ -99,7 +104,9 @@ class RemoteHosts:
         if content is not None:
             found = decode_endpoints(content)
             self._hosts = [host.address for host in found.hosts]
-            write_file(self.endpoints, with_remote_pids(found).encode(), durable=False)
+            mirror = with_remote_pids(found)
+            self._groups = {each.pid: group.name for group in mirror.groups for each in group.actors.values()}
+            write_file(self.endpoints, mirror.encode(), durable=False)
 
 
 def with_remote_pids(endpoints: Endpoints) -> Endpoints:
@@ -138,10 +145,16 @@ def main(arguments: list[str]) -> int:
     name, address = arguments
     with ray_cluster.connect(address, name):
         _, agents, _ = ray_cluster.actors_by_role(name)
+        # The first call to an agent opens a connection, and would record a fault too late.
+        ray_cluster.call_all(agents, "busy_addresses", [], timeout_s=CONNECT_S_MAX)
         print(READY, flush=True)
         for line in sys.stdin:
-            host, *numbers = line.split()
-            sent = ray_cluster.call_all({host: agents[host]}, "send_signal", *map(int, numbers), timeout_s=SIGNAL_S_MAX)
+            host, pid, number, *groups = line.split()
+            for group in groups:  # without waiting, because a host may be down
+                ray_cluster.call_all(agents, "request", "record-fault", {"group": group}, timeout_s=0)
+            sent = ray_cluster.call_all(
+                {host: agents[host]}, "send_signal", int(pid), int(number), timeout_s=SIGNAL_S_MAX
+            )
             print(int(bool(sent.get(host))), flush=True)
     return 0
 

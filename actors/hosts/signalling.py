@@ -8,7 +8,9 @@ import signal
 from collections.abc import Iterator
 
 from flashblocks.actors.cluster.client import ClusterError
-from flashblocks.actors.cluster.run_directory import RunDirectory
+from flashblocks.actors.cluster.ray_actor import read_pid_file
+from flashblocks.actors.cluster.run_directory import RunDirectory, all_runs
+from flashblocks.actors.component.fault_times import record_fault
 from flashblocks.actors.hosts.remote_signals import RemoteHosts, is_remote_pid
 from flashblocks.actors.hosts.start import MissingRayToken
 
@@ -20,6 +22,8 @@ def signal_process(pid: int, number: signal.Signals) -> None:
     if pid <= 0:  # a restarting process has pid 0, with which os.kill would signal the caller's process group
         raise ProcessLookupError("the process is not running")
     if not is_remote_pid(pid):
+        if number != signal.SIGCONT:
+            record_process_fault(pid)
         os.kill(pid, number)
     elif _remote_hosts:
         _remote_hosts[-1].signal(pid, number)
@@ -27,6 +31,16 @@ def signal_process(pid: int, number: signal.Signals) -> None:
         raise ProcessLookupError(
             f"process {pid} runs on another host, and there is no connection to the cluster's hosts"
         )
+
+
+def record_process_fault(pid: int) -> None:
+    """Record a fault in the group that the local process *pid* belongs to, if any."""
+    for run in all_runs():
+        with contextlib.suppress(OSError):  # that cluster is being removed
+            for path in run.pid_dir.glob("sequencer-*"):
+                if (entry := read_pid_file(path)) is not None and entry[0] == pid:
+                    record_fault(run.path, path.stem)
+                    return
 
 
 def send_signal(pid: int, number: signal.Signals) -> None:

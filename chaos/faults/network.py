@@ -20,6 +20,7 @@ from pathlib import Path
 import msgspec
 
 from flashblocks.actors.cluster.endpoints import Group
+from flashblocks.actors.hosts.signalling import record_process_fault
 from flashblocks.chaos.faults.process import ACTORS, HANG_S, Fault, Victim, select_victims, wait_until_restored
 from flashblocks.chaos.history import HistoryEvent
 from flashblocks.chaos.target import DrillError, DrillTarget
@@ -117,6 +118,8 @@ class NetworkPartition(Fault):
         self._dropped = self._scan_flows()
         run_nft(nft_ruleset(self._table, raft_ports(self._groups), self._dropped))
         self._rules_installed = True
+        for group in self._groups:
+            record_process_fault(group.conductor.pid)
         self._rescan_task = asyncio.create_task(self._rescan_forever())
 
     async def lift(self) -> None:

@@ -256,6 +256,7 @@ def test_leader_kill_keeps_traces_complete_and_adds_failover_trace(cluster: Clus
     assert not orphan_spans(steps)
     own = sorted((span for span in steps if span.parent_id), key=lambda span: (span.start, span.end))
     assert {span.stage for span in own} == {
+        names.STILL_LEADING,
         names.DETECT,
         names.ELECT,
         names.CLAIM,

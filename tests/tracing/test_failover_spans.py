@@ -99,6 +99,27 @@ def test_planned_transfer_has_a_hand_over_and_no_error(harness, failover):
     assert not any(span.error or names.FAILED_COMPONENT in span.attributes for span in spans)
 
 
+@pytest.mark.parametrize(
+    ("faults", "still_leading", "detect"),
+    [
+        ([10.07], 70.0, 30.0),
+        ([2.0, 9.5, 10.04, 10.08], 40.0, 60.0),
+        ([9.99], 0.0, 100.0),  # the last commit was under way
+        ([10.11], 100.0, 0.0),  # this host learned of the fault after its effect
+        ([2.0, 10.4], None, 100.0),
+        ([], None, 100.0),
+    ],
+)
+def test_the_time_before_a_known_fault_is_not_detection(harness, faults, still_leading, detect):
+    failover = FailoverTrace(harness.stages, 901, NODE, fault_times={"sequencer-0": faults}.__getitem__)
+    failover.on_leader_status(3, None)
+    failover.on_committed("sequencer-0", 3, 7, 3, 10.0)
+    failover.on_leader_status(3, KILLED)
+    assert take_over(failover) == ("leader lost", "sequencer-0", 500.0)
+    steps = failover.last_summary["steps_ms"]
+    assert (steps.get("still leading"), steps["detect"], sum(steps.values())) == (still_leading, detect, 500.0)
+
+
 def test_first_election_is_a_start(harness):
     assert take_over(FailoverTrace(harness.stages, 901, NODE)) == ("start", "", 200.0)
 
