@@ -50,7 +50,8 @@ from flashblocks.cli.start_progress import progress_events
 from flashblocks.cli.summary import format_summary
 from flashblocks.cli.unfinished import describe_unfinished, find_unfinished
 from flashblocks.execution.block.genesis_files import UPGRADES
-from flashblocks.tracing.cluster_variables import check_variables
+from flashblocks.tracing.cluster_variables import check_variables, has_otel_variables
+from flashblocks.tracing.collector_variables import collector_variables, parse_collector_url
 from flashblocks.wire.forwarded_for import is_loopback
 from flashblocks.wire.genesis_outline import is_large_file
 
@@ -82,7 +83,6 @@ START_ERRORS = (
 )
 """Exceptions that prevent a start and are reported as a one-line error."""
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGHUP)
-OTLP_VARIABLE = "OTEL_EXPORTER_OTLP_ENDPOINT"
 
 
 def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
@@ -277,16 +277,18 @@ def _add_observability_options(group: argparse._ArgumentGroup, defaults: Cluster
     )
     group.add_argument(
         "--otlp",
+        type=_parse_collector_url,
         metavar="URL",
-        help="also export traces to this OTLP collector, such as http://127.0.0.1:4318 (default: only to files)",
+        help="also export traces to this OTLP collector, such as http://127.0.0.1:4318, whatever the OTEL_* variables "
+        "say (default: to files, and to the collector that those name)",
     )
     group.add_argument(
         "--jaeger",
         nargs="?",
         const=JAEGER,
         metavar="PATH",
-        help="run this Jaeger v2 binary, or 'jaeger' from the PATH, on loopback with the cluster and send it the "
-        "traces (default: no Jaeger)",
+        help="run this binary of Jaeger v2 or 1.x, or 'jaeger' or 'jaeger-all-in-one' from the PATH, on loopback with "
+        "the cluster and send it the traces (default: no Jaeger)",
     )
     group.add_argument(
         "--dashboard",
@@ -314,6 +316,13 @@ def _parse_boolean(text: str) -> bool:
         raise argparse.ArgumentTypeError(f"expected true or false, got {text!r}") from None
 
 
+def _parse_collector_url(text: str) -> str:
+    try:
+        return text and parse_collector_url(text)  # a script may pass an empty variable for no collector
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
+
+
 def _parse_log_level(text: str) -> str:
     try:
         return parse_log_level(text)
@@ -332,7 +341,7 @@ def run(options: argparse.Namespace) -> int:
     omitted = [field for field in STORED_FIELDS if getattr(options, field) is None]
     for field in omitted:
         setattr(options, field, getattr(ClusterOptions(), field))
-    jaeger = _jaeger_path(options)
+    jaeger, jaeger_version = _find_jaeger(options)
     fork = fork_options.prepare_fork(options)
     if options.chain_id is None and options.genesis is None and fork is None:
         omitted.append("chain_id")
@@ -376,11 +385,12 @@ def run(options: argparse.Namespace) -> int:
         page=not options.no_page,
         dashboard=options.dashboard,
         jaeger=jaeger,
+        jaeger_version=jaeger_version,
     )
     if options.set:
         wanted = _with_overrides(wanted, options.set)
-    if options.otlp is not None:
-        os.environ[OTLP_VARIABLE] = options.otlp  # every actor's process inherits it
+    if options.otlp:
+        os.environ.update(collector_variables(os.environ, options.otlp))  # every actor's process inherits them
     check_variables()
     resumed = options.data_dir is not None and (options.data_dir / CHAIN_FILE).exists()
     # The stores of external execution clients do not show whether they hold a block.
@@ -462,10 +472,10 @@ def _start(
     )
 
 
-def _jaeger_path(options: argparse.Namespace) -> str:
-    """Return the path of the Jaeger binary to run, or an empty string without --jaeger."""
+def _find_jaeger(options: argparse.Namespace) -> tuple[str, int]:
+    """Return the path and the version of the Jaeger binary to run. The path is empty without --jaeger."""
     if options.jaeger is None:
-        return ""
+        return "", ClusterOptions().jaeger_version
     if options.otlp is not None:
         raise CommandError("--jaeger and --otlp each choose the collector; use one of them", status=2)
     if options.address is not None:
@@ -542,6 +552,10 @@ async def _run_cluster(
             print_line(line)
     remarks += describe_unfinished(find_unfinished(cluster.directory, endpoints))
     remarks += describe_warnings(cluster.directory, endpoints)
+    if options.otlp or (options.address is None and options.jaeger is None and has_otel_variables()):
+        from flashblocks.tracing.collector_check import check_collector
+
+        remarks += await asyncio.to_thread(check_collector)
     for line in remarks:
         print_notice(line)
     if resumed and first_at is not None and not options.skip_gap:

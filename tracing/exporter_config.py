@@ -16,6 +16,8 @@ from typing import Any
 import msgspec
 from opentelemetry.sdk.trace.export import SpanExporter
 
+from flashblocks.tracing.collector_variables import JAEGER_V1_VARIABLE, TRACES_PATH
+from flashblocks.tracing.jaeger_thrift import JaegerThriftExporter
 from flashblocks.tracing.otlp_json import FileExporter
 from flashblocks.tracing.span_record import Exporter
 
@@ -86,7 +88,7 @@ def is_sampled(trace_id: int, ratio: float) -> bool:
 
 
 def create_exporters(path: Path | None, variables: Mapping[str, str]) -> list[Exporter]:
-    """Create a file exporter for `path`, if given, and the OTLP exporter, if a collector is configured.
+    """Create a file exporter for `path`, if given, and one for the collector, if any is configured.
 
     The file is written even with a collector, because `flashblocks trace` and the live page cannot query every kind.
     """
@@ -96,18 +98,26 @@ def create_exporters(path: Path | None, variables: Mapping[str, str]) -> list[Ex
     requested = variables.get("OTEL_TRACES_EXPORTER", "")
     if requested not in ("", "otlp"):
         _log.warning("OTEL_TRACES_EXPORTER=%r is not supported; use otlp or none", requested)
-    traces_endpoint, base_endpoint = _endpoints(variables)
-    if not traces_endpoint and not base_endpoint and requested != "otlp":
-        return files
+    jaeger_url = variables.get(JAEGER_V1_VARIABLE)
+    exporter = JaegerThriftExporter(jaeger_url) if jaeger_url else create_otlp_exporter(variables)
+    return files if exporter is None else [*files, exporter]
+
+
+def create_otlp_exporter(variables: Mapping[str, str], timeout_s: float | None = None) -> SpanExporter | None:
+    """Create the OTLP exporter, or return None if no collector is configured."""
+    traces_endpoint, base_endpoint = read_endpoints(variables)
+    is_configured = traces_endpoint or base_endpoint or variables.get("OTEL_TRACES_EXPORTER") == "otlp"
+    if not is_configured or not is_tracing_enabled(variables):
+        return None
     exporter: SpanExporter
     if read_protocol(variables) == GRPC:
         endpoint = traces_endpoint or base_endpoint
         insecure = endpoint.startswith("http://") or None  # None defers to OTEL_EXPORTER_OTLP_INSECURE
-        exporter = import_otlp(GRPC)(endpoint=endpoint or None, insecure=insecure)
+        exporter = import_otlp(GRPC)(endpoint=endpoint or None, insecure=insecure, timeout=timeout_s)
     else:
-        url = traces_endpoint or (base_endpoint.rstrip("/") + "/v1/traces" if base_endpoint else None)
-        exporter = import_otlp(HTTP)(endpoint=url)
-    return [*files, exporter]
+        url = traces_endpoint or (base_endpoint.rstrip("/") + TRACES_PATH if base_endpoint else None)
+        exporter = import_otlp(HTTP)(endpoint=url, timeout=timeout_s)
+    return exporter
 
 
 def read_protocol(variables: Mapping[str, str]) -> str:
@@ -133,12 +143,13 @@ def import_otlp(requested: str) -> Any:
 
 def import_exporter() -> None:
     """Import the configured exporter in advance, so that processes forked later share the import."""
-    traces_endpoint, base_endpoint = _endpoints(os.environ)
+    traces_endpoint, base_endpoint = read_endpoints(os.environ)
     if is_tracing_enabled(os.environ) and (traces_endpoint or base_endpoint):
         import_otlp(read_protocol(os.environ))
 
 
-def _endpoints(variables: Mapping[str, str]) -> tuple[str, str]:
+def read_endpoints(variables: Mapping[str, str]) -> tuple[str, str]:
+    """Return the URL for traces and the base URL, of which the first has precedence. Either may be empty."""
     return (
         variables.get("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", ""),
         variables.get("OTEL_EXPORTER_OTLP_ENDPOINT", ""),

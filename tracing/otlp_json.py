@@ -18,11 +18,14 @@ from opentelemetry.sdk.resources import Resource
 from opentelemetry.sdk.trace.export import SpanExportResult
 from opentelemetry.trace import StatusCode
 
+from flashblocks.tracing import names
 from flashblocks.tracing.context import TraceContext
 from flashblocks.tracing.span_record import SCOPE, Attribute, SpanRecord
 
 FILE_SIZE_BYTES_MAX = 16 * 1024 * 1024
 FILES_KEPT_MAX = 3
+FAILOVERS_SUFFIX = ".failovers.jsonl"
+FAILOVERS_FILE_SIZE_BYTES_MAX = 512 * 1024  # about 60 failovers
 ATTRIBUTE_CACHE_SIZE = 128  # the spans of one flashblock share nearly all attributes
 NO_ERROR = {"code": StatusCode.UNSET.value, "message": ""}
 
@@ -33,6 +36,7 @@ class FileExporter:
     """Appends one OTLP JSON object per batch to `path`, and rotates the file to `path.1` and so on.
 
     At most FILES_KEPT_MAX files of FILE_SIZE_BYTES_MAX each are kept. A batch that cannot be written is dropped.
+    Failovers have files of their own, so that load does not rotate them away.
     """
 
     def __init__(self, path: Path, size_bytes_max: int = FILE_SIZE_BYTES_MAX, files_max: int = FILES_KEPT_MAX) -> None:
@@ -45,14 +49,15 @@ class FileExporter:
 
     def export(self, resource: Resource, spans: Sequence[SpanRecord]) -> SpanExportResult:
         """Write one batch."""
-        if not spans:
-            return SpanExportResult.SUCCESS
-        line = orjson.dumps(spans_to_json(resource, spans)) + b"\n"
+        failovers = [span for span in spans if names.CAUSE in span.attributes]
+        others = [span for span in spans if names.CAUSE not in span.attributes] if failovers else spans
         try:
-            if self.path.exists() and self.path.stat().st_size + len(line) > self._size_bytes_max:
-                self._rotate()
-            with self.path.open("ab") as file:
-                file.write(line)
+            if failovers:
+                self._append(
+                    self.path.with_suffix(FAILOVERS_SUFFIX), FAILOVERS_FILE_SIZE_BYTES_MAX, resource, failovers
+                )
+            if others:
+                self._append(self.path, self._size_bytes_max, resource, others)
         except OSError as error:
             if not self.dropped:
                 _log.warning("cannot write the traces to %s: %s", self.path, error.strerror)
@@ -60,11 +65,15 @@ class FileExporter:
             return SpanExportResult.FAILURE
         return SpanExportResult.SUCCESS
 
-    def _rotate(self) -> None:
-        for number in range(self._files_max - 1, 0, -1):
-            older = self.path if number == 1 else self.path.with_name(f"{self.path.name}.{number - 1}")
-            if older.exists():
-                os.replace(older, self.path.with_name(f"{self.path.name}.{number}"))
+    def _append(self, path: Path, size_bytes_max: int, resource: Resource, spans: Sequence[SpanRecord]) -> None:
+        line = orjson.dumps(spans_to_json(resource, spans)) + b"\n"
+        if path.exists() and path.stat().st_size + len(line) > size_bytes_max:
+            for number in range(self._files_max - 1, 0, -1):
+                older = path if number == 1 else path.with_name(f"{path.name}.{number - 1}")
+                if older.exists():
+                    os.replace(older, path.with_name(f"{path.name}.{number}"))
+        with path.open("ab") as file:
+            file.write(line)
 
 
 def spans_to_json(resource: Resource, spans: Sequence[SpanRecord]) -> dict[str, Any]:

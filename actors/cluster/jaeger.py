@@ -1,10 +1,9 @@
-"""The Jaeger v2 process of ``flashblocks up --jaeger``: finding the binary, its ports and its configuration."""
+"""The Jaeger process of ``flashblocks up --jaeger``: finding the binary, its ports and its configuration."""
 
 from __future__ import annotations
 
 import json
 import os
-import re
 import shutil
 import subprocess
 from collections.abc import Callable, Collection
@@ -16,8 +15,10 @@ import msgspec
 from flashblocks.actors.cluster.placement import LOOPBACK, http_url
 
 JAEGER = "jaeger"
+JAEGER_V1 = "jaeger-all-in-one"
 DOWNLOAD_PAGE = "https://www.jaegertracing.io/download/"
 UI_PORT = 16686
+STANDARD_JAEGER = http_url(LOOPBACK, UI_PORT)
 OTLP_PORT = 4318
 PORT_STEP = 1000  # no component's port ends in the same three digits
 PORT_TRIES_MAX = 16  # further ports would be in Linux's ephemeral range
@@ -30,8 +31,20 @@ HEAP_SPIKE_MIB = 30  # Jaeger refuses spans once its heap is this close to the m
 TRACES_KEPT_MIN = 20  # the number that a search in Jaeger's UI asks for
 VERSION_S_MAX = 30.0
 CONFIG_FILE = "config.yaml"
+FAILOVERS_SHARE_MAX = 0.25  # of the traces that Jaeger keeps
+V1_GC_PERCENT = 25  # in place of HEAP_TARGET_MIB, which needs Go 1.19
+V1_QUEUE_SPANS_MAX = 16_384
+V1_UNUSED_SERVERS = (
+    *("ADMIN_HTTP", "COLLECTOR_GRPC_SERVER", "HTTP_SERVER", "QUERY_GRPC_SERVER"),
+    *("PROCESSOR_JAEGER_BINARY_SERVER", "PROCESSOR_JAEGER_COMPACT_SERVER", "PROCESSOR_ZIPKIN_COMPACT_SERVER"),
+)
+"""The servers that Jaeger 1.x cannot disable. By default they listen on fixed ports of every interface."""
 REMEDY = (
-    f"Download Jaeger v2 from {DOWNLOAD_PAGE} and put 'jaeger' on the PATH or pass --jaeger PATH. Or use Docker:\n"
+    f"Download Jaeger from {DOWNLOAD_PAGE}, and put it on the PATH or pass --jaeger PATH.\n"
+    "Or install it from conda-forge:\n"
+    f"  micromamba create -y -p ~/jaeger -c conda-forge {JAEGER_V1}\n"
+    f"  flashblocks up --jaeger ~/jaeger/bin/{JAEGER_V1}\n"
+    "Or use Docker:\n"
     f"  docker run --rm -d -p {LOOPBACK}:{UI_PORT}:{UI_PORT} -p {LOOPBACK}:{OTLP_PORT}:{OTLP_PORT} "
     "jaegertracing/jaeger:latest\n"
     f"  flashblocks up --otlp {http_url(LOOPBACK, OTLP_PORT)}"
@@ -49,9 +62,13 @@ class JaegerPorts(msgspec.Struct, frozen=True):
     otlp: int
 
 
-def find_jaeger(program: str) -> str:
-    """Return the absolute path of *program*, a path or a name on the PATH. Raise `JaegerError` unless it is v2."""
-    path = shutil.which(os.path.expanduser(program))
+def find_jaeger(program: str) -> tuple[str, int]:
+    """Return the absolute path and the major version of *program*, a path or a name on the PATH.
+
+    Raises:
+        JaegerError: If it is neither Jaeger v2 nor the all-in-one binary of Jaeger 1.x.
+    """
+    path = shutil.which(os.path.expanduser(program)) or (shutil.which(JAEGER_V1) if program == JAEGER else None)
     if path is None:
         raise JaegerError(f"--jaeger: {program}: program not found or not executable.\n{REMEDY}")
     try:
@@ -62,14 +79,11 @@ def find_jaeger(program: str) -> str:
         raise JaegerError(f"--jaeger: cannot run {path}: {error}.\n{REMEDY}") from None
     # Version numbers do not tell the two apart: a build from source reports none.
     text = (result.stdout + result.stderr).decode(errors="replace")
-    if "Jaeger backend v2" not in text:
-        what = (
-            "Jaeger v1, but v2 is needed"
-            if re.search(r"jaeger-(all-in-one|collector|query|agent)", text)
-            else "not Jaeger v2"
-        )
-        raise JaegerError(f"--jaeger: {path} is {what}.\n{REMEDY}")
-    return os.path.abspath(path)
+    if "Jaeger backend v2" in text:
+        return os.path.abspath(path), 2
+    if JAEGER_V1 in text:
+        return os.path.abspath(path), 1
+    raise JaegerError(f"--jaeger: {path} is neither Jaeger v2 nor {JAEGER_V1}.\n{REMEDY}")
 
 
 def choose_jaeger_ports(reserved: Collection[int], is_free: Callable[[int], bool]) -> JaegerPorts:
@@ -92,14 +106,17 @@ def spans_per_block(flashblocks: int, groups: int, edge_components: int) -> int:
     return (flashblocks + 2) * (6 + 2 * groups + edge_components)
 
 
+def _traces_kept(block_spans: int) -> int:
+    """Size Jaeger's storage, which counts traces and not bytes, as if every trace were a block."""
+    return max(TRACES_KEPT_MIN, STORE_BYTES // (block_spans * SPAN_BYTES))
+
+
 def jaeger_config(ports: JaegerPorts, block_spans: int) -> str:
     """Return a configuration (JSON, and so YAML) with bounded in-memory storage that listens on loopback only.
 
-    Jaeger's built-in one opens a dozen more fixed ports, so two could not run side by side. Its storage counts traces,
-    not bytes, so it is sized as if every trace were a block of *block_spans* spans. The memory limiter covers larger
-    traces, such as those of a cluster that has been scaled up.
+    Jaeger's built-in one opens a dozen more fixed ports, so two could not run side by side. The memory limiter covers
+    traces larger than *block_spans*, such as those of a cluster that has been scaled up.
     """
-    traces_kept = max(TRACES_KEPT_MIN, STORE_BYTES // (block_spans * SPAN_BYTES))
     config = {
         "service": {
             "extensions": ["jaeger_storage", "jaeger_query"],
@@ -113,7 +130,7 @@ def jaeger_config(ports: JaegerPorts, block_spans: int) -> str:
             "telemetry": {"metrics": {"level": "none"}},
         },
         "extensions": {
-            "jaeger_storage": {"backends": {"memory": {"memory": {"max_traces": traces_kept}}}},
+            "jaeger_storage": {"backends": {"memory": {"memory": {"max_traces": _traces_kept(block_spans)}}}},
             "jaeger_query": {
                 "storage": {"traces": "memory"},
                 "http": {"endpoint": f"{LOOPBACK}:{ports.ui}"},
@@ -130,17 +147,47 @@ def jaeger_config(ports: JaegerPorts, block_spans: int) -> str:
     return json.dumps(config, indent=2)
 
 
-def jaeger_program(path: str, ports: JaegerPorts, data_dir: Path, log_path: Path, block_spans: int) -> dict[str, Any]:
-    """Return the `ProgramSpec` with which the external-binary actor runs Jaeger in *data_dir*."""
+def _v1_variables(ports: JaegerPorts, block_spans: int) -> dict[str, str]:
+    """Return the same configuration for Jaeger 1.x. Its releases reject unknown flags, but ignore unknown variables."""
+    return {
+        **{f"{server}_HOST_PORT": f"{LOOPBACK}:0" for server in V1_UNUSED_SERVERS},
+        "QUERY_HTTP_SERVER_HOST_PORT": f"{LOOPBACK}:{ports.ui}",
+        "COLLECTOR_HTTP_SERVER_HOST_PORT": f"{LOOPBACK}:{ports.otlp}",
+        "COLLECTOR_OTLP_ENABLED": "false",
+        "COLLECTOR_ZIPKIN_HOST_PORT": "",
+        "COLLECTOR_QUEUE_SIZE": str(V1_QUEUE_SPANS_MAX),
+        "SPAN_STORAGE_TYPE": "memory",
+        "MEMORY_MAX_TRACES": str(_traces_kept(block_spans)),
+        "GOGC": str(V1_GC_PERCENT),
+        "JAEGER_DISABLED": "true",  # or Jaeger would trace its own queries, and export them to port 6831
+        "LOG_LEVEL": "error",  # its unused agent warns whenever it fails to reach the collector's gRPC port
+    }
+
+
+def jaeger_program(
+    path: str, version: int, ports: JaegerPorts, cluster_dir: Path, log_path: Path, block_spans: int
+) -> dict[str, Any]:
+    """Return the `ProgramSpec` with which the external-binary actor runs Jaeger for the cluster in *cluster_dir*."""
+    is_v1 = version == 1
+    collector_url = http_url(LOOPBACK, ports.otlp)
+    query_url = http_url(LOOPBACK, ports.ui)
     return {
         "seat": JAEGER,
         "prepare": [],
-        "command": [path, f"--config=file:{data_dir / CONFIG_FILE}"],
-        "files": {CONFIG_FILE: jaeger_config(ports, block_spans)},
+        "command": [path] if is_v1 else [path, f"--config=file:{cluster_dir / JAEGER / JAEGER / CONFIG_FILE}"],
+        "files": {} if is_v1 else {CONFIG_FILE: jaeger_config(ports, block_spans)},
         "environment": {
             "OTEL_TRACES_SAMPLER": "always_off",  # or Jaeger would trace its own queries, and export them to port 4317
             "GOMEMLIMIT": f"{HEAP_TARGET_MIB}MiB",
+            **(_v1_variables(ports, block_spans) if is_v1 else {}),
         },
-        "url": http_url(LOOPBACK, ports.otlp),  # receivers start last
+        "url": query_url if is_v1 else collector_url,  # the server that starts last
         "log_path": str(log_path),
+        "failover_keeper": {
+            "cluster_dir": str(cluster_dir),
+            "query_url": query_url,
+            "collector_url": collector_url,
+            "version": version,
+            "failovers_max": int(FAILOVERS_SHARE_MAX * _traces_kept(block_spans)),
+        },
     }

@@ -120,7 +120,8 @@ class ClusterOptions(msgspec.Struct, frozen=True, kw_only=True):
     dashboard: bool = False
     """Whether to run unmodified Ray with its dashboard. Applies only to single-machine clusters."""
     jaeger: str = ""
-    """Path of a Jaeger v2 binary to run with the cluster; empty for none. Applies only to single-machine clusters."""
+    """Path of a Jaeger binary to run with the cluster; empty for none. Applies only to single-machine clusters."""
+    jaeger_version: int = 2
 
     def check(self) -> None:
         """Raise `OptionsError` for the first invalid option."""
@@ -644,8 +645,9 @@ class _PlanBuilder:
         options = self.options
         flashblocks = max(1, round(options.block_time_s * 1000 / options.flashblock_time_ms))
         block_spans = spans_per_block(flashblocks, options.groups, options.proxies + options.rpc_nodes)
-        program = jaeger_program(options.jaeger, ports, self.data_dir / JAEGER / JAEGER, log_path, block_spans)
-        addresses = Addresses(http=http_url(LOOPBACK, ports.ui), otlp=http_url(LOOPBACK, ports.otlp))
+        program = jaeger_program(options.jaeger, options.jaeger_version, ports, self.data_dir, log_path, block_spans)
+        otlp = "" if options.jaeger_version == 1 else http_url(LOOPBACK, ports.otlp)  # 1.x gets Thrift on that port
+        addresses = Addresses(http=http_url(LOOPBACK, ports.ui), otlp=otlp)
         return self._plan(JAEGER, JAEGER, 0, LOOPBACK, addresses, {"program": program})
 
     def with_external_binary(self, plan: ComponentPlan) -> ComponentPlan:

@@ -21,6 +21,7 @@ from flashblocks.actors.component.options import Group, Host, LogLevel, Name
 from flashblocks.actors.component.process import CannotStart
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.external.bootstrap import BootstrapSpec, bootstrap_cluster
+from flashblocks.actors.external.jaeger_failovers import FailoverKeeper, KeeperSpec
 from flashblocks.actors.external.readiness import wait_until_ready
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.tracing.logs import Logger
@@ -62,6 +63,8 @@ class ProgramSpec(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     """Suggested command line for a binary that the operator runs; `command` then starts a relay to it."""
     founding: BootstrapSpec | None = None
     """Cluster bootstrap to perform; set only for the first op-conductor."""
+    failover_keeper: KeeperSpec | None = None
+    """The failovers to keep in the binary; set only for Jaeger."""
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -118,6 +121,8 @@ class ExternalBinary:
         assert self._process is not None
         if self._program.founding is not None:
             self._tasks.spawn(bootstrap_cluster(self._program.founding, self._log, self._platform), "found")
+        if self._program.failover_keeper is not None:
+            self._tasks.spawn(FailoverKeeper(self._program.failover_keeper).run(), "keep failovers")
         while self._process.poll() is None:  # noqa: ASYNC110 – Popen has no awaitable exit
             await asyncio.sleep(POLL_S)
         raise CannotStart(self._exit_message(self._program.command))

@@ -34,6 +34,7 @@ from flashblocks.actors.hosts.agent import HostAgent, delivered_file_name
 from flashblocks.actors.hosts.spec import CONTROLLER_NAME, ClusterSpec
 from flashblocks.actors.local.ray_cluster import component_job_config
 from flashblocks.tracing.cluster_variables import cluster_variables
+from flashblocks.tracing.collector_variables import collector_variables
 
 PIN_AMOUNT = 0.001  # resource amount that pins an actor to a node, small enough never to run out
 ACTOR_CONCURRENCY = 2  # lets an actor respond to `info` while `stop` is waiting
@@ -45,7 +46,6 @@ STATUS_RESPONSE_S_MAX = 6.0
 GONE_S_MAX = 20.0
 GONE_POLL_S = 0.1
 REMOVE_S_MAX = 10.0
-OTLP_VARIABLE = "OTEL_EXPORTER_OTLP_ENDPOINT"
 
 
 @contextlib.contextmanager
@@ -192,7 +192,10 @@ class ClusterActors:
         spec = self._spec
         runtime_env = runtime_env_for(spec.installations.of(name))
         if spec.otlp_url:
-            runtime_env["env_vars"] = {OTLP_VARIABLE: spec.otlp_url, **cluster_variables(os.environ, spec.options.name)}
+            runtime_env["env_vars"] = {
+                **collector_variables(os.environ, spec.otlp_url),
+                **cluster_variables(os.environ, spec.options.name),
+            }
         return (
             ray.remote(actor_class(component))
             .options(  # type: ignore[attr-defined]

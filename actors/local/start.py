@@ -21,8 +21,8 @@ import msgspec
 
 from flashblocks.actors.cluster import reaper
 from flashblocks.actors.cluster.errors import ClusterError
-from flashblocks.actors.cluster.jaeger import JAEGER, choose_jaeger_ports
-from flashblocks.actors.cluster.placement import LOOPBACK
+from flashblocks.actors.cluster.jaeger import choose_jaeger_ports
+from flashblocks.actors.cluster.placement import LOOPBACK, http_url
 from flashblocks.actors.cluster.plan import ClusterOptions, ComponentPlan, OptionsError, build_plan
 from flashblocks.actors.cluster.port_reservation import is_reserved, try_reserve
 from flashblocks.actors.cluster.ports import (
@@ -68,6 +68,7 @@ from flashblocks.actors.cluster.storage.stored_cluster import (
 )
 from flashblocks.actors.component.dev_chain import is_dev_genesis
 from flashblocks.tracing.cluster_variables import cluster_variables
+from flashblocks.tracing.collector_variables import TRACES_PATH, collector_variables, jaeger_v1_variables
 from flashblocks.wire.durable import make_directory, write_file
 
 DETACH_MESSAGE = b"detach"
@@ -269,6 +270,16 @@ def write_state(claim: NameClaim, data_dir: Path, temporary: bool, ports: Sequen
     claim.directory.state.write_bytes(msgspec.json.encode(state))
 
 
+def _jaeger_variables(spec: LaunchSpec) -> dict[str, str]:
+    """Return the variables that send the spans to the cluster's own Jaeger, if it has one."""
+    if spec.ports is None or spec.ports.jaeger is None:
+        return {}
+    url = http_url(LOOPBACK, spec.ports.jaeger.otlp)
+    if spec.options.jaeger_version == 1:
+        return jaeger_v1_variables(url)
+    return collector_variables(os.environ, url + TRACES_PATH)
+
+
 def launch(
     claim: NameClaim, spec: LaunchSpec, remove_at_exit: Sequence[Path] = (), held: Sequence[int] = ()
 ) -> LocalClusterHandle:
@@ -282,10 +293,10 @@ def launch(
     directory.options.write_bytes(msgspec.json.encode(spec))
     token = directory.path / TOKEN_FILE
     write_secret(token)
-    otlp_url = next((each.addresses.otlp for each in spec.plan if each.component == JAEGER), "")
     environment = {
         **os.environ,
-        **cluster_variables(os.environ, spec.options.name, otlp_url),
+        **cluster_variables(os.environ, spec.options.name),
+        **_jaeger_variables(spec),
         **local_ray_environment(len(spec.plan), token, dashboard=spec.options.dashboard),
         MARKER_VARIABLE: claim.marker,
     }

@@ -13,6 +13,8 @@ from opentelemetry.proto.collector.trace.v1 import trace_service_pb2, trace_serv
 
 from flashblocks.tracing import names
 from flashblocks.tracing.cluster_variables import cluster_variables
+from flashblocks.tracing.collector_check import check_collector
+from flashblocks.tracing.collector_variables import collector_variables, parse_collector_url
 from flashblocks.tracing.context import TraceContext, failover_root
 from flashblocks.tracing.exporter_config import (
     BATCH_DELAY_MS,
@@ -32,6 +34,8 @@ from flashblocks.tracing.exporter_config import (
 from flashblocks.tracing.otlp_json import FileExporter
 from flashblocks.tracing.reader import read_files
 from flashblocks.tracing.tracer import create_tracer
+from tests.ports import CLOSED_ADDRESS
+from tests.tracing.http_server import serving
 
 COLLECTOR = "http://127.0.0.1:4318"
 
@@ -108,7 +112,6 @@ def test_protocol_selection(variables, expected):
         ({"OTEL_EXPORTER_OTLP_ENDPOINT": COLLECTOR}, COLLECTOR + "/v1/traces"),
         ({"OTEL_EXPORTER_OTLP_ENDPOINT": COLLECTOR + "/"}, COLLECTOR + "/v1/traces"),
         ({"OTEL_EXPORTER_OTLP_ENDPOINT": "http://no", "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT": COLLECTOR}, COLLECTOR),
-        ({"OTEL_EXPORTER_OTLP_PROTOCOL": "grpc", **cluster_variables({}, "a", COLLECTOR)}, COLLECTOR + "/v1/traces"),
         ({"OTEL_TRACES_EXPORTER": "otlp"}, "http://localhost:4318/v1/traces"),
         ({"OTEL_TRACES_EXPORTER": "zipkin", "OTEL_EXPORTER_OTLP_ENDPOINT": COLLECTOR}, COLLECTOR + "/v1/traces"),
     ],
@@ -119,8 +122,68 @@ def test_http_endpoint_selection(tmp_path, variables, url):
     exporter.shutdown()
 
 
-def test_the_clusters_own_collector_is_exempt_from_the_proxy():
-    assert cluster_variables({"NO_PROXY": "example.org"}, "a", COLLECTOR)["no_proxy"] == "example.org,127.0.0.1"
+@pytest.mark.parametrize(
+    "option", [COLLECTOR, COLLECTOR + "/", COLLECTOR + "/v1/traces", "127.0.0.1:4318", "127.0.0.1:4318/v1/traces/"]
+)
+@pytest.mark.parametrize(
+    "variables",
+    [
+        {},
+        {"OTEL_EXPORTER_OTLP_TRACES_ENDPOINT": "http://127.0.0.1:1/v1/traces"},
+        {"OTEL_EXPORTER_OTLP_ENDPOINT": "http://127.0.0.1:1", "OTEL_EXPORTER_OTLP_PROTOCOL": "grpc"},
+        {"OTEL_TRACES_EXPORTER": "none", "OTEL_SDK_DISABLED": "true"},
+    ],
+)
+def test_the_otlp_option_wins_over_the_environment(option, variables):
+    (exporter,) = create_exporters(None, variables | collector_variables(variables, parse_collector_url(option)))
+    assert exporter._endpoint == COLLECTOR + "/v1/traces"
+    exporter.shutdown()
+
+
+def test_a_grpc_address_without_a_scheme_is_not_downgraded_to_plain_text():
+    variables = {"OTEL_EXPORTER_OTLP_PROTOCOL": "grpc"}
+    variables |= collector_variables(variables, parse_collector_url("collector.example:4317"))
+    assert (read_protocol(variables), variables["OTEL_EXPORTER_OTLP_ENDPOINT"]) == (GRPC, "collector.example:4317")
+
+
+@pytest.mark.parametrize("option", ["ftp://127.0.0.1", "http://", ":4318", "127.0.0.1:port", "127.0.0.1:0", "a b"])
+def test_unusable_collector_urls_are_rejected(option):
+    with pytest.raises(ValueError, match="expected an HTTP or HTTPS URL"):
+        parse_collector_url(option)
+
+
+def test_only_a_collector_on_loopback_is_exempt_from_the_proxy():
+    assert collector_variables({"NO_PROXY": "example.org"}, COLLECTOR)["no_proxy"] == "example.org,127.0.0.1"
+    assert "no_proxy" not in collector_variables({}, "https://collector.example")
+
+
+def check_collector_at(monkeypatch, url):
+    for name, value in collector_variables(os.environ, url).items():
+        monkeypatch.setenv(name, value)
+    return "\n".join(check_collector())
+
+
+@pytest.mark.parametrize("status", [200, 401, 404])
+def test_a_collector_that_rejects_spans_is_reported(monkeypatch, caplog, status):
+    caplog.set_level("WARNING", "opentelemetry")
+    monkeypatch.setattr("flashblocks.tracing.collector_check.RESPONSE_S_MAX", 60.0)
+    with serving(lambda path, body: (status if path == "/v1/traces" else 400, b"")) as url:
+        warning = check_collector_at(monkeypatch, url)
+    assert (f"collector at {url} " in warning and str(status) in warning) if status != 200 else not warning
+
+
+def test_an_absent_collector_is_reported_without_its_password(monkeypatch):
+    monkeypatch.setattr("flashblocks.tracing.collector_check.RESPONSE_S_MAX", 0.1)
+    warning = check_collector_at(monkeypatch, f"http://user:secret@{CLOSED_ADDRESS}")
+    assert f"collector at http://{CLOSED_ADDRESS} does not answer" in warning
+    assert "secret" not in warning
+
+
+def test_a_grpc_collector_passes_the_check(monkeypatch, grpc_collector):
+    monkeypatch.setattr("flashblocks.tracing.collector_check.RESPONSE_S_MAX", 60.0)
+    monkeypatch.setenv("OTEL_EXPORTER_OTLP_PROTOCOL", "grpc")
+    assert not check_collector_at(monkeypatch, f"http://127.0.0.1:{grpc_collector.port}")
+    assert len(grpc_collector.requests) == 1
 
 
 def test_without_collector_spans_go_to_file_or_are_dropped(tmp_path):

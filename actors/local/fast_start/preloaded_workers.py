@@ -51,7 +51,7 @@ class PreloadedWorkers:
         )
         if EVM_COMPONENTS & {each.component for each in plan}:
             modules.append(WARM_UP)
-        if OTLP_VARIABLES & os.environ.keys():
+        if any(map(os.environ.get, OTLP_VARIABLES)):
             modules.append(OTLP_EXPORTER)
         self._command = [
             python,

@@ -32,15 +32,20 @@ def program_that_prints(directory: Path, text: str) -> str:
 def test_finds_v2_on_the_path(tmp_path, monkeypatch):
     path = program_that_prints(tmp_path, "Jaeger backend v2")
     monkeypatch.setenv("PATH", str(tmp_path))
-    assert find_jaeger("jaeger") == path
+    assert find_jaeger("jaeger") == (path, 2)
 
 
-@pytest.mark.parametrize(
-    ("help_text", "message"),
-    [("Usage:\n  jaeger-all-in-one [flags]", "is Jaeger v1, but v2 is needed"), ("usage: ls", "is not Jaeger v2")],
-)
-def test_rejects_other_programs(tmp_path, help_text, message):
-    with pytest.raises(JaegerError, match=message):
+def test_finds_v1_on_the_path_under_its_own_name(tmp_path, monkeypatch):
+    path = Path(program_that_prints(tmp_path, "Usage: jaeger-all-in-one [flags]")).rename(
+        tmp_path / "jaeger-all-in-one"
+    )
+    monkeypatch.setenv("PATH", str(tmp_path))
+    assert find_jaeger("jaeger") == (str(path), 1)
+
+
+@pytest.mark.parametrize("help_text", ["Usage: jaeger-query [flags]", "usage: ls"])
+def test_rejects_other_programs(tmp_path, help_text):
+    with pytest.raises(JaegerError, match="neither Jaeger v2 nor jaeger-all-in-one"):
         find_jaeger(program_that_prints(tmp_path, help_text))
 
 

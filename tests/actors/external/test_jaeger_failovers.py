@@ -1,0 +1,70 @@
+"""A failover that Jaeger evicts is sent again. tests/tracing/test_jaeger.py checks this with the real Jaeger."""
+
+import json
+from collections import Counter
+
+import pytest
+
+from flashblocks.actors.external.jaeger_failovers import FailoverKeeper, KeeperSpec
+from flashblocks.tracing.context import failover_root
+from flashblocks.tracing.failover_spans import FailoverTrace
+from flashblocks.tracing.reader import spans_from_otlp
+from flashblocks.tracing.stages import StageRecorder
+from flashblocks.tracing.tracer import create_tracer
+from tests.tracing.http_server import serving
+from tests.tracing.tracer_harness import hex_id, record_failover
+
+NEWEST_TWO = {hex_id(failover_root(901, epoch)): 7 for epoch in (3, 4)}
+
+
+class FakeJaeger:
+    """Counts the spans of each trace."""
+
+    def __init__(self):
+        self.spans = Counter()
+        self.is_failing = False
+
+    def respond(self, path, body):
+        if self.is_failing:
+            return 503, b""
+        if path == "/v1/traces":
+            self.spans.update(span.trace_id for span in spans_from_otlp(json.loads(body)))
+            return 200, b"{}"
+        return 200 if path.removeprefix("/api/v3/traces/") in self.spans else 404, b"{}"
+
+
+@pytest.fixture
+def jaeger():
+    return FakeJaeger()
+
+
+@pytest.fixture
+def keeper(tmp_path, jaeger):
+    """A keeper of two failovers that has just read the files of three."""
+    for epoch in (2, 3, 4):
+        tracer = create_tracer("conductor", "sequencer-1", tmp_path / f"sequencer-{epoch % 2}" / "conductor", {})
+        record_failover(FailoverTrace(StageRecorder(tracer), 901, "sequencer-1"), epoch, 10.0 * epoch)
+        tracer.flush()
+        tracer.close()
+    with serving(jaeger.respond) as url:
+        spec = KeeperSpec(cluster_dir=str(tmp_path), query_url=url, collector_url=url, version=2, failovers_max=2)
+        keeper = FailoverKeeper(spec)
+        keeper.poll(0.0)
+        yield keeper
+
+
+def test_the_newest_failovers_are_sent_once_after_each_eviction(keeper, jaeger):
+    assert not jaeger.spans  # the conductor's own export may be under way
+    for now in (2.0, 6.0):
+        jaeger.spans.clear()
+        keeper.poll(now)
+        keeper.poll(now + 2)
+        assert jaeger.spans == NEWEST_TWO
+
+
+def test_a_failure_of_jaeger_is_retried(keeper, jaeger):
+    jaeger.is_failing = True
+    keeper.poll(2.0)
+    jaeger.is_failing = False
+    keeper.poll(2.1)
+    assert jaeger.spans == NEWEST_TWO
