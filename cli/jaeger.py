@@ -9,22 +9,42 @@ import urllib.parse
 import urllib.request
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime
-from typing import Any
+from typing import Any, NamedTuple
 
-from flashblocks.actors.cluster.jaeger import TRACES_KEPT_MIN
 from flashblocks.cli.output import CommandError
 from flashblocks.tracing import names
 from flashblocks.tracing.context import run_name
 from flashblocks.tracing.reader import Span, newest_root, spans_from_jaeger, spans_from_otlp
+from flashblocks.tracing.window import Window, roots_and_hops
 from flashblocks.wire.forwarded_for import is_loopback
 
-RESPONSE_S_MAX = 5.0
-TRACES_MAX = TRACES_KEPT_MIN  # Jaeger rejects a search for more traces than it keeps
+RESPONSE_S_MAX = 15.0
+TRACES_MAX = 20  # Jaeger rejects a search for more traces than it keeps in memory
+TRACES_PER_SLICE_MAX = 200
+FIRST_SLICE_S = 1.0
+SLICE_S_MIN = 0.001
+OLDEST_TRACE_LATE_S = 3.0  # more than the usual block time
+WINDOW_SPANS_MAX = 1_000_000
+ROOTS = (("conductor", names.FAILOVER), ("conductor", names.BLOCK), ("rpc-node", names.SEND), ("ingress", names.SEND))
+"""The service and the operation of each kind of root span."""
 LOOK_BACK_S = 2 * 24 * 3600
 
 
 class _NoSuchPath(Exception):
     """The server does not have this API path, or returns the web UI for it."""
+
+
+class _Rejected(CommandError):
+    """Jaeger responded to a query with an error."""
+
+
+class _Search(NamedTuple):
+    service: str
+    operation: str
+    tags: Mapping[str, str]
+    since: float
+    until: float
+    limit: int
 
 
 class Jaeger:
@@ -39,16 +59,15 @@ class Jaeger:
 
     def by_id(self, trace_id: str) -> Sequence[Span]:
         """Return all spans of a trace."""
+        # Try the legacy API first: in Jaeger 1.x, the v3 API has another format or needs the gRPC port.
         return self._first_supported(
-            lambda: self._get_spans(f"/api/v3/traces/{trace_id}", _spans_of_v3),
             lambda: self._get_spans(f"/api/traces/{trace_id}", spans_from_jaeger),
+            lambda: self._get_spans(f"/api/v3/traces/{trace_id}", _spans_of_v3),
         )
 
     def find_root_candidates(self, operation: str, tag: str, value: str) -> Sequence[Span]:
         """Return the spans of traces that have an *operation* span with this tag, limited to this run if known."""
-        run = run_name().hex()
-        tags = {tag: value} if tag else {}
-        return self._search("conductor", operation, tags | ({names.RUN: run} if run else {}))
+        return self._search("conductor", operation, ({tag: value} if tag else {}) | _run_tags())
 
     def find_send_span(self, tx_hash: str) -> Span | None:
         """Return the root span of a transaction's newest trace in any run, found by its hash tag."""
@@ -57,7 +76,57 @@ class Jaeger:
             self._search("rpc-node", names.SEND, tags) or self._search("ingress", names.SEND, tags), names.SEND
         )
 
-    def _search(self, service: str, operation: str, tags: Mapping[str, str]) -> Sequence[Span]:
+    def read_window(self, since: float, until: float) -> Window:
+        """Return the spans of the traces that began between two Unix times, limited to this run if known."""
+        window = Window(since, until)
+        for service, operation in ROOTS:
+            for spans in self._search_in_slices(service, operation, window):
+                window.spans += roots_and_hops(spans)
+                if len(window.spans) > WINDOW_SPANS_MAX:
+                    raise CommandError(f"this window has over {WINDOW_SPANS_MAX:,} spans; use a shorter --last")
+        if not run_name():
+            _require_one_cluster(window.spans)
+        starts = (span.start for span in window.spans if span.name in (names.BLOCK, names.SEND))
+        if (oldest := min(starts, default=since)) > since + OLDEST_TRACE_LATE_S:
+            window.notes.append(
+                f"Jaeger has blocks and transactions of only the last {until - oldest:.0f} s, and may have evicted "
+                "older ones. The trace files keep more."
+            )
+        return window
+
+    def _search_in_slices(self, service: str, operation: str, window: Window) -> Iterator[Sequence[Span]]:
+        """Search the window in slices of time that are short enough for one response. Jaeger's API has no paging."""
+        until = window.until
+        slice_s = FIRST_SLICE_S
+        limit = TRACES_PER_SLICE_MAX
+        while until > window.since:
+            since = max(window.since, until - slice_s)
+            try:
+                spans = self._search(service, operation, _run_tags(), (since, until), limit)
+            except _Rejected:
+                if limit == TRACES_MAX:
+                    raise
+                limit = TRACES_MAX
+                continue
+            count = len({span.trace_id for span in spans})
+            if count >= limit:
+                if until - since > SLICE_S_MIN:
+                    slice_s = (until - since) / 2
+                    continue
+                window.notes.append(f"Jaeger returned only {count} of the traces that began at {since:.3f}.")
+            yield spans
+            until = since
+            if count < limit / 3:
+                slice_s *= 2
+
+    def _search(
+        self,
+        service: str,
+        operation: str,
+        tags: Mapping[str, str],
+        period: tuple[float, float] | None = None,
+        limit: int = TRACES_MAX,
+    ) -> Sequence[Span]:
         """Return the spans of the newest traces that have a span with this service, operation and tags.
 
         Raises:
@@ -65,14 +134,14 @@ class Jaeger:
         """
         if self._cluster is not None:
             tags = {**tags, names.CLUSTER: self._cluster}
+        search = _Search(service, operation, tags, *(period or (time.time() - LOOK_BACK_S, time.time())), limit)
         # Try the legacy API first: early versions of the v3 API cannot filter by tag, and name parameters differently.
         spans = self._first_supported(
-            lambda: self._get_spans(_legacy_search_path(service, operation, tags), spans_from_jaeger),
-            lambda: self._get_spans(_v3_search_path(service, operation, tags), _spans_of_v3),
+            lambda: self._get_spans(_legacy_search_path(search), spans_from_jaeger),
+            lambda: self._get_spans(_v3_search_path(search), _spans_of_v3),
         )
-        clusters = sorted({span.cluster for span in spans if span.cluster})
-        if len(clusters) > 1 and names.RUN not in tags:
-            raise CommandError(f"Jaeger has traces of several clusters; choose one with --name: {', '.join(clusters)}")
+        if names.RUN not in tags:
+            _require_one_cluster(spans)
         return spans
 
     def _first_supported(self, *queries: Callable[[], Sequence[Span]]) -> Sequence[Span]:
@@ -100,28 +169,42 @@ class Jaeger:
                 return []  # a JSON 404 comes from the query service and means that there is no such trace
             if error.code in (404, 405):
                 raise _NoSuchPath from None
-            raise CommandError(f"Jaeger at {self.url}: {error}: {body[:200].decode(errors='replace')}") from None
+            raise _Rejected(f"Jaeger at {self.url}: {error}: {body[:200].decode(errors='replace')}") from None
         except (OSError, ValueError, KeyError, TypeError) as error:
             raise CommandError(f"Jaeger at {self.url} did not respond: {error}") from None
 
 
-def _legacy_search_path(service: str, operation: str, tags: Mapping[str, str]) -> str:
-    query = {"service": service, "operation": operation, "limit": TRACES_MAX, "lookback": "2d"}
-    return "/api/traces?" + urllib.parse.urlencode({**query, "tags": json.dumps(tags)} if tags else query)
+def _run_tags() -> dict[str, str]:
+    return {names.RUN: run_name().hex()} if run_name() else {}
 
 
-def _v3_search_path(service: str, operation: str, tags: Mapping[str, str]) -> str:
-    now = time.time()
-    since, until = (datetime.fromtimestamp(at, UTC).isoformat() for at in (now - LOOK_BACK_S, now))
+def _require_one_cluster(spans: Sequence[Span]) -> None:
+    clusters = sorted({span.cluster for span in spans if span.cluster})
+    if len(clusters) > 1:
+        raise CommandError(f"Jaeger has traces of several clusters; choose one with --name: {', '.join(clusters)}")
+
+
+def _legacy_search_path(search: _Search) -> str:
     query = {
-        "query.serviceName": service,
-        "query.operationName": operation,
-        "query.startTimeMin": since,
-        "query.startTimeMax": until,
-        "query.searchDepth": TRACES_MAX,
+        "service": search.service,
+        "operation": search.operation,
+        "start": round(search.since * 1e6),
+        "end": round(search.until * 1e6),
+        "limit": search.limit,
+    }
+    return "/api/traces?" + urllib.parse.urlencode({**query, "tags": json.dumps(search.tags)} if search.tags else query)
+
+
+def _v3_search_path(search: _Search) -> str:
+    query = {
+        "query.serviceName": search.service,
+        "query.operationName": search.operation,
+        "query.startTimeMin": datetime.fromtimestamp(search.since, UTC).isoformat(),
+        "query.startTimeMax": datetime.fromtimestamp(search.until, UTC).isoformat(),
+        "query.searchDepth": search.limit,
     }
     return "/api/v3/traces?" + urllib.parse.urlencode(
-        {**query, "query.attributes": json.dumps(tags)} if tags else query
+        {**query, "query.attributes": json.dumps(search.tags)} if search.tags else query
     )
 
 

@@ -1,31 +1,35 @@
-"""``flashblocks trace``: show the trace of a transaction, block or failover as a waterfall with stage totals."""
+"""``flashblocks trace``: show the trace of a transaction, block or failover as a waterfall, or a summary of many."""
 
 from __future__ import annotations
 
 import argparse
 import asyncio
 import json
+import math
 import re
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+import msgspec
+
 from flashblocks.actors.cluster.endpoints import read_endpoints
-from flashblocks.actors.cluster.jaeger import UI_PORT
-from flashblocks.actors.cluster.run_directory import ENDPOINTS_FILE, RunDirectory, running_clusters
+from flashblocks.actors.cluster.jaeger import STANDARD_JAEGER
+from flashblocks.actors.cluster.run_directory import RunDirectory, running_clusters
+from flashblocks.actors.component.aliases import parse_duration_s
 from flashblocks.cli.discovery import add_name_option, find_cluster
 from flashblocks.cli.last_failover import wait_for_last_failover
-from flashblocks.cli.output import CommandError, print_json, print_notice
+from flashblocks.cli.output import CommandError, print_json, print_line, print_notice
+from flashblocks.tracing.cluster_variables import EXPORT_S
 
 if TYPE_CHECKING:
-    from flashblocks.cli.jaeger import Jaeger
+    from flashblocks.cli.trace_source import Source
 
 LAST_FAILOVER = "last-failover"
-STANDARD_JAEGER = f"http://127.0.0.1:{UI_PORT}"
+SUMMARY = "summary"
+LAST_S = 60.0
 POLL_S = 0.2
-EXPORT_S = 2.0
-"""Time after the end of a trace by which every component has exported its spans."""
 EXPORT_S_MAX = 5.0
 BAR_CELLS_MIN = 18
 BAR_CELLS_MAX = 72
@@ -37,22 +41,34 @@ INCOMPLETE_HINT = "it may be unfinished, or not sampled, like most transactions 
 NO_FAILOVER_HINT = "there has been no failover yet; to trigger one, run: flashblocks leader kill"
 ONE_GROUP_HINT = "a single group only restarts; for a failover, first run: flashblocks scale --groups 3"
 NOT_EXPORTED_HINT = "it ended in epoch {epoch}, but tracing is disabled or its spans were lost"
-MULTI_HOST_HINT = "each host keeps only its own spans; collect them with up --otlp, and use --jaeger URL"
+MULTI_HOST_HINT = "each host keeps only its own spans; without --data-dir, all hosts are read"
 
 
 def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
     """Add the options of ``flashblocks trace`` to *parser*."""
+    parser.description = (
+        f"Show where the time of a transaction, block or failover was spent. '{SUMMARY}' prints each hop's count, p50 "
+        "and p99 in recent traces, the hop in which the slowest 1 % spend their extra time, and an example."
+    )
     parser.add_argument(
         "what",
-        metavar=f"TXHASH|BLOCK|{LAST_FAILOVER}",
-        help=f"the trace to show: a transaction hash, a block number or hash, or {LAST_FAILOVER}",
+        metavar=f"TXHASH|BLOCK|{LAST_FAILOVER}|{SUMMARY}",
+        help=f"what to show: a transaction hash, a block number or hash, a trace id, {LAST_FAILOVER}, or {SUMMARY}",
+    )
+    parser.add_argument(
+        "--last",
+        type=_parse_window,
+        default=argparse.SUPPRESS,
+        metavar="DURATION",
+        help=f"summarize the traces of this period, such as 10s or 5m, before now or before the cluster stopped "
+        f"(default: {LAST_S:g}s)",
     )
     add_name_option(parser)
     parser.add_argument(
         "--data-dir",
         type=Path,
         metavar="DIR",
-        help="read the trace files under this directory (default: the running cluster's data directory)",
+        help="read the trace files under this directory (default: those of the running cluster, on all hosts)",
     )
     parser.add_argument(
         "--jaeger",
@@ -68,24 +84,53 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
         type=Path,
         help="also write the trace to this file as OTLP JSON, which Jaeger's UI can open (default: do not save)",
     )
-    parser.add_argument("--json", action="store_true", help="print the full trace as JSON")
+    parser.add_argument("--json", action="store_true", help="print the full trace or the summary as JSON")
+
+
+def _parse_window(text: str) -> float:
+    try:
+        seconds = parse_duration_s(text, "s")
+    except ValueError:
+        seconds = 0.0
+    if not 0 < seconds < math.inf:
+        raise argparse.ArgumentTypeError(f"expected a positive duration such as 60s or 5m, got {text!r}")
+    return seconds
 
 
 def run(options: argparse.Namespace) -> int:
-    """Find the trace and print it. Exit with 1 if it is not found."""
-    source = (
-        _jaeger_source(options)
-        if options.jaeger is not None
-        else _TraceFiles(options.data_dir or _data_directory(find_cluster(options.name)))
-    )
-    cluster = _running_cluster(options)
+    """Print the summary, or find the trace and print it. Exit with 1 if it is not found."""
+    from flashblocks.cli.trace_source import open_source
+
+    if options.what == SUMMARY and options.save is not None:
+        raise CommandError(f"--save writes one trace, so it does not apply to {SUMMARY}; use --json", status=2)
+    if options.what != SUMMARY and "last" in options:
+        raise CommandError(f"--last applies only to: flashblocks trace {SUMMARY}", status=2)
+    with open_source(options.name, options.data_dir, options.jaeger) as source:
+        show = _show_summary if options.what == SUMMARY else _show_trace
+        show(source, _running_cluster(options), options)
+    return 0
+
+
+def _show_summary(source: Source, cluster: RunDirectory | None, options: argparse.Namespace) -> None:
+    from flashblocks.cli.trace_summary import format_summary, read_summary
+
+    summary = read_summary(source, getattr(options, "last", LAST_S), is_running=cluster is not None)
+    if options.json:
+        print_json(msgspec.to_builtins(summary))
+    else:
+        print_line(
+            "\n".join(format_summary(summary, name=options.name, data_dir=options.data_dir, jaeger=options.jaeger))
+        )
+
+
+def _show_trace(source: Source, cluster: RunDirectory | None, options: argparse.Namespace) -> None:
     if options.what == LAST_FAILOVER:
         spans, hint = _find_last_failover(source, cluster)
     else:
         spans = _find_finished_trace(source, options.what, cluster)
         hint = INCOMPLETE_HINT
     if not spans:
-        if options.jaeger is None and cluster is not None and cluster.is_multi_host():
+        if options.jaeger is None and options.data_dir and cluster is not None and cluster.is_multi_host():
             hint = MULTI_HOST_HINT
         raise CommandError(f"no trace of {options.what} {source.location}; {hint}")
     if options.save is not None:
@@ -95,7 +140,6 @@ def run(options: argparse.Namespace) -> int:
         print_json(as_json(spans, link))
     else:
         _print_trace(spans, link)
-    return 0
 
 
 def _running_cluster(options: argparse.Namespace) -> RunDirectory | None:
@@ -110,7 +154,7 @@ def _running_cluster(options: argparse.Namespace) -> RunDirectory | None:
     return find_cluster(None) if running else None
 
 
-def _find_last_failover(source: _TraceFiles | Jaeger, cluster: RunDirectory | None) -> tuple[list[Any], str]:
+def _find_last_failover(source: Source, cluster: RunDirectory | None) -> tuple[list[Any], str]:
     """Return the spans of the last failover, and the likely reason if there are none.
 
     Spans are exported in batches, so a running cluster's leader knows of a failover before *source* does.
@@ -132,7 +176,7 @@ def _find_last_failover(source: _TraceFiles | Jaeger, cluster: RunDirectory | No
     return spans, ONE_GROUP_HINT if has_one_group else NO_FAILOVER_HINT
 
 
-def _find_finished_trace(source: _TraceFiles | Jaeger, subject: str, cluster: RunDirectory | None) -> list[Any]:
+def _find_finished_trace(source: Source, subject: str, cluster: RunDirectory | None) -> list[Any]:
     """Return the spans of a block or transaction. Give a running cluster the time to finish and export them."""
     endpoints = None if cluster is None else read_endpoints(cluster.endpoints)
     # The root span of a block is recorded when the next block is sealed.
@@ -164,53 +208,8 @@ def _is_exported(spans: list[Any], read_at: float) -> bool:
     return _has_root(spans, read_at) and read_at >= spans[0].end + EXPORT_S
 
 
-def _link(source: _TraceFiles | Jaeger, spans: Sequence[Any]) -> str | None:
+def _link(source: Source, spans: Sequence[Any]) -> str | None:
     return None if source.url is None else f"{source.url}/trace/{spans[0].trace_id}"
-
-
-def _jaeger_source(options: argparse.Namespace) -> Jaeger:
-    """Return a Jaeger client limited to the selected cluster: by its run if that is known, otherwise by its name.
-
-    Raises:
-        CommandError: If several clusters are running and none is selected.
-    """
-    from flashblocks.cli.jaeger import Jaeger
-    from flashblocks.tracing.context import run_name, set_run_name
-
-    name = options.name
-    directory = options.data_dir
-    running = running_clusters()
-    if directory is None and name is None:
-        if len(running) > 1:
-            raise CommandError(f"several clusters are running; choose one with --name: {', '.join(running)}")
-        name = next(iter(running), None)
-    if directory is None and name in running:
-        directory = _data_directory(running[name])
-    set_run_name(b"")
-    if directory is not None:
-        _select_run(directory)
-    url = options.jaeger or (directory and _own_jaeger(directory)) or STANDARD_JAEGER
-    return Jaeger(url, None if run_name() else name)
-
-
-def _own_jaeger(directory: Path) -> str | None:
-    """Return the URL of the Jaeger that runs with the cluster of this data directory, or None."""
-    endpoints = read_endpoints(directory / ENDPOINTS_FILE)
-    return None if endpoints is None else endpoints.jaeger
-
-
-def _select_run(directory: Path) -> None:
-    from flashblocks.actors.component.chain_files import read_cluster_run_id
-    from flashblocks.tracing.context import set_run_name
-
-    set_run_name(read_cluster_run_id(directory))
-
-
-def _data_directory(cluster: RunDirectory) -> Path:
-    state = cluster.read_state()
-    if state is None:
-        raise CommandError("the cluster is still starting; try again in a moment")
-    return Path(state.data_dir)
 
 
 def _save(path: Path, spans: Sequence[Any]) -> None:
@@ -222,42 +221,7 @@ def _save(path: Path, spans: Sequence[Any]) -> None:
         raise CommandError(f"--save {path}: {error}") from None
 
 
-class _TraceFiles:
-    """Looks up traces in a cluster's OTLP JSON files."""
-
-    def __init__(self, directory: Path) -> None:
-        from flashblocks.tracing.reader import TRACE_FILES
-
-        _select_run(directory)
-        self._directory = directory
-        self.url = _own_jaeger(directory)
-        collector = ", where there are none (if the spans went to a collector only, use --jaeger URL)"
-        self.location = f"in the files under {directory}" + ("" if any(directory.glob(TRACE_FILES)) else collector)
-
-    def by_id(self, trace_id: str) -> Sequence[Any]:
-        """Return all spans of a trace."""
-        from flashblocks.tracing.reader import read_files
-
-        return read_files(self._directory, trace_id)
-
-    def find_send_span(self, tx_hash: str) -> Any:
-        """Return the root span of a transaction's newest trace, or None, searching by its hash attribute.
-
-        This finds traces whose ids are derived differently: early releases did not include the run in them.
-        """
-        from flashblocks.tracing import names, reader
-
-        spans = reader.read_files(self._directory, tx_hash)
-        return reader.newest_root([span for span in spans if span.attributes.get(names.TX_HASH) == tx_hash], names.SEND)
-
-    def find_root_candidates(self, operation: str, tag: str, value: str) -> Sequence[Any]:
-        """Return candidate root spans: those in the trace files that mention *value*."""
-        from flashblocks.tracing.reader import read_files
-
-        return read_files(self._directory, value)
-
-
-def find_trace(source: _TraceFiles | Jaeger, subject: str) -> list[Any]:
+def find_trace(source: Source, subject: str) -> list[Any]:
     """Return the spans of the trace for *subject*, root first, or an empty list if there is none.
 
     Raises:
@@ -279,16 +243,19 @@ def find_trace(source: _TraceFiles | Jaeger, subject: str) -> list[Any]:
         if spans:
             return spans
         found = source.find_send_span(subject.lower()) or _find_block_span(source, names.BLOCK_HASH, subject.lower())
+    elif re.fullmatch(r"[0-9a-fA-F]{32}", subject):
+        return reader.select_trace(source.by_id(subject.lower()), subject.lower())
     elif re.fullmatch(r"\d+|0x[0-9a-fA-F]{1,16}", subject):
         found = _find_block_span(source, names.BLOCK_NUMBER, str(int(subject, 0)))
     else:
         raise CommandError(
-            f"{subject!r} is not a transaction hash, a block number or hash, or {LAST_FAILOVER}", status=2
+            f"{subject!r} is not a transaction hash, a block number or hash, a trace id, {LAST_FAILOVER} or {SUMMARY}",
+            status=2,
         )
     return [] if found is None else reader.select_trace(source.by_id(found.trace_id), found.trace_id)
 
 
-def _find_block_span(source: _TraceFiles | Jaeger, attribute: str, value: str) -> Any:
+def _find_block_span(source: Source, attribute: str, value: str) -> Any:
     from flashblocks.tracing import names, reader
 
     found = source.find_root_candidates(names.BLOCK, attribute, value)
@@ -301,7 +268,9 @@ def read_trace(directory: Path, subject: str) -> dict[str, Any] | None:
     Raises:
         CommandError: If *subject* is not a hash, a block number or ``last-failover``.
     """
-    source = _TraceFiles(directory)
+    from flashblocks.cli.trace_source import TraceFiles
+
+    source = TraceFiles(directory)
     spans = find_trace(source, subject)
     return as_json(spans, _link(source, spans)) if spans else None
 
@@ -329,6 +298,7 @@ def as_json(spans: Sequence[Any], link: str | None) -> dict[str, Any]:
             for share in reader.summarize_stages(spans)
         ],
         "phases_ms": {name: _ms(seconds) for name, seconds in reader.phase_durations(spans).items()},
+        "hops_ms": _hops_ms(spans),
         "between_ms": _ms(reader.uncovered_s(spans)),
         "jaeger": link,
         "spans": [
@@ -349,6 +319,14 @@ def as_json(spans: Sequence[Any], link: str | None) -> dict[str, Any]:
     }
 
 
+def _hops_ms(spans: Sequence[Any]) -> dict[str, float]:
+    """Return the milliseconds of each hop, or no hops if the root span is missing."""
+    from flashblocks.tracing.hops import hop_durations
+
+    hops = {} if spans[0].parent_id else hop_durations(spans[0], spans)
+    return {hop: _ms(seconds) for hop, seconds in hops.items()}
+
+
 def _ms(seconds: float) -> float:
     return round(1000 * seconds, 3)
 
@@ -366,14 +344,20 @@ def _print_trace(spans: Sequence[Any], link: str | None) -> None:
 
 def render_trace(spans: Sequence[Any], link: str | None, width: int) -> list[Any]:
     """Return the Rich renderables that show a trace on a terminal *width* columns wide."""
-    from flashblocks.tracing import reader
+    from flashblocks.tracing import names, reader
 
     parts: list[Any] = [_title(spans), waterfall(spans, width)]
     if len(spans) > 2 * len(reader.summarize_stages(spans)):  # otherwise the totals would repeat the waterfall
         parts.append(stage_table(spans))
     phases = reader.phase_durations(spans)
-    if phases:
+    if spans[0].name == names.SEND:
+        hops = " + ".join(f"[dim]{hop}[/] {ms:.1f}" for hop, ms in _hops_ms(spans).items())
+        parts.append(f"{hops} = {_ms(spans[0].seconds):.1f} ms")
+    elif phases:
         parts.append("  ".join(f"[dim]{name}[/] {_ms(seconds):.1f} ms" for name, seconds in phases.items()))
+    stages = {span.stage for span in spans}
+    if names.DETECT in stages and names.STILL_LEADING not in stages:
+        parts.append("no time of a fault is known, so detect may include the old leader's normal work")
     lost = reader.orphan_spans(spans)
     if reader.root_span(spans) is None:
         parts.append("the root span is missing: the trace is unfinished, or its process was killed")

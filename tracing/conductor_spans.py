@@ -41,6 +41,7 @@ class BlockTrace:
         self._stages = stages
         self._chain_id = chain_id
         self._node = node
+        self._block_time_s = block_time_s
         self._lag = max(1, math.ceil(SETTLE_S / block_time_s))
         self._start_times: OrderedDict[int, float] = OrderedDict()
         self._builder_sampled: OrderedDict[int, bool] = OrderedDict()
@@ -75,7 +76,8 @@ class BlockTrace:
     def on_seal_requested(self, number: int, root: TraceContext | None, slot_start: float, now: float) -> None:
         """Record that op-node requested a seal. `root` is the trace context of its call."""
         self._sealing = (number, root, now)
-        start = max(slot_start, self._last_seal[1])
+        # The slot of the first block after a start may have begun long before the cluster did.
+        start = max(slot_start, self._last_seal[1] or now - self._block_time_s)
         self._start_times[number] = min(self._start_times.get(number, now), max(start, 0.0) or now)
 
     def on_sealed(

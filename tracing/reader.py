@@ -77,15 +77,16 @@ def read_files(directory: Path, needle: str = "") -> list[Span]:
             continue  # the file has just been rotated
         for line in content.splitlines():
             if needle.encode() in line:
-                for span in _parse_line(line):
+                for span in parse_line(line):
                     found[span.trace_id, span.span_id] = span
     return list(found.values())
 
 
-def _parse_line(line: bytes) -> list[Span]:
+def parse_line(line: bytes) -> list[Span]:
+    """Return the spans in one line of a trace file, or none if it is corrupt."""
     try:
         return list(spans_from_otlp(orjson.loads(line)))
-    except (orjson.JSONDecodeError, KeyError, TypeError, ValueError):
+    except (orjson.JSONDecodeError, AttributeError, KeyError, TypeError, ValueError):
         return []
 
 
@@ -219,7 +220,7 @@ def summarize_stages(spans: Sequence[Span]) -> list[StageSummary]:
 
 def phase_durations(spans: Sequence[Span]) -> dict[str, float]:
     """Return the seconds spent in each phase that occurs in the trace. Overlapping spans count once."""
-    took = {name: _covered_s([span for span in spans if span.stage in stages]) for name, stages in PHASES}
+    took = {name: covered_s([span for span in spans if span.stage in stages]) for name, stages in PHASES}
     return {name: seconds for name, seconds in took.items() if seconds > 0}
 
 
@@ -228,7 +229,7 @@ def uncovered_s(spans: Sequence[Span]) -> float:
     top = root_span(spans)
     if top is None:
         return 0.0
-    return top.seconds - _covered_s(_stage_spans(spans), top.start, top.end)
+    return top.seconds - covered_s(_stage_spans(spans), top.start, top.end)
 
 
 def _stage_spans(spans: Sequence[Span]) -> list[Span]:
@@ -236,7 +237,7 @@ def _stage_spans(spans: Sequence[Span]) -> list[Span]:
     return [span for span in spans if span.parent_id and span.stage != names.FLASHBLOCK]
 
 
-def _covered_s(spans: Sequence[Span], start: float = 0.0, until: float = math.inf) -> float:
+def covered_s(spans: Sequence[Span], start: float = 0.0, until: float = math.inf) -> float:
     """Return the seconds between `start` and `until` during which at least one span was open."""
     covered = 0.0
     reached = start

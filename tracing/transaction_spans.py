@@ -6,7 +6,7 @@ rpc-node was involved. The ingress can tell because the rpc-node's calls carry t
 
 from __future__ import annotations
 
-from collections import OrderedDict
+from collections import Counter, OrderedDict
 from collections.abc import Iterable
 
 import msgspec
@@ -48,6 +48,7 @@ class SendTrace:
         self._span_name = span_name  # name of the span from the request to its response
         self._waiting: OrderedDict[bytes, PendingSend] = OrderedDict()
         self._error_window = (0, 0)  # (second, errors in that second)
+        self._untraced = Counter[bool]()  # included transactions that no root stands for yet, by whether they were slow
 
     def on_accepted(self, tx_hash: bytes, start: float, end: float, traceparent: str) -> None:
         """Start tracking an accepted transaction. `traceparent` is the caller's header."""
@@ -88,12 +89,14 @@ class SendTrace:
         listed = frozenset(() if context is None else context.transactions)
         left = UNLISTED_PER_FLASHBLOCK_MAX if context is None else 0
         slow_left = SLOW_PER_FLASHBLOCK_MAX
+        traced: list[tuple[bytes, PendingSend, bool]] = []
         for tx_hash in hashes:
             sent = self._waiting.pop(tx_hash, None)
             if sent is None:
                 continue
             # A transaction that was slow for the ingress was even slower for the rpc-node, which thus records the root.
-            slow = now - sent.start > SLOW_S and slow_left > 0
+            is_slow = now - sent.start > SLOW_S
+            slow = is_slow and slow_left > 0
             unlisted = left > 0 and sent.records_root and self._is_sampled(tx_hash)
             recorded = tx_hash in listed or unlisted or slow
             trace = transaction_root(tx_hash) if recorded else None
@@ -102,16 +105,24 @@ class SendTrace:
                 self._stages.observe(names.PRECONFIRM, now - arrived, trace)
             else:
                 self._stages.observe(self._span_name, sent.end - sent.start, trace)
-            if not recorded:
-                continue
-            left = left - 1
-            slow_left = slow_left - slow
+            if recorded:
+                left = left - 1
+                slow_left = slow_left - slow
+                traced.append((tx_hash, sent, is_slow))
+            else:
+                self._untraced[is_slow] += sent.records_root
+        # Slow transactions are sampled more often, so each kind stands only for the untraced ones of its own kind.
+        roots = Counter(is_slow for _, sent, is_slow in traced if sent.records_root)
+        weights = {is_slow: 1 + self._untraced.pop(is_slow, 0) / count for is_slow, count in roots.items()}
+        for tx_hash, sent, is_slow in traced:
             attributes: dict[str, Attribute] = {
                 names.BLOCK_NUMBER: number,
                 names.OUTCOME: "ok" if index is not None else "sealed without a flashblock",
             }
             if index is not None:
                 attributes[names.FLASHBLOCK_INDEX] = index
+            if weights.get(is_slow, 1) > 1:
+                attributes[names.SAMPLE_WEIGHT] = weights[is_slow]
             self._record(tx_hash, sent, now, attributes, None)
             if self._span_name == names.SEND and self._stages.tracer.enabled:
                 kind, messaging = MESSAGING[names.PRECONFIRM]

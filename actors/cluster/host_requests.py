@@ -17,6 +17,8 @@ HOST_HANDLERS: dict[str, str] = {
     "remove-instances": "flashblocks.actors.cluster.size:remove_instances",
     "inspect-installation": "flashblocks.actors.operations.installation:inspect_installation",
     "read-start-error": "flashblocks.actors.operations.installation:read_start_error",
+    "read-trace-spans": "flashblocks.actors.operations.traces:read_trace_spans",
+    "read-trace-window": "flashblocks.actors.operations.traces:read_trace_window",
     "record-fault": "flashblocks.actors.cluster.host_requests:record_host_fault",
 }
 """``module:function`` by request name. The function takes a `HostPaths` and the request's arguments, and may block."""

@@ -3,6 +3,7 @@
     python -P -m flashblocks.actors.hosts.relay NAME RAY HOLDER SOCKET_FD
 
 It holds the controller's lease for the operation HOLDER, and exits when the command closes the socket or dies.
+With an empty HOLDER, it takes no lease.
 """
 
 from __future__ import annotations
@@ -48,8 +49,9 @@ class Relay:
             await asyncio.wait([serving], timeout=DISCONNECT_POLL_S)
         serving.cancel()
         renewing.cancel()
-        with suppress(ClusterError, TimeoutError):  # the lease then expires
-            await asyncio.wait_for(self._ask(None, "release-lease", {"holder": self._holder}), RELEASE_S_MAX)
+        if self._holder:
+            with suppress(ClusterError, TimeoutError):  # the lease then expires
+                await asyncio.wait_for(self._ask(None, "release-lease", {"holder": self._holder}), RELEASE_S_MAX)
 
     async def _forward(self, request: Request) -> Any:
         if not self._has_lease:
@@ -67,7 +69,8 @@ class Relay:
                 self._has_lease = False
 
     async def _renew_lease(self) -> None:
-        await self._ask(None, "renew-lease", {"holder": self._holder})
+        if self._holder:
+            await self._ask(None, "renew-lease", {"holder": self._holder})
         self._has_lease = True
 
     async def _ask(self, host: str | None, name: str, arguments: dict[str, Any]) -> Any:

@@ -125,7 +125,7 @@ async def open_cluster(
     holder = describe_holder(operation)
     async with AsyncExitStack() as stack:
         if ray_address:
-            requests = await stack.enter_async_context(_relay(directory.name, ray_address, holder))
+            requests = await stack.enter_async_context(connect_to_agents(directory.name, ray_address, holder))
             remote = MultiHostCluster(directory, requests, progress)
             await remote.connect()
             stack.callback(asyncio.create_task(remote.keep_refreshing()).cancel)
@@ -164,8 +164,11 @@ def _operation_lock(directory: RunDirectory, holder: str) -> Iterator[None]:
 
 
 @asynccontextmanager
-async def _relay(name: str, ray_address: str, holder: str) -> AsyncIterator[RequestClient]:
-    """Run `actors/hosts/relay.py`, which keeps Ray's threads and signal handlers out of the command's process."""
+async def connect_to_agents(name: str, ray_address: str, holder: str = "") -> AsyncIterator[RequestClient]:
+    """Run `actors/hosts/relay.py`, which keeps Ray's threads and signal handlers out of the command's process.
+
+    Without a *holder*, it takes no lease, so that reading neither waits for an operation nor blocks one.
+    """
     try:
         environment = checked_driver_environment()
     except MissingRayToken as error:

@@ -14,6 +14,7 @@ import pytest
 from rich.console import Console
 
 from flashblocks.actors.cluster.run_directory import ROOT_VARIABLE, claim_name
+from flashblocks.cli import jaeger
 from flashblocks.cli.main import main
 from flashblocks.cli.trace import as_json, render_trace
 from flashblocks.tracing import names
@@ -26,6 +27,7 @@ from flashblocks.tracing.tracer import create_tracer
 from flashblocks.tracing.transaction_spans import SendTrace
 from tests.endpoints import write_endpoints
 from tests.ports import CLOSED_ADDRESS
+from tests.tracing.http_server import serving
 from tests.tracing.tracer_harness import record_failover
 
 PAYLOAD = b"\3" * 8
@@ -261,3 +263,69 @@ def test_narrow_terminal_does_not_truncate_numbers(data_dir, width):
 def test_suggests_leader_kill_before_first_failover(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["trace", "last-failover", "--data-dir", str(tmp_path)]) == 1
     assert "flashblocks leader kill" in capsys.readouterr().err
+
+
+def test_a_transactions_hops_are_shown_as_a_sum(data_dir, capsys):
+    assert main(["trace", "0x" + TX.hex(), "--data-dir", str(data_dir)]) == 0
+    assert "preconfirm 10.0 + rest 190.0 = 200.0 ms" in capsys.readouterr().out
+
+
+def test_summary_of_a_stopped_cluster_ends_at_its_last_span(data_dir, capsys):
+    assert main(["trace", "summary", "--data-dir", str(data_dir), "--json"]) == 0
+    summary = json.loads(capsys.readouterr().out)
+    totals = [summary[kind]["total"]["p50_ms"] for kind in ("transactions", "blocks", "failovers")]
+    assert (summary["until"], totals) == (10.5, [200.0, 2200.0, 500.0])
+    assert main(["trace", "summary", "--data-dir", str(data_dir), "--last", "2s"]) == 0
+    lines = capsys.readouterr().out.splitlines()
+    assert "transactions: none traced" in lines
+    assert ["detect", "1", "200.0", "200.0", "█" * 10] in [line.split() for line in lines]
+    assert max(map(len, lines)) <= 80
+
+
+def test_the_summarys_example_is_a_command_that_shows_the_slow_trace(data_dir, capsys):
+    node = StageRecorder(create_tracer("rpc-node", "rpc-1", data_dir / "rpc-1", {}))
+    sends = SendTrace(node, names.SEND)
+    sends.on_accepted(bytes(32), 2.0, 2.0, "")
+    sends.on_included("", 23, 1, [bytes(32)], 2.19, 2.9)
+    node.close()
+    assert main(["trace", "summary", "--data-dir", str(data_dir)]) == 0
+    shown = capsys.readouterr().out
+    assert "most extra time in preconfirm: +700.0 ms" in shown
+    command = shown.partition("Example (900 ms): flashblocks ")[2].splitlines()[0]
+    assert main([*command.split(), "--json"]) == 0
+    assert json.loads(capsys.readouterr().out)["hops_ms"] == {"preconfirm": 710.0, "rest": 190.0}
+
+
+@pytest.mark.parametrize(
+    ("words", "status", "text"),
+    [(["summary"], 1, "no traces in"), (["summary", "--save", "x"], 2, "--json"), (["7", "--last", "5"], 2, "only")],
+)
+def test_summary_errors(tmp_path, capsys, words, status, text):
+    assert main(["trace", *words, "--data-dir", str(tmp_path)]) == status
+    assert text in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("traces_kept", [1000, 25])
+def test_a_window_of_jaeger_has_more_traces_than_one_search_returns(monkeypatch, traces_kept):
+    monkeypatch.setattr(jaeger, "TRACES_PER_SLICE_MAX", 30)
+    starts_us = [100_000_000 + 12_500 * number for number in range(min(80, traces_kept))]
+
+    def respond(path, _):
+        query = {key: value for key, (value,) in parse_qs(urlsplit(path).query).items()}
+        if int(query["limit"]) > traces_kept:
+            return 500, b'{"errors": [{"msg": "search depth must be greater than 0 and less than max traces"}]}'
+        found = [at for at in starts_us if int(query["start"]) <= at <= int(query["end"])][: int(query["limit"])]
+        root = {"spanID": "1", "processID": "p", "operationName": names.SEND, "duration": 5}
+        traces = [
+            {
+                "processes": {"p": {"serviceName": "rpc-node"}},
+                "spans": [{**root, "traceID": f"{at:x}", "startTime": at}],
+            }
+            for at in found
+        ]
+        return 200, json.dumps({"data": traces if query["service"] == "rpc-node" else []}).encode()
+
+    with serving(respond) as url:
+        window = jaeger.Jaeger(url, None).read_window(41.0, 101.0)
+    assert len({span.trace_id for span in window.spans}) == len(starts_us)
+    assert window.notes[0].startswith("Jaeger has blocks and transactions of only the last 1 s")

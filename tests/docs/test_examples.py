@@ -26,7 +26,12 @@ PAGE_S_MAX = 1800
 README = ROOT / "README.md"
 STARTS_CLUSTER = re.compile(r"(flashblocks|make) up\b")
 
-OTHER_PROGRAMS = {"docker": "needs Docker", "cast": "needs Foundry", "forge": "needs Foundry"}
+OTHER_PROGRAMS = {
+    "docker": "needs Docker",
+    "cast": "needs Foundry",
+    "forge": "needs Foundry",
+    "micromamba": "needs conda-forge",
+}
 NEEDS_HOSTS = "needs OpenSSH and seven hosts; tests/hosts runs its equivalent on emulated ones"
 NEEDS_OP_NODE = "needs upstream's op-node; see tests/system/test_external_binaries.py"
 NEEDS_ROLLUP_BOOST = "needs upstream's rollup-boost; see tests/system/test_external_binaries.py"
@@ -34,6 +39,7 @@ NEEDS_INDEX = "installs a release, which needs a package index"
 EXEMPT = {
     "make test": "runs the test suite itself, as CI does",
     "flashblocks up --jaeger": "needs Jaeger; see tests/tracing/test_jaeger.py",
+    "flashblocks up --jaeger ~/jaeger/bin/jaeger-all-in-one": "needs Jaeger; see tests/tracing/test_own_jaeger.py",
     "flashblocks up --detach --op-node ./op-node": NEEDS_OP_NODE,
     "flashblocks up --op-node '0=./op-node --l1={l1_url} --l2={engine_url} --l2.jwt-secret={jwt_secret_path} "
     "--rollup.config={rollup_config} …'": NEEDS_OP_NODE,
@@ -134,6 +140,7 @@ PREPARATIONS: Preparations = {
         'flashblocks load --rpc "$RPC_URL" --key-file KEY --tps 20 --duration 10',
     ): write_key_file,
     ("telemetry.md", "flashblocks metrics"): start_cluster,
+    ("read-traces.md", "flashblocks trace summary --last 60s"): start_cluster,
     ("move-leadership.md", "flashblocks leader show"): start_cluster,
     ("scale.md", "flashblocks scale --groups 7 --proxies 3 --rpc-nodes 2"): start_cluster,
     ("backup.md", "flashblocks backup BACKUP"): start_cluster,

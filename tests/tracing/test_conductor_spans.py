@@ -19,6 +19,14 @@ def test_a_fallback_block_is_in_the_trace_that_the_op_node_names():
     assert (top.start, round(top.end, 3), top.attributes[names.OUTCOME]) == (1.0, 3.2, "fallback")
 
 
+def test_the_first_block_does_not_include_the_time_before_the_cluster_started():
+    harness = TracerHarness()
+    blocks = BlockTrace(harness.stages, 901, "a")
+    blocks.on_seal_requested(1, block_root(901, PAYLOAD), 1.0, 12.0)
+    blocks.on_sealed(1, "a", None, b"\5" * 32, 3, 12.1)
+    assert root_span(harness.spans()).start == 10.0
+
+
 def test_roots_are_flushed_for_every_200_ms_block_but_not_for_every_block_of_a_burst(monkeypatch):
     harness = TracerHarness()
     flushes = []

@@ -14,8 +14,10 @@ import pytest
 
 from flashblocks.actors.cluster.ports import can_listen
 from flashblocks.actors.cluster.run_directory import ROOT_VARIABLE, RunDirectory
+from flashblocks.actors.component.fault_times import FILE_PREFIX
 from flashblocks.actors.hosts.ray_options import GCS_PORT, METRICS_PORT
 from flashblocks.actors.hosts.ray_watchdog import WatchdogFiles
+from flashblocks.actors.hosts.signalling import connect_to_hosts, send_signal
 from tests.actors.local import ray_user
 from tests.waiting import wait_until
 
@@ -111,6 +113,23 @@ def test_secrets_are_stored_in_private_files(endpoints: dict[str, Any]) -> None:
     assert directory.path.stat().st_mode & 0o077 == 0
     for name in ("jwt.hex", "raft-password", "genesis.json"):
         assert (directory.temporary_data / name).stat().st_mode & 0o777 == 0o600
+
+
+def test_trace_summary_asks_the_agent_of_every_host(endpoints: dict[str, Any]) -> None:
+    run_cli("load", "--name", NAME, "--tps", "5", "--duration", "2")
+    summary = orjson.loads(run_cli("trace", "summary", "--name", NAME, "--last", "5m", "--json").stdout)
+    assert summary["transactions"]["count"] == 10
+    assert not [note for note in summary["notes"] if "agent" in note]
+    example = summary["transactions"]["slowest"]["trace_id"]
+    assert orjson.loads(run_cli("trace", example, "--name", NAME, "--json").stdout)["complete"]
+
+
+def test_the_agents_record_the_time_of_a_fault(endpoints: dict[str, Any]) -> None:
+    with connect_to_hosts(RunDirectory(NAME)) as reached:
+        pid = orjson.loads(reached.endpoints.read_bytes())["groups"][0]["actors"]["builder"]["pid"]
+        send_signal(pid, signal.SIGSTOP)
+        send_signal(pid, signal.SIGCONT)
+        wait_until((reached.path / f"{FILE_PREFIX}sequencer-0").exists)
 
 
 def test_killed_component_restarts_and_controller_reports_it(endpoints: dict[str, Any]) -> None:

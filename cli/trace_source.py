@@ -1,0 +1,156 @@
+"""Where ``flashblocks trace`` reads spans: a data directory, the hosts of a multi-host cluster, or Jaeger."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from flashblocks.actors.cluster.endpoints import read_endpoints
+from flashblocks.actors.cluster.errors import ClusterError
+from flashblocks.actors.cluster.jaeger import STANDARD_JAEGER
+from flashblocks.actors.cluster.run_directory import ENDPOINTS_FILE, RunDirectory, RunState, running_clusters
+from flashblocks.actors.component.chain_files import read_cluster_run_id
+from flashblocks.cli.discovery import find_cluster, load_endpoints
+from flashblocks.cli.jaeger import Jaeger
+from flashblocks.cli.output import CommandError
+from flashblocks.tracing import names, reader
+from flashblocks.tracing.context import run_name, set_run_name
+from flashblocks.tracing.reader import Span
+from flashblocks.tracing.window import Window, read_window
+
+if TYPE_CHECKING:
+    from flashblocks.actors.operations.traces import HostTraces
+
+
+class TraceFiles:
+    """Looks up traces in the OTLP JSON files under a directory."""
+
+    def __init__(self, directory: Path) -> None:
+        set_run_name(read_cluster_run_id(directory))
+        self.directory = directory
+        self.url = _own_jaeger(directory)
+
+    @property
+    def location(self) -> str:
+        """Where a trace was looked for, as part of a sentence."""
+        collector = ", where there are none (if the spans went to a collector only, use --jaeger URL)"
+        has_files = any(self.directory.glob(reader.TRACE_FILES))
+        return f"in the files under {self.directory}" + ("" if has_files else collector)
+
+    def by_id(self, trace_id: str) -> Sequence[Span]:
+        """Return all spans of a trace."""
+        return self._read(trace_id)
+
+    def find_send_span(self, tx_hash: str) -> Span | None:
+        """Return the root span of a transaction's newest trace, or None, searching by its hash attribute.
+
+        This finds traces whose ids are derived differently: early releases did not include the run in them.
+        """
+        spans = self._read(tx_hash)
+        return reader.newest_root([span for span in spans if span.attributes.get(names.TX_HASH) == tx_hash], names.SEND)
+
+    def find_root_candidates(self, operation: str, tag: str, value: str) -> Sequence[Span]:
+        """Return candidate root spans: those in the trace files that mention *value*."""
+        return self._read(value)
+
+    def read_window(self, since: float, until: float) -> Window:
+        """Return the spans between two Unix times."""
+        return read_window(self.directory, since, until)
+
+    def _read(self, needle: str) -> list[Span]:
+        return reader.read_files(self.directory, needle)
+
+
+class HostFiles(TraceFiles):
+    """Looks up traces in the files of every host. If an agent fails, the local files are read too."""
+
+    def __init__(self, directory: Path, hosts: HostTraces) -> None:
+        super().__init__(directory)
+        self._hosts = hosts
+
+    @property
+    def location(self) -> str:
+        """Where a trace was looked for, as part of a sentence."""
+        return "in the hosts' files" + "".join(f", except those of {each}" for each in self._describe_failures())
+
+    def read_window(self, since: float, until: float) -> Window:
+        """Return the spans between two Unix times."""
+        parts = self._hosts.read_windows(since, until)
+        if self._hosts.failures:
+            parts.append(super().read_window(since, until))
+        notes = [f"The agent of {each} sent no spans." for each in self._describe_failures()]
+        notes += dict.fromkeys(note for part in parts for note in part.notes)
+        return Window(since, until, [span for part in parts for span in part.spans], notes)
+
+    def _read(self, needle: str) -> list[Span]:
+        spans = self._hosts.read_spans(needle)
+        return spans + super()._read(needle) if self._hosts.failures else spans
+
+    def _describe_failures(self) -> list[str]:
+        return [f"{host} ({reason})" for host, reason in sorted(self._hosts.failures.items())]
+
+
+Source = TraceFiles | Jaeger
+
+
+@contextmanager
+def open_source(name: str | None, data_dir: Path | None = None, jaeger: str | None = None) -> Iterator[Source]:
+    """Open the source that the options ``--name``, ``--data-dir`` and ``--jaeger`` select.
+
+    Raises:
+        CommandError: If they select no cluster, or its hosts cannot be reached.
+    """
+    if jaeger is not None:
+        yield _jaeger_source(name, data_dir, jaeger)
+    elif data_dir is not None:
+        yield TraceFiles(data_dir)
+    else:
+        cluster = find_cluster(name)
+        state = _read_state(cluster)
+        if not state.ray_address:
+            yield TraceFiles(Path(state.data_dir))
+            return
+        from flashblocks.actors.operations.traces import open_host_traces
+
+        hosts = load_endpoints(cluster).hosts
+        with ExitStack() as stack:
+            try:
+                traces = stack.enter_context(
+                    open_host_traces(cluster.name, state.ray_address, [host.address for host in hosts])
+                )
+            except ClusterError as error:
+                raise CommandError(f"{error}; to read only this host's files: --data-dir {state.data_dir}") from None
+            traces.failures |= {host.address: "the host is down" for host in hosts if not host.alive}
+            yield HostFiles(Path(state.data_dir), traces)
+
+
+def _jaeger_source(name: str | None, directory: Path | None, url: str) -> Jaeger:
+    """Return a Jaeger client limited to the selected cluster: by its run if that is known, otherwise by its name.
+
+    Raises:
+        CommandError: If several clusters are running and none is selected.
+    """
+    running = running_clusters()
+    if directory is None and name is None:
+        if len(running) > 1:
+            raise CommandError(f"several clusters are running; choose one with --name: {', '.join(running)}")
+        name = next(iter(running), None)
+    if directory is None and name in running:
+        directory = Path(_read_state(running[name]).data_dir)
+    set_run_name(b"" if directory is None else read_cluster_run_id(directory))
+    return Jaeger(url or (directory and _own_jaeger(directory)) or STANDARD_JAEGER, None if run_name() else name)
+
+
+def _own_jaeger(directory: Path) -> str | None:
+    """Return the URL of the Jaeger that runs with the cluster of this data directory, or None."""
+    endpoints = read_endpoints(directory / ENDPOINTS_FILE)
+    return None if endpoints is None else endpoints.jaeger
+
+
+def _read_state(cluster: RunDirectory) -> RunState:
+    state = cluster.read_state()
+    if state is None:
+        raise CommandError("the cluster is still starting; try again in a moment")
+    return state

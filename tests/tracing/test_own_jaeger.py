@@ -1,0 +1,109 @@
+"""Runs each real Jaeger on the PATH, v2 and 1.x, as `flashblocks up --jaeger` configures it."""
+
+import json
+import os
+import shutil
+import subprocess
+import time
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from flashblocks.actors.cluster.jaeger import JAEGER, JAEGER_V1, JaegerPorts, find_jaeger, jaeger_program
+from flashblocks.actors.cluster.run_directory import ROOT_VARIABLE
+from flashblocks.actors.external.jaeger_failovers import STORE_S, FailoverKeeper, KeeperSpec
+from flashblocks.cli.jaeger import Jaeger
+from flashblocks.cli.main import main
+from flashblocks.tracing import names
+from flashblocks.tracing.collector_variables import collector_variables, jaeger_v1_variables
+from flashblocks.tracing.context import failover_root, set_run_name, transaction_root
+from flashblocks.tracing.failover_spans import FailoverTrace
+from flashblocks.tracing.reader import read_files, select_trace
+from flashblocks.tracing.stages import StageRecorder
+from flashblocks.tracing.tracer import create_tracer
+from tests.ports import free_ports
+from tests.tracing.jaeger import get_json
+from tests.tracing.tracer_harness import hex_id, record_failover
+from tests.waiting import wait_until
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(240)]
+
+BLOCK_SPANS = 5738  # of 60 s blocks, so that Jaeger keeps only about 30 traces
+
+
+def is_serving(url):
+    try:
+        get_json(f"{url}/api/services")
+    except OSError:
+        return False
+    return True
+
+
+@pytest.fixture(params=[JAEGER, JAEGER_V1])
+def spec(request, tmp_path, monkeypatch):
+    if shutil.which(request.param) is None:
+        pytest.skip(f"no {request.param} on the PATH")
+    monkeypatch.setenv(ROOT_VARIABLE, str(tmp_path / "runs"))
+    set_run_name(b"")
+    ports = JaegerPorts(*free_ports(2))
+    program = jaeger_program(*find_jaeger(request.param), ports, tmp_path, tmp_path / "log", BLOCK_SPANS)
+    (tmp_path / JAEGER / JAEGER).mkdir(parents=True)
+    for name, content in program["files"].items():
+        (tmp_path / JAEGER / JAEGER / name).write_text(content)
+    spec = msgspec.convert(program["failover_keeper"], KeeperSpec)
+    with subprocess.Popen(program["command"], env=os.environ | program["environment"]) as process:
+        try:
+            wait_until(lambda: is_serving(spec.query_url) and is_serving(spec.collector_url))
+            yield spec
+        finally:
+            process.terminate()
+
+
+def tracer_for(spec, component):
+    url = spec.collector_url
+    variables = jaeger_v1_variables(url) if spec.version == 1 else collector_variables({}, url)
+    return create_tracer(component, "sequencer-1", Path(spec.cluster_dir, "sequencer-1", component), variables)
+
+
+def contents(spans):
+    return [
+        (span.span_id, span.parent_id, span.name, span.instance, span.error, round(span.seconds, 4)) for span in spans
+    ]
+
+
+def test_a_failover_outlives_the_load_that_evicts_it(spec, capsys):
+    jaeger = Jaeger(spec.query_url, None)
+    trace_id = hex_id(failover_root(901, 4))
+    conductor = tracer_for(spec, "conductor")
+    record_failover(FailoverTrace(StageRecorder(conductor), 901, "sequencer-1"), 4, time.time() - 1)
+    conductor.flush()
+    conductor.close()
+    written = select_trace(read_files(Path(spec.cluster_dir)), trace_id)
+    keeper = FailoverKeeper(spec)
+    keeper.poll(0.0)
+    wait_until(lambda: len(jaeger.by_id(trace_id)) == len(written))
+
+    node = tracer_for(spec, "rpc-node")
+    for number in range(100):
+        root = transaction_root(bytes([number]) * 32)
+        node.record_root(root, names.SEND, time.time() - 0.25, time.time(), {names.SAMPLE_WEIGHT: 2.5})
+    node.flush()
+    node.close()
+    wait_until(lambda: not jaeger.by_id(trace_id))
+
+    def is_restored():
+        keeper.poll(time.monotonic())
+        return len(jaeger.by_id(trace_id)) == len(written)
+
+    wait_until(is_restored)
+    time.sleep(STORE_S)  # the end of the load may still be in Jaeger's queue
+    wait_until(is_restored)
+
+    found = select_trace(jaeger.by_id(trace_id), trace_id)
+    assert contents(found) == contents(written)
+    assert found[0].attributes.items() >= written[0].attributes.items()
+    assert main(["trace", "summary", "--jaeger", spec.query_url, "--last", "5m", "--json"]) == 0
+    summary = json.loads(capsys.readouterr().out)
+    assert summary["failovers"]["total"]["p50_ms"] == pytest.approx(500.0, abs=0.01)
+    assert summary["transactions"]["estimated_count"] == round(2.5 * summary["transactions"]["count"]) > 0

@@ -1,0 +1,211 @@
+"""Summarize the traces of a time window: each hop's percentiles, and the hop that makes the slowest traces slow."""
+
+from __future__ import annotations
+
+import math
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from statistics import fmean
+from typing import NamedTuple
+
+import msgspec
+
+from flashblocks.tracing import names
+from flashblocks.tracing.cluster_variables import EXPORT_S
+from flashblocks.tracing.hops import REST, STAGES, hop_durations, hop_name
+from flashblocks.tracing.reader import Span
+from flashblocks.tracing.window import Window
+
+SLOWEST_SHARE = 0.01
+REQUIRED_STAGES = {
+    names.SEND: frozenset(STAGES[names.SEND]) - {names.PRECONFIRM},  # a transaction need not pass an rpc-node
+    names.BLOCK: frozenset((names.BUILD, names.COMMIT, names.SEAL)),
+    names.FAILOVER: frozenset((names.DETECT, names.FIRST_FLASHBLOCK)),
+}
+
+
+class Row(msgspec.Struct, frozen=True):
+    """The durations of one hop, or of the total, in the `count` traces that have it."""
+
+    hop: str
+    count: int
+    p50_ms: float
+    p99_ms: float
+
+
+class Slowest(msgspec.Struct, frozen=True, kw_only=True):
+    """The `count` slowest traces, and the hop in which they exceed its p50 by most: by `extra_ms` on average."""
+
+    count: int
+    hop: str
+    extra_ms: float
+    trace_id: str
+    """The one of these traces that spent the longest in that hop."""
+    trace_ms: float
+
+
+class Section(msgspec.Struct, frozen=True, kw_only=True):
+    """The summary of one kind of trace. `count` traces stand for about `estimated_count` events."""
+
+    count: int = 0
+    estimated_count: int = 0
+    incomplete: int = 0
+    """How many of the traces lack the spans of some hop."""
+    hops: list[Row] = []
+    total: Row | None = None
+    slowest: Slowest | None = None
+
+
+class Summary(msgspec.Struct, frozen=True, kw_only=True):
+    """The traces that began and ended between two Unix times. `notes` says what the figures leave out."""
+
+    since: float
+    until: float
+    transactions: Section
+    blocks: Section
+    failovers: Section
+    notes: list[str]
+
+
+class _Trace(NamedTuple):
+    root: Span
+    hops: dict[str, float]
+    weight: float
+    is_complete: bool
+
+
+def summarize(window: Window) -> Summary:
+    """Summarize the traces of a window, except those of rejected and dropped transactions."""
+    by_trace: defaultdict[str, list[Span]] = defaultdict(list)
+    for span in window.spans:
+        by_trace[span.trace_id].append(span)
+    traces: dict[str, list[_Trace]] = {name: [] for name in STAGES}
+    failed = rootless = 0
+    for spans in by_trace.values():
+        # A transaction that is sent again after a rewind has the same trace id.
+        root = max((span for span in spans if not span.parent_id), key=lambda span: span.start, default=None)
+        if root is None:
+            rootless += _has_lost_its_root(spans, window)
+        elif root.name in traces and _is_in(window, root):
+            if root.error is not None:
+                failed += 1
+            elif root.attributes.get(names.CAUSE) != names.CAUSE_START:
+                is_complete = REQUIRED_STAGES[root.name] <= {span.stage for span in spans}
+                weight = float(root.attributes.get(names.SAMPLE_WEIGHT, 1))
+                traces[root.name].append(_Trace(root, hop_durations(root, spans), weight, is_complete))
+    transactions = _section(traces[names.SEND], round(sum(trace.weight for trace in traces[names.SEND])))
+    blocks = _section(traces[names.BLOCK], _count_blocks(traces[names.BLOCK]))
+    failovers = _section(traces[names.FAILOVER], len(traces[names.FAILOVER]))
+
+    notes = [*window.notes, *_describe_gaps("transactions", transactions), *_describe_gaps("blocks", blocks)]
+    if failed:
+        notes.append(f"Rejected or dropped transactions are left out: {failed} are traced.")
+    if rootless:
+        notes.append(f"Transactions whose root span is missing are left out: {rootless}.")
+    if unknown := sum(hop_name(names.STILL_LEADING) not in trace.hops for trace in traces[names.FAILOVER]):
+        notes.append(
+            f"No time of a fault is known for {unknown} of {failovers.count} failovers, so their detect may include "
+            "time in which the old leader still worked."
+        )
+    return Summary(
+        since=window.since,
+        until=window.until,
+        transactions=transactions,
+        blocks=blocks,
+        failovers=failovers,
+        notes=notes,
+    )
+
+
+def _is_in(window: Window, root: Span) -> bool:
+    # A failover's spans are exported together, so it is whole even if it ended after the window.
+    return window.since <= root.start and (root.start if root.name == names.FAILOVER else root.end) <= window.until
+
+
+def _has_lost_its_root(spans: Sequence[Span], window: Window) -> bool:
+    return any(span.stage == names.INCLUDE for span in spans) and all(
+        window.since <= span.start and span.end <= window.until - EXPORT_S for span in spans
+    )
+
+
+def _count_blocks(traces: Sequence[_Trace]) -> int:
+    numbers = [int(trace.root.attributes.get(names.BLOCK_NUMBER, 0)) for trace in traces]
+    return max(len(numbers), max(numbers) - min(numbers) + 1) if numbers else 0
+
+
+def _describe_gaps(kind: str, section: Section) -> Iterable[str]:
+    if section.estimated_count > section.count:
+        yield f"Only {section.count:,} of about {section.estimated_count:,} {kind} are traced."
+    if section.incomplete:
+        yield (
+            f"Spans are missing in {section.incomplete:,} of {section.count:,} traces of {kind}: the time of those "
+            "hops is unknown."
+        )
+
+
+def _section(traces: Sequence[_Trace], estimated_count: int) -> Section:
+    if not traces:
+        return Section()
+    rows = [
+        _row(hop, values)
+        for hop in map(hop_name, STAGES[traces[0].root.name])
+        if (values := [(trace.hops[hop], trace.weight) for trace in traces if hop in trace.hops])
+    ]
+    rows.append(_row(REST, [(trace.hops[REST], trace.weight) for trace in _prefer_complete(traces)]))
+    return Section(
+        count=len(traces),
+        estimated_count=estimated_count,
+        incomplete=sum(not trace.is_complete for trace in traces),
+        hops=rows,
+        total=_row("total", [(trace.root.seconds, trace.weight) for trace in traces]),
+        slowest=_find_slowest(traces, rows) if len(traces) > 1 else None,
+    )
+
+
+def _prefer_complete(traces: Sequence[_Trace]) -> Sequence[_Trace]:
+    """Return the complete traces if there are any. In the others, the rest includes the missing hops."""
+    return [trace for trace in traces if trace.is_complete] or traces
+
+
+def _row(hop: str, values: list[tuple[float, float]]) -> Row:
+    values.sort()
+    return Row(hop, len(values), _ms(_percentile(values, 0.5)), _ms(_percentile(values, 0.99)))
+
+
+def _percentile(values: Sequence[tuple[float, float]], share: float) -> float:
+    """Return the nearest-rank percentile of sorted (value, weight) pairs."""
+    left = round(share * math.fsum(weight for _, weight in values), 6)
+    for value, weight in values:
+        left -= weight
+        if left <= 0:
+            return value
+    return values[-1][0]
+
+
+def _find_slowest(traces: Sequence[_Trace], rows: Sequence[Row]) -> Slowest:
+    slowest = []
+    left = round(SLOWEST_SHARE * math.fsum(trace.weight for trace in traces), 6)
+    for trace in sorted(traces, key=lambda trace: -trace.root.seconds):
+        slowest.append(trace)
+        left -= trace.weight
+        if left <= 0:
+            break
+    explained = _prefer_complete(slowest)
+    weights = [trace.weight for trace in explained]
+    extra_ms = {
+        row.hop: 1000 * fmean([trace.hops.get(row.hop, 0.0) for trace in explained], weights) - row.p50_ms
+        for row in rows
+    }
+    hop = max(extra_ms, key=extra_ms.__getitem__)
+    example = max(explained, key=lambda trace: trace.hops.get(hop, 0.0)).root
+    return Slowest(
+        count=len(slowest),
+        hop=hop,
+        extra_ms=round(max(0.0, extra_ms[hop]), 3),
+        trace_id=example.trace_id,
+        trace_ms=_ms(example.seconds),
+    )
+
+
+def _ms(seconds: float) -> float:
+    return round(1000 * seconds, 3)

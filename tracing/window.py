@@ -1,0 +1,94 @@
+"""Read the spans of a time window from trace files, at a cost that depends on the window and not on the files' size."""
+
+from __future__ import annotations
+
+import mmap
+import re
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+
+import msgspec
+
+from flashblocks.tracing import names
+from flashblocks.tracing.hops import STAGES
+from flashblocks.tracing.otlp_json import FILES_KEPT_MAX
+from flashblocks.tracing.reader import TRACE_FILES, Span, parse_line
+
+LATE_S = 10.0
+OLD_BATCHES_MAX = 3
+"""A file is read backwards until this many batches in a row ended LATE_S before the window.
+
+One such batch proves nothing, because some spans, such as a block's root, are recorded well after their end.
+"""
+END_TIME = re.compile(rb'"endTimeUnixNano": ?"?(\d{1,20})')
+HOP_STAGES = frozenset(stage for stages in STAGES.values() for stage in stages)
+
+
+class Window(msgspec.Struct):
+    """The spans that were read for the time from `since` to `until`, and sentences on what could not be read."""
+
+    since: float
+    until: float
+    spans: list[Span] = []
+    notes: list[str] = []
+
+
+def read_window(directory: Path, since: float, until: float) -> Window:
+    """Read the root and hop spans from `since` on, from the files under `directory`."""
+    window = Window(since, until)
+    whole_since = since
+    for paths in _files_by_component(directory):
+        old_batches = 0
+        ended = since
+        for ended, line in _batches_newest_first(paths):
+            old_batches = old_batches + 1 if ended < since - LATE_S else 0
+            if old_batches == OLD_BATCHES_MAX:
+                break
+            if ended >= since:
+                window.spans += roots_and_hops(parse_line(line))
+        if len(paths) >= FILES_KEPT_MAX:
+            whole_since = max(whole_since, ended)
+    if whole_since > since:
+        window.notes.append(f"Only the last {max(0, until - whole_since):.0f} s are whole; older files were deleted.")
+    return window
+
+
+def last_span_time(directory: Path) -> float | None:
+    """Return the time at which the newest span under `directory` ended, or None if there is none."""
+    newest = (next(_batches_newest_first(paths), None) for paths in _files_by_component(directory))
+    return max((batch[0] for batch in newest if batch is not None), default=None)
+
+
+def roots_and_hops(spans: Iterable[Span]) -> Iterator[Span]:
+    """Yield the spans that a summary needs. The hops lose their attributes, which take most of a span's memory."""
+    for span in spans:
+        if not span.parent_id:
+            yield span
+        elif span.stage in HOP_STAGES:
+            yield msgspec.structs.replace(span, attributes={names.STAGE: span.stage}, links=())
+
+
+def _files_by_component(directory: Path) -> Iterable[list[Path]]:
+    """Return each current file together with its rotated files, newest first."""
+    found: dict[str, list[Path]] = {}
+    for path in sorted(directory.glob(TRACE_FILES)):
+        found.setdefault(str(path).rpartition(".jsonl")[0], []).append(path)
+    return found.values()
+
+
+def _batches_newest_first(paths: Iterable[Path]) -> Iterator[tuple[float, bytes]]:
+    """Yield each line that has spans, with the time at which the last of them ended."""
+    for path in paths:
+        try:
+            with path.open("rb") as file:
+                content = mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ)
+        except (OSError, ValueError):
+            continue  # the file has just been rotated, or is empty
+        with content:
+            end = len(content)
+            while end > 0:
+                start = content.rfind(b"\n", 0, end - 1) + 1
+                line = content[start:end]
+                end = start
+                if ends := END_TIME.findall(line):
+                    yield max(map(int, ends)) / 1e9, line
