@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import time
 from typing import Any
 
 from flashblocks.cli.discovery import add_name_option, find_cluster, load_endpoints
@@ -33,7 +34,7 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
     remote.add_argument("--rpc", metavar="URL", help="JSON-RPC URL of the node (default: the cluster's rpc-node)")
     remote.add_argument("--stream", metavar="URL", help="WebSocket URL of its flashblock stream (default: none)")
     add_key_options(remote)
-    parser.add_argument("--json", action="store_true", help="print the load report as JSON")
+    parser.add_argument("--json", action="store_true", help="print only the load report, as JSON")
 
 
 def run(options: argparse.Namespace) -> int:
@@ -55,6 +56,7 @@ def run(options: argparse.Namespace) -> int:
         raise CommandError("to load another node, specify both --rpc and --key-file")
     check_urls(options)
     wanted = LoadOptions(tps=tps, duration_s=duration, mix=mix)
+    started = time.time()
     try:
         target = (
             confirm_load(options, wanted) if options.rpc else LoadTarget.of(load_endpoints(find_cluster(options.name)))
@@ -72,7 +74,23 @@ def run(options: argparse.Namespace) -> int:
         print_json(table)
     else:
         _print_report(table, has_stream=bool(target.streams))
+        if not options.rpc:
+            _print_hops(options.name, started)
     return exit_status(report.verdict)
+
+
+def _print_hops(name: str | None, since: float) -> None:
+    """Print the summary of the cluster's traces since a Unix time. A failure does not change the load's verdict."""
+    from flashblocks.cli.trace_source import open_source
+    from flashblocks.cli.trace_summary import format_summary, read_summary
+
+    try:
+        with open_source(name) as source:
+            summary = read_summary(source, time.time() - since, is_running=True)
+    except CommandError as error:
+        print_notice(f"the traces were not summarized: {error}")
+    else:
+        print_line("\n".join(["", *format_summary(summary, name=name)]))
 
 
 def _rate_and_duration(options: argparse.Namespace) -> tuple[float, float]:

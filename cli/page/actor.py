@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import tempfile
+import time
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -30,6 +31,7 @@ from flashblocks.cli.page.static_files import ROUTES, serve_index
 from flashblocks.cli.trace import read_trace
 from flashblocks.page.event_log import EventLog
 from flashblocks.page.events import Event
+from flashblocks.tracing.cluster_variables import EXPORT_S
 from flashblocks.tracing.logs import Logger
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, METHOD_NOT_FOUND, SERVER_ERROR, RpcError
 
@@ -38,6 +40,8 @@ MONITOR_LINGER_S = 10.0
 
 SIZE_POLL_S = 1.0
 NODE_CALL_S_MAX = 10.0
+HOPS_WINDOW_S = 10.0
+HOPS_REUSE_S = 3.0
 READ_ONLY_PREFIXES = ("eth_get", "eth_blockNumber", "eth_call", "debug_traceTransaction")
 LOOPBACK = ("127.0.0.1", "::1", "localhost")
 
@@ -87,6 +91,9 @@ class Page:
         self._tasks = Tasks()
         self._monitor_task: asyncio.Task[None] | None = None
         self._linger_timer: asyncio.TimerHandle | None = None
+        self._hops_lock = asyncio.Lock()
+        self._hops: Any = None
+        self._hops_expire_at = 0.0
         self._faults = FaultInjector(self._target, self._publish, self._clock)
         self._drills = DrillRunner(
             self._target, Path(settings.data_dir or tempfile.gettempdir()) / "drills", self._publish, self._clock
@@ -111,6 +118,7 @@ class Page:
                 "page_replay": self._replay,
                 "page_kept": self._saved_histories,
                 "page_trace": self._trace,
+                "page_hops": self._recent_hops,
                 **buttons,
             },
             session_methods={"page_follow": self._subscribe},
@@ -246,6 +254,14 @@ class Page:
         except CommandError as error:
             raise RpcError(INVALID_PARAMS, str(error)) from None
 
+    async def _recent_hops(self) -> Any:
+        """Return the summary of recent transactions' traces. All browsers share one reading of the files."""
+        async with self._hops_lock:
+            if time.monotonic() >= self._hops_expire_at:
+                self._hops = await asyncio.to_thread(_read_hops, Path(self._endpoints().data_dir))
+                self._hops_expire_at = time.monotonic() + HOPS_REUSE_S
+            return self._hops
+
     async def _forward_to_node(self, method: str, params: list[Any]) -> Any:
         """Forward a read-only RPC call from the page to the first rpc-node."""
         node = self._endpoints().rpc
@@ -273,6 +289,14 @@ class Page:
         text = b'{"jsonrpc":"2.0","method":"page_event","params":' + self._encode(event) + b"}"
         for session in self._subscribers:
             session.send(text)
+
+
+def _read_hops(data_dir: Path) -> Any:
+    from flashblocks.tracing.summary import summarize
+    from flashblocks.tracing.window import read_window
+
+    until = time.time() - EXPORT_S
+    return msgspec.to_builtins(summarize(read_window(data_dir, until - HOPS_WINDOW_S, until)).transactions)
 
 
 def _replay_history(lines: bytes) -> Any:

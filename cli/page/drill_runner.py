@@ -22,7 +22,7 @@ from flashblocks.chaos.target import DrillError, DrillTarget
 from flashblocks.page.events import DrillEvent
 
 SAVED_HISTORIES_MAX = 20
-LOAD_ARGUMENTS = ("--tps", "10", "--duration", "30", "--mix", "transfer,erc20")
+LOAD_ARGUMENTS = ("--tps", "10", "--duration", "30", "--mix", "transfer,erc20", "--json")
 RUNNING = "runs"
 ABORTED = "given up"
 LINE_BYTES_MAX = 1 << 20

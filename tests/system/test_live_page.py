@@ -1,6 +1,7 @@
 """Tests of a new user's first steps on the live page, in a real browser against a real cluster."""
 
 import asyncio
+import re
 
 import pytest
 
@@ -38,6 +39,17 @@ async def test_a_click_kills_the_leader_and_the_next_one_is_shown(cluster: Clust
         await tab.wait_for("document.querySelector('.stats').textContent.includes('pause before epoch')")
         assert tab.errors == []
         assert {request.partition("://")[2].partition("/")[0] for request in tab.requests} == {url.partition("://")[2]}
+
+
+async def test_load_ends_with_the_hops_and_the_page_shows_them_as_a_bar(cluster: Cluster) -> None:
+    async with browser() as tab:
+        await tab.open(cluster.endpoints["page"])
+        await tab.wait_for(LEADER)
+        sending = asyncio.create_task(asyncio.to_thread(cluster.run, "load", "--tps", "5", "--duration", "10"))
+        await tab.wait_for("document.querySelectorAll('.hops .bar i').length === 8")
+        assert re.search(r"pool \d+\.\d ms", await tab.evaluate("document.querySelector('.hops ul').textContent"))
+        assert re.search(r"\n  total +50 ", (await sending).stdout)
+        assert tab.errors == []
 
 
 async def test_a_transaction_is_looked_up_by_its_hash_with_the_keyboard_alone(cluster: Cluster) -> None:

@@ -5,11 +5,13 @@ from collections import defaultdict
 from opentelemetry.sdk.trace.export import SpanExportResult
 from prometheus_client import CollectorRegistry
 
+from flashblocks.tracing import names
 from flashblocks.tracing.failover_spans import Detection
 from flashblocks.tracing.otlp_json import spans_to_json
 from flashblocks.tracing.reader import spans_from_otlp
 from flashblocks.tracing.stages import StageRecorder
-from flashblocks.tracing.tracer import Tracer
+from flashblocks.tracing.tracer import Tracer, create_tracer
+from flashblocks.tracing.transaction_spans import SendTrace
 
 
 class MemoryExporter:
@@ -53,6 +55,16 @@ def record_failover(failover, epoch, started):
     failover.on_sequencer_starting(started + 0.36)
     failover.on_sequencer_started(started + 0.4)
     failover.on_committed("sequencer-1", epoch, 22, 4, started + 0.5)
+
+
+def record_send(data_dir, tx_hash, started):
+    """Write an rpc-node's spans of a transaction that takes 200 ms, of which it executes the last 50."""
+    tracer = create_tracer("rpc-node", "rpc-0", data_dir, {})
+    sends = SendTrace(StageRecorder(tracer), names.SEND)
+    sends.on_accepted(tx_hash, started, started, "")
+    sends.on_included("", 22, 3, [tx_hash], started + 0.15, started + 0.2)
+    tracer.flush()
+    tracer.close()
 
 
 def hex_id(context):

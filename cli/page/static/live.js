@@ -6,6 +6,7 @@ import { Lanes } from './lanes.js';
 import { ComponentMenu, Drills, FaultControls } from './faults.js';
 import { EventFeed } from './feed.js';
 import { Guarantees } from './guarantees.js';
+import { Hops } from './hops.js';
 import { count, ms } from './format.js';
 
 const SPANS = { '20 s': 20, '1 min': 60, '5 min': 300 };
@@ -26,6 +27,7 @@ export function Live({ model, now, page, initialSpan = 60 }) {
       <${Lanes} ...${{ model, now, span, onPick: page && setPicked }} />
     </section><${EventFeed} model=${model} /></div>
     <div class="two"><${OpenBlock} model=${model} now=${now}><${Guarantees} model=${model} /><//><${LastBlocks} model=${model} connection=${page?.connection} /></div>
+    ${page && model.latencies.at(-1)?.at > now - RATE_WINDOW_S && html`<${Hops} connection=${page.connection} now=${now} />`}
     ${page && html`<${Drills} page=${page} model=${model} />`}`;
 }
 

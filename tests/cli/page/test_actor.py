@@ -3,6 +3,7 @@
 import asyncio
 import os
 import secrets
+import time
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -20,6 +21,7 @@ from flashblocks.cli.page.actor import Page, Settings
 from flashblocks.wire.durable import write_file
 from tests.endpoints import DEFAULTS
 from tests.ports import CLOSED_ADDRESS
+from tests.tracing.tracer_harness import record_send
 
 ENDPOINTS = DEFAULTS | {
     "stream": [f"ws://{CLOSED_ADDRESS}/ws"],
@@ -188,3 +190,13 @@ async def test_survives_missing_endpoints_file(page: Page) -> None:
         await websocket.send_json({**FOLLOW, "method": "flashblocks_status"})
         while "result" not in await websocket.receive_json():
             pass
+
+
+async def test_browsers_share_one_summary_of_recent_transactions(page: Page, tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(actor, "HOPS_REUSE_S", 600.0)
+    monkeypatch.setattr(actor, "HOPS_WINDOW_S", 600.0)
+    write_file(Path(page.settings.endpoints_path), orjson.dumps({**ENDPOINTS, "data_dir": str(tmp_path)}))
+    for number, age_s in enumerate((5.0, 6.0)):
+        record_send(tmp_path, bytes([number]) * 32, time.time() - age_s)
+        hops = await page.server.methods["page_hops"]()
+        assert (hops["count"], [row["hop"] for row in hops["hops"]]) == (1, ["preconfirm", "rest"])

@@ -1,0 +1,23 @@
+// Where recent transactions spent their time: one bar, divided by the p50 of each hop.
+
+import { html } from './vendor/preact.js';
+import { usePromise } from './widgets.js';
+import { count, plural } from './format.js';
+
+const REFRESH_S = 4;
+const COLOURS = { admit: 'g3', pool: 'g0', include: 'g1', judge: 'g2', commit: 'g4', 'fan-out': 'accent', preconfirm: 'good', rest: 'soft' };
+
+export function Hops({ connection, now }) {
+  const [section] = usePromise(() => connection.call('page_hops'), [Math.floor(now / REFRESH_S)]);
+  if (!section?.total) return null;
+  const { hops, total, slowest, incomplete } = section;
+  const colour = (row) => `background:var(--${COLOURS[row.hop]})`;
+  const figures = (row) => `p50 ${row.p50_ms.toFixed(1)} ms, p99 ${row.p99_ms.toFixed(1)} ms`;
+  return html`<section class="card hops"><div class="row"><h2>Where a transaction's time goes</h2>
+    <p class="soft small">${plural(section.count, 'trace')} in 10 s: ${figures(total)}</p></div>
+    <div class="bar" aria-hidden="true">${hops.map((row) => html`<i key=${row.hop} title=${`${row.hop}: ${figures(row)}`} style=${`flex-grow:${row.p50_ms};${colour(row)}`}></i>`)}</div>
+    <ul>${hops.map((row) => html`<li key=${row.hop} title=${figures(row)}><i style=${colour(row)}></i>${row.hop} <b>${row.p50_ms.toFixed(1)} ms</b></li>`)}</ul>
+    <p class="soft small">${slowest && `The slowest 1 % spend most extra time in ${slowest.hop}: +${slowest.extra_ms.toFixed(1)} ms. `}
+      ${incomplete > 0 && `This host lacks some spans of ${count(incomplete)} of the traces. `}For more, run <code>flashblocks trace summary</code>.</p>
+  </section>`;
+}
