@@ -67,7 +67,8 @@ async def on_leader(chain, method, *params):
 
     async def call():
         try:
-            return await getattr(slot.component.rewinds, method)(*params)
+            owner = slot.component._rewind_check if method == "may_follow_reorg" else slot.component.rewinds
+            return await getattr(owner, method)(*params)
         except RpcError as error:
             return error
 
