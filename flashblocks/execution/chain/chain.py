@@ -109,6 +109,8 @@ class Chain:
         self.finalized_hash = ZERO_HASH
         self._blocks: dict[bytes, ChainBlock] = {first.hash: first}
         self._by_number: dict[int, list[bytes]] = {first.number: [first.hash]}
+        self.release_listeners: list[Callable[[], None]] = []
+        """Called after `release_states`, because whatever was built on those states may lose its trie nodes too."""
         self.recent_hashes = {first.number: first.hash}
         """Canonical hashes by number, up to the head. Storage removes the older ones once it has written them."""
         self.restored_states = 0
@@ -318,6 +320,8 @@ class Chain:
                 kept.add(block.hash)
             else:
                 block.state = None
+        for listener in self.release_listeners:
+            listener()
 
     def _add_to_memory(self, block: ChainBlock) -> None:
         self._blocks[block.hash] = block

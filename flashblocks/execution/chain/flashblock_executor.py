@@ -114,6 +114,7 @@ class FlashblockExecutor:
         self._candidate: FlashblockRun | None = None
         self._on_bad_shared_result = on_bad_shared_result
         """Called with the block number and the error when a shared execution result fails verification."""
+        chain.release_listeners.append(self._drop_released)
 
     def followed_block(self, payload_id: bytes) -> FollowedBlock | None:
         """Return the block followed under this payload id, or None."""
@@ -323,6 +324,17 @@ class FlashblockExecutor:
         """Drop the followed blocks below `number`, which the chain has passed."""
         for payload_id in [each.payload_id for each in self._followed.values() if each.number < number]:
             del self._followed[payload_id]
+
+    def _drop_released(self) -> None:
+        """Drop the followed blocks that rest on a state that the chain has released."""
+        kept: set[bytes] = set()
+        for followed in sorted(self._followed.values(), key=lambda each: each.number):
+            hashes = [step.block_hash for step in followed.steps]
+            blocks = map(self.chain.block_in_memory, (followed.parent_hash, *hashes))
+            if followed.parent_hash in kept or any(each is not None and each.state is not None for each in blocks):
+                kept.update(hashes)
+            else:
+                del self._followed[followed.payload_id]
 
     def header_and_state(self, block_hash: bytes) -> tuple[Header, WorldState] | None:
         """Return the header and state of a chain block or followed prefix to build on, or None if unavailable."""

@@ -18,7 +18,7 @@ from flashblocks.chaos.simulation.cluster import GENESIS_TIME_S, ClusterShape, S
 QUICK_SEEDS = (0, 2, 3, 4)  # a plain chain, a pruned one, upstream's programs and a development chain
 SEEDS_THAT_FOUND_FAULTS = (
     *(157, 265, 321, 1031, 1101, 1106, 2008, 2231, 2283),
-    *(2361, 2520, 2526, 2563, 2720, 3354, 3490, 4069, 5034, 5055),
+    *(2361, 2520, 2526, 2563, 2720, 3354, 3490, 4069, 5034, 5055, 200_064),
 )
 UPSTREAM_SEEDS_THAT_FOUND_FAULTS = (
     *(100_643, 100_718, 100_833, 101_178, 101_348, 101_663, 120_028, 120_038, 120_468, 120_563, 121_553),

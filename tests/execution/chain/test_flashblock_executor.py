@@ -47,6 +47,21 @@ def test_valid_stream_is_accepted_and_stored(block_factory: Any) -> None:
     assert len(followed.transactions()) == 4 and len(followed.transactions(0)) == 1
 
 
+def test_followed_block_is_dropped_with_the_state_that_it_rests_on(block_factory: Any) -> None:
+    stream = build_stream(block_factory)
+    other = build_stream(block_factory, randao=8)
+    executor = follower_with(block_factory, [*stream, *other])
+    chain = executor.chain
+    chain.release_states(0, chain.head.hash)
+    assert len(executor.blocks()) == 2
+    head_hash = stream[-1].diff.block_hash
+    assert executor.insert_into_chain(head_hash)
+    chain.set_head(head_hash)
+    chain.release_states(1, head_hash)
+    assert [each.payload_id for each in executor.blocks()] == [stream[0].payload_id]
+    assert not executor.insert_into_chain(other[-1].diff.block_hash)
+
+
 def change_diff(**fields: Any) -> Callable[[Flashblock], Flashblock]:
     return lambda each: replace(each, diff=replace(each.diff, **fields))
 
