@@ -6,6 +6,7 @@ import json
 import os
 import secrets
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -106,7 +107,9 @@ def prepare_data_directory(
     chain, files, imported = _existing_chain(data_dir, options, now, custom) or _new_chain(
         data_dir, options, now, custom, progress
     )
-    make_directory(data_dir / LOG_DIRECTORY)
+    make_directory(data_dir)
+    with suppress(OSError):  # the chain runs without logs, and `up` says so
+        make_directory(data_dir / LOG_DIRECTORY)
     write_secret(data_dir / JWT_FILE)
     write_secret(data_dir / RAFT_PASSWORD_FILE)
     _write_json_files(data_dir, files)
