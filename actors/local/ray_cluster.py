@@ -76,17 +76,18 @@ class LocalRayCluster:
     def create_actors(self, plan: Sequence[ComponentPlan]) -> None:
         """Create the actors of *plan* concurrently. Ray restarts each one without limit."""
         others = []
+        self._plans.update({each.actor_name: each for each in plan})  # first, for `recreate_missing` after a failure
         for each in plan:
-            self._plans[each.actor_name] = each
             if each.component in self._classes:
                 others.append(each)
             else:
-                self._classes[each.component] = ray.remote(actor_class(each.component))
                 self._create_actor(each)  # the first actor makes Ray export the class
         with ThreadPoolExecutor(CREATE_CONCURRENCY) as pool:  # creating a named actor takes two calls to Ray's GCS
             list(pool.map(self._create_actor, others))
 
     def _create_actor(self, plan: ComponentPlan) -> None:
+        if plan.component not in self._classes:
+            self._classes[plan.component] = ray.remote(actor_class(plan.component))
         actor = (
             self._classes[plan.component]
             .options(

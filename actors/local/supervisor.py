@@ -94,6 +94,7 @@ class Supervisor:
         self._memory_kills = MemoryKills()
         self._is_ray_up = False
         self._is_gcs_lost = False
+        self._stalled: set[str] = set()  # names of Ray's processes
         self._without_process: set[str] = set()  # actor names
         self._actor_exited = asyncio.Event()
         self._watchers: set[asyncio.Task[None]] = set()
@@ -214,6 +215,8 @@ class Supervisor:
             if not dry_run:
                 if self._is_gcs_lost:
                     raise ClusterError("Ray's GCS has died, so no actor can start or stop; run `down` and `up` first")
+                if self._stalled and (added or removed):
+                    raise ClusterError(f"Ray's {min(self._stalled)} is stalled; try again once it has resumed")
                 # An interrupted scale down may have left directories with these names.
                 paths = HostPaths(self._data_dir, self._directory.path)
                 await asyncio.to_thread(remove_instances, paths, instances_of(added))
@@ -224,11 +227,16 @@ class Supervisor:
             return describe_resize(added, removed)
 
     async def _add_actors(self, plan: Sequence[ComponentPlan]) -> None:
-        await self._in_ray_thread(partial(self._cluster.create_actors, plan))
         started = asyncio.Event()
         started.set()  # one that cannot start is restarted like one that crashed, and does not stop the cluster
         for each in plan:
             self._actor_watchers[each.actor_name] = self._start_watcher(self._watch_actor(each, started))
+        try:
+            await self._in_ray_thread(partial(self._cluster.create_actors, plan))
+        except Exception:  # Ray stalls, for example. The size is stored, so the actors are created once Ray responds.
+            self._without_process.update({each.actor_name for each in plan} - self._registry.pids.keys())
+            self._actor_exited.set()
+            raise
 
     async def _remove_actors(self, plan: Sequence[ComponentPlan]) -> None:
         names = [each.actor_name for each in plan]
@@ -392,17 +400,16 @@ class Supervisor:
         """Warn while a process of Ray is stopped or blocked in the kernel. The chain does not wait for it."""
         while is_alive(pid):
             since = time.monotonic()
-            has_warned = False
             while is_stalled(pid):
-                if not has_warned and time.monotonic() - since >= STALL_S_MIN:
-                    has_warned = True
+                if process not in self._stalled and time.monotonic() - since >= STALL_S_MIN:
+                    self._stalled.add(process)
                     effect = "the chain goes on, but no component is restarted until it resumes"
                     self._warn(process, f"Ray's {process} (pid {pid}) is stalled; {effect}")
                 await asyncio.sleep(STALL_POLL_S)
-            if has_warned and is_alive(pid):
-                self._warn(
-                    process, f"Ray's {process} was stalled for {time.monotonic() - since:.0f} s, and has resumed"
-                )
+            if process in self._stalled and is_alive(pid):
+                self._stalled.remove(process)
+                stalled_s = time.monotonic() - since
+                self._warn(process, f"Ray's {process} was stalled for {stalled_s:.0f} s, and has resumed")
             await asyncio.sleep(STALL_POLL_S)
 
     async def _keep_run_files(self) -> None:
