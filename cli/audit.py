@@ -150,8 +150,9 @@ async def _run_audit(audit: Audit, options: argparse.Namespace, requests: StopRe
             if is_over:
                 break
             await asyncio.wait(tasks, timeout=STEP_S, return_when=asyncio.FIRST_COMPLETED)
-    if collecting.done():
-        collecting.result()  # it ends only with an exception
+    collecting.cancel()
+    with suppress(asyncio.CancelledError):
+        await collecting  # raises what has ended it early, if anything has
 
 
 def _print_results(results: list[Finding | CheckedBlock], as_json: bool) -> None:

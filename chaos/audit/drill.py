@@ -111,7 +111,7 @@ class AuditDrill:
             if not self.has_started:
                 return
             if self._load is not None:
-                self._load.cancel()
+                _cancel_once(self._load)
             self._tasks.append(finishing := asyncio.create_task(finish(self._audit)))
             stopped_at = time.monotonic()
             while not finishing.done() and not abandon.is_set() and time.monotonic() < stopped_at + STEADY_S:
@@ -119,7 +119,7 @@ class AuditDrill:
                 await asyncio.sleep(POLL_S)
         finally:
             for task in self._tasks:
-                task.cancel()
+                _cancel_once(task)
             await asyncio.gather(*self._tasks, return_exceptions=True)
 
     def result(self) -> DrillResult:
@@ -258,6 +258,12 @@ class AuditDrill:
             if (is_true := condition()) or time.monotonic() >= deadline:
                 return is_true
             await asyncio.sleep(POLL_S)
+
+
+def _cancel_once(task: asyncio.Task[Any]) -> None:
+    """Cancel a task, unless it is already cleaning up after a cancellation."""
+    if not task.cancelling():
+        task.cancel()
 
 
 async def _wait_for_command(command: ShellCommand, until: asyncio.Event) -> int | None:

@@ -82,7 +82,9 @@ async def test_violations_are_printed_and_written_to_report(tmp_path: Path, dial
                 records.append(orjson.loads(await auditing.stdout.readline()))
         auditing.send_signal(signal.SIGINT)
         rest, stderr = await auditing.communicate()
-    assert (auditing.returncode, stderr) == (1, b"")
+    assert auditing.returncode == 1
+    _, halted, unchecked = stderr.decode().splitlines()  # the sequencer leaves its last block open
+    assert "the chain has halted" in halted and "were not checked" in unchecked
     rules = {each["rule"] for each in records if each["kind"] == "finding"}
     assert rules == {LOST_TRANSACTION, LOST_FLASHBLOCK, GAP, DUPLICATE, UNREADABLE}
     figures = orjson.loads(rest.splitlines()[-1])
