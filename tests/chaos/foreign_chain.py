@@ -59,6 +59,7 @@ class ForeignChain:
         self.is_paused = lambda: False
         vars(self).update(changes)
         self.age = 0
+        self.is_silent = False
         self._blocks = [sealed_block(0, ZERO, [])]
         self._pool, self._known, self._subscribers = [], set(), set()
 
@@ -85,11 +86,21 @@ class ForeignChain:
         async with serve(self._subscribe, "127.0.0.1", 0, close_timeout=0) as stream:
             self.rpc_url, self.stream_url = node.url, f"ws://127.0.0.1:{stream.sockets[0].getsockname()[1]}/ws"
             self.options = ["--stream", self.stream_url, "--rpc", self.rpc_url]
+            self._loop = asyncio.get_running_loop()
             building = asyncio.create_task(self._build())
             started.set()
             await asyncio.to_thread(stop.wait)
             building.cancel()
         await node.close()
+
+    def wait_until_received(self):
+        """Return once every subscriber has read what was streamed so far. Call it from another thread."""
+
+        async def ping():
+            for each in list(self._subscribers):
+                await (await each.ping())
+
+        asyncio.run_coroutine_threadsafe(ping(), self._loop).result(WAIT_S_MAX)
 
     async def _subscribe(self, connection):
         self._subscribers.add(connection)
@@ -101,8 +112,10 @@ class ForeignChain:
             number, parent_hash, transactions = len(self._blocks), self._blocks[-1]["hash"], []
             self.age += bool(self._subscribers)
             for index in range(4):
-                while self.is_paused() or (self.age >= self.halts_at and index == 2):  # noqa: ASYNC110
+                while self.is_paused() or (self.age >= self.halts_at and index == 2):
+                    self.is_silent = True
                     await asyncio.sleep(INTERVAL_S)
+                self.is_silent = False
                 new = [*self._pool, *[b"\x02%d.%d" % (number, index)] * self.has_traffic]
                 new, self._pool = [deposit(number)] * (index == 0) + new, []
                 message = flashblock_message("subblocks", number, index, parent_hash, transactions, new)

@@ -50,7 +50,8 @@ def start(*arguments, **options):
 def audit_until(chain, age, *options):
     """Run a plain audit until the chain has this age, stop it with SIGTERM, and return its status and figures."""
     with start("audit", *chain.options, "--json", "--report", "report.html", *options) as audit:
-        wait_until(lambda: chain.age >= age)
+        wait_until(lambda: chain.age >= age and (chain.is_silent or chain.age < chain.halts_at))
+        chain.wait_until_received()  # the run covers only what the audit has read when it is stopped
         audit.terminate()
         stdout, stderr = audit.communicate(timeout=WAIT_S_MAX)
     figures = json.loads(stdout.splitlines()[-1])
