@@ -87,23 +87,31 @@ StateChangeCallback = Callable[[StateChange, bool], None]
 snapshot), and False if it was committed live.
 """
 
-LeadershipCallback = Callable[[bool, int], None]
-"""Called with (leading, term) whenever this node gains or loses leadership."""
 
-FaultCallback = Callable[[str], None]
-"""Called with the reason why the node stopped (full disk, damaged journal, a bug). The owner restarts it or exits."""
+class RaftCallbacks(msgspec.Struct, frozen=True):
+    """What a node calls on the event loop, in the order in which things happened."""
+
+    on_state_change: StateChangeCallback = lambda change, replayed: None
+    on_leadership: Callable[[bool, int], None] = lambda leading, term: None
+    """Called with (leading, term) whenever this node gains or loses leadership."""
+    on_leader_loss: LeaderLossCallback = lambda term, loss: None
+    """Called with how each leader ends."""
+    on_fault: Callable[[str], None] = lambda reason: None
+    """Called once with why the node stopped (full disk, damaged journal, a bug). The owner restarts it or exits."""
 
 
 class RaftNode:
-    """A Raft member. Register callbacks, then `await start()`; `await close()` releases all resources."""
+    """A Raft member. It runs from `await start()`; `await close()` releases all resources."""
 
-    def __init__(self, settings: RaftSettings, transport_class: type[Transport] = Transport) -> None:
+    def __init__(
+        self,
+        settings: RaftSettings,
+        callbacks: RaftCallbacks | None = None,
+        transport_class: type[Transport] = Transport,
+    ) -> None:
         self._settings = settings
+        self._callbacks = callbacks or RaftCallbacks()
         self._transport_class = transport_class
-        self._change_callbacks: list[StateChangeCallback] = []
-        self._leadership_callbacks: list[LeadershipCallback] = []
-        self._fault_callbacks: list[FaultCallback] = []
-        self._on_leader_loss: LeaderLossCallback = lambda term, loss: None
         self._genesis = StateMachine(settings.genesis_number, settings.genesis_hash, settings.restored_head).state
         self._loop: asyncio.AbstractEventLoop | None = None
         self._consensus: Consensus | None = None
@@ -278,22 +286,6 @@ class RaftNode:
     @property
     def _running(self) -> bool:
         return self._thread is not None and self._fault is None
-
-    def on_state_change(self, callback: StateChangeCallback) -> None:
-        """Register a callback for each state change, called in order on the event loop. Call this before `start`."""
-        self._change_callbacks.append(callback)
-
-    def on_leadership(self, callback: LeadershipCallback) -> None:
-        """Register a callback for leadership changes, called on the event loop in order with state changes."""
-        self._leadership_callbacks.append(callback)
-
-    def on_fault(self, callback: FaultCallback) -> None:
-        """Register a callback that is called once, on the event loop, if the node stops because of a fault."""
-        self._fault_callbacks.append(callback)
-
-    def on_leader_loss(self, callback: LeaderLossCallback) -> None:
-        """Set the callback for how each leader ends, called in order with state changes. Call this before `start`."""
-        self._on_leader_loss = callback
 
     def announce(self, loss: LeaderLoss | None) -> None:
         """Tell every member why this leader is about to transfer leadership or, with None, that the transfer failed."""
@@ -476,7 +468,7 @@ class RaftNode:
 
     def on_change_applied(self, change: StateChange, replayed: bool) -> None:
         """Forward a state change from the Raft thread to the event loop."""
-        self._call_on_loop(self._notify_state_change, change, replayed)
+        self._call_on_loop(self._callbacks.on_state_change, change, replayed)
 
     def on_role_changed(self, leading: bool, term: int) -> None:
         """Forward a leadership change from the Raft thread to the event loop."""
@@ -484,7 +476,7 @@ class RaftNode:
 
     def on_leader_lost(self, term: int, loss: LeaderLoss | None) -> None:
         """Forward a leader's loss from the Raft thread to the event loop."""
-        self._call_on_loop(self._on_leader_loss, term, loss)
+        self._call_on_loop(self._callbacks.on_leader_loss, term, loss)
 
     def _on_result(self, future: asyncio.Future[ProposalOutcome], result: CommandResult | None, reason: int) -> None:
         self._call_on_loop(_resolve, future, _to_outcome(result, reason))
@@ -506,22 +498,15 @@ class RaftNode:
 
     # Methods that run on the event loop.
 
-    def _notify_state_change(self, change: StateChange, replayed: bool) -> None:
-        for callback in self._change_callbacks:
-            callback(change, replayed)
-
     def _notify_leadership(self, leading: bool, term: int) -> None:
         if not leading:
             self._resolve_outstanding(UnknownOutcome("leadership_lost"))
-        for callback in self._leadership_callbacks:
-            callback(leading, term)
+        self._callbacks.on_leadership(leading, term)
 
     def _on_fault(self, fault: str) -> None:
         self._resolve_outstanding(UnknownOutcome("closed"))
-        for leadership_callback in self._leadership_callbacks:
-            leadership_callback(False, self.term)
-        for fault_callback in self._fault_callbacks:
-            fault_callback(fault)
+        self._callbacks.on_leadership(False, self.term)
+        self._callbacks.on_fault(fault)
 
     def _resolve_outstanding(self, outcome: ProposalOutcome) -> None:
         for future in list(self._outstanding):

@@ -61,6 +61,7 @@ class FailoverTrace:
     belong to it, and its cause is what ended the first one. Times are monotonic seconds, so that a clock jump does not
     distort the stages; `unix_offset` returns what to add for Unix time. `fault_times` returns when faults were injected
     into a group; the time before the fault is then a stage of its own, instead of a part of the detection.
+    `on_finished` is called with `last_summary` after each failover.
     """
 
     def __init__(
@@ -70,12 +71,14 @@ class FailoverTrace:
         node: str,
         unix_offset: Callable[[], float] = lambda: 0.0,
         fault_times: Callable[[str], Iterable[float]] = lambda group: (),
+        on_finished: Callable[[dict[str, Any]], None] = lambda summary: None,
     ) -> None:
         self._stages = stages
         self._chain_id = chain_id
         self._node = node
         self._unix_offset = unix_offset
         self._fault_times = fault_times
+        self._on_finished = on_finished
         self._last_commit: float | None = None
         self._last_committer = ("", 0)  # node and epoch
         self._detections: dict[int, Detection | None] = {}  # by Raft term, from the last committer's on
@@ -83,8 +86,6 @@ class FailoverTrace:
         self._takeover: _Takeover | None = None
         self.last_summary: dict[str, Any] | None = None
         """The latest failover's epoch, cause, trace id, total duration and stage durations."""
-        self.on_finished: Callable[[dict[str, Any]], None] = lambda summary: None
-        """Called with `last_summary` after each failover."""
 
     @property
     def gap(self) -> Gap | None:
@@ -203,4 +204,4 @@ class FailoverTrace:
             },
             "trace_id": f"{root.trace_id:032x}",
         }
-        self.on_finished(self.last_summary)
+        self._on_finished(self.last_summary)

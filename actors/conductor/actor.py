@@ -56,8 +56,10 @@ from flashblocks.conductor.events import (
 )
 from flashblocks.conductor.sealing_strategies import UpstreamStrategy
 from flashblocks.raft.channel import check_tls_policy
-from flashblocks.raft.node import RaftNode
+from flashblocks.raft.leader_loss import LeaderLoss
+from flashblocks.raft.node import RaftCallbacks, RaftNode
 from flashblocks.raft.settings import RaftSettings, read_password, scale_for_round_trip
+from flashblocks.replicated_state.commands import StateChange
 from flashblocks.tracing.logs import Logger, last_warning
 from flashblocks.wire.frames import Frame, RewindFrame
 from flashblocks.wire.hexadecimal import to_bytes
@@ -76,7 +78,7 @@ class Conductor:
         settings: Settings,
         log: Logger,
         platform: Platform = REAL_PLATFORM,
-        create_raft: Callable[[RaftSettings], RaftNode] = RaftNode,
+        create_raft: Callable[[RaftSettings, RaftCallbacks], RaftNode] = RaftNode,
     ) -> None:
         self.settings = settings = _with_implied_values(settings)
         self.log = log
@@ -85,14 +87,15 @@ class Conductor:
         raft_settings = build_raft_settings(settings)
         if len(raft_settings.peers) > 1 and not platform.simulated:  # a single member needs no link
             check_tls_policy()
-        self.raft = create_raft(raft_settings)
+        callbacks = RaftCallbacks(self._on_raft_change, self._on_leadership, self._on_leader_loss, self._on_raft_fault)
+        self.raft = create_raft(raft_settings, callbacks)
         self.journal = RaftSupervisor(self.raft, raft_settings.data_dir, raft_settings.required_free_bytes, log)
         restore = read_restore_rewind(settings.genesis_path)
-        self.state_selector = StateSelector(self.raft, 0 if restore is None else restore.epoch)
+        self.state_selector = StateSelector(self.raft, self._on_state_change, 0 if restore is None else restore.epoch)
         registry = CollectorRegistry()
         stages = platform.stages("conductor", settings.name, settings.data_dir, registry)
         self.trace = ConductorTrace(
-            self.raft, stages, settings.name, settings.genesis_path, settings.block_time_s, platform.monotonic
+            self.raft, stages, settings.name, settings.genesis_path, settings.block_time_s, platform.monotonic, log
         )
         self._secret = read_jwt_secret(settings.jwt_secret_path)
         self._create_streams(restore, registry)
@@ -100,10 +103,6 @@ class Conductor:
         self._create_peer_links()
         self._create_servers(registry)
         self._lifeline = platform.lifeline(settings.op_node_url, self._on_op_node_connection)
-        for callback in (self.trace.on_state_change, self.control.on_state_change):
-            self.state_selector.on_state_change(callback)
-        self.raft.on_leadership(self._on_leadership)
-        self.raft.on_leader_loss(self.trace.on_leader_loss)
 
     def _create_streams(self, restore: RewindFrame | None, registry: CollectorRegistry) -> None:
         """Create the link on which rollup-boost submits flashblocks, and the stream that publishes them."""
@@ -330,6 +329,19 @@ class Conductor:
         self._peer_tasks = [task for task in tasks if task is not None]
 
     # Callbacks
+
+    def _on_raft_change(self, change: StateChange, replayed: bool) -> None:
+        self.override.on_raft_change(change, replayed)  # outside an override, this leads to `_on_state_change`
+
+    def _on_state_change(self, change: StateChange, replayed: bool) -> None:
+        self.trace.on_state_change(change, replayed)
+        self.control.on_state_change(change, replayed)
+
+    def _on_leader_loss(self, term: int, loss: LeaderLoss | None) -> None:
+        self.trace.on_leader_loss(term, loss)
+
+    def _on_raft_fault(self, fault: str) -> None:
+        self.journal.on_fault(fault)
 
     def _on_leadership(self, leading: bool, term: int) -> None:
         if not self.state_selector.override_active:

@@ -47,7 +47,6 @@ class LeaderOverride:
         self._node = state_selector.raft.node_id
         self.requested = False
         self.readmitting = False
-        self._raft.on_state_change(self._on_state_change)
 
     # Operator requests
 
@@ -96,7 +95,7 @@ class LeaderOverride:
             "OVERRIDE ACTIVE: leading without a quorum", epoch=state.epoch, sealed=state.head_number, open_index=index
         )
         self._control.dispatch(OverrideStartedEvent())
-        self._state_selector.notify(EpochClaimed(self._state_selector.standalone.epoch, self._node))
+        self._state_selector.notify(EpochClaimed(self._state_selector.standalone.epoch, self._node), False)
 
     async def _deactivate(self) -> None:
         """End the override. Standalone blocks are kept until a quorum commits or replaces them."""
@@ -121,7 +120,8 @@ class LeaderOverride:
 
     # Changes committed by Raft
 
-    def _on_state_change(self, change: StateChange, replayed: bool) -> None:
+    def on_raft_change(self, change: StateChange, replayed: bool) -> None:
+        """Pass on a change that Raft committed, unless the standalone state already covers it."""
         if self._state_selector.standalone is None:
             self._state_selector.notify(change, replayed)
         elif isinstance(change, EpochClaimed) and change.node == self._node:
@@ -180,7 +180,7 @@ class LeaderOverride:
             self._state_selector.override_active = False
             self.requested = False
             self._log.error("OVERRIDE ENDED: a majority is back", epoch=claimed.epoch, complete=complete)
-            self._state_selector.notify(claimed)
+            self._state_selector.notify(claimed, False)
 
     async def _commit_standalone_blocks(self, epoch: int, standalone: StandaloneStateMachine) -> bool | None:
         """Return whether all standalone blocks were committed, or None if the outcome is unknown and may be retried."""

@@ -30,7 +30,6 @@ class RaftSupervisor:
         self._required_free_bytes = required_free_bytes
         self._log = log
         self._stopped = asyncio.Event()
-        raft.on_fault(self._on_fault)
 
     async def open(self) -> None:
         """Start the Raft node. On a full disk it stays stopped until `supervise` finds free space."""
@@ -85,6 +84,7 @@ class RaftSupervisor:
         space = os.statvfs(self._directory)
         return space.f_bavail * space.f_frsize
 
-    def _on_fault(self, fault: str) -> None:
+    def on_fault(self, fault: str) -> None:
+        """Log why the Raft node stopped, and wake `supervise`."""
         self._log.error("raft node stopped", fault=fault)
         self._stopped.set()

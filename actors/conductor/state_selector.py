@@ -7,7 +7,7 @@ import asyncio
 from flashblocks.conductor.events import RaftStatus
 from flashblocks.conductor.successors import Voter
 from flashblocks.raft.node import RaftNode, StateChangeCallback
-from flashblocks.replicated_state.commands import Claim, Command, ProposalOutcome, Rewind, StateChange
+from flashblocks.replicated_state.commands import Claim, Command, ProposalOutcome, Rewind
 from flashblocks.replicated_state.standalone import StandaloneStateMachine
 from flashblocks.replicated_state.state import ReplicatedState
 
@@ -15,11 +15,13 @@ from flashblocks.replicated_state.state import ReplicatedState
 class StateSelector:
     """Route all of the conductor's state reads and proposals to Raft or to the standalone state machine.
 
-    `restore_epoch` is the epoch in which the chain was restored from a backup. Every claimed epoch is higher.
+    `notify` is called with every change of the state in effect. `restore_epoch` is the epoch in which the chain was
+    restored from a backup. Every claimed epoch is higher.
     """
 
-    def __init__(self, raft: RaftNode, restore_epoch: int = 0) -> None:
+    def __init__(self, raft: RaftNode, notify: StateChangeCallback, restore_epoch: int = 0) -> None:
         self.raft = raft
+        self.notify = notify
         self._restore_epoch = restore_epoch
         self.standalone: StandaloneStateMachine | None = None
         """Blocks built without a quorum and not yet committed by one; kept if the override ends first."""
@@ -29,16 +31,6 @@ class StateSelector:
         """Held while an override starts or ends."""
         self._cached_follower_status: RaftStatus | None = None
         """A plain follower's status, cached per state because it is read for every event."""
-        self._callbacks: list[StateChangeCallback] = []
-
-    def on_state_change(self, callback: StateChangeCallback) -> None:
-        """Register a callback for every change of the state in effect."""
-        self._callbacks.append(callback)
-
-    def notify(self, change: StateChange, replayed: bool = False) -> None:
-        """Call the registered callbacks with a state change."""
-        for callback in self._callbacks:
-            callback(change, replayed)
 
     @property
     def replicated_state(self) -> ReplicatedState:
@@ -96,5 +88,5 @@ class StateSelector:
             return await self.raft.propose(command, timeout_s)
         result, changes = self.standalone.apply(command)
         for change in changes:
-            self.notify(change)
+            self.notify(change, False)
         return result

@@ -39,7 +39,6 @@ class StreamOutput:
         self._rollup_boost = rollup_boost
         self._trace = trace
         self._log = log
-        trace.failover.on_finished = lambda fields: log.info("failover over", **fields)
         self._untraced: list[tuple[FlashblockFrame, float, float]] = []
 
     def publish(self, publish: PublishAction) -> None:

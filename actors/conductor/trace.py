@@ -24,6 +24,7 @@ from flashblocks.tracing import names
 from flashblocks.tracing.conductor_spans import BlockTrace
 from flashblocks.tracing.context import parse_frame_context, parse_traceparent, root_context
 from flashblocks.tracing.failover_spans import Detection, FailoverTrace, Gap
+from flashblocks.tracing.logs import Logger
 from flashblocks.tracing.stages import StageRecorder
 from flashblocks.wire.base_time import is_muted_empty_block
 from flashblocks.wire.engine import ExecutionPayload
@@ -33,10 +34,7 @@ PENDING_PROPOSALS_MAX = 1024
 
 
 class ConductorTrace:
-    """Record the spans of one conductor.
-
-    Register it for the Raft node's state changes and leadership changes. All methods run on the event loop.
-    """
+    """Record the spans of one conductor. All methods run on the event loop."""
 
     def __init__(
         self,
@@ -46,13 +44,21 @@ class ConductorTrace:
         genesis_path: str,
         block_time_s: float,
         monotonic: Callable[[], float],
+        log: Logger,
     ) -> None:
         self.stages = stages
         chain_id = read_chain_id(genesis_path)
         self.blocks = BlockTrace(self.stages, chain_id, node, block_time_s)
         self.last_imported = (0, 0.0)
         """Number of the newest block that the local op-node accepted from this conductor, and when it did."""
-        self.failover = FailoverTrace(self.stages, chain_id, node, lambda: time.time() - monotonic(), read_fault_times)
+        self.failover = FailoverTrace(
+            self.stages,
+            chain_id,
+            node,
+            lambda: time.time() - monotonic(),
+            read_fault_times,
+            on_finished=lambda summary: log.info("failover over", **summary),
+        )
         self.monotonic = monotonic
         self._raft = raft
         self._node = node

@@ -18,9 +18,10 @@ from flashblocks.chaos.simulation.raft_links import SimulatedTransport, find_lis
 from flashblocks.raft import consensus, elections, journal, rejections, rejoin, snapshots, syncobj
 from flashblocks.raft.consensus import Consensus
 from flashblocks.raft.journal import Journal
-from flashblocks.raft.node import RaftNode
+from flashblocks.raft.node import RaftCallbacks, RaftNode, StateChangeCallback
 from flashblocks.raft.settings import RaftSettings
 from flashblocks.raft.transport import Message
+from flashblocks.replicated_state.commands import StateChange
 
 SMALL_LOG: Final = {
     "segment_bytes": 32 << 10,
@@ -54,14 +55,28 @@ def raft_overrides(clock: VirtualClock) -> list[Override]:
 class SimulatedRaftNode(RaftNode):
     """A Raft member of a simulated process. Its addresses have the form `slot:port`."""
 
-    def __init__(self, network: Network, process: Process, settings: RaftSettings) -> None:
+    def __init__(self, network: Network, process: Process, settings: RaftSettings, callbacks: RaftCallbacks) -> None:
         transport_class: Any = partial(SimulatedTransport, network, process, self._on_sent)
-        super().__init__(msgspec.structs.replace(settings, **SMALL_LOG), transport_class)
+        super().__init__(msgspec.structs.replace(settings, **SMALL_LOG), callbacks, transport_class)
         self._network = network
         self._process = process
         self._last_callback_at = 0.0
         self.on_vote_sent: Callable[[int, str], None] = lambda term, candidate: None
         self.on_journal_opened: Callable[[Journal], None] = lambda opened: None
+
+    def observe(self, on_state_change: StateChangeCallback, on_leadership: Callable[[bool, int], None]) -> None:
+        """Call an observer after each of the conductor's callbacks of the same name."""
+        own = self._callbacks
+
+        def state_changed(change: StateChange, replayed: bool) -> None:
+            own.on_state_change(change, replayed)
+            on_state_change(change, replayed)
+
+        def leadership_changed(leading: bool, term: int) -> None:
+            own.on_leadership(leading, term)
+            on_leadership(leading, term)
+
+        self._callbacks = msgspec.structs.replace(own, on_state_change=state_changed, on_leadership=leadership_changed)
 
     def _on_sent(self, receiver: str, message: Message) -> None:
         if message["type"] in ("request_vote", "response_vote"):

@@ -63,8 +63,7 @@ class RaftRules:
         raft.change_member = checked_change
         raft.on_vote_sent = on_vote_sent
         raft.on_journal_opened = partial(self._check_journal, raft.node_id)
-        raft.on_leadership(on_leadership)
-        raft.on_state_change(self._on_state_change)
+        raft.observe(self._on_state_change, on_leadership)
 
     def forget(self, member: str) -> None:
         """Expect nothing of a member whose journal has been damaged or erased."""

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from flashblocks.raft.node import RaftNode
+from flashblocks.raft.node import RaftCallbacks, RaftNode
 from flashblocks.raft.settings import RaftSettings
 from tests.ports import free_ports
 from tests.waiting import until
@@ -31,7 +31,19 @@ class RaftGroup:
         self.peers = dict(zip(names, (f"127.0.0.1:{port}" for port in free_ports(members)), strict=True))
         self.password = os.urandom(32)
         self.changes = {"segment_bytes": SMALL_SEGMENT_BYTES, "free_space_bytes_min": 1, **LONG_TIMEOUTS, **changes}
-        self.nodes = {name: RaftNode(self.settings(name)) for name in names}
+        self.state_changes = {name: [] for name in names}
+        self.leadership_changes = []
+        self.leader_losses = {name: [] for name in names}
+        self.faults = []
+        self.nodes = {name: RaftNode(self.settings(name), self._recorders(name)) for name in names}
+
+    def _recorders(self, name: str) -> RaftCallbacks:
+        return RaftCallbacks(
+            on_state_change=lambda change, replayed: self.state_changes[name].append((type(change), replayed)),
+            on_leadership=lambda leading, term: self.leadership_changes.append((name, leading, term)),
+            on_leader_loss=lambda term, loss: self.leader_losses[name].append(loss),
+            on_fault=self.faults.append,
+        )
 
     def settings(self, name: str, **changes) -> RaftSettings:
         fields = {

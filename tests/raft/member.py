@@ -18,7 +18,7 @@ from typing import Any, Final
 
 import msgspec
 
-from flashblocks.raft.node import RaftNode
+from flashblocks.raft.node import RaftCallbacks, RaftNode
 from flashblocks.raft.settings import RaftSettings
 from flashblocks.replicated_state.commands import ProposalOutcome
 from flashblocks.replicated_state.state_machine import (
@@ -76,10 +76,12 @@ class Member:
             genesis_hash=bytes(32),
             **config.raft,
         )
-        self.node = RaftNode(self._settings)
-        self.node.on_state_change(self._on_state_change)
-        self.node.on_leadership(lambda leading, term: emit(leading=leading, term=term))
-        self.node.on_fault(lambda fault: emit(fault=fault))
+        callbacks = RaftCallbacks(
+            on_state_change=self._on_state_change,
+            on_leadership=lambda leading, term: emit(leading=leading, term=term),
+            on_fault=lambda fault: emit(fault=fault),
+        )
+        self.node = RaftNode(self._settings, callbacks)
 
     async def run(self) -> None:
         """Serve requests until stdin closes."""

@@ -48,14 +48,11 @@ def test_end_of_term(events, expected):
 
 async def test_every_member_receives_the_leaders_notice(make_group, until):
     group = make_group()
-    received = {name: [] for name in group.nodes}
-    for name, node in group.nodes.items():
-        node.on_leader_loss(lambda term, loss, name=name: received[name].append(loss))
     await group.start()
 
     def announce_until_received():
         for node in group.nodes.values():
             node.announce(PLANNED)  # only the leader's is sent
-        return all(PLANNED in losses for losses in received.values())
+        return all(PLANNED in losses for losses in group.leader_losses.values())
 
     await until(announce_until_received)

@@ -57,9 +57,7 @@ async def commit_blocks(node: RaftNode, epoch: int, number: int, body_bytes: int
 class TestProposals:
     async def test_leader_gets_result_and_all_nodes_get_state_change(self, make_group, until):
         group = make_group()
-        received: dict[str, list] = {name: [] for name in group.nodes}
-        for name, node in group.nodes.items():
-            node.on_state_change(lambda change, replayed, name=name: received[name].append((type(change), replayed)))
+        received = group.state_changes
         await group.start()
         leader = await group.leader()
         epoch = await claim(leader)
@@ -152,9 +150,7 @@ class TestProposals:
 class TestLeadership:
     async def test_callbacks_report_every_leadership_change_with_term(self, make_group, until):
         group = make_group()
-        received: list = []
-        for name, node in group.nodes.items():
-            node.on_leadership(lambda leading, term, name=name: received.append((name, leading, term)))
+        received = group.leadership_changes
         await group.start()
         leader = await group.leader()
         await until(lambda: bool(received))
@@ -268,8 +264,7 @@ class TestRestart:
         before = leader.replicated_state
         await until(lambda: all(node.replicated_state == before for node in group.nodes.values()))
         await group.close()
-        received: list = []
-        group.nodes["n1"].on_state_change(lambda change, replayed: received.append((type(change), replayed)))
+        received = group.state_changes["n1"] = []
         await group.start()
         await group.leader()
         await until(
@@ -286,8 +281,7 @@ class TestRestart:
         await until(lambda: offline.replicated_state.epoch == epoch)
         await offline.close()
         await commit_blocks(leader, epoch, 2)
-        received: list = []
-        offline.on_state_change(lambda change, replayed: received.append((type(change), replayed)))
+        received = group.state_changes[offline.node_id] = []
         await offline.start()
         await until(lambda: offline.caught_up and offline.replicated_state == leader.replicated_state)
         await append(leader, epoch)
@@ -307,8 +301,7 @@ class TestRestart:
         await until(lambda: leader.status()["log_entries"] <= 40)
         segments = list((group.directory / leader.node_id).glob("log-*.segment"))
         assert len(segments) <= 3
-        received: list = []
-        offline.on_state_change(lambda change, replayed: received.append((type(change), replayed)))
+        received = group.state_changes[offline.node_id] = []
         await offline.start()
         await until(lambda: offline.caught_up and offline.replicated_state == leader.replicated_state)
         await until(lambda: (SnapshotRestored, True) in received)
@@ -393,8 +386,7 @@ class TestStarting:
     async def test_full_disk_stops_node_and_reports_fault(self, make_group, until, monkeypatch):
         group = make_group(1, segment_bytes=20_000)
         node = group.nodes["n0"]
-        faults: list[str] = []
-        node.on_fault(faults.append)
+        faults = group.faults
         await group.start()
         await group.leader()
         epoch = await claim(node)

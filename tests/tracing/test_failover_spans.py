@@ -42,9 +42,8 @@ def take_over(failover, term=9):
 
 
 def test_failover_trace_has_six_contiguous_steps(harness):
-    failover = FailoverTrace(harness.stages, 901, NODE, unix_offset=lambda: 1000.0)
     summaries = []
-    failover.on_finished = summaries.append
+    failover = FailoverTrace(harness.stages, 901, NODE, unix_offset=lambda: 1000.0, on_finished=summaries.append)
     record_failover(failover, 4, 10.0)
     failover.on_committed(NODE, 4, 22, 5, 10.7)
     spans = select_trace(harness.spans(), hex_id(failover_root(901, 4)))

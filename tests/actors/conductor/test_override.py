@@ -186,7 +186,7 @@ async def test_claim_by_another_leader_ends_override_immediately(world: World, t
         await wait_for_stream_progress(listener, 5)
         override = standalone.conductor.component.override
         state_selector = standalone.conductor.component.state_selector
-        override._on_state_change(EpochClaimed(state_selector.replicated_state.epoch + 1, "sequencer-9"), False)
+        override.on_raft_change(EpochClaimed(state_selector.replicated_state.epoch + 1, "sequencer-9"), False)
         assert not standalone.is_leader and not state_selector.override_active
         assert await call_once(standalone.rpc(), "conductor_leaderOverridden") is False
         assert await call_once(standalone.rpc(), "conductor_leader") is False

@@ -51,7 +51,7 @@ def test_trace_names_the_cause_and_covers_the_gap(kind, component, seed):
     summaries = []
 
     def collect(conductor):
-        conductor.trace.failover.on_finished = summaries.append
+        conductor.trace.failover._on_finished = summaries.append
 
     chance = random.Random(seed)
     plan = FaultPlan(round(2.2 + 2 * chance.random(), 3), kind, LEADER, component, 3.0, chance.random())

@@ -59,7 +59,7 @@ def test_revert_with_one_group_waits_for_its_clients(lagging):
                 slot.pause()
                 chain.cluster.clock.after(LAG_S, None, slot.wake)
 
-        conductor.state_selector.on_state_change(lag)
+        conductor.raft.observe(lag, lambda leading, term: None)
         began = chain.now
         assert await chain.call("evm_revert", snapshot)
         assert chain.now - began >= LAG_S
