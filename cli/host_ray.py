@@ -20,23 +20,7 @@ import msgspec
 
 from flashblocks.actors.cluster.ray_environment import TOKEN_PATH_DEFAULT, missing_dashboard_extra, server_environment
 from flashblocks.actors.component.command_line import ArgumentParser
-from flashblocks.actors.hosts.ray_options import (
-    RayOptions,
-    RayOptionsError,
-    gcs_address,
-    host_resources,
-    ray_ports,
-    ray_start_command,
-    ray_start_environment,
-    redact_command,
-)
-from flashblocks.actors.hosts.ray_watchdog import (
-    WatchdogConfig,
-    WatchdogFiles,
-    launch,
-    run_in_foreground,
-    watched_addresses,
-)
+from flashblocks.actors.hosts import ray_options, ray_watchdog
 from flashblocks.cli.output import CommandError, print_json, print_line, print_notice
 from flashblocks.tracing.cluster_variables import check_variables
 from flashblocks.wire.durable import make_directory
@@ -146,29 +130,29 @@ def _add_start_options(start: argparse.ArgumentParser) -> None:
 def _start(options: argparse.Namespace) -> int:
     wanted = _ray_options(options)
     try:
-        config = WatchdogConfig(
-            command=ray_start_command(wanted, _ray_program()),
+        config = ray_watchdog.WatchdogConfig(
+            command=ray_options.ray_start_command(wanted, _ray_program()),
             # Stored in the config, so that a restart has it too.
-            environment=ray_start_environment(wanted) | _launcher_environment(),
+            environment=ray_options.ray_start_environment(wanted) | _launcher_environment(),
             again=not wanted.head or bool(wanted.gcs_storage),
         )
-    except RayOptionsError as error:
+    except ray_options.RayOptionsError as error:
         raise CommandError(str(error), status=2) from None
     if options.dry_run:
         for name, value in config.environment.items():
             print_line(f"{name}={shlex.quote(value)}")
-        print_line(redact_command(config.command))
+        print_line(ray_options.redact_command(config.command))
         return 0
     if wanted.dashboard and (remedy := missing_dashboard_extra()):
         raise CommandError(remedy)
     if not token_path().is_file():
         raise CommandError(f"no Ray token at {token_path()}; create it on one host with: flashblocks ray token")
     check_variables()
-    files = WatchdogFiles(wanted.address)
+    files = ray_watchdog.WatchdogFiles(wanted.address)
     if options.restart:
         _stop_watchdog(files)
     if options.foreground:
-        return run_in_foreground(files, config)
+        return ray_watchdog.run_in_foreground(files, config)
     if files.read_status() is not None:
         if (running := files.read_config()) is not None and running.command[1:] != config.command[1:]:
             print_notice("Ray is already running with other options; add --restart to apply these")
@@ -181,15 +165,15 @@ def _launcher_environment() -> dict[str, str]:
     return {OVERRIDE_VARIABLE: os.environ[OVERRIDE_VARIABLE]} if os.environ.get(OVERRIDE_VARIABLE) else {}
 
 
-def _start_watchdog(files: WatchdogFiles, config: WatchdogConfig, address: str) -> int:
+def _start_watchdog(files: ray_watchdog.WatchdogFiles, config: ray_watchdog.WatchdogConfig, address: str) -> int:
     files.create_root()
-    watchdog = launch(files, config)
+    watchdog = ray_watchdog.launch(files, config)
     while files.read_status() is None and watchdog.poll() is None:
         time.sleep(POLL_S)
     return _wait_until_running(files, address)
 
 
-def _wait_until_running(files: WatchdogFiles, address: str) -> int:
+def _wait_until_running(files: ray_watchdog.WatchdogFiles, address: str) -> int:
     deadline = time.monotonic() + STARTED_S_MAX
     while time.monotonic() < deadline and (found := files.read_status()) is not None:
         pid, is_running = found
@@ -202,10 +186,10 @@ def _wait_until_running(files: WatchdogFiles, address: str) -> int:
     raise CommandError(f"Ray is not running on {address} yet; {outlook}\n{tail}")
 
 
-def _ray_options(options: argparse.Namespace) -> RayOptions:
+def _ray_options(options: argparse.Namespace) -> ray_options.RayOptions:
     import json
 
-    destination = gcs_address(options.head_address).rpartition(":")[0] if options.head_address else ""
+    destination = ray_options.gcs_address(options.head_address).rpartition(":")[0] if options.head_address else ""
     address = options.node_address or own_address(destination)
     if options.resources is not None:
         try:
@@ -215,8 +199,8 @@ def _ray_options(options: argparse.Namespace) -> RayOptions:
     elif options.head or os.environ.get(OVERRIDE_VARIABLE):
         resources = {}  # for cloud workers, the launcher sets the resources
     else:
-        resources = dict(host_resources([address], [each.strip() for each in options.edge.split(",")]))
-    return RayOptions(
+        resources = dict(ray_options.host_resources([address], [each.strip() for each in options.edge.split(",")]))
+    return ray_options.RayOptions(
         address=address,
         head=options.head,
         head_address=options.head_address,
@@ -279,10 +263,10 @@ def _ray_program() -> str:
 
 def _stop(options: argparse.Namespace) -> int:
     address = options.node_address or own_address()
-    files = WatchdogFiles(address)
+    files = ray_watchdog.WatchdogFiles(address)
     if files.read_status() is None:
         print_line(f"no Ray watchdog is running on {address}")
-        if (others := watched_addresses()) and options.node_address is None:
+        if (others := ray_watchdog.watched_addresses()) and options.node_address is None:
             raise CommandError(f"Ray is still running on {', '.join(others)}; specify --node-address")
         return 0
     _stop_watchdog(files)
@@ -292,7 +276,7 @@ def _stop(options: argparse.Namespace) -> int:
 
 def _restart(options: argparse.Namespace) -> int:
     address = options.node_address or own_address()
-    files = WatchdogFiles(address)
+    files = ray_watchdog.WatchdogFiles(address)
     config = files.read_config() if files.read_status() is not None else None
     if config is None:
         raise CommandError(f"no Ray watchdog is running on {address}; start one with: flashblocks ray start")
@@ -301,7 +285,7 @@ def _restart(options: argparse.Namespace) -> int:
     return _start_watchdog(files, config, address)
 
 
-def _stop_watchdog(files: WatchdogFiles) -> None:
+def _stop_watchdog(files: ray_watchdog.WatchdogFiles) -> None:
     deadline = time.monotonic() + STOPPED_S_MAX
     while (found := files.read_status()) is not None:
         if time.monotonic() > deadline:
@@ -333,7 +317,7 @@ def _create_token(options: argparse.Namespace) -> int:
 
 
 def _print_ports(options: argparse.Namespace) -> int:
-    found = ray_ports()
+    found = ray_options.ray_ports()
     if options.json:
         print_json([each._asdict() for each in found])
     else:

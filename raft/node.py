@@ -17,21 +17,13 @@ from typing import Any, Final
 
 import msgspec
 
+from flashblocks.raft import syncobj
 from flashblocks.raft.consensus import COMMAND_ENTRY_PREFIX, Consensus, GroupHead
 from flashblocks.raft.journal import Journal, StorageError, is_disk_full
 from flashblocks.raft.leader_loss import DISK_FULL, LeaderLoss, LeaderLossCallback
 from flashblocks.raft.membership import MemberChange, MemberChangeRejected, Membership
 from flashblocks.raft.probe import identify_member
 from flashblocks.raft.settings import RaftSettings
-from flashblocks.raft.syncobj import (
-    DISCARDED,
-    LEADER,
-    MISSING_LEADER,
-    NOT_LEADER,
-    QUEUE_FULL,
-    ROLES,
-    SUCCESS,
-)
 from flashblocks.raft.transport import Transport
 from flashblocks.replicated_state.commands import (
     ENTRY_SIZE_BYTES_MAX,
@@ -52,7 +44,7 @@ from flashblocks.wire.protocol import PROTOCOL
 TRANSFER_RETRY_S: Final = 0.002
 """Interval at which a transfer checks whether its target has caught up and whether leadership has moved."""
 TRANSFER_RESEND_S: Final = 0.1
-UNKNOWN_REASONS: Final = {DISCARDED: "discarded"}
+UNKNOWN_REASONS: Final = {syncobj.DISCARDED: "discarded"}
 
 _log = logging.getLogger(__name__)
 
@@ -252,7 +244,7 @@ class RaftNode:
     @property
     def is_leader(self) -> bool:
         """Whether this node considers itself leader. Two nodes may do so briefly; only a claimed epoch is proof."""
-        return self._running and self._consensus is not None and self._consensus.role() == LEADER
+        return self._running and self._consensus is not None and self._consensus.role() == syncobj.LEADER
 
     def leader(self) -> str | None:
         """Return the name of the leader as known to this node, or None."""
@@ -351,7 +343,7 @@ class RaftNode:
         sent = self._loop.create_future()
 
         def on_result(_: CommandResult | None, reason: int) -> None:
-            loop.call_soon_threadsafe(_resolve, sent, reason == SUCCESS)
+            loop.call_soon_threadsafe(_resolve, sent, reason == syncobj.SUCCESS)
 
         self._requests.append(lambda consensus: consensus.transfer_leadership(target, on_result))
         self._consensus.wake()
@@ -397,7 +389,7 @@ class RaftNode:
         committed: asyncio.Future[Rejected | UnknownOutcome | None] = self._loop.create_future()
 
         def on_result(_: CommandResult | None, reason: int) -> None:
-            self._call_on_loop(_resolve, committed, None if reason == SUCCESS else _to_outcome(None, reason))
+            self._call_on_loop(_resolve, committed, None if reason == syncobj.SUCCESS else _to_outcome(None, reason))
 
         def propose(consensus: Consensus) -> None:
             try:
@@ -423,7 +415,7 @@ class RaftNode:
         state = self.replicated_state
         status: dict[str, Any] = {
             "node": self.node_id,
-            "role": ROLES[consensus.role()] if consensus is not None and self._running else "stopped",
+            "role": syncobj.ROLES[consensus.role()] if consensus is not None and self._running else "stopped",
             "leader": self.leader(),
             "voter": self.node_id in self._membership.voters,
             "caught_up": self.caught_up,
@@ -520,10 +512,10 @@ def _resolve(future: asyncio.Future[Any], outcome: Any) -> None:
 
 def _to_outcome(result: CommandResult | None, reason: int) -> ProposalOutcome:
     """Convert the arguments of PySyncObj's callback to a proposal outcome."""
-    if reason == SUCCESS and result is not None:
+    if reason == syncobj.SUCCESS and result is not None:
         return result
-    if reason == QUEUE_FULL:
+    if reason == syncobj.QUEUE_FULL:
         return Rejected(RejectionReason.QUEUE_FULL, "too many pending proposals")
-    if reason in (NOT_LEADER, MISSING_LEADER):
+    if reason in (syncobj.NOT_LEADER, syncobj.MISSING_LEADER):
         return Rejected(RejectionReason.NOT_LEADER, "leadership ended before the command entered the log")
     return UnknownOutcome(UNKNOWN_REASONS.get(reason, "leader_changed"))

@@ -22,16 +22,8 @@ from opentelemetry.trace import (
     SpanKind,
 )
 
-from flashblocks.tracing import names
+from flashblocks.tracing import exporter_config, names
 from flashblocks.tracing.context import TraceContext, run_name
-from flashblocks.tracing.exporter_config import (
-    EXPORT_TIMEOUT_MS,
-    BatchConfig,
-    create_exporters,
-    is_sampled,
-    read_batch_config,
-    read_sample_ratio,
-)
 from flashblocks.tracing.span_record import Attribute, Exporter, ExporterAdapter, SpanRecord
 from flashblocks.tracing.unusable_variables import ignoring_unusable_variables
 
@@ -53,7 +45,7 @@ class Tracer:
         group: str,
         *exporters: Exporter,
         sample_ratio: float = 1.0,
-        batching: BatchConfig | None = None,
+        batching: exporter_config.BatchConfig | None = None,
         namespace: str = "",
     ) -> None:
         self.enabled = bool(exporters)
@@ -61,7 +53,7 @@ class Tracer:
         self._sample_ratio = sample_ratio
         self._closed = False
         self._group = group
-        batching = batching or BatchConfig()
+        batching = batching or exporter_config.BatchConfig()
         self._adapters = [ExporterAdapter(_resource(component, group, namespace), each) for each in exporters]
         # Each exporter has its own queue, so that an unreachable collector does not hold up the file.
         self._processors = [
@@ -78,7 +70,9 @@ class Tracer:
     def apply_sampler(self, root: TraceContext) -> TraceContext:
         """Return `root` with its sampled flag set by the sampler, which decides the same in every process."""
         return (
-            root if self.samples_all or is_sampled(root.trace_id, self._sample_ratio) else root._replace(sampled=False)
+            root
+            if self.samples_all or exporter_config.is_sampled(root.trace_id, self._sample_ratio)
+            else root._replace(sampled=False)
         )
 
     def record_span(
@@ -216,7 +210,7 @@ class Tracer:
     def flush(self) -> None:
         """Export all spans recorded so far and wait for the export."""
         for processor in self._processors:
-            processor.force_flush(EXPORT_TIMEOUT_MS)
+            processor.force_flush(exporter_config.EXPORT_TIMEOUT_MS)
 
     def flush_in_background(self) -> None:
         """Export all spans recorded so far without waiting. Use it for spans that must not be lost in a crash."""
@@ -254,12 +248,12 @@ def create_tracer(
     """
     variables = os.environ if environment is None else environment
     path = None if data_dir is None else data_dir / "traces" / f"{component}-{group}.jsonl"
-    sample_ratio = read_sample_ratio(variables)
-    batching = read_batch_config(variables)
+    sample_ratio = exporter_config.read_sample_ratio(variables)
+    batching = exporter_config.read_batch_config(variables)
     namespace = variables.get("OTEL_SERVICE_NAME", "")
 
     def create() -> Tracer:
-        exporters = create_exporters(path, variables)
+        exporters = exporter_config.create_exporters(path, variables)
         return Tracer(component, group, *exporters, sample_ratio=sample_ratio, batching=batching, namespace=namespace)
 
     return ignoring_unusable_variables(create)

@@ -15,25 +15,8 @@ from flashblocks.actors.builder.metrics import record_block
 from flashblocks.actors.builder.publisher import FlashblockPublisher
 from flashblocks.actors.execution.engine_api.payload_source import UnknownPayload
 from flashblocks.actors.execution.live_chain import LiveChain
-from flashblocks.builder.actions import (
-    Action,
-    BuildBaseFlashblockAction,
-    BuildFlashblockAction,
-    CancelJobAction,
-    PublishAction,
-    ScheduleTickAction,
-)
+from flashblocks.builder import actions, events
 from flashblocks.builder.core import EXTRA_DEADLINE_S_DEFAULT, BuilderCore, JobPhase
-from flashblocks.builder.events import (
-    BuildFailedEvent,
-    CandidateBuiltEvent,
-    Event,
-    FlashblockCommittedEvent,
-    FlushEvent,
-    GetPayloadEvent,
-    PayloadAttributesEvent,
-    TickEvent,
-)
 from flashblocks.builder.schedule import FlashblockTiming
 from flashblocks.execution.block.payloads import envelope_from_block
 from flashblocks.execution.errors import ExecutionError
@@ -94,7 +77,7 @@ class FlashblockSource:
         self._on_bug = on_bug
         self._on_build_started = on_build_started
         self._job: _PayloadJob | None = None  # the latest one, which may have ended
-        self._waiting_build: BuildFlashblockAction | None = None  # until the pool has the job's required transaction
+        self._waiting_build: actions.BuildFlashblockAction | None = None  # for the job's required transaction
         self._timer: asyncio.TimerHandle | None = None
         self._last_block_was_ours = True  # the previous block consisted of flashblocks published here
 
@@ -107,7 +90,7 @@ class FlashblockSource:
         if self.core.payload_id != payload_id:
             self._start_job(parent, attributes, [] if followed is None else followed.flashblocks())
         self._dispatch(
-            PayloadAttributesEvent(
+            events.PayloadAttributesEvent(
                 payload_id,
                 attributes.due_s,
                 attributes.no_tx_pool,
@@ -134,7 +117,7 @@ class FlashblockSource:
         """Stop publishing and return the block made of the published flashblocks. Raises UnknownPayload."""
         ending = self._job if self.core.payload_id == payload_id else None
         scheduled = len(self.core.triggers)
-        self._dispatch(GetPayloadEvent(payload_id))
+        self._dispatch(events.GetPayloadEvent(payload_id))
         followed = self._live.executor.followed_block(payload_id)
         if followed is None or followed.last_index < 0:
             raise UnknownPayload(payload_id.hex())
@@ -153,7 +136,7 @@ class FlashblockSource:
             if self._job is None or self._job.parent.number + 1 < self._live.chain.head.number:
                 return
             if self.core.phase is JobPhase.BUILDING and tx_hash in self._live.pool:
-                self._dispatch(FlushEvent())
+                self._dispatch(events.FlushEvent())
                 return
             await asyncio.sleep(FLUSH_POLL_S)
 
@@ -166,7 +149,7 @@ class FlashblockSource:
         """Handle a committed flashblock that was executed here. If another builder made it, continue after it."""
         if flashblock.payload_id == self.core.payload_id and not self.publisher.has(flashblock):
             self.publisher.replace_from(flashblock)
-            self._dispatch(FlashblockCommittedEvent(flashblock.payload_id, flashblock.index, foreign=True))
+            self._dispatch(events.FlashblockCommittedEvent(flashblock.payload_id, flashblock.index, foreign=True))
 
     def on_head_changed(self, number: int, block_hash: bytes) -> None:
         """End the job once the head reaches its block's number, whichever client built that block."""
@@ -177,7 +160,7 @@ class FlashblockSource:
         if missing is not None:
             self._candidates.allowance.on_block_sealed(missing=missing)
         if self.core.payload_id:
-            self._dispatch(GetPayloadEvent(self.core.payload_id))
+            self._dispatch(events.GetPayloadEvent(self.core.payload_id))
 
     async def close(self) -> None:
         """Stop building."""
@@ -187,7 +170,7 @@ class FlashblockSource:
 
     # Actions
 
-    def _dispatch(self, event: Event) -> None:
+    def _dispatch(self, event: events.Event) -> None:
         try:
             for action in self.core.step(event, self._now()):
                 self._perform(action)
@@ -197,22 +180,22 @@ class FlashblockSource:
             self._on_bug(bug)
             raise
 
-    def _perform(self, action: Action) -> None:
+    def _perform(self, action: actions.Action) -> None:
         job = self._job
         assert job is not None, "the core acts only after payload attributes"
         match action:
-            case BuildBaseFlashblockAction(payload_id):
+            case actions.BuildBaseFlashblockAction(payload_id):
                 self._open_block(payload_id, job)
-            case BuildFlashblockAction():
+            case actions.BuildFlashblockAction():
                 required_tx = job.attributes.required_tx
                 self._waiting_build = action if required_tx and required_tx not in self._live.pool else None
                 if self._waiting_build is None:
                     self._candidates.start(action, required_tx)
-            case PublishAction():
+            case actions.PublishAction():
                 self.publisher.publish(self._candidates.take(), job.parent.hash, action)
-            case ScheduleTickAction(at_s):
+            case actions.ScheduleTickAction(at_s):
                 self._schedule_tick(at_s)
-            case CancelJobAction(reason=reason, unpublished=unpublished):
+            case actions.CancelJobAction(reason=reason, unpublished=unpublished):
                 self._waiting_build = None
                 self._candidates.cancel()
                 self._metrics.count(f"payload_job_cancellation_{reason.value}")
@@ -223,13 +206,14 @@ class FlashblockSource:
         try:
             base = self._candidates.open_block(payload_id, job.parent.hash, job.attributes)
         except ExecutionError:
-            self._dispatch(BuildFailedEvent(payload_id, 0))
+            self._dispatch(events.BuildFailedEvent(payload_id, 0))
             raise
         if base is not None and job.attributes.no_tx_pool:
             self.publisher.adopt(base.built)  # such a block is not streamed, but getPayload returns it
-        self._dispatch(CandidateBuiltEvent(payload_id, 0))
+        self._dispatch(events.CandidateBuiltEvent(payload_id, 0))
 
     def _schedule_tick(self, at_s: float) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        self._timer = asyncio.get_running_loop().call_later(max(0.0, at_s - self._now()), self._dispatch, TickEvent())
+        delay_s = max(0.0, at_s - self._now())
+        self._timer = asyncio.get_running_loop().call_later(delay_s, self._dispatch, events.TickEvent())

@@ -48,12 +48,7 @@ from flashblocks.actors.links.jsonrpc.engine_client import EngineClient
 from flashblocks.actors.links.jsonrpc.operator_methods import guard_operator_methods
 from flashblocks.actors.links.jsonrpc.server import Probes
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
-from flashblocks.conductor.events import (
-    ConductorPausedEvent,
-    ConductorStoppedEvent,
-    PeersChangedEvent,
-    RunningChangedEvent,
-)
+from flashblocks.conductor import events
 from flashblocks.conductor.sealing_strategies import UpstreamStrategy
 from flashblocks.raft.channel import check_tls_policy
 from flashblocks.raft.leader_loss import LeaderLoss
@@ -248,9 +243,9 @@ class Conductor:
         """Open the Raft journal, join the Raft cluster and bind the ports."""
         await self.journal.open()
         if self.switches.current.paused:
-            self.control.dispatch(ConductorPausedEvent())
+            self.control.dispatch(events.ConductorPausedEvent())
         if self.switches.current.stopped:
-            self.control.dispatch(ConductorStoppedEvent())
+            self.control.dispatch(events.ConductorStoppedEvent())
         await self.stream_server.start()
         await self.server.start()
         if self.settings.metrics_enabled:
@@ -274,11 +269,11 @@ class Conductor:
             "public stream": self.stream_server.run(),
         }.items():
             self.control.tasks.spawn(loop, name)
-        self.control.dispatch(RunningChangedEvent(True))
+        self.control.dispatch(events.RunningChangedEvent(True))
         try:
             await self.control.tasks.wait()
         finally:
-            self.control.dispatch(RunningChangedEvent(False))
+            self.control.dispatch(events.RunningChangedEvent(False))
 
     async def close(self) -> None:
         """Shut down in bounded time; idempotent. A leader first transfers leadership, which avoids a failover."""
@@ -306,7 +301,7 @@ class Conductor:
         await asyncio.gather(*self._peer_tasks, return_exceptions=True)
         self.settings = self.rpc.settings = self.rpc.membership.settings = settings
         self.raft.set_peers(settings.raft_peers, settings.raft_joining_peers)
-        self.control.dispatch(PeersChangedEvent(tuple(self._peer_urls), health_limits(settings).min_peer_count))
+        self.control.dispatch(events.PeersChangedEvent(tuple(self._peer_urls), health_limits(settings).min_peer_count))
         await self._peer_blocks.set_urls(settings.peer_execution_urls)
         await self.peers.set_clients(self._polling_clients())
         self._rewind_check.peers = self._operator_clients()

@@ -25,68 +25,11 @@ from flashblocks.actors.conductor.stream import StreamOutput
 from flashblocks.actors.conductor.trace import ConductorTrace
 from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse
-from flashblocks.conductor.actions import (
-    Action,
-    AdoptBlocksAction,
-    AnnounceRewindAction,
-    BackfillOpNodeAction,
-    CancelStopSequencerAction,
-    CompleteCommitRequestAction,
-    CompleteTransferRequestAction,
-    EngineAction,
-    FindCommonAncestorAction,
-    FindRewindTargetAction,
-    GetPayloadAction,
-    Payload,
-    ProposeAction,
-    PublishAction,
-    PushBlockAction,
-    QueryEngineHeadAction,
-    QueryOpNodeAction,
-    QueryRollupBoostAction,
-    RecordHealthCheckAction,
-    RecordOperationEndAction,
-    RecordOperationStartAction,
-    RewindOpNodeAction,
-    ScheduleTickAction,
-    SendToRollupBoostAction,
-    SetElectionPriorityAction,
-    StartBuildAction,
-    StartSequencerAction,
-    StopSequencerAction,
-    TransferLeadershipAction,
-    ValidatePayloadAction,
-)
+from flashblocks.conductor import actions, events
 from flashblocks.conductor.catch_up import envelope_of
 from flashblocks.conductor.context import NEVER
 from flashblocks.conductor.control_table import Operation
 from flashblocks.conductor.core import ConductorCore
-from flashblocks.conductor.events import (
-    AdoptBlocksResultEvent,
-    BackfillFinishedEvent,
-    CommitRequestedEvent,
-    CommonAncestorResultEvent,
-    EngineHeadEvent,
-    Event,
-    ExecutionModeEvent,
-    FlashblockSubmittedEvent,
-    GetPayloadResultEvent,
-    LeadershipChangedEvent,
-    OpNodeConnectionEvent,
-    OpNodeStatusEvent,
-    ProposalResultEvent,
-    PushBlockResultEvent,
-    RewindOpNodeResultEvent,
-    RewindTargetResultEvent,
-    RollupBoostConnectionEvent,
-    RollupBoostHealthEvent,
-    StartSequencerResultEvent,
-    StateChangedEvent,
-    StopSequencerResultEvent,
-    TickEvent,
-    TransferRequestedEvent,
-    TransferResultEvent,
-)
 from flashblocks.conductor.health import HealthLimits, UnhealthyReason
 from flashblocks.conductor.health_poller import TICK_DELAY_S
 from flashblocks.conductor.operations import CONTROL_LOOP_TOKEN
@@ -191,7 +134,7 @@ class ControlLoop:
         self._tick_at = NEVER
         try:
             self._diagnosis.probe_if_stalling(self._now())
-            self.dispatch(TickEvent())
+            self.dispatch(events.TickEvent())
         except Exception as bug:
             self.tasks.fail(bug)
 
@@ -202,16 +145,16 @@ class ControlLoop:
         await self.tasks.close()
         await asyncio.gather(self._rollup_boost.close(), self.adopter.close())
 
-    def dispatch(self, event: Event) -> list[Action]:
+    def dispatch(self, event: events.Event) -> list[actions.Action]:
         """Pass an event to the core, execute the resulting actions and return them."""
-        actions = self.core.step(event, self._state_selector.raft_status(), self._now())
-        for action in actions:
+        decided = self.core.step(event, self._state_selector.raft_status(), self._now())
+        for action in decided:
             self._execute(action)
         self._stream.trace_published()
         self._record_state()
         if self._ticker is not None:
             self._set_ticker()
-        return actions
+        return decided
 
     def _record_state(self) -> None:
         control = self.core.control
@@ -224,69 +167,76 @@ class ControlLoop:
         is_down = control.health.unhealthy_reason is UnhealthyReason.CONNECTION_DOWN
         self._raft.set_group_head(None if is_down else self.core.op_node_head)
 
-    def _execute(self, action: Action) -> None:
+    def _execute(self, action: actions.Action) -> None:
         match action:
-            case PublishAction():
+            case actions.PublishAction():
                 self._stream.publish(action)
-            case SendToRollupBoostAction(frame):
+            case actions.SendToRollupBoostAction(frame):
                 self._stream.send_to_rollup_boost(frame)
-            case AnnounceRewindAction(frame):
+            case actions.AnnounceRewindAction(frame):
                 self._stream.announce_rewind(frame)
-            case ProposeAction():
+            case actions.ProposeAction():
                 self.tasks.spawn(self._propose(action), "propose")
-            case StartBuildAction() | GetPayloadAction() | ValidatePayloadAction():
+            case actions.StartBuildAction() | actions.GetPayloadAction() | actions.ValidatePayloadAction():
                 self.tasks.spawn(self._call_engine(action), "call engine")
-            case CompleteCommitRequestAction(token, error):
+            case actions.CompleteCommitRequestAction(token, error):
                 if not (response := self._commits.pop(token)).done():
                     response.set_result(error)
-            case TransferLeadershipAction():
+            case actions.TransferLeadershipAction():
                 self.tasks.spawn(
                     self._transfer_leadership(action, self._explain_transfer(action)), "transfer leadership"
                 )
-            case QueryRollupBoostAction():
+            case actions.QueryRollupBoostAction():
                 self.tasks.spawn(self._query_rollup_boost(action), "query rollup-boost")
-            case QueryEngineHeadAction():
+            case actions.QueryEngineHeadAction():
                 self.tasks.spawn(self._query_engine_head(action), "query engine head")
-            case SetElectionPriorityAction(low_priority):
+            case actions.SetElectionPriorityAction(low_priority):
                 self._raft.set_low_priority(low_priority)
-            case ScheduleTickAction(at_s):
+            case actions.ScheduleTickAction(at_s):
                 self._schedule_tick(at_s)
-            case CompleteTransferRequestAction(token, ok):
+            case actions.CompleteTransferRequestAction(token, ok):
                 _, waiting = self._transfers.pop(token)
                 if not waiting.done():
                     waiting.set_result(ok)
-            case RecordOperationStartAction() | RecordOperationEndAction() | RecordHealthCheckAction():
+            case (
+                actions.RecordOperationStartAction()
+                | actions.RecordOperationEndAction()
+                | actions.RecordHealthCheckAction()
+            ):
                 self._record(action)
             case _:
                 self._execute_on_op_node(action)
 
-    def _execute_on_op_node(self, action: Action) -> None:
+    def _execute_on_op_node(self, action: actions.Action) -> None:
         match action:
-            case StartSequencerAction():
+            case actions.StartSequencerAction():
                 self.tasks.spawn(self._start_sequencer(action), "start sequencer")
-            case StopSequencerAction():
+            case actions.StopSequencerAction():
                 self._stop_task = self.tasks.spawn(self._stop_sequencer(action), "stop sequencer")
-            case CancelStopSequencerAction():
+            case actions.CancelStopSequencerAction():
                 if self._stop_task is not None:
                     self._stop_task.cancel()
-            case PushBlockAction():
+            case actions.PushBlockAction():
                 self.tasks.spawn(self._push_block(action), "push block")
-            case BackfillOpNodeAction():
+            case actions.BackfillOpNodeAction():
                 self.tasks.spawn(self._backfill_op_node(action), "backfill op-node")
-            case RewindOpNodeAction():
+            case actions.RewindOpNodeAction():
                 self.tasks.spawn(self._rewind_op_node(action), "rewind op-node")
-            case FindCommonAncestorAction():
+            case actions.FindCommonAncestorAction():
                 self.tasks.spawn(self._find_common_ancestor(action), "find common ancestor")
-            case FindRewindTargetAction():
+            case actions.FindRewindTargetAction():
                 self.tasks.spawn(self._find_rewind_target(action), "find rewind target")
-            case AdoptBlocksAction():
+            case actions.AdoptBlocksAction():
                 self.tasks.spawn(self._adopt_blocks(action), "adopt blocks")
-            case QueryOpNodeAction():
+            case actions.QueryOpNodeAction():
                 self.tasks.spawn(self._query_op_node(action), "query op-node")
 
-    def _record(self, action: RecordOperationStartAction | RecordOperationEndAction | RecordHealthCheckAction) -> None:
+    def _record(
+        self,
+        action: actions.RecordOperationStartAction | actions.RecordOperationEndAction | actions.RecordHealthCheckAction,
+    ) -> None:
         match action:
-            case RecordOperationStartAction(planned):
+            case actions.RecordOperationStartAction(planned):
                 self._operation_started_at = self._now()
                 if planned.operation is Operation.START:
                     self._trace.failover.on_sequencer_starting(self._trace.monotonic())
@@ -294,20 +244,20 @@ class ControlLoop:
                 self._log.info(
                     "control operation started", action=planned.operation.value, target=planned.target, epoch=epoch
                 )
-            case RecordOperationEndAction(planned, ok):
+            case actions.RecordOperationEndAction(planned, ok):
                 self._metrics.record_operation_duration(self._now() - self._operation_started_at)
                 if planned.operation is Operation.START:
                     self._trace.failover.on_sequencer_started(self._trace.monotonic())
                     self._metrics.record_sequencer_start(ok)
                 if not ok:
                     self._log.warning("control operation failed", action=planned.operation.value, target=planned.target)
-            case RecordHealthCheckAction(health):
+            case actions.RecordHealthCheckAction(health):
                 self._metrics.record_health_check(health)
 
     def _schedule_tick(self, at_s: float) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        self._timer = asyncio.get_running_loop().call_at(at_s, self.dispatch, TickEvent())
+        self._timer = asyncio.get_running_loop().call_at(at_s, self.dispatch, events.TickEvent())
 
     @staticmethod
     def _now() -> float:
@@ -320,30 +270,30 @@ class ControlLoop:
         if isinstance(change, ChainRewound) and not replayed:
             fields = {"above": change.number, "by": change.node, "epoch": change.epoch, "reason": change.reason}
             self._log.error("REWIND: committed; all later blocks are dropped", **fields)
-        actions = self.dispatch(StateChangedEvent(change, replayed))
+        decided = self.dispatch(events.StateChangedEvent(change, replayed))
         if isinstance(change, EpochClaimed) and change.epoch == self.core.epoch:
-            republished = sum(isinstance(action, PublishAction) for action in actions)
+            republished = sum(isinstance(action, actions.PublishAction) for action in decided)
             trace_id = self._trace.failover.trace_id(change.epoch)
             self._log.info("epoch claimed", epoch=change.epoch, republished=republished, trace_id=trace_id)
 
     def on_leadership(self, leading: bool, term: int) -> None:
         """Dispatch gaining or losing Raft leadership."""
         self._log.info("leadership", leading=leading, term=term, epoch=self._raft.replicated_state.epoch)
-        self.dispatch(LeadershipChangedEvent(leading))
+        self.dispatch(events.LeadershipChangedEvent(leading))
 
-    async def _propose(self, request: ProposeAction) -> None:
+    async def _propose(self, request: actions.ProposeAction) -> None:
         if request.frame is not None:
             self._stream.on_proposing(request.frame)
         elif isinstance(command := request.command, Rewind):
             self._log.error("REWIND requested", block=command.number, reason=command.reason)
         outcome = await self._state_selector.propose(request.command, request.timeout_s)
-        self.dispatch(ProposalResultEvent(request, outcome))
+        self.dispatch(events.ProposalResultEvent(request, outcome))
         if request.frame is not None:
             self._stream.on_proposal_result(request.frame, outcome)
         elif isinstance(request.command, Claim | Rewind) and not isinstance(outcome, Accepted):
             self._log.info("epoch claim not accepted", epoch=request.command.epoch, outcome=str(outcome))
 
-    def _explain_transfer(self, request: TransferLeadershipAction) -> LeaderLoss:
+    def _explain_transfer(self, request: actions.TransferLeadershipAction) -> LeaderLoss:
         if request.before_claim:
             return STANDALONE_PEER
         token = self.core.transfers.current_token
@@ -351,7 +301,7 @@ class ControlLoop:
             return self._diagnosis.explain()
         return LeaderLoss(Cause.TRANSFER, "", self._transfers[token][0])
 
-    async def _transfer_leadership(self, request: TransferLeadershipAction, why: LeaderLoss) -> None:
+    async def _transfer_leadership(self, request: actions.TransferLeadershipAction, why: LeaderLoss) -> None:
         self._raft.announce(why)
         outcome = await self._raft.transfer_leadership(request.target, request.timeout_s)
         ok = isinstance(outcome, LeadershipTransferred) or not self._raft.is_leader
@@ -365,14 +315,14 @@ class ControlLoop:
             self._metrics.record_transfer(ok)
             fields = {"outcome": str(outcome), "failed_component": why.component, "reason": why.reason}
             self._log.info("leadership transfer finished", target=request.target, **fields)
-        self.dispatch(TransferResultEvent(request, ok))
+        self.dispatch(events.TransferResultEvent(request, ok))
 
     async def transfer(self, target: str | None, reason: str = REQUESTED) -> bool:
         """Transfer leadership to `target` (None: the best successor) and return whether it has moved."""
         token = next(self._tokens)
         finished: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
         self._transfers[token] = (reason, finished)
-        self.dispatch(TransferRequestedEvent(token, target))
+        self.dispatch(events.TransferRequestedEvent(token, target))
         return await finished
 
     # Sealing
@@ -383,19 +333,19 @@ class ControlLoop:
         self._trace_seal(payload)
         token = next(self._tokens)
         response = self._commits[token] = asyncio.get_running_loop().create_future()
-        self.dispatch(CommitRequestedEvent(token, payload))
+        self.dispatch(events.CommitRequestedEvent(token, payload))
         if (error := await response) is not None:
             traceparent = CALLER.get().traceparent
             self._log.warning("payload rejected", block=payload.number, reason=error, traceparent=traceparent)
             raise RpcError(SERVER_ERROR, error)
 
-    async def _call_engine(self, request: EngineAction) -> None:
+    async def _call_engine(self, request: actions.EngineAction) -> None:
         result = await self._engine_calls.execute(request)
-        if isinstance(result, GetPayloadResultEvent) and result.payload is not None:
+        if isinstance(result, events.GetPayloadResultEvent) and result.payload is not None:
             self._trace_seal(result.payload)
         self.dispatch(result)
 
-    def _trace_seal(self, payload: Payload) -> None:
+    def _trace_seal(self, payload: actions.Payload) -> None:
         if (
             self.core.sealer.epoch is not None
             and payload.number == self._state_selector.replicated_state.head_number + 1
@@ -409,22 +359,22 @@ class ControlLoop:
         """Dispatch the opening or closing of the op-node connection."""
         self._log.info("op-node up" if up else "op-node down")
         self._op_node.forget()
-        self.dispatch(OpNodeConnectionEvent(up))
+        self.dispatch(events.OpNodeConnectionEvent(up))
 
-    async def _query_op_node(self, request: QueryOpNodeAction) -> None:
+    async def _query_op_node(self, request: actions.QueryOpNodeAction) -> None:
         status = await self._op_node.status()
         if status is not None and self._head_arrival is not None:
             seen_at = self._head_arrival.seen_at(status.head_hash, self._now())
             safe_at = seen_at - (status.head_timestamp - status.safe_timestamp)
             # A development chain finalizes nothing, so that it can be rewound to any block.
             status = msgspec.structs.replace(status, head_timestamp=seen_at, safe_timestamp=safe_at, finalized_number=0)
-        self.dispatch(OpNodeStatusEvent(request, status, self._op_node.is_resetting))
+        self.dispatch(events.OpNodeStatusEvent(request, status, self._op_node.is_resetting))
 
-    async def _start_sequencer(self, request: StartSequencerAction) -> None:
-        self.dispatch(StartSequencerResultEvent(request, *await self._op_node.start(request.block_hash)))
+    async def _start_sequencer(self, request: actions.StartSequencerAction) -> None:
+        self.dispatch(events.StartSequencerResultEvent(request, *await self._op_node.start(request.block_hash)))
 
-    async def _stop_sequencer(self, request: StopSequencerAction) -> None:
-        self.dispatch(StopSequencerResultEvent(request, await self.stop_sequencer()))
+    async def _stop_sequencer(self, request: actions.StopSequencerAction) -> None:
+        self.dispatch(events.StopSequencerResultEvent(request, await self.stop_sequencer()))
 
     async def stop_sequencer(self) -> bool:
         """Stop the local sequencer and return whether it is stopped. A dead op-node counts as stopped."""
@@ -432,40 +382,40 @@ class ControlLoop:
         self._metrics.record_sequencer_stop(ok)
         return ok
 
-    async def _push_block(self, request: PushBlockAction) -> None:
+    async def _push_block(self, request: actions.PushBlockAction) -> None:
         if request.batch_size > 1 and not request.ancestors:
             self._log.info("op-node is behind; pushing blocks", block=request.block.number, blocks=request.batch_size)
         ancestors = [envelope_of(block) for block in request.ancestors]
         self.dispatch(
-            PushBlockResultEvent(
+            events.PushBlockResultEvent(
                 request, await self._op_node.push_block(envelope_of(request.block), request.block.payload_id, ancestors)
             )
         )
 
-    async def _backfill_op_node(self, request: BackfillOpNodeAction) -> None:
+    async def _backfill_op_node(self, request: actions.BackfillOpNodeAction) -> None:
         await self._op_node_repair.backfill(request.below_number, self._read_block)
-        self.dispatch(BackfillFinishedEvent(request))
+        self.dispatch(events.BackfillFinishedEvent(request))
 
-    async def _rewind_op_node(self, request: RewindOpNodeAction) -> None:
+    async def _rewind_op_node(self, request: actions.RewindOpNodeAction) -> None:
         outcome = await self._op_node.rewind(request.number, request.block_hash)
         if outcome is RewindOutcome.UNSUPPORTED:
             outcome = await self._op_node_repair.rewind(request.number, request.block_hash, self._read_block)
         self.dispatch(
-            RewindOpNodeResultEvent(request, outcome is RewindOutcome.DONE, outcome is RewindOutcome.TIMED_OUT)
+            events.RewindOpNodeResultEvent(request, outcome is RewindOutcome.DONE, outcome is RewindOutcome.TIMED_OUT)
         )
 
     async def _read_block(self, number: int) -> Envelope | None:
         block = self._state_selector.replicated_state.sealed_block(number)
         return await self.adopter.fetch(number) if block is None else envelope_of(block)
 
-    async def _find_rewind_target(self, request: FindRewindTargetAction) -> None:
+    async def _find_rewind_target(self, request: actions.FindRewindTargetAction) -> None:
         target = None
         if self._raft.caught_up:  # otherwise this node's log may be what is behind
             head = request.head_number, request.head_hash
             target = await self._op_node_repair.find_rewind_target(head, self._raft.replicated_state)
-        self.dispatch(RewindTargetResultEvent(request, *(target or (0, None))))
+        self.dispatch(events.RewindTargetResultEvent(request, *(target or (0, None))))
 
-    async def _find_common_ancestor(self, request: FindCommonAncestorAction) -> None:
+    async def _find_common_ancestor(self, request: actions.FindCommonAncestorAction) -> None:
         self._log.error("op-node's safe chain conflicts with the committed chain", block=request.number)
         state = self._state_selector.replicated_state
         for number in range(request.number - 1, -1, -1):
@@ -481,11 +431,11 @@ class ControlLoop:
             if committed_hash == local_hash:
                 if not await self._rewind_check.may_follow_reorg(number, committed_hash):
                     break
-                self.dispatch(CommonAncestorResultEvent(request, number, committed_hash))
+                self.dispatch(events.CommonAncestorResultEvent(request, number, committed_hash))
                 return
-        self.dispatch(CommonAncestorResultEvent(request))
+        self.dispatch(events.CommonAncestorResultEvent(request))
 
-    async def _adopt_blocks(self, request: AdoptBlocksAction) -> None:
+    async def _adopt_blocks(self, request: actions.AdoptBlocksAction) -> None:
         standalone = self._state_selector.standalone
         if standalone is None or not self._state_selector.override_active:
             self.dispatch(await self.adopter.adopt(request))
@@ -494,7 +444,7 @@ class ControlLoop:
             "OVERRIDE: continuing from the op-node's head", block=request.number, ledger=standalone.state.head_number
         )
         standalone.reset_to_block(request.number, request.block_hash)
-        self.dispatch(AdoptBlocksResultEvent(request, ok=True))
+        self.dispatch(events.AdoptBlocksResultEvent(request, ok=True))
 
     # Rollup-boost
 
@@ -503,7 +453,7 @@ class ControlLoop:
         self._log.info("rollup-boost up" if up else "rollup-boost down")
         if up:
             self._rollup_boost.is_upstream = is_upstream
-        self.dispatch(RollupBoostConnectionEvent(up, up and is_upstream))
+        self.dispatch(events.RollupBoostConnectionEvent(up, up and is_upstream))
 
     def on_rollup_boost_json(self, message: str | bytes) -> None:
         """Dispatch a flashblock from upstream's rollup-boost."""
@@ -514,17 +464,17 @@ class ControlLoop:
         except WireError as error:
             self._log.warning("rollup-boost sent a message that is not a flashblock", error=str(error))
         else:
-            self.dispatch(FlashblockSubmittedEvent(frame))
+            self.dispatch(events.FlashblockSubmittedEvent(frame))
 
     def on_rollup_boost_frame(self, frame: Frame) -> None:
         """Dispatch a flashblock or health frame from rollup-boost."""
         if isinstance(frame, FlashblockFrame):
-            self.dispatch(FlashblockSubmittedEvent(frame))
+            self.dispatch(events.FlashblockSubmittedEvent(frame))
         elif isinstance(frame, HealthFrame):
             self._diagnosis.rollup_boost_detail = frame.detail
-            self.dispatch(RollupBoostHealthEvent(frame.status, no_flashblocks=frame.stream_idle))
+            self.dispatch(events.RollupBoostHealthEvent(frame.status, no_flashblocks=frame.stream_idle))
 
-    async def _query_rollup_boost(self, request: QueryRollupBoostAction) -> None:
+    async def _query_rollup_boost(self, request: actions.QueryRollupBoostAction) -> None:
         if self._rollup_boost.is_upstream and self._rollup_boost.debug is not None:
             self.tasks.spawn(self._query_execution_mode(), "query execution mode")
         self.dispatch(await self._rollup_boost.health(request))
@@ -534,10 +484,10 @@ class ControlLoop:
         strategy = self.core.sealer.strategy
         if mode and isinstance(strategy, UpstreamStrategy) and mode != strategy.execution_mode:
             self._log.info("rollup-boost execution mode", mode=mode)
-            self.dispatch(ExecutionModeEvent(mode))
+            self.dispatch(events.ExecutionModeEvent(mode))
 
-    async def _query_engine_head(self, request: QueryEngineHeadAction) -> None:
-        self.dispatch(EngineHeadEvent(request, await self._rollup_boost.engine_head_number()))
+    async def _query_engine_head(self, request: actions.QueryEngineHeadAction) -> None:
+        self.dispatch(events.EngineHeadEvent(request, await self._rollup_boost.engine_head_number()))
 
 
 MISSED_CHECKS_MAX = 3

@@ -13,13 +13,7 @@ from flashblocks.actors.component.fault_times import read_fault_times
 from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.raft.leader_loss import LeaderLoss
 from flashblocks.raft.node import RaftNode
-from flashblocks.replicated_state.commands import (
-    BlockSealed,
-    ChainRewound,
-    EpochClaimed,
-    FlashblockAppended,
-    StateChange,
-)
+from flashblocks.replicated_state import commands
 from flashblocks.tracing import names
 from flashblocks.tracing.conductor_spans import BlockTrace
 from flashblocks.tracing.context import parse_frame_context, parse_traceparent, root_context
@@ -65,29 +59,29 @@ class ConductorTrace:
         self._streamed_epoch = 0  # of the newest flashblock
         self._proposed_at: dict[tuple[int, int], float] = {}
 
-    def on_state_change(self, change: StateChange, replayed: bool) -> None:
+    def on_state_change(self, change: commands.StateChange, replayed: bool) -> None:
         """Record the block and failover spans for a live state change."""
         if replayed:
             return
         now = time.time()
-        if isinstance(change, FlashblockAppended):
+        if isinstance(change, commands.FlashblockAppended):
             self.blocks.on_block_started(change.number, now)
             context = parse_frame_context(change.traceparent)
             if context is not None:
                 self.blocks.on_builder_sampling(change.number, context.build.sampled)
             self._streamed_epoch = change.epoch
             self._on_committed(change, change.index)
-        elif isinstance(change, BlockSealed):
+        elif isinstance(change, commands.BlockSealed):
             block = self._raft.replicated_state.sealed_block(change.number)
             payload_id = None if block is None else block.payload_id
             self.blocks.on_sealed(change.number, change.node, payload_id, change.block_hash, change.epoch, now)
             # Subscribers do not see the seal of a streamed block, so their gap begins at its last flashblock.
             if change.fallback or change.epoch != self._streamed_epoch:
                 self._on_committed(change, 0)
-        elif isinstance(change, EpochClaimed | ChainRewound) and change.node == self._node:
+        elif isinstance(change, commands.EpochClaimed | commands.ChainRewound) and change.node == self._node:
             self.failover.on_local_claim(change.epoch, self.monotonic())
 
-    def _on_committed(self, change: FlashblockAppended | BlockSealed, index: int) -> None:
+    def _on_committed(self, change: commands.FlashblockAppended | commands.BlockSealed, index: int) -> None:
         # An old leader's entry that its successor commits does not end the gap.
         if change.node in (self._node, self._raft.leader() or change.node):
             self.failover.on_committed(change.node, change.epoch, change.number, index, self.monotonic())

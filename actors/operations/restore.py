@@ -23,13 +23,7 @@ from flashblocks.actors.component.startup_progress import ProgressReporter
 from flashblocks.actors.fork.reader import ForkFile
 from flashblocks.actors.fork.store import PACE_FILE, default_directory
 from flashblocks.actors.hosts.start import MissingRayToken, checked_driver_environment
-from flashblocks.actors.operations.backup_files import (
-    BackupManifest,
-    BackupSummary,
-    NewDirectory,
-    read_manifest,
-    read_verified,
-)
+from flashblocks.actors.operations import backup_files
 from flashblocks.wire.mappings import NO_SHARED_MAPPINGS, lacks_shared_mappings
 
 HOST_CALL_S_MAX = 300.0  # long enough to flush a large chain to disk
@@ -52,9 +46,9 @@ def restore(backup: Path, data_dir: Path, ray_address: str | None, progress: Cal
     Raises:
         ClusterError: If the backup is damaged, or a directory is not empty or cannot be written. Nothing is left in it.
     """
-    directory = NewDirectory(data_dir.absolute())
+    directory = backup_files.NewDirectory(data_dir.absolute())
     try:
-        manifest = read_manifest(backup)
+        manifest = backup_files.read_manifest(backup)
         if directory.path.resolve().is_relative_to(backup.resolve()):
             raise ClusterError(f"{data_dir} is inside the backup; choose another directory")
         chain = _restored_chain(_read_file(backup, manifest, CHAIN_FILE), manifest.summary)
@@ -91,9 +85,9 @@ def _check_file_system(data_dir: Path) -> None:
 
 def _copy_files(
     backup: Path,
-    manifest: BackupManifest,
+    manifest: backup_files.BackupManifest,
     replaced: dict[str, bytes],
-    directory: NewDirectory,
+    directory: backup_files.NewDirectory,
     hosts: Hosts,
     progress: Callable[[str], None],
 ) -> None:
@@ -103,18 +97,18 @@ def _copy_files(
     for name, digest in manifest.files.items():
         addresses = hosts.sequencers if name == RAFT_PASSWORD_FILE else hosts.addresses
         offset = 0
-        for chunk in [replaced[name]] if name in replaced else read_verified(backup, name, digest):
+        for chunk in [replaced[name]] if name in replaced else backup_files.read_verified(backup, name, digest):
             hosts.call(addresses, directory.write, name, offset, chunk)
             offset += len(chunk)
             done += len(chunk)
             report("verifying and copying", done, total)
 
 
-def _read_file(backup: Path, manifest: BackupManifest, name: str) -> bytes:
-    return b"".join(read_verified(backup, name, manifest.files[name]))
+def _read_file(backup: Path, manifest: backup_files.BackupManifest, name: str) -> bytes:
+    return b"".join(backup_files.read_verified(backup, name, manifest.files[name]))
 
 
-def _restored_chain(content: bytes, summary: BackupSummary) -> dict[str, Any]:
+def _restored_chain(content: bytes, summary: backup_files.BackupSummary) -> dict[str, Any]:
     """Return ``chain.json`` for the restored chain. Its new run id keeps it apart from the chain that was backed up."""
     archives_reindex = not summary.archive and not summary.pruned
     point = RestorePoint(summary.number, summary.hash, archives_reindex, epoch=int(time.time()))

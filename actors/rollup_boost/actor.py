@@ -30,53 +30,15 @@ from flashblocks.actors.rollup_boost.engine import EngineProxy
 from flashblocks.actors.rollup_boost.metrics import METRICS_PREFIX, MissingFlashblocksMeter, create_metrics
 from flashblocks.actors.rollup_boost.settings import Settings, build_core_config, load_secrets
 from flashblocks.actors.rollup_boost.switches import MinerSettings, RollupBoostSwitches
-from flashblocks.rollup_boost.actions import (
-    Action,
-    ApplyFlashblockAction,
-    BuildFallbackFlashblockAction,
-    FetchClientPayloadsAction,
-    ForwardForkchoiceAction,
-    IncrementCounterAction,
-    PublishFlashblockAction,
-    RequestResendAction,
-    ResumeBuilderAction,
-    ReturnClientPayloadAction,
-    ReturnEnvelopeAction,
-    ScheduleTickAction,
-    SetHealthAction,
-    StopBuilderJobAction,
-    SubmitFlashblockAction,
-)
+from flashblocks.rollup_boost import actions, events
 from flashblocks.rollup_boost.core import RollupBoostCore
-from flashblocks.rollup_boost.events import (
-    ApplyResultEvent,
-    BlockSealedEvent,
-    ClientConnectionEvent,
-    ConductorDisconnectedEvent,
-    EngineTarget,
-    Event,
-    ExecutionModeSetEvent,
-    FlashblockCommittedEvent,
-    FlashblockRejectedEvent,
-    LeadershipEvent,
-    RewindEvent,
-    TickEvent,
-)
+from flashblocks.rollup_boost.events import EngineTarget
 from flashblocks.rollup_boost.health import HEALTHY, STATUS_TEXTS
 from flashblocks.rollup_boost.older_members import event_for_protocol
 from flashblocks.rollup_boost.selection import ExecutionMode
 from flashblocks.tracing.logs import Logger, last_warning
 from flashblocks.tracing.upstream_metrics import version_info
-from flashblocks.wire.frames import (
-    CommittedFrame,
-    FlashblockFrame,
-    Frame,
-    HealthFrame,
-    LeadershipFrame,
-    RejectedFrame,
-    RewindFrame,
-    SealedFrame,
-)
+from flashblocks.wire import frames
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, RpcError
 from flashblocks.wire.protocol import PROTOCOL
 
@@ -269,12 +231,12 @@ class RollupBoost:
 
     # Event dispatch
 
-    def dispatch(self, event: Event) -> None:
+    def dispatch(self, event: events.Event) -> None:
         """Pass an event to the core and execute the resulting actions."""
         try:
             for action in self.core.step(event_for_protocol(event, self._cluster_protocol), self._beat_time()):
                 self._execute_action(action)
-            if isinstance(event, ApplyResultEvent):
+            if isinstance(event, events.ApplyResultEvent):
                 self.engine.notify_applied()
         except Exception as bug:
             # Crash the actor: the caller may only log the error, and the core may be inconsistent.
@@ -285,39 +247,39 @@ class RollupBoost:
         """Assert the core's invariants."""
         self.core.check()
 
-    def _execute_action(self, action: Action) -> None:
+    def _execute_action(self, action: actions.Action) -> None:
         match action:
-            case ApplyFlashblockAction():
+            case actions.ApplyFlashblockAction():
                 self._tasks.spawn(self.calls.apply(action))
-            case BuildFallbackFlashblockAction(payload_id, index):
+            case actions.BuildFallbackFlashblockAction(payload_id, index):
                 self._tasks.spawn(self.calls.build_fallback_flashblock(payload_id, index))
-            case SubmitFlashblockAction(frame):
+            case actions.SubmitFlashblockAction(frame):
                 self._send_to_conductor(frame)
-            case PublishFlashblockAction(frame):
+            case actions.PublishFlashblockAction(frame):
                 self._publish(frame)
             case (
-                ForwardForkchoiceAction()
-                | ReturnEnvelopeAction()
-                | ReturnClientPayloadAction()
-                | FetchClientPayloadsAction()
+                actions.ForwardForkchoiceAction()
+                | actions.ReturnEnvelopeAction()
+                | actions.ReturnClientPayloadAction()
+                | actions.FetchClientPayloadsAction()
             ):
-                if isinstance(action, ReturnEnvelopeAction):
+                if isinstance(action, actions.ReturnEnvelopeAction):
                     self._missing_flashblocks.record(action.flashblocks)
                 self.engine.execute_action(action)
-            case StopBuilderJobAction(builder_id):
+            case actions.StopBuilderJobAction(builder_id):
                 self._tasks.spawn(self.calls.stop_builder_job(builder_id, self.engine.payload_version))
-            case ResumeBuilderAction(payload_id):
+            case actions.ResumeBuilderAction(payload_id):
                 self.engine.resume_builder(payload_id)
-            case RequestResendAction():
+            case actions.RequestResendAction():
                 self._tasks.spawn(self._builder_stream.request_resend())
-            case SetHealthAction(health):
+            case actions.SetHealthAction(health):
                 if health != self._reported_health:
                     self._log.info("health", status=health.status, detail=health.detail, silent=health.stream_idle)
                 self._reported_health = health
                 self._send_health()
-            case IncrementCounterAction(metric, reason, detail, amount):
+            case actions.IncrementCounterAction(metric, reason, detail, amount):
                 self._count(metric, reason, detail, amount)
-            case ScheduleTickAction(at_s):
+            case actions.ScheduleTickAction(at_s):
                 self._schedule_tick(at_s)
 
     def _count(self, metric: str, reason: str, detail: str, amount: int) -> None:
@@ -331,7 +293,7 @@ class RollupBoost:
         if self._timer is not None:
             self._timer.cancel()
         delay_s = max(0.0, at_s - self._beat_time())
-        self._timer = asyncio.get_running_loop().call_later(delay_s, self.dispatch, TickEvent())
+        self._timer = asyncio.get_running_loop().call_later(delay_s, self.dispatch, events.TickEvent())
 
     # The execution clients
 
@@ -352,7 +314,7 @@ class RollupBoost:
 
     def _on_client_connection(self, target: EngineTarget, up: bool) -> None:
         self._log.info("link", peer=target.value, up=up)
-        self.dispatch(ClientConnectionEvent(target, up))
+        self.dispatch(events.ClientConnectionEvent(target, up))
         if up:
             self._miner.on_connected(target)
         if up and target is EngineTarget.FALLBACK_EL:
@@ -360,20 +322,20 @@ class RollupBoost:
 
     # The conductor and public subscribers
 
-    def _on_conductor_frame(self, peer: Peer, frame: Frame) -> None:
+    def _on_conductor_frame(self, peer: Peer, frame: frames.Frame) -> None:
         match frame:
-            case CommittedFrame(committed):
-                self.dispatch(FlashblockCommittedEvent(committed))
-            case RejectedFrame():
-                self.dispatch(FlashblockRejectedEvent(frame.payload_id, frame.index, frame.reason))
-            case SealedFrame():
-                self.dispatch(BlockSealedEvent(frame.number))
-            case RewindFrame():
+            case frames.CommittedFrame(committed):
+                self.dispatch(events.FlashblockCommittedEvent(committed))
+            case frames.RejectedFrame():
+                self.dispatch(events.FlashblockRejectedEvent(frame.payload_id, frame.index, frame.reason))
+            case frames.SealedFrame():
+                self.dispatch(events.BlockSealedEvent(frame.number))
+            case frames.RewindFrame():
                 target = frame.block_hash if self._chain_kind.is_dev_chain else b""  # whose clients empty their pools
-                self.dispatch(RewindEvent(frame.epoch, frame.number, frame.era, target))
-            case LeadershipFrame():
+                self.dispatch(events.RewindEvent(frame.epoch, frame.number, frame.era, target))
+            case frames.LeadershipFrame():
                 self._cluster_protocol = frame.protocol
-                self.dispatch(LeadershipEvent(frame.epoch, frame.leading))
+                self.dispatch(events.LeadershipEvent(frame.epoch, frame.leading))
             case _:
                 self._log.warning("unexpected frame", peer=peer.remote, kind=type(frame).__name__)
         self._send_heartbeat()
@@ -397,23 +359,23 @@ class RollupBoost:
             return
         self._log.info("link", peer="conductor", up=joined)
         if not joined and not any(other.frames for other in self.stream.peers):
-            self.dispatch(ConductorDisconnectedEvent())
+            self.dispatch(events.ConductorDisconnectedEvent())
 
-    def _send_to_conductor(self, frame: Frame) -> None:
+    def _send_to_conductor(self, frame: frames.Frame) -> None:
         for peer in self.stream.peers:
             if peer.frames:
                 self.stream.send(peer, frame)
 
-    def _publish(self, frame: FlashblockFrame) -> None:
+    def _publish(self, frame: frames.FlashblockFrame) -> None:
         self.metrics.count("flashblocks_service_flashblocks_counter")
         self.metrics.gauge("flashblocks_service_flashblocks_gauge", frame.index + 1)
         for peer in self.stream.peers:
             if not peer.frames:
                 self.stream.send(peer, frame)
 
-    def _health_frame(self) -> HealthFrame:
+    def _health_frame(self) -> frames.HealthFrame:
         health = self.core.own_health
-        return HealthFrame(health.status, health.detail, health.stream_idle)
+        return frames.HealthFrame(health.status, health.detail, health.stream_idle)
 
     def _probes(self) -> Probes:
         status, own = self.core.health.status, self.core.own_health.status
@@ -441,6 +403,6 @@ class RollupBoost:
             ) from None
         self._log.info("execution mode changed", mode=mode.value)
         self.metrics.gauge("execution_mode", mode.gauge_value)
-        self.dispatch(ExecutionModeSetEvent(mode))
+        self.dispatch(events.ExecutionModeSetEvent(mode))
         await self.switches.update(execution_mode=None if mode is self._configured_mode else mode)
         return {"execution_mode": mode.value}

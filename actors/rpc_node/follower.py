@@ -30,17 +30,7 @@ from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.execution.chain.chain import HeadChange
 from flashblocks.execution.chain.execution_result import EMPTY_RESULT
 from flashblocks.execution.primitives.header import Header
-from flashblocks.rpc_node.actions import (
-    Action,
-    BackfillAction,
-    ExecuteAction,
-    InvalidateAction,
-    PublishAction,
-    ReportDropAction,
-    RequestResendAction,
-    RewindAction,
-    SealAction,
-)
+from flashblocks.rpc_node import actions
 from flashblocks.rpc_node.chain_updates import ChainRewound, ChainUpdate
 from flashblocks.rpc_node.decoding import event_from_foreign, event_from_frame
 from flashblocks.rpc_node.events import BlockRef, CanonicalBlockEvent, ExecutionStatus, FlashblockEvent
@@ -86,7 +76,7 @@ class _Jump(msgspec.Struct, frozen=True):
     install: Callable[[], HeadChange]
 
 
-_QueueEntry = Action | _SetHead | _Jump | _CompleteRewind | _Barrier
+_QueueEntry = actions.Action | _SetHead | _Jump | _CompleteRewind | _Barrier
 
 
 class PreconfFollower:
@@ -303,12 +293,12 @@ class PreconfFollower:
 
     def _on_block_imported(self, block: CanonicalBlockEvent) -> None:
         opened = self.machine.open_block
-        actions = self.machine.on_canonical_block(self._now(), block)
+        decided = self.machine.on_canonical_block(self._now(), block)
         if opened is not None and opened is not self.machine.open_block and opened.number <= block.number:
             self.metrics.upstream.count("pending_clear_catchup")
         if self.machine.head.hash == block.hash:
             self._queue.put_nowait(_SetHead(block.hash))
-        self._enqueue(actions)
+        self._enqueue(decided)
 
     # Timers
 
@@ -333,10 +323,10 @@ class PreconfFollower:
 
     # Actions
 
-    def _enqueue(self, actions: Iterable[Action]) -> None:
+    def _enqueue(self, decided: Iterable[actions.Action]) -> None:
         if self.machine.has_gap:
             self._gap_opened.set()
-        for action in actions:
+        for action in decided:
             self._queue.put_nowait(action)
         if self.machine.settled_rewind_epoch > self._queued_rewind_epoch:
             self._queued_rewind_epoch = self.machine.settled_rewind_epoch
@@ -348,13 +338,13 @@ class PreconfFollower:
 
     async def _execute_action(self, action: _QueueEntry) -> None:
         match action:
-            case ExecuteAction(arrival):
+            case actions.ExecuteAction(arrival):
                 await self._execute_flashblock(arrival)
-            case PublishAction(arrival):
+            case actions.PublishAction(arrival):
                 self.era = payload_era(arrival.payload_id)
                 self.flashblock_count += 1
                 self._publisher.publish_flashblock(arrival)
-            case SealAction(block, _, index):
+            case actions.SealAction(block, _, index):
                 self.metrics.upstream.observe("flashblocks_in_block", index + 1)
                 if self.machine.needs_confirmation:  # blocks that are sealed on demand outrun the regular polls
                     self._confirmation_due.set()
@@ -363,7 +353,7 @@ class PreconfFollower:
                 await self._set_head(block_hash)
             case _Jump(install):
                 self._publisher.publish_head_change(await self._local.jump(install), self.chain.head)
-            case RewindAction(block):
+            case actions.RewindAction(block):
                 self._log.error("chain rewound", block=block.number, hash=block.hash)
                 self.sync.announce(block.number)
                 self._publisher.publish_head_change(await self._local.rewind(block), self.chain.head)
@@ -371,16 +361,16 @@ class PreconfFollower:
                 self.rewind_epoch = epoch
                 self.era = era
                 self._publisher.publish(ChainRewound(epoch))
-            case InvalidateAction():
+            case actions.InvalidateAction():
                 self._invalidate(action)
-            case ReportDropAction(reason, number, index):
+            case actions.ReportDropAction(reason, number, index):
                 self.metrics.upstream.count("unexpected_block_order", reason=reason)
                 if reason not in (DUPLICATE, STALE_BLOCK):
                     self._log.warning("flashblock dropped", reason=reason, block=number, index=index)
-            case RequestResendAction(number, index):
+            case actions.RequestResendAction(number, index):
                 if self._streams.request_resend(number, index):
                     self.metrics.resends.inc()
-            case BackfillAction():
+            case actions.BackfillAction():
                 self._clients.start_backfill(action)
             case _Barrier(reached):
                 reached.set()
@@ -410,7 +400,7 @@ class PreconfFollower:
         change = await self._local.set_head(block_hash)
         self._publisher.publish_head_change(change, self.chain.head)
 
-    def _invalidate(self, invalidation: InvalidateAction) -> None:
+    def _invalidate(self, invalidation: actions.InvalidateAction) -> None:
         if invalidation.divergent:
             self.metrics.divergences.inc()
         self.metrics.lost_preconfirmations.inc(len(invalidation.lost))

@@ -35,14 +35,7 @@ from flashblocks.actors.websocket_proxy.subscribers import (
 from flashblocks.tracing import names
 from flashblocks.tracing.exposition import encoder_for
 from flashblocks.tracing.logs import Logger
-from flashblocks.websocket_proxy.actions import (
-    Action,
-    AnnounceGapAction,
-    DeliverAction,
-    RequestReplayAction,
-    RestartAction,
-    RewindAction,
-)
+from flashblocks.websocket_proxy import actions
 from flashblocks.websocket_proxy.backlog import Backlog
 from flashblocks.websocket_proxy.conversion import event_from_foreign, event_from_frame
 from flashblocks.websocket_proxy.core import WebsocketProxyCore
@@ -312,27 +305,27 @@ class WebsocketProxy:
         """Pass an event to the core and execute the resulting actions."""
         self._execute_actions(self.core.step(event, self._now()))
 
-    def _execute_actions(self, actions: list[Action]) -> None:
+    def _execute_actions(self, decided: list[actions.Action]) -> None:
         if self._closing:
             return  # losing the upstreams is expected during shutdown
-        for action in actions:
+        for action in decided:
             match action:
-                case DeliverAction(arrival=arrival):
+                case actions.DeliverAction(arrival=arrival):
                     self._deliver(arrival)
-                case AnnounceGapAction(number=number, index_from=index_from, index_to=index_to):
+                case actions.AnnounceGapAction(number=number, index_from=index_from, index_to=index_to):
                     self._log.warning("gap announced", block=number, index=index_from, index_to=index_to)
                     self._predecessors.record(number, index_to)
                     self._announced_gaps.append(AnnounceGapFrame(number, index_from, index_to))
                     self._subscribers.announce(self._announced_gaps[-1])
-                case RequestReplayAction(upstream=number, start=start):
+                case actions.RequestReplayAction(upstream=number, start=start):
                     self._start_replay(number, start)
-                case RewindAction(rewind):
+                case actions.RewindAction(rewind):
                     self._log.error("chain rewound", above=rewind.number, epoch=rewind.epoch, reason=rewind.reason)
                     self._backlog.truncate_after(rewind.number)
                     self._predecessors.rewind_to(rewind.number)
                     self._rewinds = merge_rewind(self._rewinds, rewind)
                     self._subscribers.announce(rewind)
-                case RestartAction(epoch=epoch, number=number):
+                case actions.RestartAction(epoch=epoch, number=number):
                     self._log.error("upstream chain restarted", epoch=epoch, block=number)
                     self._backlog.clear()
                     self._rewinds = ()  # their epochs would make a new subscriber drop the stream as stale

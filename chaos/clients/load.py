@@ -22,6 +22,7 @@ import msgspec
 from flashblocks.actors.cluster.endpoints import AccountEntry, Endpoints
 from flashblocks.actors.links.backoff import Backoff
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
+from flashblocks.chaos import history
 from flashblocks.chaos.checking.evidence import INCONCLUSIVE, Verdict
 from flashblocks.chaos.clients import erc20, exchange
 from flashblocks.chaos.clients.gas_meter import GasMeter
@@ -29,17 +30,6 @@ from flashblocks.chaos.clients.load_history import LoadHistory
 from flashblocks.chaos.clients.node import NodeClient
 from flashblocks.chaos.clients.senders import LOCAL_FEES, Fees, Sender, SenderPool
 from flashblocks.chaos.clients.subscribers import Subscriber
-from flashblocks.chaos.history import (
-    ConnectionChanged,
-    FlashblockSeen,
-    HistoryEvent,
-    ObservedBlock,
-    TransactionAcknowledged,
-    TransactionIncluded,
-    TransactionPreconfirmed,
-    TransactionSent,
-    parse_sealed_block,
-)
 from flashblocks.execution.primitives.signing import address_of
 from flashblocks.fork.failures import url_origin
 from flashblocks.wire.hexadecimal import WireError
@@ -186,7 +176,7 @@ class LoadGenerator:
     """One load run. `record`, if given, receives the events of its transactions, for a drill's verdict."""
 
     def __init__(
-        self, target: LoadTarget, options: LoadOptions, record: Callable[[HistoryEvent], None] | None = None
+        self, target: LoadTarget, options: LoadOptions, record: Callable[[history.HistoryEvent], None] | None = None
     ) -> None:
         options.validate()
         self._options = options
@@ -368,7 +358,7 @@ class LoadGenerator:
         raw, nonce = self._sign(kind, sender, bytes.fromhex(other.address[2:]))
         transaction = keccak256(raw)
         timing = self._timings[transaction] = TransactionTiming(sender, nonce, due)
-        self._record_event(TransactionSent(time.time(), _hex(transaction)))
+        self._record_event(history.TransactionSent(time.time(), _hex(transaction)))
         backoff = Backoff(RETRY_S, RETRY_S_MAX)
         is_resend = False
         while not self._stopped:  # the HTTP client loses a cancellation that coincides with a timeout
@@ -391,7 +381,7 @@ class LoadGenerator:
             self._counts["sent"] += 1
             if self._options.resends:
                 self._unsealed[transaction] = raw
-            self._record_event(TransactionAcknowledged(timing.sent, _hex(transaction)))
+            self._record_event(history.TransactionAcknowledged(timing.sent, _hex(transaction)))
             return
 
     async def _resend_overdue(self) -> None:
@@ -405,10 +395,10 @@ class LoadGenerator:
                     with contextlib.suppress(RpcNoResponse, RpcRejected):
                         await self._submit(raw, is_resend=True)
 
-    def _record_event(self, event: HistoryEvent) -> None:
+    def _record_event(self, event: history.HistoryEvent) -> None:
         if self._record is not None:
             self._record(event)
-        elif self._history is not None and isinstance(event, TransactionAcknowledged):
+        elif self._history is not None and isinstance(event, history.TransactionAcknowledged):
             self._history.record(event)
 
     async def _watch_stream(self) -> None:
@@ -424,15 +414,15 @@ class LoadGenerator:
                 origin = url_origin(self._target.streams[0])
                 raise StreamUnavailable(f"cannot subscribe to the stream at {origin}: {self._stream_error}") from None
 
-    def _on_stream_event(self, event: HistoryEvent) -> None:
+    def _on_stream_event(self, event: history.HistoryEvent) -> None:
         if self._history is not None:
             self._history.record(event)
-        if isinstance(event, ConnectionChanged) and event.up:
+        if isinstance(event, history.ConnectionChanged) and event.up:
             self._is_subscribed.set()
-        elif isinstance(event, FlashblockSeen):
+        elif isinstance(event, history.FlashblockSeen):
             self._on_flashblock(event)
 
-    def _on_flashblock(self, flashblock: FlashblockSeen) -> None:
+    def _on_flashblock(self, flashblock: history.FlashblockSeen) -> None:
         self._streamed_up_to = flashblock.number
         for text in flashblock.transactions:
             transaction = bytes.fromhex(text[2:])
@@ -453,7 +443,7 @@ class LoadGenerator:
             while self._sealed_up_to < number:
                 with contextlib.suppress(RpcNoResponse, RpcRejected):
                     if await self._rpc.call("eth_getTransactionReceipt", _hex(transaction)) is not None:
-                        self._record_event(TransactionPreconfirmed(time.time(), _hex(transaction), number))
+                        self._record_event(history.TransactionPreconfirmed(time.time(), _hex(transaction), number))
                         return
                 await asyncio.sleep(POLL_RECEIPT_S)
         finally:
@@ -467,13 +457,13 @@ class LoadGenerator:
                     block = await self._rpc.call("eth_getBlockByNumber", hex(self._sealed_up_to + 1), False)
                     if block is None:
                         break
-                    self._on_sealed(parse_sealed_block("the node", block), time.time())
+                    self._on_sealed(history.parse_sealed_block("the node", block), time.time())
                 self._node_error = ""
             except (RpcNoResponse, RpcRejected, WireError) as error:
                 self._node_error = str(error)
             await asyncio.sleep(SEALED_POLL_S)
 
-    def _on_sealed(self, block: ObservedBlock, at: float) -> None:
+    def _on_sealed(self, block: history.ObservedBlock, at: float) -> None:
         self._sealed_up_to = block.number
         if self._history is not None:
             self._history.record(block)
@@ -485,7 +475,7 @@ class LoadGenerator:
                 self._counts["sealed"] += 1
                 timing.sealed = at
                 timing.number = self._sealed_up_to
-                self._record_event(TransactionIncluded(at, text, self._sealed_up_to))
+                self._record_event(history.TransactionIncluded(at, text, self._sealed_up_to))
 
     async def _wait_until_sealed(self) -> None:
         """Wait until all sent transactions are sealed and streamed, or until that has stalled for SETTLE_S_MAX."""
@@ -582,7 +572,7 @@ def _error_summary(error: Exception) -> str:
     return f"{REPORTED_ERROR_NAMES.get(name, name)}: {error}"[:120]
 
 
-async def drill_load(endpoints: Endpoints, tps: float, record: Callable[[HistoryEvent], None]) -> None:
+async def drill_load(endpoints: Endpoints, tps: float, record: Callable[[history.HistoryEvent], None]) -> None:
     """Send transfers at *tps* until cancelled, passing every event to *record*. At 0 tps nothing is sent."""
     if tps == 0:
         await asyncio.Event().wait()

@@ -6,12 +6,7 @@ from collections.abc import Callable
 from functools import lru_cache, partial
 
 from flashblocks.actors.links.websocket.connections import Query
-from flashblocks.chaos.history import (
-    FlashblockSeen,
-    GapAnnounced,
-    HistoryEvent,
-    RewindAnnounced,
-)
+from flashblocks.chaos import history
 from flashblocks.chaos.simulation.kernel import Process
 from flashblocks.chaos.simulation.network import Network, ReconnectingLink
 from flashblocks.wire.flashblock import decode_body
@@ -19,7 +14,7 @@ from flashblocks.wire.frames import AnnounceGapFrame, FlashblockFrame, RewindFra
 from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.keccak import keccak256
 
-EventRecorder = Callable[[HistoryEvent], None]
+EventRecorder = Callable[[history.HistoryEvent], None]
 
 EDGE = "edge"
 INDEX_MAX = 1_000
@@ -27,10 +22,10 @@ INDEX_MAX = 1_000
 _decode = lru_cache(maxsize=64)(decode_body)  # every stream has the same flashblocks
 
 
-def to_seen_event(at: float, source: str, frame: FlashblockFrame, edge: bool) -> FlashblockSeen:
+def to_seen_event(at: float, source: str, frame: FlashblockFrame, edge: bool) -> history.FlashblockSeen:
     """Convert a flashblock frame to the history event that the checker needs."""
     flashblock = _decode(frame.body)
-    return FlashblockSeen(
+    return history.FlashblockSeen(
         at,
         source,
         frame.number,
@@ -88,10 +83,10 @@ class StreamObserver:
         name = slot.partition(":")[0]
         source = name if edge else f"{name}#{self._connections[slot]}"
         if isinstance(frame, AnnounceGapFrame):
-            gap = GapAnnounced(self.process.clock.now, source, frame.number, frame.index_from, frame.index_to)
+            gap = history.GapAnnounced(self.process.clock.now, source, frame.number, frame.index_from, frame.index_to)
             self._record(gap)
         elif isinstance(frame, RewindFrame):
-            self._record(RewindAnnounced(self.process.clock.now, source, frame.epoch, frame.number))
+            self._record(history.RewindAnnounced(self.process.clock.now, source, frame.epoch, frame.number))
             is_new = frame.epoch > self._rewound.get(slot, 0)
             self._rewound[slot] = max(frame.epoch, self._rewound.get(slot, 0))
             if is_new and self._last.get(slot, (0, 0))[0] > frame.number:

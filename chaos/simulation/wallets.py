@@ -15,14 +15,8 @@ from typing import Final, NamedTuple
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import call_batch
 from flashblocks.actors.links.platform import Platform
+from flashblocks.chaos import history
 from flashblocks.chaos.checking.checker import Violation
-from flashblocks.chaos.history import (
-    ConnectionChanged,
-    PendingRead,
-    TransactionAcknowledged,
-    TransactionPreconfirmed,
-    TransactionSent,
-)
 from flashblocks.chaos.simulation.network import Network, split_url
 from flashblocks.chaos.simulation.observer import EventRecorder
 from flashblocks.execution.accounts import TEST_ACCOUNTS, FundedAccount
@@ -147,7 +141,7 @@ class Wallets:
                 account.private_key, chain_id=DEFAULT_CHAIN_ID, nonce=nonce, to=account.address, value=next(values)
             )
             tx_hash = data(keccak256(raw))
-            self._record(TransactionSent(now(), tx_hash))
+            self._record(history.TransactionSent(now(), tx_hash))
             sent = _Accepted(raw, tx_hash, self._ingress.process, self._pools_version())
             accepted_by = await self._send(raw, node)
             if accepted_by is None:
@@ -158,7 +152,7 @@ class Wallets:
                     f"{tx_hash} (nonce {nonce} of {data(account.address)[:8]}, "
                     f"accepted by {_name_of(accepted_by)} at {now():.3f} s)"
                 )
-            self._record(TransactionAcknowledged(now(), tx_hash))
+            self._record(history.TransactionAcknowledged(now(), tx_hash))
             if draw() < RECEIPT_SHARE:
                 await self._request_receipt(accepted_by, tx_hash)
         while True:  # the end of the run is the limit
@@ -188,7 +182,7 @@ class Wallets:
             receipt = await node.call("eth_getTransactionReceipt", tx_hash)
             if receipt is not None:
                 number = to_int(receipt["blockNumber"])
-                self._record(TransactionPreconfirmed(self._platform.monotonic(), tx_hash, number))
+                self._record(history.TransactionPreconfirmed(self._platform.monotonic(), tx_hash, number))
 
     async def _revert_to_snapshots(self) -> None:
         for node in self._nodes if self._rewindable else ():
@@ -216,12 +210,12 @@ class Wallets:
             now = self._platform.monotonic()
             if slot.process is not process:  # a real client sees its connection close
                 process = slot.process
-                self._record(ConnectionChanged(now, name, False))
+                self._record(history.ConnectionChanged(now, name, False))
             latest, pending = [response and response[0] for response in responses]
             assert latest, f"{name} returned no latest block: {responses[0]}"
             number = to_int(pending["number"]) if pending else None
             hashes = tuple(pending["transactions"]) if pending else ()
-            self._record(PendingRead(now, name, to_int(latest["number"]), number, hashes))
+            self._record(history.PendingRead(now, name, to_int(latest["number"]), number, hashes))
 
 
 def _name_of(node: RpcClient) -> str:

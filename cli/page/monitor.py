@@ -21,18 +21,8 @@ from flashblocks.chaos.target import DrillTarget
 from flashblocks.cli.page.guarantee_poller import GuaranteePoller
 from flashblocks.cli.page.guarantees import GuaranteeTracker
 from flashblocks.cli.snapshot import GOOD, health, health_grade, role
+from flashblocks.page import events
 from flashblocks.page.event_log import EventLog
-from flashblocks.page.events import (
-    ComponentStateEvent,
-    Event,
-    FailoverCauseEvent,
-    FlashblockEvent,
-    GapEvent,
-    LatencyEvent,
-    LeaderEvent,
-    MonitoringEvent,
-    RewindEvent,
-)
 from flashblocks.tracing.names import CAUSE_START
 from flashblocks.wire.engine import DEPOSIT_PREFIX
 from flashblocks.wire.flashblock import decode_body
@@ -58,7 +48,7 @@ class ClusterMonitor:
     """Publishes cluster events while it runs, and reads previously published state from the event log."""
 
     def __init__(
-        self, target: DrillTarget, event_log: EventLog, publish: Callable[[Event], None], platform: Platform
+        self, target: DrillTarget, event_log: EventLog, publish: Callable[[events.Event], None], platform: Platform
     ) -> None:
         self._target = target
         self._event_log = event_log
@@ -78,7 +68,7 @@ class ClusterMonitor:
         """Monitor the cluster until cancelled."""
         self._pids.clear()
         self._guarantees.reset()
-        self._publish(MonitoringEvent(self._clock(), True))
+        self._publish(events.MonitoringEvent(self._clock(), True))
         poller = GuaranteePoller(self._target, self._guarantees, self._publish, self._platform)
         try:
             async with asyncio.TaskGroup() as self._tasks:
@@ -92,14 +82,14 @@ class ClusterMonitor:
                 errors = lambda: self._internal_errors  # noqa: E731
                 self._tasks.create_task(poller.run(self._has_quorum, errors))
         finally:
-            self._publish(MonitoringEvent(self._clock(), False))
+            self._publish(events.MonitoringEvent(self._clock(), False))
 
     def _has_quorum(self) -> bool:
         """Return whether a majority of the conductors are neither dead nor suspended."""
         names = [f"{group.name}/conductor" for group in self._target.groups()]
         states = [self._event_log.latest("component", name) for name in names]
         return (
-            sum(isinstance(each, ComponentStateEvent) and each.state not in (DOWN, HUNG) for each in states)
+            sum(isinstance(each, events.ComponentStateEvent) and each.state not in (DOWN, HUNG) for each in states)
             > len(names) // 2
         )
 
@@ -113,10 +103,10 @@ class ClusterMonitor:
         async for frame in stream_messages(streams, on_link=on_link, platform=self._platform):
             at = self._clock()
             if isinstance(frame, AnnounceGapFrame):
-                self._publish(GapEvent(at, frame.number, frame.index_from, frame.index_to))
+                self._publish(events.GapEvent(at, frame.number, frame.index_from, frame.index_to))
             # Rewinds from older epochs are only replays.
             elif isinstance(frame, RewindFrame) and 0 < self._epoch < frame.epoch:
-                self._publish(RewindEvent(at, frame.number, frame.reason))
+                self._publish(events.RewindEvent(at, frame.number, frame.reason))
                 self._guarantees.reset()
             elif isinstance(frame, FlashblockFrame):
                 self._on_flashblock(at, frame)
@@ -126,7 +116,7 @@ class ClusterMonitor:
         users = sum(raw[:1] != DEPOSIT_PREFIX for raw in diff.transactions)  # deposits are not user transactions
         gas_limit = base.gas_limit if base is not None else 0
         place = (frame.epoch, frame.number, frame.index)
-        self._publish(FlashblockEvent(at, *place, users, diff.gas_used, gas_limit, body.whole))
+        self._publish(events.FlashblockEvent(at, *place, users, diff.gas_used, gas_limit, body.whole))
         self._guarantees.record(to_seen_event(at, f"subscriber {self._connections}", frame, True))
         if frame.epoch > self._epoch:
             self._epoch = frame.epoch
@@ -138,7 +128,7 @@ class ClusterMonitor:
             for group in self._target.groups():
                 status = await self._target.conductor_status(group)
                 if status is not None and status.epoch == epoch:
-                    self._publish(LeaderEvent(at, status.owner, epoch))
+                    self._publish(events.LeaderEvent(at, status.owner, epoch))
                     await self._find_cause(status.owner, epoch)
                     return
             await asyncio.sleep(RETRY_S)
@@ -158,7 +148,7 @@ class ClusterMonitor:
                 reported_epoch = failover.epoch
                 took_ms = None if failover.cause == CAUSE_START else failover.took_ms
                 cause = (failover.failed_component, failover.reason, failover.trace_id, took_ms)
-                self._publish(FailoverCauseEvent(self._clock(), reported_epoch, *cause))
+                self._publish(events.FailoverCauseEvent(self._clock(), reported_epoch, *cause))
             if reported_epoch == epoch:
                 return
             await asyncio.sleep(RETRY_S)
@@ -195,11 +185,11 @@ class ClusterMonitor:
         if self._pids.setdefault(name, pid) != pid:
             self._pids[name] = pid
             if (
-                isinstance(before, ComponentStateEvent) and before.state != DOWN
+                isinstance(before, events.ComponentStateEvent) and before.state != DOWN
             ):  # the process died and was restarted between two polls
-                self._publish(ComponentStateEvent(self._clock(), name, DOWN, "no such process"))
-        if not isinstance(before, ComponentStateEvent) or (before.state, before.words) != (state, words):
-            self._publish(ComponentStateEvent(self._clock(), name, state, words))
+                self._publish(events.ComponentStateEvent(self._clock(), name, DOWN, "no such process"))
+        if not isinstance(before, events.ComponentStateEvent) or (before.state, before.words) != (state, words):
+            self._publish(events.ComponentStateEvent(self._clock(), name, state, words))
 
     async def _poll_latencies(self) -> None:
         """Poll the rpc-nodes' metrics for send-to-preconfirmation latency and internal errors."""
@@ -219,7 +209,8 @@ class ClusterMonitor:
                 self._latency[node.name] = now
                 if now[1] > count:
                     fresh = int(now[1] - count)
-                    self._publish(LatencyEvent(self._clock(), fresh, round((now[0] - seconds) / fresh * 1000, 1)))
+                    mean_ms = round((now[0] - seconds) / fresh * 1000, 1)
+                    self._publish(events.LatencyEvent(self._clock(), fresh, mean_ms))
             await asyncio.sleep(LATENCY_POLL_INTERVAL_S)
 
 

@@ -15,6 +15,7 @@ node followed a leader that died), building continues at k+1 and nothing is stre
 
 import enum
 
+from flashblocks.builder import events
 from flashblocks.builder.actions import (
     Action,
     BuildBaseFlashblockAction,
@@ -23,16 +24,6 @@ from flashblocks.builder.actions import (
     CancelReason,
     PublishAction,
     ScheduleTickAction,
-)
-from flashblocks.builder.events import (
-    BuildFailedEvent,
-    CandidateBuiltEvent,
-    Event,
-    FlashblockCommittedEvent,
-    FlushEvent,
-    GetPayloadEvent,
-    PayloadAttributesEvent,
-    TickEvent,
 )
 from flashblocks.builder.pacing import CATCH_UP_LAG_S
 from flashblocks.builder.schedule import FlashblockTiming, is_in_first_half, trigger_times_s
@@ -76,22 +67,22 @@ class BuilderCore:
         """The number of budget shares: the flashblocks before the takeover plus the scheduled triggers."""
         return self.resumed_after_index + len(self.triggers)
 
-    def step(self, event: Event, now_s: float) -> list[Action]:
+    def step(self, event: events.Event, now_s: float) -> list[Action]:
         """Process one event and return the actions to perform."""
         match event:
-            case PayloadAttributesEvent():
+            case events.PayloadAttributesEvent():
                 return self._on_payload_attributes(event, now_s)
-            case CandidateBuiltEvent():
+            case events.CandidateBuiltEvent():
                 return self._on_candidate_built(event, now_s)
-            case BuildFailedEvent():
+            case events.BuildFailedEvent():
                 return self._on_build_failed(event, now_s)
-            case FlashblockCommittedEvent():
+            case events.FlashblockCommittedEvent():
                 return self._on_flashblock_committed(event, now_s)
-            case GetPayloadEvent():
+            case events.GetPayloadEvent():
                 return self._end_job(CancelReason.RESOLVED) if self._is_current(event.payload_id) else []
-            case FlushEvent():
+            case events.FlushEvent():
                 return self._on_flush(now_s)
-            case TickEvent():
+            case events.TickEvent():
                 return self._advance(now_s)
 
     def check_invariants(self) -> None:
@@ -108,7 +99,7 @@ class BuilderCore:
     def _is_current(self, payload_id: bytes) -> bool:
         return self.phase is not JobPhase.IDLE and payload_id == self.payload_id
 
-    def _on_payload_attributes(self, event: PayloadAttributesEvent, now_s: float) -> list[Action]:
+    def _on_payload_attributes(self, event: events.PayloadAttributesEvent, now_s: float) -> list[Action]:
         if self._is_current(event.payload_id) or event.payload_id in self._resolved:
             # A repeated update: the job with this id is running or was stopped by getPayload. Neither restarts.
             return []
@@ -218,7 +209,7 @@ class BuilderCore:
         while self.used_triggers < len(self.triggers) - 1 and self.triggers[self.used_triggers] <= now_s:
             self.used_triggers += 1
 
-    def _on_candidate_built(self, event: CandidateBuiltEvent, now_s: float) -> list[Action]:
+    def _on_candidate_built(self, event: events.CandidateBuiltEvent, now_s: float) -> list[Action]:
         if not self._is_current(event.payload_id) or event.index != self.index:
             return []
         if self.phase is JobPhase.OPENING:
@@ -233,7 +224,7 @@ class BuilderCore:
         self.failed = False
         return self._advance(now_s, waited=waited)
 
-    def _on_build_failed(self, event: BuildFailedEvent, now_s: float) -> list[Action]:
+    def _on_build_failed(self, event: events.BuildFailedEvent, now_s: float) -> list[Action]:
         if not self._is_current(event.payload_id) or event.index != self.index:
             return []
         if self.phase is JobPhase.OPENING:
@@ -244,7 +235,7 @@ class BuilderCore:
         self.failed = True
         return self._advance(now_s)
 
-    def _on_flashblock_committed(self, event: FlashblockCommittedEvent, now_s: float) -> list[Action]:
+    def _on_flashblock_committed(self, event: events.FlashblockCommittedEvent, now_s: float) -> list[Action]:
         if not self._is_current(event.payload_id) or not event.foreign:
             return []
         # Another builder's flashblock was committed at this index or later, so the local candidate is obsolete.

@@ -20,48 +20,12 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Final
 
+from flashblocks.conductor import events
 from flashblocks.conductor.actions import Action, ScheduleTickAction, SetElectionPriorityAction
 from flashblocks.conductor.catch_up import may_be_discarded
 from flashblocks.conductor.context import NEVER, StepContext
 from flashblocks.conductor.control_table import ControlState
 from flashblocks.conductor.epoch_claim import EpochClaimer
-from flashblocks.conductor.events import (
-    AdoptBlocksResultEvent,
-    BackfillFinishedEvent,
-    CommitRequestedEvent,
-    CommonAncestorResultEvent,
-    ConductorPausedEvent,
-    ConductorResumedEvent,
-    ConductorStoppedEvent,
-    EngineHeadEvent,
-    Event,
-    ExecutionModeEvent,
-    FlashblockSubmittedEvent,
-    GetPayloadResultEvent,
-    LeadershipChangedEvent,
-    OpNodeConnectionEvent,
-    OpNodeStatusEvent,
-    OverrideEndedEvent,
-    OverrideStartedEvent,
-    PeerReportEvent,
-    PeersChangedEvent,
-    ProposalResultEvent,
-    PushBlockResultEvent,
-    RaftStatus,
-    RewindOpNodeResultEvent,
-    RewindTargetResultEvent,
-    RollupBoostConnectionEvent,
-    RollupBoostHealthEvent,
-    RunningChangedEvent,
-    StartBuildResultEvent,
-    StartSequencerResultEvent,
-    StateChangedEvent,
-    StopSequencerResultEvent,
-    TickEvent,
-    TransferRequestedEvent,
-    TransferResultEvent,
-    ValidatePayloadResultEvent,
-)
 from flashblocks.conductor.flashblock_router import FlashblockRouter
 from flashblocks.conductor.health import (
     READINESS_BY_REASON,
@@ -82,14 +46,7 @@ from flashblocks.conductor.sealing import Sealer
 from flashblocks.conductor.sealing_strategies import UpstreamStrategy
 from flashblocks.conductor.successors import PeerReports
 from flashblocks.conductor.watchdog import ProgressWatchdog
-from flashblocks.replicated_state.commands import (
-    BlockSealed,
-    ChainRewound,
-    EpochClaimed,
-    FlashblockAppended,
-    SnapshotRestored,
-    StateChange,
-)
+from flashblocks.replicated_state import commands
 from flashblocks.story import Story
 
 STORY_OMITS: Final = ("body", "payload")
@@ -114,7 +71,7 @@ class ConductorCore:
         self,
         node: str,
         peers: Iterable[str],
-        raft_status: RaftStatus,
+        raft_status: events.RaftStatus,
         limits: HealthLimits,
         cadence_s: tuple[float, float],
         check_interval_s: float,
@@ -180,7 +137,7 @@ class ConductorCore:
         """The queue of leadership transfers."""
         return self._operations.transfers
 
-    def step(self, event: Event, raft_status: RaftStatus, now: float) -> list[Action]:
+    def step(self, event: events.Event, raft_status: events.RaftStatus, now: float) -> list[Action]:
         """Handle one event at monotonic time `now` (seconds) and return the actions to execute, in order."""
         if self.story.is_full:
             self.story.start_segment()
@@ -198,81 +155,81 @@ class ConductorCore:
         self.sealer.check_invariants()
         assert self.epoch is None or self.epoch <= self.context.raft_status.replicated_state.epoch
 
-    def _handle_event(self, event: Event, now: float) -> bool:
+    def _handle_event(self, event: events.Event, now: float) -> bool:
         """Dispatch an event to its handler and return whether the core must be re-evaluated."""
         match event:
-            case TickEvent():
+            case events.TickEvent():
                 pass
-            case StateChangedEvent(change, replayed):
+            case events.StateChangedEvent(change, replayed):
                 self._on_state_change(change, replayed, now)
-                return not replayed or isinstance(change, SnapshotRestored)
-            case OpNodeStatusEvent():
+                return not replayed or isinstance(change, commands.SnapshotRestored)
+            case events.OpNodeStatusEvent():
                 self._on_op_node_status(event, now)
-            case PeerReportEvent(node, report):
+            case events.PeerReportEvent(node, report):
                 return self.context.peers.on_report(node, report)
-            case RollupBoostHealthEvent():
+            case events.RollupBoostHealthEvent():
                 self._on_rollup_boost_health(event, now)
-            case FlashblockSubmittedEvent(frame):
+            case events.FlashblockSubmittedEvent(frame):
                 return self.sealer.on_flashblock(frame)
-            case CommitRequestedEvent():
+            case events.CommitRequestedEvent():
                 self.sealer.on_commit_requested(event)
-            case StartBuildResultEvent() | GetPayloadResultEvent() | ValidatePayloadResultEvent():
+            case events.StartBuildResultEvent() | events.GetPayloadResultEvent() | events.ValidatePayloadResultEvent():
                 self.sealer.on_engine_result(event)
-            case ProposalResultEvent():
+            case events.ProposalResultEvent():
                 return self._on_proposal_result(event)
-            case CommonAncestorResultEvent():
+            case events.CommonAncestorResultEvent():
                 self._reorgs.on_common_ancestor(event, self.epoch)
-            case EngineHeadEvent():
+            case events.EngineHeadEvent():
                 self._orphaned_origins.on_engine_head(event)
-            case ExecutionModeEvent(mode):
+            case events.ExecutionModeEvent(mode):
                 if isinstance(self.sealer.strategy, UpstreamStrategy):
                     self.sealer.strategy.on_execution_mode(mode)
-            case LeadershipChangedEvent(leading):
+            case events.LeadershipChangedEvent(leading):
                 self._on_leadership(leading)
-            case OpNodeConnectionEvent(up):
+            case events.OpNodeConnectionEvent(up):
                 self._on_op_node_connection(up, now)
-            case RollupBoostConnectionEvent():
+            case events.RollupBoostConnectionEvent():
                 self._on_rollup_boost_connection(event, now)
             case (
-                StartSequencerResultEvent()
-                | StopSequencerResultEvent()
-                | PushBlockResultEvent()
-                | BackfillFinishedEvent()
-                | RewindTargetResultEvent()
-                | RewindOpNodeResultEvent()
-                | AdoptBlocksResultEvent()
+                events.StartSequencerResultEvent()
+                | events.StopSequencerResultEvent()
+                | events.PushBlockResultEvent()
+                | events.BackfillFinishedEvent()
+                | events.RewindTargetResultEvent()
+                | events.RewindOpNodeResultEvent()
+                | events.AdoptBlocksResultEvent()
             ):
                 self._on_op_node_result(event, now)
-            case TransferRequestedEvent():
+            case events.TransferRequestedEvent():
                 self.transfers.enqueue(event)
-            case TransferResultEvent():
+            case events.TransferResultEvent():
                 self._on_transfer_result(event)
             case _:
                 self._on_operator_event(event)
         return True
 
-    def _on_operator_event(self, event: Event) -> None:
+    def _on_operator_event(self, event: events.Event) -> None:
         control = self.control
         match event:
-            case RunningChangedEvent(running):
+            case events.RunningChangedEvent(running):
                 self._running = running
                 self._sync.request_pass()
-            case PeersChangedEvent(nodes, min_peer_count):
+            case events.PeersChangedEvent(nodes, min_peer_count):
                 self.context.peers.set_nodes(nodes)
                 self.health.set_min_peer_count(min_peer_count)
-            case ConductorPausedEvent():
+            case events.ConductorPausedEvent():
                 control.paused = True
-            case ConductorResumedEvent(active):
+            case events.ConductorResumedEvent(active):
                 if active is not None:
                     control.on_active(active)
                 control.paused = False
                 control.stopped = False
-            case ConductorStoppedEvent():
+            case events.ConductorStoppedEvent():
                 control.stopped = True
-            case OverrideStartedEvent():
+            case events.OverrideStartedEvent():
                 control.on_leadership(True)
                 self._sync.request_pass()
-            case OverrideEndedEvent(stopped):
+            case events.OverrideEndedEvent(stopped):
                 if stopped:
                     control.on_active(False)
                 control.on_leadership(self.context.raft_status.is_raft_leader)
@@ -281,7 +238,7 @@ class ConductorCore:
 
     # Replicated state and leadership
 
-    def _on_proposal_result(self, event: ProposalResultEvent) -> bool:
+    def _on_proposal_result(self, event: events.ProposalResultEvent) -> bool:
         if self.sealer.on_proposal_result(event):
             return True
         if self._reorgs.on_proposal_result(event.request) or self._orphaned_origins.on_proposal_result(event.request):
@@ -292,25 +249,25 @@ class ConductorCore:
         self._epoch_claimer.on_result(event.request, event.outcome)
         return True
 
-    def _on_state_change(self, change: StateChange, replayed: bool, now: float) -> None:
+    def _on_state_change(self, change: commands.StateChange, replayed: bool, now: float) -> None:
         self.router.on_state_change(change, replayed)
-        if replayed and isinstance(change, ChainRewound):
+        if replayed and isinstance(change, commands.ChainRewound):
             self._sync.request_pass()  # a follower outside the quorum gets the entry when it is already committed
-        if replayed and not isinstance(change, SnapshotRestored):
+        if replayed and not isinstance(change, commands.SnapshotRestored):
             return
-        if isinstance(change, ChainRewound):
+        if isinstance(change, commands.ChainRewound):
             self._sync.on_chain_rewound()
             self._reorgs.on_chain_rewound(change)
             self.control.on_rewound(now)
-        if isinstance(change, EpochClaimed | ChainRewound):
+        if isinstance(change, commands.EpochClaimed | commands.ChainRewound):
             self._on_epoch_claimed(change, now)
-        elif isinstance(change, FlashblockAppended | BlockSealed):
-            fallback = isinstance(change, BlockSealed) and change.fallback
+        elif isinstance(change, commands.FlashblockAppended | commands.BlockSealed):
+            fallback = isinstance(change, commands.BlockSealed) and change.fallback
             self.watchdog.on_commit(now, own=change.node == self.context.node, fallback=fallback)
-        if isinstance(change, BlockSealed | SnapshotRestored):
+        if isinstance(change, commands.BlockSealed | commands.SnapshotRestored):
             self._sync.request_pass()
 
-    def _on_epoch_claimed(self, change: EpochClaimed | ChainRewound, now: float) -> None:
+    def _on_epoch_claimed(self, change: commands.EpochClaimed | commands.ChainRewound, now: float) -> None:
         own = change.epoch == self.epoch
         self.watchdog.on_claim(now, own)
         if not own:
@@ -334,7 +291,7 @@ class ConductorCore:
         self.router.on_leadership_lost()
         self.watchdog.on_leadership_lost()
 
-    def _on_transfer_result(self, event: TransferResultEvent) -> None:
+    def _on_transfer_result(self, event: events.TransferResultEvent) -> None:
         if event.request.before_claim:
             self._epoch_claimer.on_result(event.request, None)
             return
@@ -356,7 +313,7 @@ class ConductorCore:
             self._op_node_resetting = False
             self.control.on_active(False)  # a dead op-node does not sequence, and a restarted one starts stopped
 
-    def _on_op_node_status(self, event: OpNodeStatusEvent, now: float) -> None:
+    def _on_op_node_status(self, event: events.OpNodeStatusEvent, now: float) -> None:
         status = event.status
         self.poller.on_op_node_status(event.request)
         if status is not None and self.op_node_up:
@@ -368,7 +325,7 @@ class ConductorCore:
         if self._op_node_resetting:
             self.health.on_op_node_responded(now)
             self.watchdog.on_op_node_resetting(now)
-            event = OpNodeStatusEvent(event.request, None)
+            event = events.OpNodeStatusEvent(event.request, None)
         elif status is not None and self.op_node_up:
             head_s = status.head_timestamp
             self.health.on_op_node_status(now, status.head_number, head_s, status.peers, status.safe_timestamp)
@@ -386,25 +343,25 @@ class ConductorCore:
         may_adopt = self._reorgs.adopting or self.context.raft_status.overridden or not self.control.active
         self._on_sync_result(self._sync.on_status(event, self.epoch if may_adopt else None))
 
-    def _on_op_node_result(self, event: Event, now: float) -> None:
+    def _on_op_node_result(self, event: events.Event, now: float) -> None:
         match event:
-            case StartSequencerResultEvent():
+            case events.StartSequencerResultEvent():
                 self._operations.on_start_result(event)
-            case StopSequencerResultEvent():
+            case events.StopSequencerResultEvent():
                 self._operations.on_stop_result(event, op_node_up=self.op_node_up)
-            case PushBlockResultEvent(request, ok):
+            case events.PushBlockResultEvent(request, ok):
                 if ok and not request.offered and not self._sync.pushes_are_queued:
                     self.health.on_block_imported(request.block.number, now)
                 self._on_sync_result(self._sync.on_push_result(event))
-            case BackfillFinishedEvent():
+            case events.BackfillFinishedEvent():
                 self._on_sync_result(self._sync.on_backfill_finished(event))
-            case RewindTargetResultEvent():
+            case events.RewindTargetResultEvent():
                 self._on_sync_result(self._sync.on_rewind_target(event))
-            case RewindOpNodeResultEvent():
+            case events.RewindOpNodeResultEvent():
                 if isinstance(self.sealer.strategy, UpstreamStrategy):
                     self.sealer.strategy.excuse_partial_health()  # the rewind may have had a block built
                 self._on_sync_result(self._sync.on_rewind_result(event))
-            case AdoptBlocksResultEvent(request, ok, permanent):
+            case events.AdoptBlocksResultEvent(request, ok, permanent):
                 if ok or permanent:
                     self._unadopted_head_number = 0 if ok else request.number
                 self._on_sync_result(self._sync.on_adopt_result(event))
@@ -417,7 +374,7 @@ class ConductorCore:
 
     # Rollup-boost
 
-    def _on_rollup_boost_connection(self, event: RollupBoostConnectionEvent, now: float) -> None:
+    def _on_rollup_boost_connection(self, event: events.RollupBoostConnectionEvent, now: float) -> None:
         self._rollup_boost_up = event.up
         if event.up:
             self.sealer.on_rollup_boost_connected(is_upstream=event.is_upstream)
@@ -425,7 +382,7 @@ class ConductorCore:
         else:
             self.health.on_rollup_boost_health(now, None)
 
-    def _on_rollup_boost_health(self, event: RollupBoostHealthEvent, now: float) -> None:
+    def _on_rollup_boost_health(self, event: events.RollupBoostHealthEvent, now: float) -> None:
         self.poller.on_rollup_boost_health(event.request)
         status = self.sealer.strategy.interpret_health(event, partial(self.health.is_recent, now))
         if event.no_flashblocks:
@@ -522,13 +479,15 @@ class ConductorCore:
                 self.context.emit(ScheduleTickAction(self._next_tick_at))
 
 
-def _retained_bytes(event: Event) -> int:
+def _retained_bytes(event: events.Event) -> int:
     """Return the number of flashblock and payload bytes that an event keeps in memory."""
     match event:
-        case FlashblockSubmittedEvent(frame):
+        case events.FlashblockSubmittedEvent(frame):
             return len(frame.body)
-        case StateChangedEvent(FlashblockAppended(body=body)):
+        case events.StateChangedEvent(commands.FlashblockAppended(body=body)):
             return len(body)
-        case CommitRequestedEvent(payload=payload) | GetPayloadResultEvent(payload=payload) if payload is not None:
+        case events.CommitRequestedEvent(payload=payload) | events.GetPayloadResultEvent(payload=payload) if (
+            payload is not None
+        ):
             return len(payload.body)
     return 0

@@ -6,25 +6,7 @@ from enum import Enum, auto
 
 import msgspec
 
-from flashblocks.conductor.actions import (
-    AdoptBlocksAction,
-    BackfillOpNodeAction,
-    FindCommonAncestorAction,
-    FindRewindTargetAction,
-    GetPayloadAction,
-    Payload,
-    ProposeAction,
-    PushBlockAction,
-    QueryEngineHeadAction,
-    QueryOpNodeAction,
-    QueryRollupBoostAction,
-    RewindOpNodeAction,
-    StartBuildAction,
-    StartSequencerAction,
-    StopSequencerAction,
-    TransferLeadershipAction,
-    ValidatePayloadAction,
-)
+from flashblocks.conductor import actions
 from flashblocks.conductor.successors import PeerReport, Voter
 from flashblocks.core_types import BaseEvent
 from flashblocks.replicated_state.commands import ProposalOutcome, StateChange
@@ -112,7 +94,7 @@ class LeadershipChangedEvent(BaseEvent, frozen=True):
 class ProposalResultEvent(BaseEvent, frozen=True):
     """The outcome of a Raft proposal."""
 
-    request: ProposeAction
+    request: actions.ProposeAction
     outcome: ProposalOutcome
 
 
@@ -125,7 +107,7 @@ class OpNodeConnectionEvent(BaseEvent, frozen=True):
 class OpNodeStatusEvent(BaseEvent, frozen=True):
     """The op-node's response to a status query. `status` is None if it did not respond, or is `resetting`."""
 
-    request: QueryOpNodeAction
+    request: actions.QueryOpNodeAction
     status: OpNodeStatus | None
     resetting: bool = False
     """Whether it responded without a head, as upstream's does while it searches its engine's chain for one."""
@@ -134,14 +116,14 @@ class OpNodeStatusEvent(BaseEvent, frozen=True):
 class EngineHeadEvent(BaseEvent, frozen=True):
     """The number of the fallback EL's head, or None if it did not respond."""
 
-    request: QueryEngineHeadAction
+    request: actions.QueryEngineHeadAction
     number: int | None
 
 
 class StartSequencerResultEvent(BaseEvent, frozen=True):
     """The result of starting the sequencer. `error` is None on success; `timed_out` means no response."""
 
-    request: StartSequencerAction
+    request: actions.StartSequencerAction
     error: str | None
     timed_out: bool = False
 
@@ -149,21 +131,21 @@ class StartSequencerResultEvent(BaseEvent, frozen=True):
 class StopSequencerResultEvent(BaseEvent, frozen=True):
     """The result of stopping the sequencer. `ok` means that it is no longer running."""
 
-    request: StopSequencerAction
+    request: actions.StopSequencerAction
     ok: bool
 
 
 class PushBlockResultEvent(BaseEvent, frozen=True):
     """The result of pushing a block. `ok` means that the op-node accepted it."""
 
-    request: PushBlockAction
+    request: actions.PushBlockAction
     ok: bool
 
 
 class BackfillFinishedEvent(BaseEvent, frozen=True):
     """The op-node backfill finished, successfully or not."""
 
-    request: BackfillOpNodeAction
+    request: actions.BackfillOpNodeAction
 
 
 class RewindOpNodeResultEvent(BaseEvent, frozen=True):
@@ -172,7 +154,7 @@ class RewindOpNodeResultEvent(BaseEvent, frozen=True):
     `ok` means that its head is now the requested block. `timed_out` means that the rewind may still be running.
     """
 
-    request: RewindOpNodeAction
+    request: actions.RewindOpNodeAction
     ok: bool
     timed_out: bool = False
 
@@ -180,7 +162,7 @@ class RewindOpNodeResultEvent(BaseEvent, frozen=True):
 class CommonAncestorResultEvent(BaseEvent, frozen=True):
     """The last block shared by the op-node's chain and the committed chain; `block_hash` is None if not found."""
 
-    request: FindCommonAncestorAction
+    request: actions.FindCommonAncestorAction
     number: int = 0
     block_hash: bytes | None = None
 
@@ -188,7 +170,7 @@ class CommonAncestorResultEvent(BaseEvent, frozen=True):
 class RewindTargetResultEvent(BaseEvent, frozen=True):
     """The committed block to rewind the op-node to; `block_hash` is None if it needs no rewind or none was found."""
 
-    request: FindRewindTargetAction
+    request: actions.FindRewindTargetAction
     number: int = 0
     block_hash: bytes | None = None
 
@@ -196,7 +178,7 @@ class RewindTargetResultEvent(BaseEvent, frozen=True):
 class AdoptBlocksResultEvent(BaseEvent, frozen=True):
     """The result of committing the op-node's blocks. `permanent` means that a retry cannot succeed."""
 
-    request: AdoptBlocksAction
+    request: actions.AdoptBlocksAction
     ok: bool
     permanent: bool = False
 
@@ -219,7 +201,7 @@ class RollupBoostHealthEvent(BaseEvent, frozen=True):
     """
 
     status: int | None
-    request: QueryRollupBoostAction | None = None
+    request: actions.QueryRollupBoostAction | None = None
     no_flashblocks: bool = False
     engine_head_number: int | None = None
 
@@ -240,7 +222,7 @@ class CommitRequestedEvent(BaseEvent, frozen=True):
     """The op-node asks for a payload to be sealed. The core replies with a `CompleteCommitRequestAction`."""
 
     token: int
-    payload: Payload
+    payload: actions.Payload
 
 
 class FailureKind(Enum):
@@ -263,7 +245,7 @@ class EngineFailure(msgspec.Struct, frozen=True):
 class StartBuildResultEvent(BaseEvent, frozen=True):
     """The result of starting a build. `due_at` is the block's timestamp on the conductor's clock."""
 
-    request: StartBuildAction
+    request: actions.StartBuildAction
     failure: EngineFailure | None
     payload_id: bytes = b""
     timestamp: int = 0
@@ -273,15 +255,15 @@ class StartBuildResultEvent(BaseEvent, frozen=True):
 class GetPayloadResultEvent(BaseEvent, frozen=True):
     """The result of fetching a payload."""
 
-    request: GetPayloadAction
+    request: actions.GetPayloadAction
     failure: EngineFailure | None
-    payload: Payload | None = None
+    payload: actions.Payload | None = None
 
 
 class ValidatePayloadResultEvent(BaseEvent, frozen=True):
     """The result of executing a payload."""
 
-    request: ValidatePayloadAction
+    request: actions.ValidatePayloadAction
     failure: EngineFailure | None
 
 
@@ -315,7 +297,7 @@ class TransferRequestedEvent(BaseEvent, frozen=True):
 class TransferResultEvent(BaseEvent, frozen=True):
     """The result of a leadership transfer. `ok` means that another member leads."""
 
-    request: TransferLeadershipAction
+    request: actions.TransferLeadershipAction
     ok: bool
 
 

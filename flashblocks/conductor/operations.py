@@ -5,23 +5,9 @@ from __future__ import annotations
 from enum import Enum, auto
 from typing import Final
 
-from flashblocks.conductor.actions import (
-    CancelStopSequencerAction,
-    CompleteTransferRequestAction,
-    RecordOperationEndAction,
-    RecordOperationStartAction,
-    StartSequencerAction,
-    StopSequencerAction,
-    TransferLeadershipAction,
-)
+from flashblocks.conductor import actions, events
 from flashblocks.conductor.context import RequestSlot, StepContext
 from flashblocks.conductor.control_table import ControlState, Operation, PlannedOperation
-from flashblocks.conductor.events import (
-    StartSequencerResultEvent,
-    StopSequencerResultEvent,
-    TransferRequestedEvent,
-    TransferResultEvent,
-)
 from flashblocks.conductor.health import Readiness, UnhealthyReason
 from flashblocks.conductor.op_node_sync import OpNodeSync, SyncPhase, SyncResult
 from flashblocks.conductor.sealing import ENGINE_BEHIND, Sealer
@@ -59,8 +45,8 @@ class OperationRunner:
         self._sync = sync
         self._sealer = sealer
         self._start_phase = StartPhase.IDLE
-        self._start_slot: RequestSlot[StartSequencerAction] = RequestSlot(context)
-        self._stop_slot: RequestSlot[StopSequencerAction] = RequestSlot(context)
+        self._start_slot: RequestSlot[actions.StartSequencerAction] = RequestSlot(context)
+        self._stop_slot: RequestSlot[actions.StopSequencerAction] = RequestSlot(context)
 
     def run_control_table(self) -> None:
         """Start the operations that the control table prescribes, until one has to wait or none is needed."""
@@ -86,16 +72,16 @@ class OperationRunner:
         return in_progress is not None and in_progress.operation is operation
 
     def _begin(self, planned: PlannedOperation) -> None:
-        self._context.emit(RecordOperationStartAction(planned))
+        self._context.emit(actions.RecordOperationStartAction(planned))
         match planned.operation:
             case Operation.START if self._sync.phase is SyncPhase.FAST_PUSHING:
                 self._start_phase = StartPhase.AWAITING_PUSH
             case Operation.START:
                 self._request_start(StartPhase.FIRST_REQUEST)
             case Operation.STOP:
-                self._stop_slot.send(StopSequencerAction())
+                self._stop_slot.send(actions.StopSequencerAction())
             case _:
-                self.transfers.enqueue(TransferRequestedEvent(CONTROL_LOOP_TOKEN, planned.target))
+                self.transfers.enqueue(events.TransferRequestedEvent(CONTROL_LOOP_TOKEN, planned.target))
 
     def _finish(self, ok: bool, *, timed_out: bool = False) -> None:
         context = self._context
@@ -103,7 +89,7 @@ class OperationRunner:
         assert in_progress is not None
         self._start_phase = StartPhase.IDLE
         self._control.on_operation_finished(context.now, ok, context.random(), timed_out=timed_out)
-        context.emit(RecordOperationEndAction(in_progress, ok))
+        context.emit(actions.RecordOperationEndAction(in_progress, ok))
 
     # Starting the sequencer
 
@@ -112,7 +98,7 @@ class OperationRunner:
         if self._sealer.must_finish_open_block:
             self._sealer.finish_open_block()
         else:
-            self._start_slot.send(StartSequencerAction(self._context.raft_status.replicated_state.head_hash))
+            self._start_slot.send(actions.StartSequencerAction(self._context.raft_status.replicated_state.head_hash))
 
     def on_open_block_finished(self, error: str | None) -> None:
         """Continue the start once the op-node has the block that the conductor has sealed."""
@@ -122,7 +108,7 @@ class OperationRunner:
         else:
             self._on_start_failed(error, timed_out=False)
 
-    def on_start_result(self, event: StartSequencerResultEvent) -> None:
+    def on_start_result(self, event: events.StartSequencerResultEvent) -> None:
         """Finish the start, or sync the op-node if the first request found it at another head."""
         if not self._start_slot.complete(event.request):
             return
@@ -151,7 +137,7 @@ class OperationRunner:
 
     # Stopping the sequencer
 
-    def on_stop_result(self, event: StopSequencerResultEvent, *, op_node_up: bool) -> None:
+    def on_stop_result(self, event: events.StopSequencerResultEvent, *, op_node_up: bool) -> None:
         """Finish the stop. A dead op-node counts as stopped."""
         if not self._stop_slot.complete(event.request):
             return
@@ -165,7 +151,7 @@ class OperationRunner:
     def cancel_stop(self) -> None:
         """Abandon a stop in progress, so that a new leader does not wait for a hung op-node to time out."""
         if self._is_running(Operation.STOP):
-            self._context.emit(CancelStopSequencerAction())
+            self._context.emit(actions.CancelStopSequencerAction())
             self._stop_slot.abandon()
             self._finish(False)
 
@@ -176,16 +162,16 @@ class OperationRunner:
         for token, ok in self.transfers.advance():
             self._on_transfer_finished(token, ok)
 
-    def on_transfer_result(self, event: TransferResultEvent, *, moved: bool) -> None:
+    def on_transfer_result(self, event: events.TransferResultEvent, *, moved: bool) -> None:
         """Finish the transfer in flight. `moved` is whether this node no longer leads."""
         self._on_transfer_finished(self.transfers.complete(event.request), moved)
 
     def _on_transfer_finished(self, token: int, ok: bool) -> None:
         if token != CONTROL_LOOP_TOKEN:
-            self._context.emit(CompleteTransferRequestAction(token, ok))
+            self._context.emit(actions.CompleteTransferRequestAction(token, ok))
         elif ok and self._is_running(Operation.STOP_AND_TRANSFER):
             # Transfer first, then stop: the op-node can no longer commit, so the successor need not wait for it.
-            self._stop_slot.send(StopSequencerAction())
+            self._stop_slot.send(actions.StopSequencerAction())
         else:
             self._finish(ok)
 
@@ -195,8 +181,8 @@ class TransferQueue:
 
     def __init__(self, context: StepContext) -> None:
         self._context = context
-        self._requests: list[TransferRequestedEvent] = []
-        self._slot: RequestSlot[TransferLeadershipAction] = RequestSlot(context)
+        self._requests: list[events.TransferRequestedEvent] = []
+        self._slot: RequestSlot[actions.TransferLeadershipAction] = RequestSlot(context)
 
     @property
     def no_eligible_target(self) -> bool:
@@ -209,7 +195,7 @@ class TransferQueue:
         """The token of the transfer in flight."""
         return self._requests[0].token
 
-    def enqueue(self, request: TransferRequestedEvent) -> None:
+    def enqueue(self, request: events.TransferRequestedEvent) -> None:
         """Add a transfer request to the queue."""
         self._requests.append(request)
 
@@ -224,10 +210,10 @@ class TransferQueue:
                 continue
             if target is None and (ranked := _ranked_successors(self._context)):
                 target = ranked[0].node
-            self._slot.send(TransferLeadershipAction(target, TRANSFER_S_MAX))
+            self._slot.send(actions.TransferLeadershipAction(target, TRANSFER_S_MAX))
         return finished
 
-    def complete(self, request: TransferLeadershipAction) -> int:
+    def complete(self, request: actions.TransferLeadershipAction) -> int:
         """Remove the transfer in flight from the queue and return its token."""
         awaited = self._slot.complete(request)
         assert awaited, "a transfer is never abandoned"

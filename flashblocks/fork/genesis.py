@@ -10,18 +10,9 @@ from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
 from flashblocks.execution.accounts import TEST_ACCOUNTS
+from flashblocks.execution.block import fees
 from flashblocks.execution.block.base_time import IMPLEMENTATION as BASE_TIME_CODE
 from flashblocks.execution.block.base_time import MILLIS_PART_SLOT
-from flashblocks.execution.block.fees import (
-    BASE_FEE_VAULT,
-    GAS_PRICE_ORACLE,
-    L1_BLOCK,
-    L1_FEE_VAULT,
-    MESSAGE_PASSER,
-    OPERATOR_FEE_VAULT,
-    SEQUENCER_FEE_VAULT,
-    next_base_fee,
-)
 from flashblocks.execution.block.genesis import FUNDED_BALANCE_WEI, default_genesis
 from flashblocks.execution.block.system_calls import BEACON_ROOTS_ADDRESS
 from flashblocks.execution.block.transact import PRECOMPILE_ADDRESSES
@@ -38,11 +29,11 @@ from flashblocks.wire.base_time import BASE_TIME_PREDEPLOY as BASE_TIME
 from flashblocks.wire.base_time import GAS_LIMIT_DIVISOR, encode_base_time
 from flashblocks.wire.hexadecimal import data, quantity
 
-FEE_VAULTS: Final = (SEQUENCER_FEE_VAULT, BASE_FEE_VAULT, L1_FEE_VAULT, OPERATOR_FEE_VAULT)
+FEE_VAULTS: Final = (fees.SEQUENCER_FEE_VAULT, fees.BASE_FEE_VAULT, fees.L1_FEE_VAULT, fees.OPERATOR_FEE_VAULT)
 SYSTEM_CONTRACTS: Final = (
-    L1_BLOCK,
-    MESSAGE_PASSER,
-    GAS_PRICE_ORACLE,
+    fees.L1_BLOCK,
+    fees.MESSAGE_PASSER,
+    fees.GAS_PRICE_ORACLE,
     *FEE_VAULTS,
     BEACON_ROOTS_ADDRESS,
     HISTORY_ADDRESS,
@@ -62,7 +53,7 @@ def initial_keys(*, single_flashblock: bool = False) -> list[StateKey]:
         *((BASE_TIME, BASE_TIME_CODE) if single_flashblock else ()),
     ]
     slots = [*range(L1_BLOCK_SLOTS), IMPLEMENTATION_SLOT, ADMIN_SLOT]
-    return [*map(StateKey, sorted(accounts)), *(StateKey(L1_BLOCK, slot) for slot in slots)]
+    return [*map(StateKey, sorted(accounts)), *(StateKey(fees.L1_BLOCK, slot) for slot in slots)]
 
 
 def usable_accounts(parts: FetchedState) -> tuple[bytes, ...]:
@@ -139,7 +130,7 @@ def _op_fields(block: PinnedBlock, base: dict[str, Any]) -> dict[str, Any]:
     assert l1 is not None
     denominator, elasticity = (int.from_bytes(block.extra_data[at : at + 4], "big") for at in (1, 5))
     gas_limit = block.gas_limit
-    base_fee = next_base_fee(_spec(block, denominator, elasticity), _header(block))
+    base_fee = fees.next_base_fee(_spec(block, denominator, elasticity), _header(block))
     single_flashblock = "base" in base["config"]
     if single_flashblock and "jovian" not in block.forks:
         raise CannotFork(f"block {block.number} is older than Jovian, which 200 ms blocks require: fork a newer one")

@@ -10,44 +10,13 @@ Every event ends in `_advance`, which scans the unsettled blocks and emits the a
 (level-triggered).
 """
 
-from flashblocks.rollup_boost import client_sync, fallback_building
-from flashblocks.rollup_boost.actions import (
-    Action,
-    ForwardForkchoiceAction,
-    PublishFlashblockAction,
-    RequestResendAction,
-    ScheduleTickAction,
-    SetHealthAction,
-    SubmitFlashblockAction,
-)
+from flashblocks.rollup_boost import actions, client_sync, events, fallback_building
 from flashblocks.rollup_boost.block_registry import BlockRegistry
 from flashblocks.rollup_boost.block_resumption import with_era, with_open_block_attributes
 from flashblocks.rollup_boost.block_state import BlockState, FlashblockStage
 from flashblocks.rollup_boost.config import CoreConfig
 from flashblocks.rollup_boost.context import CoreContext
-from flashblocks.rollup_boost.events import (
-    ApplyResultEvent,
-    BlockSealedEvent,
-    BuilderBusyEvent,
-    ClientConnectionEvent,
-    ClientPayloadsEvent,
-    ConductorDisconnectedEvent,
-    EngineCallFinishedEvent,
-    EngineTarget,
-    Event,
-    ExecutionModeSetEvent,
-    FallbackBuildResultEvent,
-    FlashblockCommittedEvent,
-    FlashblockReceivedEvent,
-    FlashblockRejectedEvent,
-    ForkchoiceUpdatedEvent,
-    GetPayloadEvent,
-    HeadPolledEvent,
-    LeadershipEvent,
-    MalformedMessageEvent,
-    PayloadIdReceivedEvent,
-    RewindEvent,
-)
+from flashblocks.rollup_boost.events import EngineTarget
 from flashblocks.rollup_boost.get_payload import GetPayloadHandler
 from flashblocks.rollup_boost.health import HEALTHY, Health, PeerHealth, compute_health
 from flashblocks.rollup_boost.selection import ExecutionMode, should_send_to_builder
@@ -128,7 +97,7 @@ class RollupBoostCore:
         block = next((each for each in reversed(self.blocks) if each.is_committed_as(block_hash)), None)
         return None if block is None else client_sync.has_executed(self.context, target, block)
 
-    def step(self, event: Event, now: float) -> list[Action]:
+    def step(self, event: events.Event, now: float) -> list[actions.Action]:
         """Process one event at time `now` (seconds) and return the actions to execute, in order."""
         if self.story.is_full:
             self.story.start_segment()
@@ -138,40 +107,40 @@ class RollupBoostCore:
         if context.conductor_absent_since_s is None:
             context.conductor_absent_since_s = now
         match event:
-            case ForkchoiceUpdatedEvent():
+            case events.ForkchoiceUpdatedEvent():
                 self._on_forkchoice_updated(event)
-            case PayloadIdReceivedEvent():
+            case events.PayloadIdReceivedEvent():
                 self._on_payload_id(event)
-            case FlashblockReceivedEvent():
+            case events.FlashblockReceivedEvent():
                 self._on_flashblock(event.frame, event.flashblock)
-            case MalformedMessageEvent():
+            case events.MalformedMessageEvent():
                 context.record_violation(self.blocks.current_block, "garbage", event.detail)
-            case BuilderBusyEvent():
+            case events.BuilderBusyEvent():
                 current = self.blocks.current_block
                 record_heartbeat(context, current, 0 if current is None else len(current.entries), from_producer=True)
-            case ApplyResultEvent():
+            case events.ApplyResultEvent():
                 client_sync.on_apply_result(context, event)
-            case FallbackBuildResultEvent():
+            case events.FallbackBuildResultEvent():
                 fallback_building.on_build_result(context, event)
-            case FlashblockCommittedEvent():
+            case events.FlashblockCommittedEvent():
                 self._on_committed(event.frame)
-            case FlashblockRejectedEvent():
+            case events.FlashblockRejectedEvent():
                 self._on_rejected(event)
-            case BlockSealedEvent():
+            case events.BlockSealedEvent():
                 self._on_sealed(event.number)
-            case RewindEvent():
+            case events.RewindEvent():
                 self._on_rewind(event)
-            case LeadershipEvent():
+            case events.LeadershipEvent():
                 self._on_leadership(event.epoch, event.leading, known=True)
-            case ConductorDisconnectedEvent():
+            case events.ConductorDisconnectedEvent():
                 self._on_leadership(self.epoch, False, known=False)
-            case GetPayloadEvent():
+            case events.GetPayloadEvent():
                 self._get_payload.on_get_payload(event)
-            case ClientPayloadsEvent():
+            case events.ClientPayloadsEvent():
                 self._get_payload.on_client_payloads(event)
-            case ExecutionModeSetEvent():
+            case events.ExecutionModeSetEvent():
                 context.mode = event.mode
-            case EngineCallFinishedEvent() | ClientConnectionEvent() | HeadPolledEvent():
+            case events.EngineCallFinishedEvent() | events.ClientConnectionEvent() | events.HeadPolledEvent():
                 client_sync.on_peer_event(context, event)
         self._advance()
         self.story.record(now, event, None, context.actions)
@@ -184,7 +153,7 @@ class RollupBoostCore:
 
     # Forkchoice updates and payload ids
 
-    def _on_forkchoice_updated(self, event: ForkchoiceUpdatedEvent) -> None:
+    def _on_forkchoice_updated(self, event: events.ForkchoiceUpdatedEvent) -> None:
         context = self.context
         blocks = self.blocks
         if event.attributes is None:
@@ -192,7 +161,7 @@ class RollupBoostCore:
             # With 200 ms blocks, the leader's next update (with attributes) gives the builder this head anyway.
             next_update_imminent = self.leading and not era and self._is_own_subsecond_block(event.head)
             to_builder = self.mode is not ExecutionMode.DISABLED and not next_update_imminent
-            context.actions.append(ForwardForkchoiceAction(event.token, to_builder, era=era))
+            context.actions.append(actions.ForwardForkchoiceAction(event.token, to_builder, era=era))
             return
         event = with_open_block_attributes(blocks, with_era(self._era, event))
         assert event.attributes is not None
@@ -212,7 +181,9 @@ class RollupBoostCore:
             block.decode()  # flashblocks that a previous leader committed
             self._early_flashblocks.clear()
         block.sent_to_builder = block.sent_to_builder or to_builder
-        context.actions.append(ForwardForkchoiceAction(event.token, to_builder, event.attributes, event.payload_id))
+        context.actions.append(
+            actions.ForwardForkchoiceAction(event.token, to_builder, event.attributes, event.payload_id)
+        )
 
     def _is_own_subsecond_block(self, block_hash: bytes) -> bool:
         """Return whether this is the 200 ms block that op-node has just built."""
@@ -221,7 +192,7 @@ class RollupBoostCore:
             return False
         return block.is_single_flashblock and block.is_committed_as(block_hash)
 
-    def _on_payload_id(self, event: PayloadIdReceivedEvent) -> None:
+    def _on_payload_id(self, event: events.PayloadIdReceivedEvent) -> None:
         block = self.blocks.get(event.payload_id)
         if block is None or event.client_id is None:
             return
@@ -264,7 +235,7 @@ class RollupBoostCore:
                 context.count("extend_payload_errors", result.reason, result.detail)
                 if block.resend_requested_index != len(block.entries):
                     block.resend_requested_index = len(block.entries)
-                    context.actions.append(RequestResendAction())
+                    context.actions.append(actions.RequestResendAction())
             case ValidationOutcome.DUPLICATE | ValidationOutcome.LATE:
                 context.count("flashblocks_late", result.reason, result.detail)
             case ValidationOutcome.REJECT:
@@ -306,9 +277,9 @@ class RollupBoostCore:
     def _stream(self, frame: FlashblockFrame) -> None:
         if frame.key > self.last_streamed:
             self.last_streamed = frame.key
-            self.context.actions.append(PublishFlashblockAction(frame))
+            self.context.actions.append(actions.PublishFlashblockAction(frame))
 
-    def _on_rejected(self, event: FlashblockRejectedEvent) -> None:
+    def _on_rejected(self, event: events.FlashblockRejectedEvent) -> None:
         block = self.blocks.find(event.payload_id)
         self.context.count("flashblocks_refused_by_ledger", "refused", event.reason)
         if block is not None:
@@ -320,7 +291,7 @@ class RollupBoostCore:
             if block.number is not None and block.number <= number:
                 block.done = True
 
-    def _on_rewind(self, event: RewindEvent) -> None:
+    def _on_rewind(self, event: events.RewindEvent) -> None:
         """Stop submitting and executing blocks of earlier eras, and allow publishing from the rewound height again."""
         if event.epoch <= self._rewind_epoch:
             return
@@ -375,10 +346,10 @@ class RollupBoostCore:
         if health != self.health or context.must_resend_health:
             self.health = health
             context.must_resend_health = False
-            context.actions.append(SetHealthAction(health))
+            context.actions.append(actions.SetHealthAction(health))
         times = [at_s for at_s in wake if at_s is not None]
         if times:
-            context.actions.append(ScheduleTickAction(min(times)))
+            context.actions.append(actions.ScheduleTickAction(min(times)))
 
     def _submit_validated(self, block: BlockState) -> None:
         """Submit validated flashblocks to the conductor, or publish them directly if commits are not required."""
@@ -396,19 +367,21 @@ class RollupBoostCore:
                 continue
             if self.context.config.commit_required:
                 entry.stage = FlashblockStage.SUBMITTED
-                self.context.actions.append(SubmitFlashblockAction(entry.frame))
+                self.context.actions.append(actions.SubmitFlashblockAction(entry.frame))
             else:
                 entry.stage = FlashblockStage.COMMITTED
                 self._stream(entry.frame)
 
 
-def _event_size_bytes(event: Event) -> int:
+def _event_size_bytes(event: events.Event) -> int:
     """Return the bytes of flashblock body or execution result that an event keeps in memory."""
-    if isinstance(event, ApplyResultEvent):
+    if isinstance(event, events.ApplyResultEvent):
         return len(event.execution_result)
     frame = (
         event.frame
-        if isinstance(event, FlashblockReceivedEvent | FlashblockCommittedEvent | FallbackBuildResultEvent)
+        if isinstance(
+            event, events.FlashblockReceivedEvent | events.FlashblockCommittedEvent | events.FallbackBuildResultEvent
+        )
         else None
     )
     return 0 if frame is None else len(frame.body)

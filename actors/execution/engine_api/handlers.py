@@ -35,6 +35,7 @@ from flashblocks.execution.errors import ExecutionError, InvalidBlock
 from flashblocks.execution.primitives.header import ZERO_HASH, Header
 from flashblocks.tracing import names
 from flashblocks.tracing.span_record import Attribute
+from flashblocks.wire import frames
 from flashblocks.wire.engine import (
     INVALID,
     INVALID_FORKCHOICE_STATE,
@@ -50,18 +51,6 @@ from flashblocks.wire.engine import (
     PayloadStatus,
 )
 from flashblocks.wire.flashblock import Flashblock, decode_body, encode_body
-from flashblocks.wire.frames import (
-    APPLY_PATH,
-    CANDIDATE_PATH,
-    FALLBACK_BUILD_PATH,
-    PAYLOAD_PATH,
-    CandidateFrame,
-    CommittedFrame,
-    FlashblockFrame,
-    build_frame,
-    decode_frame,
-    encode_frame,
-)
 from flashblocks.wire.hexadecimal import WireError, data, to_bytes
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, SERVER_ERROR, RpcError
 from flashblocks.wire.payload_id import payload_era, payload_id
@@ -110,10 +99,10 @@ class EngineApi:
     def posts(self) -> dict[str, Post]:
         """Return the handlers of the binary POST endpoints, which share the engine port and its JWT."""
         return {
-            APPLY_PATH: self.apply_flashblock,
-            CANDIDATE_PATH: self.execute_candidate,
-            PAYLOAD_PATH: self.payload_flashblocks,
-            FALLBACK_BUILD_PATH: self.build_fallback_flashblock,
+            frames.APPLY_PATH: self.apply_flashblock,
+            frames.CANDIDATE_PATH: self.execute_candidate,
+            frames.PAYLOAD_PATH: self.payload_flashblocks,
+            frames.FALLBACK_BUILD_PATH: self.build_fallback_flashblock,
         }
 
     async def exchange_capabilities(self, peer_capabilities: Any = None) -> list[str]:
@@ -278,14 +267,14 @@ class EngineApi:
         it is ready.
         """
         try:
-            frame = decode_frame(body)
+            frame = frames.decode_frame(body)
             shared_result = EMPTY_RESULT
-            if isinstance(frame, CommittedFrame):
+            if isinstance(frame, frames.CommittedFrame):
                 shared_result = (
                     ExecutionResult.from_bytes(frame.execution_result) if frame.execution_result else EMPTY_RESULT
                 )
                 frame = frame.frame
-            if not isinstance(frame, FlashblockFrame):
+            if not isinstance(frame, frames.FlashblockFrame):
                 raise WireError("expected a flashblock frame")
             flashblock = decode_body(frame.body)
         except (WireError, ExecutionError) as error:
@@ -320,10 +309,10 @@ class EngineApi:
     async def execute_candidate(self, body: bytes) -> PostResponse:
         """Execute the candidate frame in the body ahead of its flashblock. Respond 400 if it is malformed."""
         try:
-            frame = decode_frame(body)
+            frame = frames.decode_frame(body)
         except WireError as error:
             return PostResponse.text(400, str(error))
-        if not isinstance(frame, CandidateFrame):
+        if not isinstance(frame, frames.CandidateFrame):
             return PostResponse.text(400, "expected a candidate frame")
         await self._live.execute_candidate(frame.payload_id, frame.index, frame.transactions)
         return PostResponse(b"")
@@ -343,8 +332,8 @@ class EngineApi:
             return PostResponse.text(404, "unknown payload")
         base = built[0].base
         assert base is not None, "index 0 always has a base"
-        frames = [encode_frame(self._to_traced_frame(one, base.parent_hash, began)) for one in built]
-        return PostResponse(msgpack.packb(frames))
+        encoded = [frames.encode_frame(self._to_traced_frame(one, base.parent_hash, began)) for one in built]
+        return PostResponse(msgpack.packb(encoded))
 
     async def build_fallback_flashblock(self, body: bytes) -> PostResponse:
         """Build the flashblock named by (payload id, index) in the body, and respond with its frame.
@@ -365,15 +354,15 @@ class EngineApi:
         followed = self._live.executor.followed_block(name)
         assert followed is not None, "the flashblock was just added to the executor"
         frame = self._to_traced_frame(built, followed.parent_hash, began)
-        return PostResponse(encode_frame(frame))
+        return PostResponse(frames.encode_frame(frame))
 
-    def _to_traced_frame(self, built: Flashblock, parent_hash: bytes, began: float) -> FlashblockFrame:
+    def _to_traced_frame(self, built: Flashblock, parent_hash: bytes, began: float) -> frames.FlashblockFrame:
         """Frame a flashblock built in fallback mode, and record the same spans as a builder would."""
         trace = self._live.build_trace
         now = time.time()
         hashes = tuple(built.metadata.receipts)
         context = trace.on_built(built.payload_id, built.number, built.index, began, now, hashes)
-        frame = build_frame(
+        frame = frames.build_frame(
             built, encode_body(built), parent_hash, traceparent=context, is_dev_chain=self._live.is_dev_chain
         )
         trace.on_published(built.payload_id, built.number, built.index, hashes, now)

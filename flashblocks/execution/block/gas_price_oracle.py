@@ -4,24 +4,9 @@ The contract quotes, for an unsigned transaction, the same L1 fee that blocks ch
 contains a step-by-step port of `fastlz_size` to the EVM.
 """
 
-from flashblocks.execution.block.fees import (
-    L1_BLOCK,
-    L1_SIZE_COEFFICIENT,
-    L1_SIZE_INTERCEPT,
-    L1_SIZE_MINIMUM,
-    MILLION,
-    OPERATOR_FEE_JOVIAN_FACTOR,
-    OPERATOR_FEE_SCALAR_UNIT,
-)
+from flashblocks.execution.block import fees
 from flashblocks.execution.evm.assembler import assemble, dispatch, return_string, revert_with_reason, selector
-from flashblocks.execution.primitives.fastlz import (
-    HASH_MASK,
-    HASH_MULTIPLIER,
-    HASH_SHIFT,
-    INPUT_MARGIN_BYTES,
-    MAX_MATCH_BYTES,
-    WINDOW_BYTES,
-)
+from flashblocks.execution.primitives import fastlz
 
 SIGNATURE_BYTES = 68
 
@@ -32,7 +17,7 @@ ANCHOR = 0x60
 SIZE = 0x80
 MATCH_POSITION = 0xA0
 TABLE = 0xC0
-DATA = TABLE + 4 * (HASH_MASK + 1) + 32
+DATA = TABLE + 4 * (fastlz.HASH_MASK + 1) + 32
 
 _FUNCTIONS = {
     "getL1Fee(bytes)": "l1_fee",
@@ -88,7 +73,7 @@ def _call_l1_block(signature: str, label: str) -> str:
 
 _FEE_ASSEMBLY = f"""
     l1_call:                                ; (return address, selector) -> L1Block's result
-        224 shl push0 mstore 32 push0 4 push0 0x{L1_BLOCK.hex()} gas staticcall @l1_called jumpi push0 push0 revert
+        224 shl push0 mstore 32 push0 4 push0 0x{fees.L1_BLOCK.hex()} gas staticcall @l1_called jumpi push0 push0 revert
     l1_called:
         push0 mload swap1 jump
 
@@ -102,7 +87,7 @@ _FEE_ASSEMBLY = f"""
     l1_fee_estimate:                        ; (estimated size in millionths)
         {_call_l1_block("baseFeeScalar()", "scalar_of_base")} {_call_l1_block("basefee()", "base")} mul 16 mul
         {_call_l1_block("blobBaseFeeScalar()", "scalar_of_blobs")} {_call_l1_block("blobBaseFee()", "blobs")} mul add
-        mul {MILLION * MILLION} swap1 div @return_word jump
+        mul {fees.MILLION * fees.MILLION} swap1 div @return_word jump
 
     l1_fee_upper_bound:                     ; worst case: one extra byte per 255, plus 16
         4 calldataload {SIGNATURE_BYTES} add dup1 255 swap1 div add 16 add
@@ -114,20 +99,20 @@ _FEE_ASSEMBLY = f"""
     l1_gas_used_size:
         @l1_gas_used_estimate swap1 @estimate jump
     l1_gas_used_estimate:
-        16 mul {MILLION} swap1 div @return_word jump
+        16 mul {fees.MILLION} swap1 div @return_word jump
 
     estimate:                               ; (return address, FastLZ size) -> estimated size in millionths of a byte
-        {SIGNATURE_BYTES} add {L1_SIZE_COEFFICIENT} mul {L1_SIZE_INTERCEPT} swap1 sub
-        dup1 {L1_SIZE_MINIMUM} gt @estimate_minimum jumpi swap1 jump
+        {SIGNATURE_BYTES} add {fees.L1_SIZE_COEFFICIENT} mul {fees.L1_SIZE_INTERCEPT} swap1 sub
+        dup1 {fees.L1_SIZE_MINIMUM} gt @estimate_minimum jumpi swap1 jump
     estimate_minimum:
-        pop {L1_SIZE_MINIMUM} swap1 jump
+        pop {fees.L1_SIZE_MINIMUM} swap1 jump
 
     operator_fee:
         {_call_l1_block("operatorFeeScalar()", "operator_scalar")} 4 calldataload mul
         {_call_l1_block("daFootprintGasScalar()", "is_it_jovian")} @operator_fee_jovian jumpi
-        {OPERATOR_FEE_SCALAR_UNIT} swap1 div @operator_fee_constant jump
+        {fees.OPERATOR_FEE_SCALAR_UNIT} swap1 div @operator_fee_constant jump
     operator_fee_jovian:
-        {OPERATOR_FEE_JOVIAN_FACTOR} mul
+        {fees.OPERATOR_FEE_JOVIAN_FACTOR} mul
     operator_fee_constant:
         {_call_l1_block("operatorFeeConstant()", "operator_constant")} add @return_word jump
 """
@@ -143,13 +128,13 @@ _FASTLZ_ASSEMBLY = f"""
         swap1 32 add {DATA} calldatacopy
         2 {POSITION} mstore
 
-    search:                                 ; find these three bytes within the previous {WINDOW_BYTES}
-        {POSITION} mload {INPUT_MARGIN_BYTES + 1} add {LENGTH} mload gt iszero @rest jumpi
+    search:                                 ; find these three bytes within the previous {fastlz.WINDOW_BYTES}
+        {POSITION} mload {fastlz.INPUT_MARGIN_BYTES + 1} add {LENGTH} mload gt iszero @rest jumpi
         @visited {POSITION} mload @visit jump
     visited:
         dup1 {MATCH_POSITION} mstore
         {DATA} add mload {POSITION} mload {DATA} add mload xor 232 shr @missed jumpi
-        {MATCH_POSITION} mload {POSITION} mload sub {WINDOW_BYTES} lt @missed jumpi
+        {MATCH_POSITION} mload {POSITION} mload sub {fastlz.WINDOW_BYTES} lt @missed jumpi
         {ANCHOR} mload {POSITION} mload sub {_LITERAL_SIZE_ASSEMBLY} {SIZE} mload add {SIZE} mstore
         push0
     extend:                                 ; (match length after three bytes), including the first mismatch
@@ -158,8 +143,8 @@ _FASTLZ_ASSEMBLY = f"""
         dup2 {POSITION} mload add {DATA + 3} add mload xor 248 shr
         swap1 1 add swap1 iszero @extend jumpi
     matched:
-        1 dup2 sub dup1 {MAX_MATCH_BYTES} swap1 mod 5 lt
-        swap1 {MAX_MATCH_BYTES} swap1 div 3 mul add 2 add {SIZE} mload add {SIZE} mstore
+        1 dup2 sub dup1 {fastlz.MAX_MATCH_BYTES} swap1 mod 5 lt
+        swap1 {fastlz.MAX_MATCH_BYTES} swap1 div 3 mul add 2 add {SIZE} mload add {SIZE} mstore
         {POSITION} mload add {POSITION} mstore
         @first_known {POSITION} mload @visit jump
     first_known:
@@ -174,7 +159,7 @@ _FASTLZ_ASSEMBLY = f"""
     visit:                                  ; (return address, position) -> previous table entry for those bytes
         dup1 {DATA} add mload
         dup1 push0 byte dup2 1 byte 8 shl or swap1 2 byte 16 shl or
-        {HASH_MULTIPLIER} mul {HASH_SHIFT} shr {HASH_MASK} and 2 shl {TABLE} add
+        {fastlz.HASH_MULTIPLIER} mul {fastlz.HASH_SHIFT} shr {fastlz.HASH_MASK} and 2 shl {TABLE} add
         dup1 mload dup1 32 shl 32 shr dup4 224 shl or dup3 mstore   ; (return, position, entry, old word)
         224 shr swap2 pop pop swap1 jump
 """

@@ -4,6 +4,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from flashblocks.execution.accounts import TEST_ACCOUNTS
+from flashblocks.execution.block import fees
 from flashblocks.execution.block.base_time import (
     ADMIN_SLOT,
     IMPLEMENTATION,
@@ -11,17 +12,6 @@ from flashblocks.execution.block.base_time import (
     PROXY_ADMIN,
     implementation_code,
     proxy_code,
-)
-from flashblocks.execution.block.fees import (
-    BASE_FEE_VAULT,
-    GAS_PRICE_ORACLE,
-    L1_BLOCK,
-    L1_FEE_VAULT,
-    MESSAGE_PASSER,
-    OPERATOR_FEE_VAULT,
-    SEQUENCER_FEE_VAULT,
-    WETH,
-    encode_extra_data,
 )
 from flashblocks.execution.block.gas_price_oracle import gas_price_oracle_code
 from flashblocks.execution.block.predeploys import l1_block_code, message_passer_code
@@ -105,11 +95,11 @@ def default_genesis(
         "config": config,
         "nonce": "0x0",
         "timestamp": hex(timestamp),
-        "extraData": "0x" + encode_extra_data(spec, timestamp, bytes(8), min_base_fee if jovian else None).hex(),
+        "extraData": "0x" + fees.encode_extra_data(spec, timestamp, bytes(8), min_base_fee if jovian else None).hex(),
         "gasLimit": hex(gas_limit),
         "difficulty": "0x0",
         "mixHash": "0x" + bytes(32).hex(),
-        "coinbase": "0x" + SEQUENCER_FEE_VAULT.hex(),
+        "coinbase": "0x" + fees.SEQUENCER_FEE_VAULT.hex(),
         "alloc": _default_alloc(funded, denim=denim),
         "number": "0x0",
         "gasUsed": "0x0",
@@ -125,10 +115,10 @@ def _default_alloc(funded: Sequence[bytes], *, denim: bool) -> dict[str, dict[st
     for address in funded:
         alloc["0x" + address.hex()] = {"balance": hex(FUNDED_BALANCE_WEI)}
     contracts = {
-        L1_BLOCK: l1_block_code(),
-        MESSAGE_PASSER: message_passer_code(),
-        GAS_PRICE_ORACLE: gas_price_oracle_code(),
-        WETH: weth_code(),
+        fees.L1_BLOCK: l1_block_code(),
+        fees.MESSAGE_PASSER: message_passer_code(),
+        fees.GAS_PRICE_ORACLE: gas_price_oracle_code(),
+        fees.WETH: weth_code(),
         BEACON_ROOTS_ADDRESS: BEACON_ROOTS_CODE,
         HISTORY_ADDRESS: HISTORY_CODE,
         BASE_TIME: proxy_code(),
@@ -138,13 +128,13 @@ def _default_alloc(funded: Sequence[bytes], *, denim: bool) -> dict[str, dict[st
     for address, code in contracts.items():
         alloc["0x" + address.hex()] = {"balance": "0x0", "nonce": "0x1", "code": "0x" + code.hex()}
     admin_storage = {PROXY_ADMIN_SLOT: "0x" + bytes(12).hex() + PROXY_ADMIN.hex()}
-    alloc["0x" + MESSAGE_PASSER.hex()]["storage"] = admin_storage
+    alloc["0x" + fees.MESSAGE_PASSER.hex()]["storage"] = admin_storage
     implementation_storage = (
         {f"0x{IMPLEMENTATION_SLOT:064x}": "0x" + bytes(12).hex() + IMPLEMENTATION.hex()} if denim else {}
     )
     alloc["0x" + BASE_TIME.hex()]["storage"] = admin_storage | implementation_storage
     # Nonce 1 keeps the vaults from being empty accounts (EIP-161) before their first fee.
-    for address in (SEQUENCER_FEE_VAULT, BASE_FEE_VAULT, L1_FEE_VAULT, OPERATOR_FEE_VAULT):
+    for address in (fees.SEQUENCER_FEE_VAULT, fees.BASE_FEE_VAULT, fees.L1_FEE_VAULT, fees.OPERATOR_FEE_VAULT):
         alloc["0x" + address.hex()] = {"balance": "0x0", "nonce": "0x1"}
     return alloc
 
@@ -176,7 +166,7 @@ def load_genesis(genesis: dict[str, Any], state: WorldState | None = None) -> tu
         nonce=_parse_int(genesis.get("nonce", 0)).to_bytes(8, "big"),
         difficulty=_parse_int(genesis.get("difficulty", 0)),
         base_fee_per_gas=_parse_int(genesis.get("baseFeePerGas") or 1_000_000_000),
-        withdrawals_root=state.storage_root(MESSAGE_PASSER) if isthmus else EMPTY_ROOT,
+        withdrawals_root=state.storage_root(fees.MESSAGE_PASSER) if isthmus else EMPTY_ROOT,
         blob_gas_used=_parse_int(genesis.get("blobGasUsed") or 0),
         excess_blob_gas=_parse_int(genesis.get("excessBlobGas") or 0),
         requests_hash=EMPTY_REQUESTS_HASH if isthmus else None,
