@@ -15,7 +15,7 @@ import structlog
 from helpers import cpu_s
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient
-from flashblocks.actors.links.jsonrpc.server import RpcServer
+from flashblocks.actors.links.jsonrpc.server import Access, RpcServer
 
 PAUSES_S = (0.002, 0.0)
 HEADERS_BY_PATH = {"plain": {}, "aiohttp": {"Origin": "http://localhost"}}
@@ -30,7 +30,7 @@ def serve(pipe) -> None:
     async def run() -> None:
         methods = {"eth_chainId": chain_id}
         log = structlog.get_logger()
-        server = RpcServer("127.0.0.1", 0, methods, name="benchmark", log=log, cors_origins="*")
+        server = RpcServer("127.0.0.1", 0, methods, name="benchmark", log=log, access=Access(cors_origins="*"))
         await server.start()
         pipe.send(server.url)
         await asyncio.to_thread(pipe.poll, None)

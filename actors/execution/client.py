@@ -41,7 +41,7 @@ from flashblocks.actors.fork.reader import open_reader
 from flashblocks.actors.links.jsonrpc.execution_peers import EXECUTION_RESULT_METHOD, OLDEST_STATE_METHOD
 from flashblocks.actors.links.jsonrpc.limits import ServerLimits
 from flashblocks.actors.links.jsonrpc.operator_methods import guard_operator_methods, require_token
-from flashblocks.actors.links.jsonrpc.server import Method, Probes
+from flashblocks.actors.links.jsonrpc.server import Access, ExtraPaths, Method, Probes
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.execution.pool.pool import PoolLimits
 from flashblocks.tracing.logs import Logger, last_warning
@@ -121,8 +121,8 @@ class ExecutionClient:
             {**public, **admin, **traced_methods(live.stages, engine.methods())},
             name=f"{role.component} engine",
             log=log,
-            jwt_secret=secret,
-            posts=engine.posts(),
+            access=Access(jwt_secret=secret),
+            paths=ExtraPaths(posts=engine.posts()),
             probes=self._probes,
             registry=self.registry,
         )
@@ -132,7 +132,7 @@ class ExecutionClient:
             {**guard_operator_methods(public, secret, settings.operator_addresses), **require_token(secret, admin)},
             name=f"{role.component} rpc",
             log=log,
-            links={handover.PATH: port},
+            paths=ExtraPaths(links={handover.PATH: port}),
             probes=self._probes,
             limits=RPC_LIMITS,
             exposed_registry=self.registry,

@@ -53,7 +53,7 @@ from flashblocks.actors.hosts.spec import (
     host_wait_timeout_s,
     newest_spec_on_hosts,
 )
-from flashblocks.actors.links.jsonrpc.server import RpcServer
+from flashblocks.actors.links.jsonrpc.server import ExtraPaths, RpcServer
 from flashblocks.tracing.logs import Logger
 from flashblocks.wire.jwt import read_secret
 
@@ -97,7 +97,8 @@ def endpoints_server(
     host: str, port: int, handler: Callable[[web.Request], Awaitable[web.StreamResponse]], log: Logger
 ) -> RpcServer:
     """Create the controller's HTTP server, which serves ``endpoints.json`` and no RPC methods."""
-    return RpcServer(host, port, {}, name=CONTROLLER_NAME, log=log, routes=[("GET", ENDPOINTS_PATH, handler)])
+    paths = ExtraPaths(routes=[("GET", ENDPOINTS_PATH, handler)])
+    return RpcServer(host, port, {}, name=CONTROLLER_NAME, log=log, paths=paths)
 
 
 class Controller:

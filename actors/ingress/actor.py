@@ -35,7 +35,7 @@ from flashblocks.actors.links.jsonrpc.caller import CALLER, Caller
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.nonce_queries import highest_pending_nonce, next_pooled_nonce
 from flashblocks.actors.links.jsonrpc.operator_methods import require_token
-from flashblocks.actors.links.jsonrpc.server import Probes
+from flashblocks.actors.links.jsonrpc.server import Access, CallRules, ExtraPaths, Probes
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.pool.load_shedding import LoadShedder
@@ -156,11 +156,11 @@ class Ingress:
             },
             name="ingress",
             log=log,
-            links={forwarding.PATH: endpoint},
-            concurrent_methods=frozenset({"eth_sendRawTransaction"}),
+            paths=ExtraPaths(links={forwarding.PATH: endpoint}),
+            rules=CallRules(concurrent_methods=frozenset({"eth_sendRawTransaction"})),
             probes=self._probes,
             registry=registry,
-            cors_origins="*",
+            access=Access(cors_origins="*"),
             limits=settings,
         )
 

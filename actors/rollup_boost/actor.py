@@ -18,7 +18,7 @@ from flashblocks.actors.component.dev_chain import HeadArrival
 from flashblocks.actors.component.switches import SwitchStore
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.links.jsonrpc.operator_methods import guard_operator_methods
-from flashblocks.actors.links.jsonrpc.server import Probes
+from flashblocks.actors.links.jsonrpc.server import Access, CallRules, Probes
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.actors.links.stories import story_lines
 from flashblocks.actors.links.websocket.frame_server import Peer
@@ -108,10 +108,9 @@ class RollupBoost:
             {**self.engine.methods, "flashblocks_status": self._status_method},
             name="rollup-boost engine",
             log=log,
-            jwt_secret=secrets.inbound,
-            open_methods=UNAUTHENTICATED_METHODS,
+            access=Access(jwt_secret=secrets.inbound, open_methods=UNAUTHENTICATED_METHODS),
             probes=self._probes,
-            fallback=self.engine.proxy,
+            rules=CallRules(fallback=self.engine.proxy),
             registry=registry,
         )
         self.calls = ClientCalls(self.clients, self.core, self.dispatch, self.stages, self.metrics, log)

@@ -33,7 +33,7 @@ from flashblocks.actors.links.injected_faults import InjectedFaults
 from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.operator_methods import Operators
-from flashblocks.actors.links.jsonrpc.server import Method, Probes, RpcServer
+from flashblocks.actors.links.jsonrpc.server import Access, CallRules, ExtraPaths, Method, Probes, RpcServer
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.actors.rpc_node.admin import RpcAdmin
 from flashblocks.actors.rpc_node.anvil.method_table import snapshot_rejections
@@ -213,16 +213,17 @@ class RpcNode:
             methods,
             name="rpc-node",
             log=log,
-            session_methods=self._subscriber.session_methods(),
-            filters={PUBLIC_PATH: public.open},
-            check_query=reject_misplaced_faults,
+            rules=CallRules(
+                session_methods=self._subscriber.session_methods(),
+                concurrent_methods=frozenset({"eth_sendRawTransaction"}),
+                fallback=self._forward_to_client,
+                admit=self._count_and_rate_limit,
+            ),
+            paths=ExtraPaths(filters={PUBLIC_PATH: public.open}),
+            access=Access(check_query=reject_misplaced_faults, cors_origins=settings.cors_origins),
             probes=self._probes,
             registry=self._registry,
-            cors_origins=settings.cors_origins,
             limits=settings,
-            concurrent_methods=frozenset({"eth_sendRawTransaction"}),
-            fallback=self._forward_to_client,
-            admit=self._count_and_rate_limit,
         )
 
     async def start(self) -> None:

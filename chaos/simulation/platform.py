@@ -10,7 +10,6 @@ import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import partial
 from http import HTTPStatus
-from itertools import groupby
 from typing import Any
 
 import orjson
@@ -19,7 +18,15 @@ from flashblocks.actors.links.jsonrpc.caller import CALLER, Caller
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import ExecutionPeers
 from flashblocks.actors.links.jsonrpc.payload_backfill import PayloadBackfill
-from flashblocks.actors.links.jsonrpc.server import Method, Post, Probes, WebSocketEndpoint
+from flashblocks.actors.links.jsonrpc.server import (
+    DEFAULT_RULES,
+    NO_EXTRA_PATHS,
+    CallRules,
+    ExtraPaths,
+    Method,
+    Probes,
+    RpcDispatcher,
+)
 from flashblocks.actors.links.platform import Platform
 from flashblocks.actors.links.websocket.connections import Query
 from flashblocks.actors.links.websocket.frame_server import LinkCounters
@@ -30,8 +37,7 @@ from flashblocks.tracing.logs import Logger
 from flashblocks.tracing.stages import StageRecorder
 from flashblocks.tracing.tracer import noop_tracer
 from flashblocks.wire.frames import Frame
-from flashblocks.wire.hexadecimal import WireError
-from flashblocks.wire.jsonrpc import INVALID_PARAMS, METHOD_NOT_FOUND, RpcError, error_response, result_response
+from flashblocks.wire.jsonrpc import METHOD_NOT_FOUND, RpcError, error_response, result_response
 from flashblocks.wire.jwt import bearer_header
 from flashblocks.wire.keys import Secret
 
@@ -131,7 +137,7 @@ class RpcClient:
         return self._network.call(self._process, self._slot, self._port, *arguments, timeout_s=limit_s)
 
 
-class RpcServer:
+class RpcServer(RpcDispatcher):
     """Simulated JSON-RPC server on a port of its process. Every caller is local, and the port requires no JWT."""
 
     accepts_batches = True
@@ -144,29 +150,20 @@ class RpcServer:
         port: int,
         methods: Mapping[str, Method],
         *,
-        session_methods: Mapping[str, Method] | None = None,
-        posts: Mapping[str, Post] | None = None,
-        links: Mapping[str, WebSocketEndpoint] | None = None,
+        rules: CallRules = DEFAULT_RULES,
+        paths: ExtraPaths = NO_EXTRA_PATHS,
         probes: Callable[[], Probes] = Probes,
-        concurrent_methods: frozenset[str] = frozenset(),
-        fallback: Callable[[str, list[Any]], Awaitable[Any]] | None = None,
-        admit: Callable[[str], None] | None = None,
         registry: Any = None,
         **ignored: Any,
     ) -> None:
-        self.methods = dict(methods)
-        self.session_methods = dict(session_methods or {})
+        super().__init__(methods, rules)
         self.registry = registry
         self.host = process.name
         self.port = port
         self._network = network
         self._process = process
-        self._posts = posts or {}
-        self._links = links or {}
+        self._paths = paths
         self._probes = probes
-        self._concurrent_methods = concurrent_methods
-        self._fallback = fallback
-        self._admit = admit
         self._bound: list[str] = []
 
     @property
@@ -178,7 +175,7 @@ class RpcServer:
         """Start serving on the port; 0 picks a free port."""
         self.port = self._process.bind(self.port, self._serve)
         self._bound = [str(self.port)]
-        for path, endpoint in self._links.items():
+        for path, endpoint in self._paths.links.items():
             self._bound.append(f"{self.port}{path}")
             self._process.ports[self._bound[-1]] = WebSocketPort(self._process, endpoint)
 
@@ -186,22 +183,6 @@ class RpcServer:
         """Release the port and break its links. Idempotent."""
         while self._bound:
             self._network.close_port(self._process, self._bound.pop())
-
-    async def call(self, method: str, params: Sequence[Any], session: object = None) -> Any:
-        """Run one method as if a client had called it; raise RpcError on failure."""
-        if self._admit is not None:
-            self._admit(method)
-        handler = self.methods.get(method)
-        try:
-            if handler is not None:
-                return await handler(*params)
-            if session is not None and method in self.session_methods:
-                return await self.session_methods[method](session, *params)
-            if self._fallback is not None:
-                return await self._fallback(method, list(params))
-        except WireError as error:
-            raise RpcError(INVALID_PARAMS, str(error)) from None
-        raise RpcError(METHOD_NOT_FOUND, f"the method {method} does not exist/is not available")
 
     def _serve(self, kind: str, request: Any, params: Sequence[Any] = (), caller: Caller = LOCAL_CALLER) -> Any:
         if kind == "probe":
@@ -212,13 +193,13 @@ class RpcServer:
         CALLER.set(caller)
         if kind == "post":
             return await self._post(request, *params)
-        result = await (self._batch(request) if kind == "batch" else self.call(request, params))
+        result = await (self._batch(request) if kind == "batch" else self.call(request, list(params)))
         return _over_the_wire(result)
 
     async def _post(self, path: str, body: bytes) -> bytes:
-        if path not in self._posts:
+        if path not in self._paths.posts:
             raise RpcError(HTTPStatus.NOT_FOUND, HTTPStatus.NOT_FOUND.phrase)
-        response = await self._posts[path](body)
+        response = await self._paths.posts[path](body)
         if response.status != HTTPStatus.OK:
             raise RpcError(response.status, response.body.decode(errors="replace"))
         return response.body
@@ -229,16 +210,16 @@ class RpcServer:
         if not self.accepts_batches:
             return None  # no JSON-RPC response, as with a closed connection
         responses: list[dict[str, Any]] = []
-        for concurrent, run in groupby(requests, lambda request: request["method"] in self._concurrent_methods):
-            if concurrent:
-                responses += await asyncio.gather(*map(self._response_to, run))
+        for group in self._group_calls(requests):
+            if group[0]["method"] in self._concurrent_methods:
+                responses += await asyncio.gather(*map(self._response_to, group))
             else:
-                responses += [await self._response_to(request) for request in run]
+                responses.append(await self._response_to(group[0]))
         return responses
 
     async def _response_to(self, request: dict[str, Any]) -> dict[str, Any]:
         try:
-            return result_response(request["id"], await self.call(request["method"], request.get("params", ())))
+            return result_response(request["id"], await self.call(request["method"], request.get("params", [])))
         except RpcError as error:
             return error_response(request["id"], error)
 

@@ -18,7 +18,7 @@ import msgspec
 
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
-from flashblocks.actors.links.jsonrpc.server import Probes
+from flashblocks.actors.links.jsonrpc.server import CallRules, Probes
 from flashblocks.actors.links.platform import Platform
 from flashblocks.actors.rollup_boost.settings import Settings
 from flashblocks.chaos.simulation.upstream_client import FORKCHOICE
@@ -60,7 +60,7 @@ class UpstreamRollupBoost:
             settings.engine_port,
             methods,
             probes=lambda: Probes(health=(self._health, "")),
-            fallback=self._forward,
+            rules=CallRules(fallback=self._forward),
         )
         self._server.accepts_batches = False
         debug_methods = {"debug_getExecutionMode": self._get_mode, "debug_setExecutionMode": self._set_mode}

@@ -19,7 +19,7 @@ from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.limits import ServerLimits
 from flashblocks.actors.links.jsonrpc.operator_methods import Operators, require_token, restrict_to_operators
-from flashblocks.actors.links.jsonrpc.server import Method
+from flashblocks.actors.links.jsonrpc.server import CallRules, ExtraPaths, Method
 from flashblocks.actors.links.jsonrpc.session import RpcSession
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.chaos.target import DrillError, DrillTarget
@@ -121,12 +121,10 @@ class Page:
                 "page_hops": self._recent_hops,
                 **buttons,
             },
-            session_methods={"page_follow": self._subscribe},
+            rules=CallRules(session_methods={"page_follow": self._subscribe}, fallback=self._forward_to_node),
             name="page",
             log=log,
-            fallback=self._forward_to_node,
-            home=serve_index,
-            routes=ROUTES,
+            paths=ExtraPaths(home=serve_index, routes=ROUTES),
             limits=settings,
         )
 

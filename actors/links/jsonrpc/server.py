@@ -11,6 +11,7 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from contextvars import ContextVar
+from dataclasses import dataclass, field
 from functools import partial
 from itertools import groupby
 from typing import Any, NamedTuple, Protocol, cast
@@ -120,26 +121,102 @@ class CallFilter(Protocol):
 _FILTER: ContextVar[CallFilter | None] = ContextVar("call_filter", default=None)
 
 
-class RpcServer:
+@dataclass(frozen=True)
+class CallRules:
+    """How calls are treated besides the lookup of their method."""
+
+    session_methods: Mapping[str, Method] = field(default_factory=dict)
+    """WebSocket-only methods, which receive the `RpcSession` as their first argument."""
+    concurrent_methods: frozenset[str] = frozenset()
+    """Methods whose adjacent calls in a batch run concurrently; other calls run in sequence."""
+    fallback: Callable[[str, list[Any]], Awaitable[Any]] | None = None
+    """Handler for unknown methods."""
+    admit: Callable[[str], None] | None = None
+    """Called with the method name before each call; raises RpcError to reject it."""
+
+
+@dataclass(frozen=True)
+class ExtraPaths:
+    """What a port serves besides JSON-RPC, probes and metrics. All of it requires the JWT if there is a secret."""
+
+    routes: Iterable[Route] = ()
+    """Each route's verb, path and aiohttp handler."""
+    posts: Mapping[str, Post] = field(default_factory=dict)
+    """Handlers for binary POSTs, by path."""
+    links: Mapping[str, WebSocketEndpoint] = field(default_factory=dict)
+    filters: Mapping[str, Callable[[web.Request], CallFilter]] = field(default_factory=dict)
+    """Further paths that serve the methods, each with the function that creates a request's filter."""
+    home: Callable[[web.Request], Awaitable[web.StreamResponse]] | None = None
+    """Handler for a browser's GET /. Same-origin browser requests are allowed only if it is set."""
+
+
+@dataclass(frozen=True)
+class Access:
+    """Which requests a port accepts."""
+
+    jwt_secret: Secret | None = None
+    open_methods: frozenset[str] = frozenset()
+    """Methods that may be called over HTTP without a JWT."""
+    cors_origins: str | None = None
+    check_query: Callable[[web.Request], None] | None = None
+    """Called with each request whose URL has a query; raises an HTTP error to reject it."""
+
+
+DEFAULT_RULES = CallRules()
+NO_EXTRA_PATHS = ExtraPaths()
+DEFAULT_ACCESS = Access()
+
+
+class RpcDispatcher:
+    """The part of a server that needs no socket. `methods` are coroutine functions of the positional parameters."""
+
+    def __init__(self, methods: Mapping[str, Method], rules: CallRules) -> None:
+        self.methods = dict(methods)
+        self.session_methods = dict(rules.session_methods)
+        self._concurrent_methods = rules.concurrent_methods
+        self._fallback = rules.fallback
+        self._admit = rules.admit
+
+    async def call(self, method: str, params: list[Any], session: RpcSession | None = None) -> Any:
+        """Run one method as if a client had called it; raise RpcError on failure."""
+        if self._admit is not None:
+            self._admit(method)  # raises RpcError if a limit is reached
+        handler = self.methods.get(method)
+        try:
+            if handler is not None:
+                return await handler(*params)
+            if session is not None and method in self.session_methods:
+                return await self.session_methods[method](session, *params)
+            if self._fallback is not None:
+                return await self._fallback(method, params)
+        except WireError as error:
+            raise RpcError(INVALID_PARAMS, str(error)) from None
+        except TypeError:
+            called, given = (
+                (handler, params) if handler is not None else (self.session_methods.get(method), [None, *params])
+            )
+            if called is not None and not accepts_params(called, given):
+                raise RpcError(INVALID_PARAMS, f"wrong number of arguments for {method}") from None
+            raise
+        raise RpcError(METHOD_NOT_FOUND, f"the method {method[:100]} does not exist/is not available")
+
+    def _group_calls(self, calls: list[Any]) -> Iterator[list[Any]]:
+        """Split a batch into consecutive groups; adjacent calls to concurrent methods share a group."""
+        for concurrent, run in groupby(
+            calls, lambda call: isinstance(call, dict) and call.get("method") in self._concurrent_methods
+        ):
+            if concurrent:
+                yield list(run)
+            else:
+                yield from ([call] for call in run)
+
+
+class RpcServer(RpcDispatcher):
     """Serves JSON-RPC methods on host:port; port 0 picks a free port.
 
     A handler raises RpcError for a client's error. A wrong argument count or a WireError becomes -32602. Any other
-    exception is a bug: it is logged, counted and returned as -32603.
-
-    Args:
-        methods: Coroutine functions by method name, called with the positional parameters.
-        session_methods: WebSocket-only methods, which receive the `RpcSession` as their first argument.
-        open_methods: Methods that may be called over HTTP without a JWT.
-        routes: Extra (verb, path, aiohttp handler) routes, which require the JWT if there is a secret.
-        posts: Handlers for binary POSTs, by path.
-        links: WebSocket endpoints, by path.
-        filters: Further paths that serve the methods, each with the function that creates a request's filter.
-        check_query: Called with each request whose URL has a query; raises an HTTP error to reject it.
-        home: Handler for a browser's GET /. Same-origin browser requests are allowed only if it is set.
-        exposed_registry: The registry served at /metrics; defaults to `registry`.
-        concurrent_methods: Methods whose adjacent calls in a batch run concurrently; other calls run in sequence.
-        fallback: Handler for unknown methods.
-        admit: Called with the method name before each call; raises RpcError to reject it.
+    exception is a bug: it is logged, counted and returned as -32603. Errors are counted in `registry`, which is also
+    served at /metrics unless there is an `exposed_registry`.
     """
 
     def __init__(
@@ -150,40 +227,26 @@ class RpcServer:
         *,
         name: str,
         log: Logger,
-        session_methods: Mapping[str, Method] | None = None,
-        jwt_secret: Secret | None = None,
-        open_methods: frozenset[str] = frozenset(),
-        routes: Iterable[Route] = (),
-        posts: Mapping[str, Post] | None = None,
-        links: Mapping[str, WebSocketEndpoint] | None = None,
-        filters: Mapping[str, Callable[[web.Request], CallFilter]] | None = None,
-        check_query: Callable[[web.Request], None] = lambda request: None,
-        home: Callable[[web.Request], Awaitable[web.StreamResponse]] | None = None,
+        rules: CallRules = DEFAULT_RULES,
+        paths: ExtraPaths = NO_EXTRA_PATHS,
+        access: Access = DEFAULT_ACCESS,
+        limits: ServerLimits = DEFAULT_LIMITS,
         probes: Callable[[], Probes] = Probes,
         registry: CollectorRegistry | None = None,
         exposed_registry: CollectorRegistry | None = None,
-        cors_origins: str | None = None,
-        limits: ServerLimits = DEFAULT_LIMITS,
-        concurrent_methods: frozenset[str] = frozenset(),
-        fallback: Callable[[str, list[Any]], Awaitable[Any]] | None = None,
-        admit: Callable[[str], None] | None = None,
     ) -> None:
+        super().__init__(methods, rules)
         self.host = host
         self.port = port
-        self.methods = dict(methods)
         if STATUS_METHOD in methods:
             self.methods[STATUS_METHOD] = versioned(methods[STATUS_METHOD])
-        self.session_methods = dict(session_methods or {})
         self.registry = registry if registry is not None else CollectorRegistry()
         self._exposed_registry = exposed_registry if exposed_registry is not None else self.registry
         self._log = log
-        self._secret = jwt_secret
+        self._secret = access.jwt_secret
         self._probes = probes
         self._limits = limits
-        self._origins = frozenset(origin.strip() for origin in (cors_origins or "").split(",") if origin.strip())
-        self._fallback = fallback
-        self._admit = admit
-        self._concurrent_methods = concurrent_methods
+        self._origins = frozenset(each.strip() for each in (access.cors_origins or "").split(",") if each.strip())
         self._sockets: set[web.WebSocketResponse] = set()
         self._errors = Counter(
             "flashblocks_rpc_errors",
@@ -192,12 +255,9 @@ class RpcServer:
             registry=self.registry,
         )
         self._name = name
-        self._home = home
-        self._check_query = check_query
-        self._open_methods = open_methods
-        self._posts = dict(posts or {})
-        self._links = dict(links or {})
-        self._app = self._create_app(routes, filters or {})
+        self._paths = paths
+        self._access = access
+        self._app = self._create_app()
         self._runner: web.AppRunner | None = None
         self._listener: asyncio.Server | None = None
         self._limiter: ConnectionLimiter | None = None
@@ -205,9 +265,7 @@ class RpcServer:
         self._request_budget = MemoryBudget(limits.arriving_bytes_max)
         self._response_budget = MemoryBudget(limits.unread_bytes_max)
 
-    def _create_app(
-        self, routes: Iterable[Route], filters: Mapping[str, Callable[[web.Request], CallFilter]]
-    ) -> web.Application:
+    def _create_app(self) -> web.Application:
         app = web.Application(
             client_max_size=self._limits.request_size_bytes_max, middlewares=[self._access_middleware]
         )
@@ -220,14 +278,14 @@ class RpcServer:
         app.router.add_get("/readyz", self._handle_probe)
         app.router.add_get("/livez", self._handle_livez)
         app.router.add_get("/metrics", self._handle_metrics)
-        for verb, path, handler in routes:
+        for verb, path, handler in self._paths.routes:
             app.router.add_route(verb, path, handler)
-        for path, create_filter in filters.items():
+        for path, create_filter in self._paths.filters.items():
             app.router.add_post(path, partial(_with_filter, create_filter, self._handle_http))
             app.router.add_get(path, partial(_with_filter, create_filter, self._handle_websocket))
-        for path in self._posts:
+        for path in self._paths.posts:
             app.router.add_post(path, self._handle_binary_post)
-        for path in self._links:
+        for path in self._paths.links:
             app.router.add_get(path, self._handle_link)
         return app
 
@@ -284,29 +342,6 @@ class RpcServer:
     def url(self) -> str:
         """The server's HTTP address."""
         return f"http://{self.host}:{self.port}"
-
-    async def call(self, method: str, params: list[Any], session: RpcSession | None = None) -> Any:
-        """Run one method as if a client had called it; raise RpcError on failure."""
-        if self._admit is not None:
-            self._admit(method)  # raises RpcError if a limit is reached
-        handler = self.methods.get(method)
-        try:
-            if handler is not None:
-                return await handler(*params)
-            if session is not None and method in self.session_methods:
-                return await self.session_methods[method](session, *params)
-            if self._fallback is not None:
-                return await self._fallback(method, params)
-        except WireError as error:
-            raise RpcError(INVALID_PARAMS, str(error)) from None
-        except TypeError:
-            called, given = (
-                (handler, params) if handler is not None else (self.session_methods.get(method), [None, *params])
-            )
-            if called is not None and not accepts_params(called, given):
-                raise RpcError(INVALID_PARAMS, f"wrong number of arguments for {method}") from None
-            raise
-        raise RpcError(METHOD_NOT_FOUND, f"the method {method[:100]} does not exist/is not available")
 
     async def _handle_call(self, obj: Any, session: RpcSession | None) -> dict[str, Any] | None:
         identifier = obj.get("id") if isinstance(obj, dict) else None
@@ -381,19 +416,9 @@ class RpcServer:
         self._errors.labels(str(RESPONSE_TOO_LARGE)).inc()
         return orjson.dumps(error_response(one["id"], TOO_LARGE_ERROR))
 
-    def _group_calls(self, calls: list[Any]) -> Iterator[list[Any]]:
-        """Split a batch into consecutive groups; adjacent calls to concurrent methods share a group."""
-        for concurrent, run in groupby(
-            calls, lambda call: isinstance(call, dict) and call.get("method") in self._concurrent_methods
-        ):
-            if concurrent:
-                yield list(run)
-            else:
-                yield from ([call] for call in run)
-
     def _find_post_handler(self, transport: asyncio.Transport, path: str, headers: Headers) -> PostHandler | None:
         """Return the fast-path handler for a POST, or None if aiohttp must reject or restrict the request."""
-        post = self._posts.get(path)
+        post = self._paths.posts.get(path)
         if post is None and path != "/":
             return None
         if self._secret is not None:
@@ -443,7 +468,8 @@ class RpcServer:
         try:
             async with asyncio.timeout(limits.request_s_max):
                 raw = await read_body(request, limits.request_size_bytes_max, reservation)
-            if TOKEN_ERROR_KEY in request and not calls_only(raw, self._open_methods, limits.request_values_max):
+            open_methods = self._access.open_methods
+            if TOKEN_ERROR_KEY in request and not calls_only(raw, open_methods, limits.request_values_max):
                 return web.Response(status=401, text=request[TOKEN_ERROR_KEY])
             transport = request.transport
             body = await self._handle_body(raw, None, lambda: is_client_gone(transport)) or b""
@@ -471,13 +497,13 @@ class RpcServer:
         return response
 
     async def _handle_binary_post(self, request: web.Request) -> web.Response:
-        response = await self._posts[request.path](await request.read())
+        response = await self._paths.posts[request.path](await request.read())
         return web.Response(status=response.status, body=response.body, headers={"Content-Type": response.content_type})
 
     async def _handle_websocket(self, request: web.Request) -> web.StreamResponse:
         if not web.WebSocketResponse().can_prepare(request).ok:
-            if self._home is not None and request.path == "/":
-                return await self._home(request)
+            if self._paths.home is not None and request.path == "/":
+                return await self._paths.home(request)
             return web.Response(status=405, text="POST a JSON-RPC request, or upgrade to a WebSocket\n")
         return await self._upgrade(request, self._serve_session, heartbeat=WEBSOCKET_HEARTBEAT_S)
 
@@ -549,7 +575,7 @@ class RpcServer:
             session.send(text)
 
     async def _handle_link(self, request: web.Request) -> web.StreamResponse:
-        link = self._links[request.path]
+        link = self._paths.links[request.path]
         return link.reject(request) or await self._upgrade(request, link.serve, subprotocols=link.subprotocols.names)
 
     async def _handle_lifeline(self, request: web.Request) -> web.StreamResponse:
@@ -581,17 +607,17 @@ class RpcServer:
             try:
                 check_token(self._secret, request.headers.get("Authorization"), time.time())
             except TokenError as error:
-                if not self._open_methods or (request.method, request.path) != ("POST", "/"):
+                if not self._access.open_methods or (request.method, request.path) != ("POST", "/"):
                     return web.Response(status=401, text=str(error))
                 request[TOKEN_ERROR_KEY] = str(error)
         forwarded_lines = headers.getall("X-Forwarded-For", ())
         CALLER.set(caller_from_request(request.remote or "", request.transport, headers, forwarded_lines))
         if self._origins and request.method == "OPTIONS":
             return web.Response(status=204)
-        if request.query_string:
-            self._check_query(request)
+        if request.query_string and self._access.check_query is not None:
+            self._access.check_query(request)
         host = headers.get("Host", "")
-        allowed = self._origins | same_origin(host) if self._home is not None else self._origins
+        allowed = self._origins | same_origin(host) if self._paths.home is not None else self._origins
         rejection = check_origin_and_host(headers.get("Origin"), host, allowed, self.host)
         if rejection is not None:
             return web.Response(status=403, text=rejection + "\n")

@@ -9,6 +9,7 @@ import structlog
 from eth_account import Account
 
 from flashblocks.actors.execution.pool_intake import PoolIntake
+from flashblocks.actors.links.jsonrpc.server import ExtraPaths
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.actors.links.websocket.transaction_link import ForwardingEndpoint
 from flashblocks.execution.accounts import TEST_ACCOUNTS
@@ -68,7 +69,7 @@ class FakeExecutionClient:
             },
             name="fake execution client",
             log=LOG,
-            links={handover.PATH: self.forwarding} if linked else {},
+            paths=ExtraPaths(links={handover.PATH: self.forwarding} if linked else {}),
         )
 
     async def start(self) -> None:

@@ -12,7 +12,7 @@ import pytest
 import structlog
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse
-from flashblocks.actors.links.jsonrpc.server import RpcServer
+from flashblocks.actors.links.jsonrpc.server import ExtraPaths, RpcServer
 from flashblocks.actors.links.websocket.frame_client import FrameClient
 from flashblocks.actors.links.websocket.frame_server import FrameServer
 from flashblocks.actors.links.websocket.lifeline import Lifeline
@@ -124,7 +124,9 @@ async def unexpected_batch(handed, trusted, answer):
 @pytest.mark.parametrize("what", RPC_PORT_CASES)
 async def test_rpc_port_frees_buffers_of_closed_connections(what):
     links = {PATH: ForwardingEndpoint(unexpected_batch)}
-    server = RpcServer("127.0.0.1", 0, {"much": large_result}, name="test", log=structlog.get_logger(), links=links)
+    server = RpcServer(
+        "127.0.0.1", 0, {"much": large_result}, name="test", log=structlog.get_logger(), paths=ExtraPaths(links=links)
+    )
     await server.start()
     await assert_no_memory_retained(server.port, RPC_PORT_CASES[what])
     await server.close()

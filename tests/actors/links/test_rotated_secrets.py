@@ -8,7 +8,7 @@ import pytest
 import structlog
 
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse
-from flashblocks.actors.links.jsonrpc.server import RpcServer
+from flashblocks.actors.links.jsonrpc.server import Access, RpcServer
 from flashblocks.actors.links.websocket import connections
 from flashblocks.actors.links.websocket.frame_client import FrameClient
 from flashblocks.actors.links.websocket.frame_server import FrameServer
@@ -84,7 +84,9 @@ async def test_json_rpc_session():
         return "pong"
 
     secret = RotatingSecret()
-    server = RpcServer("127.0.0.1", 0, {"ping": ping}, name="engine", log=structlog.get_logger(), jwt_secret=secret)
+    server = RpcServer(
+        "127.0.0.1", 0, {"ping": ping}, name="engine", log=structlog.get_logger(), access=Access(jwt_secret=secret)
+    )
     await server.start()
     call = {"jsonrpc": "2.0", "id": 1, "method": "ping"}
     async with (

@@ -11,7 +11,7 @@ import pytest
 import structlog
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
-from flashblocks.actors.links.jsonrpc.server import RpcServer
+from flashblocks.actors.links.jsonrpc.server import ExtraPaths, RpcServer
 from flashblocks.actors.links.websocket.transaction_link import ForwardingEndpoint
 from flashblocks.actors.rpc_node.sender import SYNC_NOT_READY
 from flashblocks.execution.accounts import TEST_ACCOUNTS
@@ -31,7 +31,9 @@ class FakeIngress:
         self.received: list[bytes] = []
         self.port = ForwardingEndpoint(self._on_forwarded)
         links = {PATH: self.port}
-        self.server = RpcServer("127.0.0.1", 0, {}, name="ingress", log=structlog.get_logger(), links=links)
+        self.server = RpcServer(
+            "127.0.0.1", 0, {}, name="ingress", log=structlog.get_logger(), paths=ExtraPaths(links=links)
+        )
 
     async def _on_forwarded(
         self,
@@ -87,7 +89,9 @@ async def test_recovered_ingress_receives_bypassed_transactions(sequencer: Singl
         wallet = RpcClient(node.server.url, timeout_s=30)
         tx_hash = await wallet.call("eth_sendRawTransaction", data(sequencer.forge.transfer(0, 0)))
         links = {PATH: late.port}
-        server = RpcServer("127.0.0.1", port, {}, name="ingress", log=structlog.get_logger(), links=links)
+        server = RpcServer(
+            "127.0.0.1", port, {}, name="ingress", log=structlog.get_logger(), paths=ExtraPaths(links=links)
+        )
         await server.start()
         await until(lambda: late.received, "the ingress receives the bypassed transaction")
         assert data(late.received[0]) == tx_hash

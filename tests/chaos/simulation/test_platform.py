@@ -8,6 +8,7 @@ import pytest
 from flashblocks.actors.links.http.fast_path import PostResponse
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.operator_methods import require_token
+from flashblocks.actors.links.jsonrpc.server import ExtraPaths
 from flashblocks.wire.transactions import PATH, ForwardResult
 from tests.virtual_clock import START_UNIX_S, World, on_virtual_clock
 
@@ -55,7 +56,9 @@ async def test_a_binary_post_returns_its_body_or_is_rejected_with_its_status(wor
     async def reverse(body):
         return PostResponse(body[::-1]) if body else PostResponse.text(400, "empty")
 
-    server = await world.start(world.platform.rpc_server("127.0.0.1", 0, {}, posts={"/reverse": reverse}))
+    server = await world.start(
+        world.platform.rpc_server("127.0.0.1", 0, {}, paths=ExtraPaths(posts={"/reverse": reverse}))
+    )
     client = world.platform.rpc_client(server.url)
     assert await client.post_binary("/reverse", b"abc") == b"cba"
     with pytest.raises(RpcRejected, match=r"empty.*400"):
@@ -66,7 +69,7 @@ class Pool:
     def __init__(self, platform):
         self.received = []
         endpoint = platform.forwarding_endpoint(self.receive, SECRET)
-        self.start = platform.rpc_server("", 1, {}, links={PATH: endpoint}).start
+        self.start = platform.rpc_server("", 1, {}, paths=ExtraPaths(links={PATH: endpoint})).start
         self.run = asyncio.Event().wait
 
     async def receive(self, batch, trusted, respond):

@@ -11,7 +11,7 @@ import structlog
 from flashblocks.actors.cluster.ports import can_listen
 from flashblocks.actors.links.http.client import IDLE_S_MAX
 from flashblocks.actors.links.jsonrpc.limits import ServerLimits
-from flashblocks.actors.links.jsonrpc.server import RpcServer
+from flashblocks.actors.links.jsonrpc.server import Access, RpcServer
 from flashblocks.actors.links.websocket.connections import json_reply
 from flashblocks.actors.links.websocket.stream_server import HttpRoutesServer
 
@@ -30,7 +30,9 @@ async def zeros(count):
 async def server():
     limits = ServerLimits(request_size_bytes_max=REQUEST_BYTES_MAX)
     log = structlog.get_logger()
-    started = RpcServer("127.0.0.1", 0, {"zeros": zeros}, name="test", log=log, cors_origins="*", limits=limits)
+    started = RpcServer(
+        "127.0.0.1", 0, {"zeros": zeros}, name="test", log=log, access=Access(cors_origins="*"), limits=limits
+    )
     await started.start()
     yield started
     await started.close()

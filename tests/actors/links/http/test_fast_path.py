@@ -9,7 +9,7 @@ import structlog
 from flashblocks.actors.links.http.fast_path import BODY_BYTES_MAX, PostResponse
 from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.links.jsonrpc.limits import ServerLimits
-from flashblocks.actors.links.jsonrpc.server import RpcServer
+from flashblocks.actors.links.jsonrpc.server import Access, ExtraPaths, RpcServer
 from tests.waiting import until
 
 pytestmark = pytest.mark.usefixtures("idle_clock")
@@ -46,9 +46,9 @@ async def server():
         {"say": echo, "callers": callers, "wait": wait, "fail": fail},
         name="test",
         log=structlog.get_logger(),
-        cors_origins="*",
+        access=Access(cors_origins="*"),
         limits=ServerLimits(idle_s_max=0.3, request_s_max=0.2),
-        posts={"/turned": reverse_body},
+        paths=ExtraPaths(posts={"/turned": reverse_body}),
     )
     await instance.start()
     yield instance

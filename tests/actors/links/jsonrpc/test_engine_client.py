@@ -7,7 +7,7 @@ import structlog
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient
 from flashblocks.actors.links.jsonrpc.engine_client import EngineClient, EngineNoResponse, EngineRejected
-from flashblocks.actors.links.jsonrpc.server import RpcServer
+from flashblocks.actors.links.jsonrpc.server import Access, RpcServer
 from flashblocks.op_node.attributes import next_attributes
 from flashblocks.op_node.origin import select_origin
 from flashblocks.wire.engine import ForkchoiceState
@@ -34,7 +34,7 @@ class FakeEngine:
             {name: self._method(name) for name in methods},
             name="engine",
             log=structlog.get_logger(),
-            jwt_secret=SECRET,
+            access=Access(jwt_secret=SECRET),
         )
 
     def _method(self, name: str) -> Any:

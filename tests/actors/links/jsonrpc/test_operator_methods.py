@@ -10,7 +10,7 @@ import structlog
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
 from flashblocks.actors.links.jsonrpc.operator_methods import excluded, guard_operator_methods
-from flashblocks.actors.links.jsonrpc.server import RpcServer
+from flashblocks.actors.links.jsonrpc.server import Access, RpcServer
 from flashblocks.wire.jwt import bearer_header
 
 SECRET = bytes(range(32))
@@ -28,7 +28,9 @@ async def guarded_server(
 ) -> AsyncIterator[RpcClient]:
     methods = dict.fromkeys(("conductor_pause", "conductor_leader", "admin_new", "eth_chainId"), done)
     guarded = guard_operator_methods(methods, secret, operators)
-    server = RpcServer("127.0.0.1", 0, guarded, name="port", log=structlog.get_logger(), cors_origins=cors_origins)
+    server = RpcServer(
+        "127.0.0.1", 0, guarded, name="port", log=structlog.get_logger(), access=Access(cors_origins=cors_origins)
+    )
     await server.start()
     client = RpcClient(server.url)
     try:

@@ -15,7 +15,7 @@ from prometheus_client import generate_latest
 from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.limits import ServerLimits
-from flashblocks.actors.links.jsonrpc.server import Probes, RpcServer
+from flashblocks.actors.links.jsonrpc.server import Access, CallRules, ExtraPaths, Probes, RpcServer
 from flashblocks.actors.links.websocket.lifeline import Lifeline
 from flashblocks.wire.hexadecimal import to_int
 from flashblocks.wire.jsonrpc import RpcError
@@ -45,7 +45,9 @@ async def subscribe(session, kind):
 @pytest.fixture
 async def server():
     methods = {"add": add, "fail": fail, "reject": reject}
-    server = RpcServer("127.0.0.1", 0, methods, name="test", log=LOG, session_methods={"subscribe": subscribe})
+    server = RpcServer(
+        "127.0.0.1", 0, methods, name="test", log=LOG, rules=CallRules(session_methods={"subscribe": subscribe})
+    )
     await server.start()
     yield server
     await server.close()
@@ -120,7 +122,9 @@ async def test_wrong_argument_count_is_invalid_params_even_for_wrapped_methods()
         return number + "x"
 
     methods = {"around": around, "buggy": buggy}
-    server = RpcServer("127.0.0.1", 0, methods, name="test", log=LOG, session_methods={"subscribe": subscribe})
+    server = RpcServer(
+        "127.0.0.1", 0, methods, name="test", log=LOG, rules=CallRules(session_methods={"subscribe": subscribe})
+    )
     await server.start()
     async with aiohttp.ClientSession() as session, session.ws_connect(server.url) as websocket:
         for method, params, code in (
@@ -215,7 +219,9 @@ class DisconnectingEndpoint:
 
 
 async def test_disconnect_before_upgrade_is_not_logged(caplog):
-    server = RpcServer("127.0.0.1", 0, {"add": add}, name="test", log=LOG, links={"/link": DisconnectingEndpoint()})
+    server = RpcServer(
+        "127.0.0.1", 0, {"add": add}, name="test", log=LOG, paths=ExtraPaths(links={"/link": DisconnectingEndpoint()})
+    )
     await server.start()
     async with aiohttp.ClientSession() as session:
         with pytest.raises(aiohttp.ClientError):
@@ -248,7 +254,9 @@ async def test_adjacent_concurrent_methods_in_a_batch_run_together():
         return name
 
     methods = {"meet": meet, "alone": alone}
-    server = RpcServer("127.0.0.1", 0, methods, name="test", log=LOG, concurrent_methods=frozenset({"meet"}))
+    server = RpcServer(
+        "127.0.0.1", 0, methods, name="test", log=LOG, rules=CallRules(concurrent_methods=frozenset({"meet"}))
+    )
     await server.start()
     names = [("alone", "a"), ("meet", "b"), ("meet", "c"), ("meet", "d"), ("alone", "e"), ("meet", "f")]
     calls = [{"jsonrpc": "2.0", "id": n, "method": method, "params": [name]} for n, (method, name) in enumerate(names)]
@@ -277,7 +285,9 @@ async def test_slow_websocket_client_is_closed_with_1013():
             session.send(b"x" * size)
         return True
 
-    server = RpcServer("127.0.0.1", 0, {}, name="test", log=LOG, session_methods={"flood": flood}, limits=limits)
+    server = RpcServer(
+        "127.0.0.1", 0, {}, name="test", log=LOG, rules=CallRules(session_methods={"flood": flood}), limits=limits
+    )
     await server.start()
     try:
         async with aiohttp.ClientSession() as session, session.ws_connect(server.url) as websocket:
@@ -294,7 +304,7 @@ async def test_slow_websocket_client_is_closed_with_1013():
 
 async def test_requires_a_valid_jwt():
     secret = secrets.token_bytes(32)
-    server = RpcServer("127.0.0.1", 0, {"add": add}, name="test", log=LOG, jwt_secret=secret)
+    server = RpcServer("127.0.0.1", 0, {"add": add}, name="test", log=LOG, access=Access(jwt_secret=secret))
     await server.start()
     good, none, forged = (RpcClient(server.url, jwt_secret=s) for s in (secret, None, secrets.token_bytes(32)))
     try:
@@ -317,7 +327,9 @@ async def test_only_open_methods_work_without_a_token():
     secret = secrets.token_bytes(32)
     methods = {"add": add, "engine_x": add}
     open_methods = frozenset(("add",))
-    server = RpcServer("127.0.0.1", 0, methods, name="test", log=LOG, jwt_secret=secret, open_methods=open_methods)
+    server = RpcServer(
+        "127.0.0.1", 0, methods, name="test", log=LOG, access=Access(jwt_secret=secret, open_methods=open_methods)
+    )
     await server.start()
     client = RpcClient(server.url)
     try:
@@ -379,7 +391,9 @@ async def test_lifeline_reports_server_stop_and_restart():
 
 
 async def test_cors_allows_only_the_requesting_listed_origin():
-    server = RpcServer("127.0.0.1", 0, {"add": add}, name="test", log=LOG, cors_origins="https://a, https://b")
+    server = RpcServer(
+        "127.0.0.1", 0, {"add": add}, name="test", log=LOG, access=Access(cors_origins="https://a, https://b")
+    )
     await server.start()
     allowed = {}
     try:
@@ -403,7 +417,9 @@ async def test_rejects_foreign_origin_and_rebound_host():
 
     call = orjson.dumps({"jsonrpc": "2.0", "id": 1, "method": "command"})
     for allowed in (None, "https://a"):
-        server = RpcServer("127.0.0.1", 0, {"command": command}, name="test", log=LOG, cors_origins=allowed)
+        server = RpcServer(
+            "127.0.0.1", 0, {"command": command}, name="test", log=LOG, access=Access(cors_origins=allowed)
+        )
         await server.start()
         port = server.port
         foreign = [{"Origin": "https://evil"}, {"Origin": "null"}, {"Host": f"rebound.evil:{port}"}]

@@ -9,7 +9,7 @@ import pytest
 import structlog
 
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse
-from flashblocks.actors.links.jsonrpc.server import RpcServer
+from flashblocks.actors.links.jsonrpc.server import ExtraPaths, RpcServer
 from flashblocks.actors.links.websocket.transaction_link import (
     IN_FLIGHT_MAX,
     ForwardingClient,
@@ -55,7 +55,12 @@ class Receiver:
 
 async def start_server(taker: Receiver, secret: bytes | None = SECRET, port: int = 0) -> RpcServer:
     server = RpcServer(
-        "127.0.0.1", port, {}, name="taker", log=LOG, links={PATH: ForwardingEndpoint(taker.on_batch, secret)}
+        "127.0.0.1",
+        port,
+        {},
+        name="taker",
+        log=LOG,
+        paths=ExtraPaths(links={PATH: ForwardingEndpoint(taker.on_batch, secret)}),
     )
     await server.start()
     return server

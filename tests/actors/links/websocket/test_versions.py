@@ -6,7 +6,7 @@ import structlog
 from websockets.asyncio.client import connect
 from websockets.exceptions import InvalidStatus
 
-from flashblocks.actors.links.jsonrpc.server import RpcServer
+from flashblocks.actors.links.jsonrpc.server import ExtraPaths, RpcServer
 from flashblocks.actors.links.websocket import frame_client, transaction_link
 from flashblocks.actors.links.websocket.frame_server import FrameServer
 from flashblocks.wire.protocol import PROTOCOL, Subprotocols, VersionRange
@@ -43,7 +43,9 @@ async def test_frame_link(monkeypatch, caplog):
 
 async def test_transaction_link(monkeypatch, caplog):
     endpoint = transaction_link.ForwardingEndpoint(lambda *_: None)
-    server = RpcServer("127.0.0.1", 0, {}, name="builder", log=structlog.get_logger(), links={PATH: endpoint})
+    server = RpcServer(
+        "127.0.0.1", 0, {}, name="builder", log=structlog.get_logger(), paths=ExtraPaths(links={PATH: endpoint})
+    )
     await server.start()
     url = f"http://127.0.0.1:{server.port}"
     distant = Subprotocols("flashblocks.transactions", DISTANT)
