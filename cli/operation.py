@@ -73,9 +73,8 @@ async def _run(directory: RunDirectory, ray_address: str, name: str, operation: 
     task = asyncio.current_task()
     assert task is not None
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
-    async with open_cluster(directory, ray_address, name, print_notice) as cluster:
-        record = OperationRecord(directory, name)
-        cluster.on_change = record.begin
+    record = OperationRecord(directory, name)
+    async with open_cluster(directory, ray_address, name, print_notice, record.begin) as cluster:
         result = await operation(cluster)
         record.finish()
         return result

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from typing import NamedTuple, TypeVar
 
@@ -103,9 +103,7 @@ class LiveChain:
         self.log = log
         self.build_trace = BuildTrace(stages, chain.spec.chain_id)
         self.executor = FlashblockExecutor(chain, on_bad_shared_result=self._on_bad_shared_result)
-        self.pool = TransactionPool(self.spec, self._pool_head(), pool)
-        self.pool.pending_state = self._pending_state
-        self.pool.pending_transactions = lambda: (tx for each in self._pending_blocks() for tx in each.transactions())
+        self.pool = TransactionPool(self.spec, self._pool_head(), pool, self._pending_state, self._pending_transactions)
         for tx_hash, record in self.crash_guard.records.items():
             if reason := record.drop_reason:  # the ingress learns of it when it connects
                 log.error("dropped a transaction that crashes this client", tx="0x" + tx_hash.hex(), reason=reason)
@@ -420,6 +418,9 @@ class LiveChain:
             blocks.append(followed)
             parent_hash = followed.steps[-1].block_hash
         return blocks
+
+    def _pending_transactions(self) -> Iterator[Transaction]:
+        return (tx for block in self._pending_blocks() for tx in block.transactions())
 
     def _pending_state(self) -> WorldState | None:
         """Return the state after the flashblocks on top of the head, or None."""

@@ -29,16 +29,24 @@ CONTROLLER_RESTARTING = ("the cluster controller is starting", f"{CONTROLLER_NAM
 
 
 class ManagedCluster(ClusterClient):
-    """Client of a single-machine cluster, which can also send requests to its supervisor."""
+    """Client of a single-machine cluster, which can also send requests to its supervisor.
+
+    `on_change` is called before each request that changes the cluster.
+    """
 
     is_multi_host = False
 
-    def __init__(self, directory: RunDirectory, requests: RequestClient, progress: Callable[[str], None]) -> None:
+    def __init__(
+        self,
+        directory: RunDirectory,
+        requests: RequestClient,
+        progress: Callable[[str], None],
+        on_change: Callable[[], None] = lambda: None,
+    ) -> None:
         super().__init__(directory.endpoints)
         self.directory = directory
         self.progress = progress
-        self.on_change: Callable[[], None] = lambda: None
-        """Called before each request that changes the cluster."""
+        self.on_change = on_change
         self._requests = requests
 
     def hosts(self) -> list[str]:
@@ -112,7 +120,11 @@ class MultiHostCluster(ManagedCluster):
 
 @asynccontextmanager
 async def open_cluster(
-    directory: RunDirectory, ray_address: str, operation: str, progress: Callable[[str], None]
+    directory: RunDirectory,
+    ray_address: str,
+    operation: str,
+    progress: Callable[[str], None],
+    on_change: Callable[[], None] = lambda: None,
 ) -> AsyncIterator[ManagedCluster]:
     """Connect to a cluster for *operation*, excluding other operations until the context exits.
 
@@ -126,7 +138,7 @@ async def open_cluster(
     async with AsyncExitStack() as stack:
         if ray_address:
             requests = await stack.enter_async_context(connect_to_agents(directory.name, ray_address, holder))
-            remote = MultiHostCluster(directory, requests, progress)
+            remote = MultiHostCluster(directory, requests, progress, on_change)
             await remote.connect()
             stack.callback(asyncio.create_task(remote.keep_refreshing()).cancel)
             cluster: ManagedCluster = remote
@@ -134,7 +146,7 @@ async def open_cluster(
             requests = await _connect_to_supervisor(directory)
             stack.push_async_callback(requests.close)
             stack.enter_context(_operation_lock(directory, holder))
-            cluster = ManagedCluster(directory, requests, progress)
+            cluster = ManagedCluster(directory, requests, progress, on_change)
         stack.push_async_callback(cluster.close)
         yield cluster
 

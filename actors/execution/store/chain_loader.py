@@ -13,7 +13,7 @@ from functools import partial
 from pathlib import Path
 
 from flashblocks.actors.component.startup_progress import component_progress
-from flashblocks.actors.execution.store.fault_points import attach_fault_points
+from flashblocks.actors.execution.store.fault_points import StoreFaultPoints
 from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.execution.chain.chain import Chain
 from flashblocks.execution.chain.database import DATABASE_FILE
@@ -60,15 +60,21 @@ def open_chain(
         spec, block, state = genesis
         return None, Chain(spec, ChainBlock(block.header, (), (), state))
     directory = data_dir / CHAIN_DIRECTORY
+    fault_points = StoreFaultPoints(data_dir)
 
     def attempt(*, rebuild: bool) -> tuple[ChainPersistence, Chain]:
         store = _open_store(directory)
         background = Background(ThreadPoolExecutor(1, "checkpoints"), partial(time.sleep, CHECKPOINT_PAUSE_S))
         persistence = ChainPersistence(
-            store, archive=archive, keep_blocks=keep_blocks, background=background if use_thread else None
+            store,
+            archive=archive,
+            keep_blocks=keep_blocks,
+            background=background if use_thread else None,
+            has_peers=has_peers,
+            on_error=lambda error: log.warning("failed to write a checkpoint", error=str(error)),
+            on_step=fault_points.reach,
+            is_checkpoint_requested=fault_points.is_checkpoint_requested,
         )
-        persistence.has_peers = has_peers
-        persistence.on_error = lambda error: log.warning("failed to write a checkpoint", error=str(error))
         try:
             if rebuild:
                 (directory / DATABASE_FILE).unlink(missing_ok=True)
@@ -76,7 +82,7 @@ def open_chain(
             elif (directory / DAMAGE_FILE).exists():
                 raise StoreCorrupt((directory / DAMAGE_FILE).read_text(errors="replace").strip())
             with component_progress(data_dir, log) as progress:
-                return persistence, persistence.open(*genesis, attach_fault_points(persistence, progress))
+                return persistence, persistence.open(*genesis, partial(fault_points.report_progress, progress))
         except BaseException:
             persistence.close()
             raise

@@ -8,7 +8,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from flashblocks.actors.component.fault_points import crash_if_exists, has_fault_points
-from flashblocks.execution.chain.persistence import DURING_CHECKPOINT, DURING_PRUNING, ChainPersistence
+from flashblocks.execution.chain.persistence import DURING_CHECKPOINT, DURING_PRUNING
 from flashblocks.execution.chain.store import Progress
 
 DURING_MIGRATION = "during-migration"
@@ -19,18 +19,25 @@ def marker_path(data_dir: Path, point: str) -> Path:
     return data_dir / f"crash-{point}"
 
 
-def attach_fault_points(persistence: ChainPersistence, progress: Progress) -> Progress:
-    """Let drills crash the process at the store's fault points, if enabled. Return the `progress` to open it with."""
-    if not has_fault_points():
-        return progress
-    data_dir = persistence.store.directory.parent
-    in_checkpoint = [marker_path(data_dir, point) for point in (DURING_CHECKPOINT, DURING_PRUNING)]
-    persistence.is_checkpoint_requested = lambda: any(marker.exists() for marker in in_checkpoint)
-    persistence.on_step = lambda point: crash_if_exists(marker_path(data_dir, point))
+class StoreFaultPoints:
+    """The fault points of the store under `data_dir`. They do nothing unless the process has fault points."""
 
-    def crash_halfway(task: str, done: int, total: int) -> None:
+    def __init__(self, data_dir: Path) -> None:
+        self._data_dir = data_dir
+        self._is_enabled = has_fault_points()
+
+    def reach(self, point: str) -> None:
+        """Crash if a drill has armed `point`."""
+        if self._is_enabled:
+            crash_if_exists(marker_path(self._data_dir, point))
+
+    def is_checkpoint_requested(self) -> bool:
+        """Return whether a drill waits for a point that only a checkpoint reaches."""
+        points = (DURING_CHECKPOINT, DURING_PRUNING)
+        return self._is_enabled and any(marker_path(self._data_dir, point).exists() for point in points)
+
+    def report_progress(self, progress: Progress, task: str, done: int, total: int) -> None:
+        """Call `progress`. The fault point of a migration is in its second half."""
         if 2 * done >= total:
-            persistence.on_step(DURING_MIGRATION)
+            self.reach(DURING_MIGRATION)
         progress(task, done, total)
-
-    return crash_halfway

@@ -23,6 +23,7 @@ from flashblocks.actors.rpc_node.sender import RpcSender
 from flashblocks.actors.rpc_node.settings import Settings
 from flashblocks.actors.rpc_node.transaction_filler import FilledTransaction
 from flashblocks.actors.rpc_node.view import PreconfView
+from flashblocks.rpc_node.evm_snapshots import EvmSnapshots
 from flashblocks.rpc_node.sent_transactions import SentTransactions
 from flashblocks.wire.keys import Secret
 
@@ -53,7 +54,10 @@ class AnvilMethods:
         self._injector = DepositInjector(node.settings.deposit_urls, node.secret, node.sender, node.platform, fork)
         self._operators = Operators(node.secret, node.settings.operators)
         self._accounts = RpcAccounts(node.reads, self._injector, self._operators)
-        self._info = RpcNodeInfo(node.view, node.reads, None if node.reader is None else node.reader.file)
+        self._snapshots = EvmSnapshots()
+        self._info = RpcNodeInfo(
+            node.view, node.reads, None if node.reader is None else node.reader.file, self._snapshots
+        )
         self._waits = RpcBlockWaits(node.follower)
 
     def methods(self, others: dict[str, Method]) -> dict[str, Method]:

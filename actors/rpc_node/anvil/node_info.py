@@ -18,8 +18,8 @@ from flashblocks.wire.hexadecimal import data, quantity
 class RpcNodeInfo:
     """The node's name and metadata, in anvil's format. `fork` is None on a chain that is not forked."""
 
-    def __init__(self, view: ChainView, reads: RpcReads, fork: ForkFile | None) -> None:
-        self.snapshots = EvmSnapshots()
+    def __init__(self, view: ChainView, reads: RpcReads, fork: ForkFile | None, snapshots: EvmSnapshots) -> None:
+        self._snapshots = snapshots
         self._view = view
         self._reads = reads
         self._fork = fork
@@ -44,11 +44,11 @@ class RpcNodeInfo:
     async def metadata(self) -> dict[str, Any]:
         """anvil_metadata, hardhat_metadata."""
         head = await self._view.latest()
-        snapshots = self.snapshots.blocks()
+        snapshots = self._snapshots.blocks()
         return {
             "clientVersion": await self.client_version(),
             "chainId": self._view.spec.chain_id,
-            "instanceId": data((self._instance_id + self.snapshots.reset_count).to_bytes(32)),
+            "instanceId": data((self._instance_id + self._snapshots.reset_count).to_bytes(32)),
             "latestBlockNumber": head.number,
             "latestBlockHash": data(head.hash),
             "snapshots": {quantity(key): [block.number, data(block.hash)] for key, block in snapshots.items()},

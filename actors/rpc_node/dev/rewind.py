@@ -46,10 +46,10 @@ FINAL_REJECTIONS = (RejectionReason.UNKNOWN_HEAD.value, RejectionReason.BELOW_FI
 class RpcRewind:
     """The snapshot, revert and reset methods."""
 
-    def __init__(self, node: NodeParts, queues: ClusterQueues, sealer: Sealer) -> None:
+    def __init__(self, node: NodeParts, queues: ClusterQueues, sealer: Sealer, snapshots: EvmSnapshots) -> None:
         connect = partial(node.platform.rpc_client, jwt_secret=node.secret, timeout_s=RESPONSE_S_MAX)
         self.conductors = ClientList(node.settings.conductor_urls, connect)
-        self.snapshots = EvmSnapshots()
+        self._snapshots = snapshots
         self._fork = None if node.reader is None else node.reader.file
         self._now = node.platform.monotonic
         self._follower = node.follower
@@ -79,20 +79,20 @@ class RpcRewind:
             snapshot = EvmSnapshot(
                 BlockRef(head.number, head.hash), self._unsealed(queued), self._sealer.requested_time
             )
-            return quantity(self.snapshots.add(snapshot))
+            return quantity(self._snapshots.add(snapshot))
 
     async def revert(self, name: Any) -> bool:
         """evm_revert: restore the chain, the queues and the clock, and return whether the snapshot existed."""
         number = parse_quantity(name, "snapshot id")
         async with self._lock:
-            snapshot = self.snapshots.get(number)
+            snapshot = self._snapshots.get(number)
             if snapshot is None:
                 return False
             if await self._is_unchanged(snapshot):
                 self._sealer.requested_time = snapshot.requested_time
             else:
                 await self._restore(snapshot, f"evm_revert to snapshot {quantity(number)}")
-            self.snapshots.discard_from(number)
+            self._snapshots.discard_from(number)
             return True
 
     async def reset(self, options: Any = None) -> None:
@@ -105,7 +105,7 @@ class RpcRewind:
         assert genesis_hash is not None, "every chain keeps its first block"
         async with self._lock:
             await self._restore(EvmSnapshot(BlockRef(chain.genesis_number, genesis_hash)), "anvil_reset")
-            self.snapshots.clear()
+            self._snapshots.clear()
 
     async def replace_empty_block(self, timestamp: int, deposits: Sequence[bytes]) -> bool:
         """Start the open block again with this time and these deposits. Return False if it has a user's transaction."""

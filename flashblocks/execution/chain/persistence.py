@@ -77,6 +77,9 @@ class ChainPersistence:
         archive: Whether the state after every block can be rebuilt.
         keep_blocks: Prune the blocks that are further behind the head; 0 keeps all.
         background: Without it, `maintain` writes checkpoints itself. `close` shuts its executor down.
+        has_peers: Whether peers can supply blocks. If not, a damaged log stays, and only reads of the damage fail.
+        on_error: Called when a checkpoint fails. The chain continues from its log, and the next checkpoint tries again.
+        on_step: Called in the middle of a checkpoint and of pruning, where drills crash the process.
     """
 
     files: ChainFiles
@@ -90,19 +93,20 @@ class ChainPersistence:
         archive: bool = False,
         keep_blocks: int = 0,
         background: Background | None = None,
+        has_peers: bool = False,
+        on_error: Callable[[StoreError], None] = lambda error: None,
+        on_step: Callable[[str], None] = lambda step: None,
+        is_checkpoint_requested: Callable[[], bool] = lambda: False,
     ) -> None:
         self.store = store
-        self.on_error: Callable[[StoreError], None] = lambda error: None
-        """Called when a checkpoint fails. The chain continues from its log, and the next checkpoint tries again."""
-        self.on_step: Callable[[str], None] = lambda step: None
-        """Called in the middle of a checkpoint and of pruning, where drills crash the process."""
-        self.is_checkpoint_requested: Callable[[], bool] = lambda: False
+        self.has_peers = has_peers
+        self.on_error = on_error
+        self.on_step = on_step
+        self.is_checkpoint_requested = is_checkpoint_requested
         self.is_serving_state: Callable[[], bool] = lambda: False
         """Whether a peer is downloading a checkpoint or a rewind is imminent, so that none should expire."""
         self.is_suspended = False
         """Whether a state sync is writing the database, so that no checkpoint may begin."""
-        self.has_peers = False
-        """Whether blocks can be fetched from peers. If not, a damaged log stays, and only reads of the damage fail."""
         self.repair_reason: str | None = None
         """Set by the owner if the store is intact but cannot follow the chain. `maintain` treats that as damage."""
         self._retention = Retention(archive, keep_blocks)

@@ -63,16 +63,25 @@ class PoolCounts(msgspec.Struct, frozen=True):
 
 
 class TransactionPool:
-    """The pool of one execution client. `revision` increases with every change that can affect a builder."""
+    """The pool of one execution client. `revision` increases with every change that can affect a builder.
 
-    def __init__(self, spec: ChainSpec, head: PoolHead, limits: PoolLimits | None = None) -> None:
+    `pending_state` returns the state after the flashblocks on top of the head, or None if none are being followed.
+    `pending_transactions` returns the transactions of those flashblocks.
+    """
+
+    def __init__(
+        self,
+        spec: ChainSpec,
+        head: PoolHead,
+        limits: PoolLimits | None = None,
+        pending_state: Callable[[], WorldState | None] = lambda: None,
+        pending_transactions: Callable[[], Iterable[Transaction]] = tuple,
+    ) -> None:
         self.head = head
         self.limits = limits or PoolLimits()
         self.revision = 0
-        self.pending_state: Callable[[], WorldState | None] = lambda: None
-        """Returns the state after the flashblocks on top of the head, or None if none are being followed."""
-        self.pending_transactions: Callable[[], Iterable[Transaction]] = tuple
-        """Returns the transactions of those flashblocks."""
+        self.pending_state = pending_state
+        self.pending_transactions = pending_transactions
         self.operator_dropped: set[bytes] = set()
         """Hashes that the operator dropped since the last new head. The builder removes them from the open block."""
         self.on_dropped: Callable[[bytes, str], None] = lambda tx_hash, reason: None
