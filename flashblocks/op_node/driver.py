@@ -206,8 +206,7 @@ class SequencerDriver:
                 self._due = due
                 return None
             try:
-                # L1 stays on the wall clock.
-                origin = select_origin(config, self._l1, head, now, due_ms, self.deposits_synced_number)
+                origin = select_origin(config, self._l1, head, now, time_ms, self.deposits_synced_number, due_ms)
             except NextOriginRequired:
                 self._due = now + TEMPORARY_ERROR_S
                 return None

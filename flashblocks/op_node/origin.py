@@ -38,24 +38,28 @@ def select_origin(
     now: float,
     time_ms: int | None = None,
     synced_number: int | None = None,
+    due_ms: int | None = None,
 ) -> Origin:
     """Select the origin of the block after `head`: the next L1 block once L2 time reaches it, else the current one.
 
     Blocks within the same second share an origin. `time_ms` overrides the block's time when slots are skipped. An
     L1 block above `synced_number` may have unknown deposits, and is treated as if it did not exist yet.
+    L1 stays on the wall clock, so if a development chain's clock is shifted, L1 is compared with the block's `due_ms`.
 
     Raises:
         NextOriginRequired: If L2 time is past the drift and the next L1 block does not exist at `now`.
     """
     timestamp = (config.next_time_ms(head) if time_ms is None else time_ms) // 1000
+    is_new_second = timestamp != head.timestamp
+    due_s = timestamp if due_ms is None else due_ms // 1000
     current = l1.block(head.l1_origin.number)
     following = l1.block(current.number + 1)
     is_available = following.number <= _last_available(l1, now, synced_number)
-    if is_available and timestamp >= following.timestamp and timestamp != head.timestamp:
-        return _origin(config, following, 0, timestamp)
-    if timestamp > current.timestamp + config.max_drift_s(timestamp) and timestamp != head.timestamp:
+    if is_available and due_s >= following.timestamp and is_new_second:
+        return _origin(config, following, 0, due_s)
+    if due_s > current.timestamp + config.max_drift_s(due_s) and is_new_second:
         raise NextOriginRequired(f"block at {timestamp} needs L1 block {following.number}")
-    return _origin(config, current, head.sequence_number + 1, timestamp)
+    return _origin(config, current, head.sequence_number + 1, due_s)
 
 
 def catch_up_origin(

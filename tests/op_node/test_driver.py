@@ -442,6 +442,28 @@ def test_rewindable_chain_skips_missed_slots() -> None:
     )
 
 
+@pytest.mark.parametrize("has_subsecond_blocks", [False, True])
+@pytest.mark.parametrize("lead_ms", [-1500, 0, 200, 500, 1500, 2000, 2500])
+def test_origin_follows_l1_however_far_a_development_clock_is_shifted(lead_ms: int, has_subsecond_blocks: bool) -> None:
+    """A revert or a seal on demand leaves any shift. With some, each block is due in its parent's second."""
+    config = msgspec.structs.replace(CONFIG, denim_time=GENESIS_TIME) if has_subsecond_blocks else CONFIG
+    now = NOW - lead_ms / 1000
+    driver = SequencerDriver(config, L1)
+    driver.clock = DevClock(config)
+    driver.clock.offset_ms = lead_ms
+    driver.on_head(now, head := GENESIS)
+    driver.start(now, head.hash)
+    build = advance_to_build(driver, now)
+    while now < L1.block(1).timestamp + 3:
+        now = build.attributes.due_s
+        driver.on_build_started(now, build.job, payload_id(head.hash, build.attributes))
+        driver.on_sealed(now, expect(driver, now, SealBlockAction).job, envelope(head, build.attributes))
+        parent, head = head, complete_insert(driver, now, expect(driver, now, CommitPayloadAction))
+        assert head.l1_origin == parent.l1_origin or head.timestamp > parent.timestamp, "a second has one origin"
+        build = expect(driver, now, StartBuildAction)
+    assert (driver.clock.offset_ms, head.l1_origin.number) == (lead_ms, 1)
+
+
 def test_chain_with_old_genesis_starts_at_start_time_with_active_forks() -> None:
     today = GENESIS_TIME + 50_000_000
     config = msgspec.structs.replace(CONFIG, start_time=today, jovian_time=GENESIS_TIME + 100)
