@@ -123,6 +123,44 @@ class EpochFence:
         self._first_number = number
 
 
+class ImportHold:
+    """Holds back the clients' blocks above a rewind's target, for a node that cannot recognise the discarded ones.
+
+    A client that has yet to rewind still serves them. The hold ends once the new chain is known to have a sealed block
+    above the target, or after `SLOW_REWIND_S_MAX`.
+    """
+
+    def __init__(self) -> None:
+        self._rewind: RewindFrame | None = None
+        self._ends_at = 0.0
+        self._client_heads: dict[str, int] = {}
+
+    def begin(self, now: float, rewind: RewindFrame) -> None:
+        """Hold back the blocks above this rewind's target."""
+        self._rewind = rewind
+        self._ends_at = now + SLOW_REWIND_S_MAX
+        self._client_heads.clear()
+
+    def end(self) -> None:
+        """Accept all blocks again."""
+        self._rewind = None
+
+    def covers(self, now: float, number: int) -> bool:
+        """Return whether a client's block at this height is held back."""
+        return self._rewind is not None and number > self._rewind.number and now < self._ends_at
+
+    def on_streamed_seal(self, epoch: int, number: int) -> None:
+        """Record that, according to the stream, the leader of `epoch` has a sealed block `number`."""
+        if self._rewind is not None and epoch >= self._rewind.epoch and number > self._rewind.number:
+            self.end()
+
+    def on_client_head(self, source: str, number: int) -> None:
+        """Record a client's head. Only the new chain grows, and its blocks need not have flashblocks."""
+        if self._rewind is not None and number > max(self._rewind.number, self._client_heads.get(source, number)):
+            self.end()
+        self._client_heads[source] = number
+
+
 Requests = tuple[RequestResendAction | BackfillAction, ...]
 
 
@@ -189,11 +227,13 @@ class PendingStateMachine:
         """A rewind to a local block below the head, when it is unknown whether the blocks above it are the old ones."""
         self._rewound_hashes: dict[bytes, bytes | None] = {}
         """Rewound blocks and their parents. An execution client that still reports one does not dispute the head."""
+        self._import_hold = ImportHold()
 
     # Inputs
 
     def on_flashblock(self, now: float, arrival: FlashblockEvent) -> list[Action]:
         """Handle a flashblock from a proxy. Flashblocks may arrive from any proxy, in any order, and repeatedly."""
+        self._import_hold.on_streamed_seal(arrival.epoch, arrival.number - 1)
         actions = self._apply_unverified_rewind() if self._contradicts_unverified_blocks(arrival) else []
         reason = self._drop_reason(arrival, now)
         if reason is None:
@@ -247,6 +287,8 @@ class PendingStateMachine:
         if self._canonical.get(block.number) == block.hash:
             self._confirm(BlockRef(block.number, block.hash))
             return self._step(now)
+        if self._import_hold.covers(now, block.number):
+            return self._step(now)
         actions: list[Action] = []
         known_parent = self._canonical.get(block.number - 1)
         if known_parent is not None and known_parent != block.parent_hash:
@@ -274,12 +316,15 @@ class PendingStateMachine:
         self._preconfirmed.clear()
         self._canonical.clear()
         self._unverified_rewind = None
+        self._import_hold.end()
         self._set_head(block)
         self._confirm(block)
         return self._step(now)
 
     def on_client_block(self, now: float, source: str, block: BlockRef) -> list[Action]:
         """Handle a report from execution client `source` that `block` is its head, or its block at that height."""
+        if block.number != self.disputable_number:  # at that height, the block need not be the client's head
+            self._import_hold.on_client_head(source, block.number)
         ours = self._canonical.get(block.number)
         if ours == block.hash:
             self._confirm(block)
@@ -316,11 +361,13 @@ class PendingStateMachine:
         Proxies replay all rewinds to every new connection, so the local blocks above the target may be the rewound ones
         or their replacements. The epoch in which they were streamed tells which. If they came from disk or from an
         execution client instead, the rewind stays unverified until the stream builds on them or contradicts them.
+        Without local blocks above the target, as after a restart that followed the rewind, imports are held back.
         """
         if rewind.epoch <= self._rewind_epoch:
             return []
         self._rewind_epoch = rewind.epoch
         self.rewind_era = rewind.era
+        self._import_hold.end()
         self._rewound_silence_s_max = SLOW_REWIND_S_MAX
         if rewind.epoch > self.epoch:
             self._fence.reset(rewind.epoch, rewind.number + 1)
@@ -331,6 +378,7 @@ class PendingStateMachine:
         target = BlockRef(rewind.number, rewind.block_hash)
         actions = self._discard_open_block_above(target.number)
         if self._local_hash(target.number) not in (None, target.hash):  # the local chain diverged below the target
+            self._import_hold.begin(now, rewind)
             return [
                 *actions,
                 *self._apply_unverified_rewind(),
@@ -338,9 +386,11 @@ class PendingStateMachine:
             ]
         if self.head.number >= target.number:
             self._unverified_rewind = None  # the local chain is correct up to this target, which is the highest so far
-        if self.head.number > target.number and streamed_epoch is None:
+        if self.head.number <= target.number:
+            self._import_hold.begin(now, rewind)
+        elif streamed_epoch is None:
             self._unverified_rewind = rewind
-        elif self.head.number > target.number:
+        else:
             self._remember_rewound_hashes(target.number)
             actions += self._rewind_to(target)
         return actions + self._step(now)
@@ -486,6 +536,7 @@ class PendingStateMachine:
     def _seal(self, block: PreconfirmedBlock) -> list[Action]:
         sealed = BlockRef(block.number, block.block_hash)
         self.open_block = None
+        self._import_hold.on_streamed_seal(block.first.epoch, block.number)
         self._set_head(sealed)
         return [SealAction(sealed, block.first.payload_id, block.next_index - 1)]
 

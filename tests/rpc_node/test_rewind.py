@@ -1,5 +1,7 @@
 """Tests that the pending state machine applies a rewind, reports lost transactions and ignores lagging clients."""
 
+import pytest
+
 from flashblocks.rpc_node.actions import BackfillAction, InvalidateAction, RewindAction
 from flashblocks.rpc_node.events import BlockRef, CanonicalBlockEvent
 from flashblocks.rpc_node.pending import REMEMBERED_BLOCKS, REWOUND_HASHES_S_MAX, SLOW_REWIND_S_MAX, PendingStateMachine
@@ -147,6 +149,50 @@ def test_missed_rewind_is_applied_when_a_later_target_is_not_on_the_stored_chain
     harness = restarted_node((3, 10))
     actions = harness.machine.on_rewind(harness.now, RewindFrame(5, 40, fake_hash("the new 40"), 2, "why"))
     assert actions == [RewindAction(BlockRef(10, stored(10))), BackfillAction(40, 40, fake_hash("the new 40"))]
+
+
+def node_without_discarded_blocks(target: BlockRef = HEAD) -> PendingHarness:
+    """Start a node at HEAD, and replay a rewind of blocks that it has never seen or has already dropped."""
+    harness = PendingHarness()
+    harness.execute_actions(harness.machine.on_rewind(harness.now, RewindFrame(8, target.number, target.hash, 1, "")))
+    return harness
+
+
+def test_node_that_restarts_after_a_rewind_does_not_import_the_discarded_blocks() -> None:
+    harness = node_without_discarded_blocks()
+    assert harness.machine.settled_rewind_epoch == 8
+    for client in "abab":
+        harness.machine.on_client_block(harness.now, client, BlockRef(101, fake_hash("discarded")))
+        harness.import_canonical_block(101, HEAD.hash, (), "discarded")
+        harness.wait(REWOUND_HASHES_S_MAX)
+    assert harness.machine.head == HEAD
+    harness.stream(flashblock(102, 0, parent=fake_hash("discarded"), epoch=7))  # from a lagging proxy
+    harness.stream(flashblock(101, 0, parent=HEAD.hash, epoch=8))
+    harness.import_canonical_block(101, HEAD.hash, (), "discarded")
+    assert (harness.machine.head, harness.appended, harness.invalidated) == (HEAD, [(101, 0)], [])
+
+
+@pytest.mark.parametrize("target_number", [HEAD.number, HEAD.number + 1], ids=["diverged", "behind"])
+def test_node_that_lacks_the_target_imports_only_up_to_it(target_number: int) -> None:
+    target = BlockRef(target_number, fake_hash("target"))
+    harness = node_without_discarded_blocks(target)
+    harness.import_canonical_block(target.number, stored(target.number - 1), (), "target")
+    harness.import_canonical_block(target.number + 1, target.hash, (), "discarded")
+    assert harness.machine.head == target
+
+
+@pytest.mark.parametrize("evidence", ["flashblock", "growing client", "timeout"])
+def test_imports_resume_once_the_new_chain_has_a_sealed_block(evidence: str) -> None:
+    harness = node_without_discarded_blocks()
+    if evidence == "flashblock":
+        harness.stream(flashblock(102, 0, parent=fake_hash("new"), epoch=8))
+    elif evidence == "growing client":
+        for block in (BlockRef(105, fake_hash("discarded")), HEAD, BlockRef(101, fake_hash("new"))):
+            harness.machine.on_client_block(harness.now, "a", block)
+    else:
+        harness.wait(SLOW_REWIND_S_MAX)
+    harness.import_canonical_block(101, HEAD.hash, (), "new")
+    assert harness.machine.head == BlockRef(101, fake_hash("new"))
 
 
 def test_rewind_that_arrives_after_its_own_epoch_changes_nothing() -> None:

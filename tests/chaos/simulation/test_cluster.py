@@ -23,6 +23,7 @@ SEEDS_THAT_FOUND_FAULTS = (
 UPSTREAM_SEEDS_THAT_FOUND_FAULTS = (
     *(100_643, 100_718, 100_833, 101_178, 101_348, 101_663, 120_028, 120_038, 120_468, 120_563, 121_553),
     121_703,  # a member needs a snapshot that is still being written, which 2283 no longer reaches
+    300_913,  # an rpc-node restarts after a rewind, while the execution clients still have the discarded block
 )
 LONG_SEEDS = 120
 SEEDS_PER_TEST = 8
