@@ -19,6 +19,7 @@ import os
 import time
 import zlib
 from collections.abc import Callable
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, overload
 
@@ -85,16 +86,16 @@ class _Vote(msgspec.Struct, array_like=True):
     voted_for: str | None
 
 
+@dataclass(eq=False)
 class _Segment:
     """One segment file, either the current one or a finished one."""
 
-    def __init__(self, path: Path, sequence: int, size: int, end: int, last_index: int) -> None:
-        self.path = path
-        self.sequence = sequence
-        self.size = size
-        self.end = end
-        self.last_index = last_index
-        """Highest entry index ever written to this file. The file is needed while the log starts at or below it."""
+    path: Path
+    sequence: int
+    size: int
+    end: int
+    last_index: int
+    """Highest entry index ever written to this file. The file is needed while the log starts at or below it."""
 
 
 class Journal:

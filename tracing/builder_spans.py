@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Sequence
+from dataclasses import dataclass
 
 from flashblocks.tracing import names
 from flashblocks.tracing.context import (
@@ -32,14 +33,14 @@ ARRIVALS_MAX = 8192
 BUILDS_TRACKED_MAX = 32
 
 
+@dataclass(eq=False)
 class _Build:
     """A flashblock that is built but not yet published."""
 
-    def __init__(self, start: float, end: float, span: TraceContext, traced: Sequence[bytes]) -> None:
-        self.start = start
-        self.end = end
-        self.span = span
-        self.traced = traced
+    start: float
+    end: float
+    span: TraceContext
+    traced: Sequence[bytes]
 
 
 class _PooledTransaction:

@@ -7,6 +7,7 @@ import contextlib
 import itertools
 import time
 from collections.abc import Callable, Coroutine
+from dataclasses import dataclass
 from functools import partial
 from inspect import Parameter, signature
 from typing import Any
@@ -77,14 +78,14 @@ OnServed = Callable[[str, str, float, float, str | None, bytes], None]
 Spawn = Callable[[Coroutine[Any, Any, Any]], object]
 
 
+@dataclass(eq=False)
 class _Payload:
     """A getPayload result: an envelope assembled from flashblocks, or a client's raw JSON response."""
 
-    def __init__(self, source: PayloadSource, envelope: Envelope | None, raw: Any, flashblocks: int) -> None:
-        self.source = source
-        self.envelope = envelope
-        self.raw = raw
-        self.flashblocks = flashblocks
+    source: PayloadSource
+    envelope: Envelope | None
+    raw: Any
+    flashblocks: int
 
 
 class EngineProxy:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine
+from dataclasses import dataclass
 from types import CoroutineType
 from typing import Any, NamedTuple
 
@@ -267,49 +268,39 @@ def _time_out(future: asyncio.Future[Any]) -> None:
         future.set_exception(RpcNoResponse("timeout"))
 
 
+@dataclass(eq=False, slots=True)
 class _Call:
-    __slots__ = ("_arguments", "_network", "_port", "_target", "caller", "future")
-
-    def __init__(
-        self,
-        network: Network,
-        caller: Process,
-        target: ComponentSlot,
-        port: str,
-        arguments: tuple[Any, ...],
-        future: asyncio.Future[Any],
-    ) -> None:
-        self._network = network
-        self.caller = caller
-        self._target = target
-        self._port = port
-        self._arguments = arguments
-        self.future = future
+    network: Network
+    caller: Process
+    target: ComponentSlot
+    port: str
+    arguments: tuple[Any, ...]
+    future: asyncio.Future[Any]
 
     def arrive(self) -> None:
-        process = self._target.process
+        process = self.target.process
         if process is None:
             self._respond(fail_future, RpcNoResponse("connection refused"))
             return
         if process.paused or process.slow_s:
-            self._network.serving(process)[self] = None
-            self._network.clock.at(self._network.clock.now, process, self._serve, process)
+            self.network.serving(process)[self] = None
+            self.network.clock.at(self.network.clock.now, process, self._serve, process)
         else:
             process.run_inside(self._serve, process)
 
     def _serve(self, process: Process) -> None:
-        handler = process.ports.get(self._port)
+        handler = process.ports.get(self.port)
         if handler is None:
             self._end(process, fail_future, RpcNoResponse("connection refused"))
             return
         try:
-            result = handler(*self._arguments)
+            result = handler(*self.arguments)
         except RpcError as error:
             self._end(process, fail_future, RpcRejected(error.code, error.message, error.data))
             return
         if type(result) is CoroutineType:
-            self._network.serving(process)[self] = None
-            self._network.clock.create_task(self._finish(process, result))
+            self.network.serving(process)[self] = None
+            self.network.clock.create_task(self._finish(process, result))
         else:
             self._end(process, resolve_future, result)
 
@@ -327,12 +318,12 @@ class _Call:
             self._end(process, resolve_future, result)
 
     def _end(self, process: Process, function: Callable[..., Any], outcome: Any) -> None:
-        self._network.serving(process).pop(self, None)
+        self.network.serving(process).pop(self, None)
         self._respond(function, outcome)
 
     def _respond(self, function: Callable[..., Any], outcome: Any) -> None:
         if self.caller.alive and not self.future.done():
-            self._network.reply(self._target, self.caller, function, self.future, outcome)
+            self.network.reply(self.target, self.caller, function, self.future, outcome)
 
 
 class Connection:
