@@ -46,10 +46,6 @@ UNLABELLED_FIELDS: Final = (
 )
 """Fields whose value is shown without the field name."""
 BYTES_SHOWN: Final = 4
-BEFORE_S: Final = 1.0
-"""Seconds before the new epoch's claim that belong to a leader change."""
-AFTER_S: Final = 1.0
-"""Seconds after the new epoch's claim that belong to a leader change."""
 
 
 class TranscriptLine(msgspec.Struct, frozen=True):

@@ -6,7 +6,7 @@ the gas, the block hash, the receipts and the balances. The state after each ind
 flashblock can replace an uncommitted one and the finished block joins the chain without re-execution.
 """
 
-from collections.abc import Callable, Generator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from contextlib import suppress
 from copy import copy
 from typing import TypeVar
@@ -22,13 +22,13 @@ from flashblocks.execution.block.claimed_results import (
 from flashblocks.execution.block.import_block import check_header
 from flashblocks.execution.block.open_block import BuiltBlock, OpenBlock
 from flashblocks.execution.chain.chain import Chain, ImportResult
-from flashblocks.execution.chain.execution_result import EMPTY_RESULT, ExecutionResult
-from flashblocks.execution.chain.flashblock_run import FlashblockRun
+from flashblocks.execution.chain.execution_result import EMPTY_RESULT, ExecutionResult, should_share_run
 from flashblocks.execution.chain.followed_block import FlashblockStep, FollowedBlock
 from flashblocks.execution.errors import ExecutionError, InvalidBlock, InvalidTransaction
 from flashblocks.execution.primitives.header import Block, Header
 from flashblocks.execution.primitives.post_exec import block_refunds, decode_post_exec
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction
+from flashblocks.execution.state.fork_import import is_import_deposit
 from flashblocks.execution.state.world import WorldState
 from flashblocks.wire.assembly import attributes_from_flashblock
 from flashblocks.wire.engine import ExecutionPayload
@@ -46,6 +46,43 @@ DUPLICATE = "DUPLICATE"
 INVALID = "INVALID"
 GAP = "GAP"
 UNKNOWN_PARENT = "UNKNOWN_PARENT"
+
+
+class FlashblockRun:
+    """An open block with the transactions of one flashblock so far. `previous` is None at index 0."""
+
+    def __init__(self, previous: FlashblockStep | None, block: OpenBlock) -> None:
+        self.previous = previous
+        self.block = block
+        self.first_position = block.transaction_count
+        self.transactions: list[Transaction] = []
+        self.evm_runs: dict[int, bytes] = {}  # see `ExecutionResult`
+
+    def leads_to(self, previous: FlashblockStep | None, raws: Sequence[bytes]) -> bool:
+        """Return whether this run is the beginning of these transactions after `previous`."""
+        executed = [tx.raw for tx in self.transactions]
+        return previous is self.previous and list(raws[: len(executed)]) == executed
+
+    def extend(self, transactions: Sequence[Transaction], shared_runs: Mapping[int, bytes]) -> Iterator[int | None]:
+        """Execute those of the flashblock's transactions that are new, and yield the gas limit before each.
+
+        Raises RejectedFlashblock if one cannot be included.
+        """
+        block = self.block
+        for position in range(len(self.transactions), len(transactions)):
+            tx = transactions[position]
+            if tx.is_deposit and self.previous and not (block.state.base.is_forked and is_import_deposit(tx)):
+                raise RejectedFlashblock(f"tx {position}: deposits are only allowed at index 0")
+            known = shared_runs.get(position)
+            yield tx.gas_limit if known is None else None
+            try:
+                receipt = block.append(tx, precomputed=known)
+            except InvalidTransaction as error:
+                raise RejectedFlashblock(f"could not apply tx {position} [0x{tx.hash.hex()}]: {error}") from error
+            self.transactions.append(tx)
+            result = block.last_revm_result
+            if result is not None and should_share_run(receipt.gas_used, result, self.evm_runs):
+                self.evm_runs[position] = result
 
 
 class ValidationResult(msgspec.Struct, frozen=True):

@@ -6,8 +6,6 @@ from eth.exceptions import OutOfGas, WriteProtection
 
 from flashblocks.execution.state.block_state import BlockState
 
-GAS_KECCAK_WORD = 6
-GAS_COPY_WORD = 3
 GAS_EXP_BYTE = 50
 GAS_LOG_BYTE = 8
 GAS_WARM = 100

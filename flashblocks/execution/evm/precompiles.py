@@ -4,7 +4,7 @@ Importing py-evm takes a second, so it is imported only for the interpreter (`ta
 """
 
 import hashlib
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from functools import cache
 from typing import Any
 
@@ -17,7 +17,6 @@ from flashblocks.execution.primitives.signature import CURVE_ORDER, recover_allo
 from flashblocks.execution.state.block_state import BlockState
 
 Precompile = Callable[[Any], Any]
-PrecompileTable = Mapping[bytes, Precompile]
 
 ECRECOVER = 0x01
 RIPEMD160 = 0x03
