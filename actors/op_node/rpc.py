@@ -16,14 +16,9 @@ from flashblocks.actors.op_node.deposits import DepositRegistry, deposit_from_js
 from flashblocks.actors.op_node.driver import OpNodeDriver
 from flashblocks.actors.op_node.settings import Settings
 from flashblocks.actors.op_node.switches import OpNodeSwitches
+from flashblocks.op_node import events
 from flashblocks.op_node.deposits import DepositRejected, UserDeposit, encode_user_deposit
 from flashblocks.op_node.dev_clock import DevClock
-from flashblocks.op_node.events import (
-    HeadInvalidatedEvent,
-    LeaderOverriddenEvent,
-    MaxSafeLagSetEvent,
-    RecoverModeSetEvent,
-)
 from flashblocks.op_node.l1 import L1Block
 from flashblocks.op_node.payload_queue import QUEUE_PAYLOADS_MAX
 from flashblocks.op_node.references import block_ref_from_json, block_ref_from_payload
@@ -147,7 +142,7 @@ class OpNodeRpc:
     async def override_leader(self) -> None:
         """Sequence without the conductor's approval until the next restart, for disaster recovery."""
         self._driver.log.error("leader overridden: payloads are inserted without being committed by a quorum")
-        self._driver.dispatch(LeaderOverriddenEvent())
+        self._driver.dispatch(events.LeaderOverriddenEvent())
 
     async def conductor_enabled(self) -> bool:
         """Return whether this op-node is controlled by a conductor."""
@@ -157,18 +152,18 @@ class OpNodeRpc:
         """Turn recover mode, in which blocks exclude pool transactions, on or off."""
         if not isinstance(on, bool):
             raise WireError("recover mode: expected true or false")
-        self._driver.dispatch(RecoverModeSetEvent(on))
+        self._driver.dispatch(events.RecoverModeSetEvent(on))
         await self._switches.update(recover_mode=on)
 
     async def set_max_safe_lag(self, lag: Any) -> None:
         """Pause building while the head is `lag` blocks ahead of the safe head; 0 means no limit."""
         blocks = to_int(lag, "lag")
-        self._driver.dispatch(MaxSafeLagSetEvent(blocks))
+        self._driver.dispatch(events.MaxSafeLagSetEvent(blocks))
         await self._switches.update(max_safe_lag=blocks)
 
     async def reset(self) -> None:
         """Read the head from the engine again."""
-        self._driver.dispatch(HeadInvalidatedEvent())
+        self._driver.dispatch(events.HeadInvalidatedEvent())
 
     async def set_log_level(self, level: str) -> None:
         """Set the log level. Accepts geth's level names."""

@@ -7,14 +7,7 @@ import time
 from opentelemetry.trace import SpanKind
 
 from flashblocks.actors.links.jsonrpc.caller import CALLER
-from flashblocks.op_node.actions import (
-    CommitPayloadAction,
-    InsertPayloadAction,
-    QueryOpenBlockAction,
-    SealBlockAction,
-    SequencerStep,
-    StartBuildAction,
-)
+from flashblocks.op_node import actions
 from flashblocks.tracing import names
 from flashblocks.tracing.context import TraceContext, block_root, parse_traceparent, root_context
 from flashblocks.tracing.span_record import Attribute
@@ -23,16 +16,16 @@ from flashblocks.wire.base_time import is_muted_empty_block
 from flashblocks.wire.engine import Envelope
 from flashblocks.wire.payload_id import payload_id
 
-SPANS: dict[type[SequencerStep], str] = {
-    StartBuildAction: names.FORKCHOICE_UPDATED,
-    SealBlockAction: names.GET_PAYLOAD,
-    CommitPayloadAction: names.COMMIT_PAYLOAD,
-    InsertPayloadAction: names.IMPORT,
+SPANS: dict[type[actions.SequencerStep], str] = {
+    actions.StartBuildAction: names.FORKCHOICE_UPDATED,
+    actions.SealBlockAction: names.GET_PAYLOAD,
+    actions.CommitPayloadAction: names.COMMIT_PAYLOAD,
+    actions.InsertPayloadAction: names.IMPORT,
 }
-METHODS: dict[type[SequencerStep], str] = {
-    StartBuildAction: "engine_forkchoiceUpdatedV3",
-    SealBlockAction: "engine_getPayload",
-    CommitPayloadAction: "conductor_commitUnsafePayload",
+METHODS: dict[type[actions.SequencerStep], str] = {
+    actions.StartBuildAction: "engine_forkchoiceUpdatedV3",
+    actions.SealBlockAction: "engine_getPayload",
+    actions.CommitPayloadAction: "conductor_commitUnsafePayload",
 }
 
 
@@ -46,15 +39,15 @@ class OpNodeTrace:
         self._is_muted = False
         """Whether the current block is untraced. Of the empty single-flashblock blocks, one in ten is traced."""
 
-    def on_step_started(self, step: SequencerStep) -> dict[str, str] | None:
+    def on_step_started(self, step: actions.SequencerStep) -> dict[str, str] | None:
         """Record that a step starts, and return the trace headers for its calls."""
-        if isinstance(step, StartBuildAction):
+        if isinstance(step, actions.StartBuildAction):
             attributes = step.attributes
             self._is_muted = not attributes.required_tx and is_muted_empty_block(
                 step.head.number + 1, attributes.transactions, attributes.parent_beacon_block_root
             )
             self._root = self._payload_root(payload_id(step.head.hash, step.attributes))
-        elif isinstance(step, SealBlockAction):
+        elif isinstance(step, actions.SealBlockAction):
             self._root = self._payload_root(step.payload_id)
         return None if self._root is None else {"traceparent": self._root.traceparent}
 
@@ -62,18 +55,18 @@ class OpNodeTrace:
         root = block_root(self._chain_id, payload)
         return root._replace(sampled=False) if self._is_muted else self.stages.tracer.apply_sampler(root)
 
-    def on_step_finished(self, step: SequencerStep, took_s: float, error: str | None = None) -> None:
+    def on_step_finished(self, step: actions.SequencerStep, took_s: float, error: str | None = None) -> None:
         """Record the span and the duration of a finished step."""
         root = self._root
-        if root is None or isinstance(step, QueryOpenBlockAction):
+        if root is None or isinstance(step, actions.QueryOpenBlockAction):
             return
         attributes: dict[str, Attribute] = {names.OUTCOME: error or "ok"}
         if type(step) in METHODS:
             attributes |= jsonrpc_attributes(METHODS[type(step)])
-        if isinstance(step, CommitPayloadAction | InsertPayloadAction):
+        if isinstance(step, actions.CommitPayloadAction | actions.InsertPayloadAction):
             attributes |= _block_attributes(step.envelope)
         now = time.time()
-        kind = SpanKind.INTERNAL if isinstance(step, InsertPayloadAction) else SpanKind.CLIENT
+        kind = SpanKind.INTERNAL if isinstance(step, actions.InsertPayloadAction) else SpanKind.CLIENT
         stage = SPANS[type(step)]
         self.stages.observe(stage, took_s, root)
         self.stages.tracer.record_stage(root, stage, now - took_s, now, attributes, kind=kind, error=error)

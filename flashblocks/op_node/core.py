@@ -14,51 +14,10 @@ from collections import deque
 from typing import Any, Final
 
 from flashblocks.core_types import BaseAction
-from flashblocks.op_node.actions import (
-    Action,
-    CancelStepAction,
-    CheckLeaderAction,
-    CommitPayloadAction,
-    FetchPayloadAction,
-    ImportPayloadAction,
-    InsertPayloadAction,
-    LogUncommittedAction,
-    LookUpBlockHashAction,
-    PollHeadAction,
-    QueryOpenBlockAction,
-    ReadRewindTargetAction,
-    RefreshHeadAction,
-    Request,
-    RespondAction,
-    RewindAction,
-    ScheduleTickAction,
-    SealBlockAction,
-    SequencerStep,
-    StartBuildAction,
-    SyncEngineAction,
-)
+from flashblocks.op_node import actions, events
 from flashblocks.op_node.deposits import DepositRejected
 from flashblocks.op_node.driver import PREFIX_MISMATCH, Phase, SequencerDriver, StartRejected
 from flashblocks.op_node.engine_sync import EngineSync, EngineSyncPhase
-from flashblocks.op_node.events import (
-    DepositAddedEvent,
-    DepositsDroppedEvent,
-    DepositsForcedEvent,
-    DepositsSyncedEvent,
-    Event,
-    HeadInvalidatedEvent,
-    LeaderOverriddenEvent,
-    MaxSafeLagSetEvent,
-    PayloadReceivedEvent,
-    RecoverModeSetEvent,
-    RequestFailedEvent,
-    RequestSucceededEvent,
-    RewindEvent,
-    SealRequestedEvent,
-    StartRequestedEvent,
-    StopRequestedEvent,
-    TickEvent,
-)
 from flashblocks.op_node.l1 import SimulatedL1
 from flashblocks.op_node.payload_queue import PayloadDisposition, PayloadQueue
 from flashblocks.op_node.references import L2BlockRef
@@ -95,16 +54,16 @@ class OpNodeCore:
         self.labels = SafetyLabels(config.genesis)
         self.leader_overridden = False
         self._auto_start = auto_start
-        self._step: SequencerStep | None = None
-        self._engine_request: Request | None = None
-        self._received_payloads: deque[PayloadReceivedEvent] = deque()
+        self._step: actions.SequencerStep | None = None
+        self._engine_request: actions.Request | None = None
+        self._received_payloads: deque[events.PayloadReceivedEvent] = deque()
         self._rewinds = RewindQueue()
         self._refresh_head_at_s: float | None = None
         self._should_check_gaps = self._fetching = False
         self._stop_tokens: list[int] = []
         self._stop_deadline_s = 0.0
         self._now = 0.0
-        self._actions: list[Action] = []
+        self._actions: list[actions.Action] = []
         self.story = Story(self, _event_size_bytes)
         """Recent events and actions, recorded for incident reports."""
 
@@ -118,48 +77,48 @@ class OpNodeCore:
         safe, finalized = (min(label, head, key=_height) for label in (self.labels.safe, self.labels.finalized))
         return ForkchoiceState(head.hash, safe.hash, finalized.hash)
 
-    def step(self, event: Event, now: float) -> list[Action]:
+    def step(self, event: events.Event, now: float) -> list[actions.Action]:
         """Process one event at time `now` (Unix seconds) and return the actions to execute, in order."""
         if self.story.is_full:
             self.story.start_segment()
         self._actions = []
         self._now = now
         match event:
-            case StartRequestedEvent(token, block_hash):
-                self._on_start_requested(CheckLeaderAction(token, block_hash))
-            case StopRequestedEvent(token):
+            case events.StartRequestedEvent(token, block_hash):
+                self._on_start_requested(actions.CheckLeaderAction(token, block_hash))
+            case events.StopRequestedEvent(token):
                 self._on_stop_requested(token)
-            case PayloadReceivedEvent():
+            case events.PayloadReceivedEvent():
                 self._received_payloads.append(event)
-            case RewindEvent():
+            case events.RewindEvent():
                 self._rewinds.add(now, event)
-            case DepositAddedEvent(number, deposit_id, deposit):
+            case events.DepositAddedEvent(number, deposit_id, deposit):
                 self.l1.add_deposit(number, deposit_id, deposit)
-            case DepositsForcedEvent():
+            case events.DepositsForcedEvent():
                 self._force_deposits(event)
-            case DepositsDroppedEvent(deposit_ids):
+            case events.DepositsDroppedEvent(deposit_ids):
                 self.l1.remove_deposits(deposit_ids)
                 self.driver.forced.clear()
-            case DepositsSyncedEvent(number):
+            case events.DepositsSyncedEvent(number):
                 self.driver.deposits_synced_number = number
-            case SealRequestedEvent(seal_request):
+            case events.SealRequestedEvent(seal_request):
                 self.driver.on_seal_request(now, seal_request)
-            case HeadInvalidatedEvent():
+            case events.HeadInvalidatedEvent():
                 self._rewinds.on_connection_lost()
                 self._refresh_head_at_s = now
-            case LeaderOverriddenEvent():
+            case events.LeaderOverriddenEvent():
                 self.leader_overridden = True
-            case RecoverModeSetEvent(on):
+            case events.RecoverModeSetEvent(on):
                 self.driver.recover_mode = on
-            case MaxSafeLagSetEvent(blocks):
+            case events.MaxSafeLagSetEvent(blocks):
                 self.driver.max_safe_lag = blocks
-            case RequestSucceededEvent(request, result):
+            case events.RequestSucceededEvent(request, result):
                 self._clear_in_flight(request)
                 self._on_request_succeeded(request, result)
-            case RequestFailedEvent(request):
+            case events.RequestFailedEvent(request):
                 self._clear_in_flight(request)
                 self._on_request_failed(request, event)
-            case TickEvent():
+            case events.TickEvent():
                 pass
         self._advance()
         self.story.record(now, event, None, self._actions)
@@ -173,9 +132,9 @@ class OpNodeCore:
 
     def _respond(self, token: int, error: str = "", disposition: PayloadDisposition | None = None) -> None:
         if token:
-            self._actions.append(RespondAction(token, error, disposition))
+            self._actions.append(actions.RespondAction(token, error, disposition))
 
-    def _force_deposits(self, event: DepositsForcedEvent) -> None:
+    def _force_deposits(self, event: events.DepositsForcedEvent) -> None:
         error = ""
         system = self.config.system_config if self.head is None else self.config.system_config_at(self.head.timestamp)
         try:
@@ -189,13 +148,13 @@ class OpNodeCore:
 
     # Sequencer control
 
-    def _on_start_requested(self, request: CheckLeaderAction) -> None:
+    def _on_start_requested(self, request: actions.CheckLeaderAction) -> None:
         if self.leader_overridden:
             self._start(request)
         else:
             self._actions.append(request)
 
-    def _start(self, request: CheckLeaderAction) -> None:
+    def _start(self, request: actions.CheckLeaderAction) -> None:
         try:
             self.driver.start(self._now, request.block_hash)
         except StartRejected as rejected:
@@ -212,11 +171,11 @@ class OpNodeCore:
         self._stop_tokens.append(token)
         self.driver.stop()
 
-    def _on_commit_failed(self, step: CommitPayloadAction, failed: RequestFailedEvent) -> None:
+    def _on_commit_failed(self, step: actions.CommitPayloadAction, failed: events.RequestFailedEvent) -> None:
         if self.leader_overridden and PREFIX_MISMATCH not in failed.error:
             # A leader override ignores every commit failure except a prefix mismatch: published flashblocks always take
             # precedence.
-            self._actions.append(LogUncommittedAction(step.envelope.payload.block_number, failed.error))
+            self._actions.append(actions.LogUncommittedAction(step.envelope.payload.block_number, failed.error))
             self.driver.on_committed(self._now, step.job)
         elif failed.rejected:
             self.driver.on_commit_rejected(self._now, step.job, failed.error)
@@ -235,48 +194,48 @@ class OpNodeCore:
         driver = self.driver
         now = self._now
         match request:
-            case CheckLeaderAction(token):
+            case actions.CheckLeaderAction(token):
                 self._start(request) if result else self._respond(token, "sequencer is not the leader, aborting")
-            case QueryOpenBlockAction(job):
+            case actions.QueryOpenBlockAction(job):
                 driver.on_open_block(now, job, result)
-            case StartBuildAction(job):
+            case actions.StartBuildAction(job):
                 driver.on_build_started(now, job, result)
-            case SealBlockAction(job):
+            case actions.SealBlockAction(job):
                 driver.on_sealed(now, job, result)
-            case CommitPayloadAction(job):
+            case actions.CommitPayloadAction(job):
                 driver.on_committed(now, job)
-            case InsertPayloadAction(job):
+            case actions.InsertPayloadAction(job):
                 driver.on_inserted(now, job, result)
                 self._set_head(result)
-            case ImportPayloadAction(received, disposition):
+            case actions.ImportPayloadAction(received, disposition):
                 self._set_head(result)
                 self._respond(received.token, disposition=disposition)
-            case SyncEngineAction(received) if isinstance(result, L2BlockRef):
+            case actions.SyncEngineAction(received) if isinstance(result, L2BlockRef):
                 self._set_head(result)
                 self._respond(received.token, disposition=PayloadDisposition.SYNC_TARGET)
-            case SyncEngineAction(received):
+            case actions.SyncEngineAction(received):
                 self._on_engine_behind(received, result)
-            case ReadRewindTargetAction(number):
+            case actions.ReadRewindTargetAction(number):
                 if not self._rewinds.on_target_read(result):
                     self._on_rewind_failed(f"the engine has a different block at height {number}")
-            case RewindAction() | PollHeadAction():
+            case actions.RewindAction() | actions.PollHeadAction():
                 if self._rewinds.is_target(result.hash):
                     self._on_rewound(result)
                 elif not self._rewinds.wait(now):
                     self._on_rewind_failed(f"the engine's head is still block {result.number}")
-            case RefreshHeadAction():
+            case actions.RefreshHeadAction():
                 head, safe, finalized = result
                 self.labels.restore(safe, finalized)
                 self._set_head(head)
-            case LookUpBlockHashAction(received):
+            case actions.LookUpBlockHashAction(received):
                 if result is not None:
                     self.queue.record_hash(received.envelope.payload.block_number, result)
                 self._import_or_queue(received)
-            case FetchPayloadAction():
+            case actions.FetchPayloadAction():
                 self._fetching = False
-                self._received_payloads.append(PayloadReceivedEvent(result))
+                self._received_payloads.append(events.PayloadReceivedEvent(result))
 
-    def _on_request_failed(self, request: BaseAction, failed: RequestFailedEvent) -> None:
+    def _on_request_failed(self, request: BaseAction, failed: events.RequestFailedEvent) -> None:
         driver = self.driver
         now = self._now
         if failed.syncing:
@@ -286,40 +245,44 @@ class OpNodeCore:
             self.labels = SafetyLabels(self.config.genesis)
             self._refresh_head_at_s = now
         match request:
-            case CheckLeaderAction(token):
+            case actions.CheckLeaderAction(token):
                 self._respond(token, f"sequencer leader check failed: {failed.error}")
-            case QueryOpenBlockAction(job) if self.leader_overridden:
+            case actions.QueryOpenBlockAction(job) if self.leader_overridden:
                 driver.on_open_block(now, job, None)
-            case CommitPayloadAction():
+            case actions.CommitPayloadAction():
                 self._on_commit_failed(request, failed)
-            case QueryOpenBlockAction(job) | StartBuildAction(job) | SealBlockAction(job) | InsertPayloadAction(job):
+            case (
+                actions.QueryOpenBlockAction(job)
+                | actions.StartBuildAction(job)
+                | actions.SealBlockAction(job)
+                | actions.InsertPayloadAction(job)
+            ):
                 driver.on_failed(now, job)
-            case ImportPayloadAction(received) if (
-                received.ancestors
-            ):  # the engine lacks the ancestors, so import them one by one
-                each = [PayloadReceivedEvent(envelope) for envelope in received.ancestors]
+            case actions.ImportPayloadAction(received) if received.ancestors:
+                # The engine lacks the ancestors, so import them one by one.
+                each = [events.PayloadReceivedEvent(envelope) for envelope in received.ancestors]
                 self._received_payloads.extendleft(
-                    reversed([*each, PayloadReceivedEvent(received.envelope, received.token)])
+                    reversed([*each, events.PayloadReceivedEvent(received.envelope, received.token)])
                 )
-            case LookUpBlockHashAction(received) | ImportPayloadAction(received):
+            case actions.LookUpBlockHashAction(received) | actions.ImportPayloadAction(received):
                 self._reject_payload(received, failed.error)
-            case SyncEngineAction(received):
+            case actions.SyncEngineAction(received):
                 self._on_engine_behind(received, None, failed.error)
-            case ReadRewindTargetAction() | RewindAction() | PollHeadAction():
+            case actions.ReadRewindTargetAction() | actions.RewindAction() | actions.PollHeadAction():
                 if not self._rewinds.on_request_failed(now, failed):
                     self._on_rewind_failed(failed.error)
-            case RefreshHeadAction():
+            case actions.RefreshHeadAction():
                 self._refresh_head_at_s = now + HEAD_REFRESH_RETRY_S
-            case FetchPayloadAction():
+            case actions.FetchPayloadAction():
                 self._fetching = False
 
     # Payload import
 
-    def _reject_payload(self, received: PayloadReceivedEvent, text: str) -> None:
+    def _reject_payload(self, received: events.PayloadReceivedEvent, text: str) -> None:
         self._respond(received.token, text)
         self._refresh_head_at_s = self._now  # the engine may be behind the head that we have recorded
 
-    def _on_engine_behind(self, received: PayloadReceivedEvent, progress: str | None, error: str = "") -> None:
+    def _on_engine_behind(self, received: events.PayloadReceivedEvent, progress: str | None, error: str = "") -> None:
         """Follow the head of an engine that has not reached a far payload. After a stall, queue the payload."""
         assert self.head is not None
         self.engine_sync.on_not_imported(self._now, received.envelope, progress)
@@ -346,7 +309,7 @@ class OpNodeCore:
         """Adopt the rewound head and drop all work on the discarded chain."""
         if self._step is not None:
             self._clear_in_flight(self._step)
-            self._actions.append(CancelStepAction())
+            self._actions.append(actions.CancelStepAction())
         self.labels.rewind_to(head)
         # A payload of the discarded chain would be queued as a future block, and all its ancestors would be fetched.
         self.queue.clear()
@@ -362,32 +325,32 @@ class OpNodeCore:
         for token in self._rewinds.finish():
             self._respond(token, error)
 
-    def _process_payload(self, received: PayloadReceivedEvent) -> None:
+    def _process_payload(self, received: events.PayloadReceivedEvent) -> None:
         """Import a received payload, queue it for later, or acknowledge it as already known."""
         number = received.envelope.payload.block_number
         first = (*received.ancestors, received.envelope)[0].payload
         if self.head is not None and received.ancestors and first.parent_hash == self.head.hash:
-            self._issue_engine_request(ImportPayloadAction(received, PayloadDisposition.NEXT))
+            self._issue_engine_request(actions.ImportPayloadAction(received, PayloadDisposition.NEXT))
         elif received.ancestors:
-            each = [PayloadReceivedEvent(envelope) for envelope in received.ancestors]
+            each = [events.PayloadReceivedEvent(envelope) for envelope in received.ancestors]
             self._received_payloads.extendleft(
-                reversed([*each, PayloadReceivedEvent(received.envelope, received.token)])
+                reversed([*each, events.PayloadReceivedEvent(received.envelope, received.token)])
             )
         elif self.head is None:
             self._reject_payload(received, "the engine's head is not known yet")
         elif self.engine_sync.covers(number - self.head.number):
-            self._issue_engine_request(SyncEngineAction(received))
+            self._issue_engine_request(actions.SyncEngineAction(received))
         elif number < self.head.number and not self.queue.has_hash(number):
             # The block predates this process, so its hash is not recorded.
-            self._issue_engine_request(LookUpBlockHashAction(received))
+            self._issue_engine_request(actions.LookUpBlockHashAction(received))
         else:
             self._import_or_queue(received)
 
-    def _import_or_queue(self, received: PayloadReceivedEvent) -> None:
+    def _import_or_queue(self, received: events.PayloadReceivedEvent) -> None:
         assert self.head is not None
         disposition = self.queue.add(received.envelope, self.head)
         if disposition in (PayloadDisposition.NEXT, PayloadDisposition.REPLACES):
-            self._issue_engine_request(ImportPayloadAction(received, disposition))
+            self._issue_engine_request(actions.ImportPayloadAction(received, disposition))
             return
         self._respond(received.token, disposition=disposition)
         if disposition is not PayloadDisposition.KNOWN:
@@ -408,7 +371,7 @@ class OpNodeCore:
             self._fill_gaps()
         times = [at_s for at_s in wake if at_s is not None]
         if times:
-            self._actions.append(ScheduleTickAction(min(times)))
+            self._actions.append(actions.ScheduleTickAction(min(times)))
 
     def _complete_stop(self) -> None:
         """Respond to stop requests once the sequencer has stopped. Abandon its current step after `STOP_S_MAX`."""
@@ -418,17 +381,17 @@ class OpNodeCore:
             return
         if self._step is not None:
             self._clear_in_flight(self._step)
-            self._actions.append(CancelStepAction())
+            self._actions.append(actions.CancelStepAction())
         for token in self._stop_tokens:
             self._respond(token)
         self._stop_tokens.clear()
 
-    def _issue_engine_request(self, request: Request) -> None:
+    def _issue_engine_request(self, request: actions.Request) -> None:
         if isinstance(
-            request, ImportPayloadAction | InsertPayloadAction
+            request, actions.ImportPayloadAction | actions.InsertPayloadAction
         ):  # the payload is committed, whatever the engine responds
-            before = request.received.ancestors if isinstance(request, ImportPayloadAction) else ()
-            last = request.received.envelope if isinstance(request, ImportPayloadAction) else request.envelope
+            before = request.received.ancestors if isinstance(request, actions.ImportPayloadAction) else ()
+            last = request.received.envelope if isinstance(request, actions.ImportPayloadAction) else request.envelope
             for envelope in (*before, last):
                 self.driver.forced.mark_included(envelope.payload.transactions)
             self.engine_sync.on_import()
@@ -444,13 +407,17 @@ class OpNodeCore:
                 self._issue_engine_request(self._rewinds.next_request(self._now))
             elif self._refresh_head_at_s is not None and self._now >= self._refresh_head_at_s:
                 self._refresh_head_at_s = None
-                self._issue_engine_request(RefreshHeadAction())
+                self._issue_engine_request(actions.RefreshHeadAction())
             elif self.head is not None and (waiting := self.queue.pop_next(self.head)) is not None:
-                self._issue_engine_request(ImportPayloadAction(PayloadReceivedEvent(waiting), PayloadDisposition.NEXT))
+                self._issue_engine_request(
+                    actions.ImportPayloadAction(events.PayloadReceivedEvent(waiting), PayloadDisposition.NEXT)
+                )
             elif self._received_payloads:
                 self._process_payload(self._received_payloads.popleft())
             elif self.engine_sync.target is not None and self._now >= self.engine_sync.retry_at_s:
-                self._issue_engine_request(SyncEngineAction(PayloadReceivedEvent(self.engine_sync.target)))
+                self._issue_engine_request(
+                    actions.SyncEngineAction(events.PayloadReceivedEvent(self.engine_sync.target))
+                )
             else:
                 return
 
@@ -478,19 +445,19 @@ class OpNodeCore:
             )
             if missing and not is_left_to_engine:
                 self._fetching = True
-                self._actions.append(FetchPayloadAction(missing[0]))
+                self._actions.append(actions.FetchPayloadAction(missing[0]))
 
 
 def _height(block: L2BlockRef) -> int:
     return block.number
 
 
-def _event_size_bytes(event: Event) -> int:
+def _event_size_bytes(event: events.Event) -> int:
     """Return the bytes of payload transactions that an event keeps in memory."""
     match event:
-        case PayloadReceivedEvent(envelope, _, before):
+        case events.PayloadReceivedEvent(envelope, _, before):
             return sum(map(_payload_size_bytes, (envelope, *before)))
-        case RequestSucceededEvent(_, Envelope() as sealed):
+        case events.RequestSucceededEvent(_, Envelope() as sealed):
             return _payload_size_bytes(sealed)
     return 0
 

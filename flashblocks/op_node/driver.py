@@ -15,14 +15,7 @@ from typing import Final
 
 import msgspec
 
-from flashblocks.op_node.actions import (
-    CommitPayloadAction,
-    InsertPayloadAction,
-    QueryOpenBlockAction,
-    SealBlockAction,
-    SequencerStep,
-    StartBuildAction,
-)
+from flashblocks.op_node import actions
 from flashblocks.op_node.attributes import next_attributes
 from flashblocks.op_node.deposits import DepositRejected
 from flashblocks.op_node.forced_deposits import ForcedDeposits
@@ -162,7 +155,7 @@ class SequencerDriver:
         """The step that is next or in flight."""
         return self._phase
 
-    def next_step(self, now: float) -> SequencerStep | None:
+    def next_step(self, now: float) -> actions.SequencerStep | None:
         """Return the step that is due at `now` and mark it as in flight, or return None."""
         if not self.active or self._step_in_flight or now < self._due or self.head is None:
             return None
@@ -170,25 +163,25 @@ class SequencerDriver:
         self._step_in_flight = step is not None
         return step
 
-    def _create_step(self, now: float, head: L2BlockRef) -> SequencerStep | None:
+    def _create_step(self, now: float, head: L2BlockRef) -> actions.SequencerStep | None:
         if self._phase is Phase.QUERY:
-            return QueryOpenBlockAction(self._job)
+            return actions.QueryOpenBlockAction(self._job)
         if self._phase is Phase.START:
             return self._start_build(now, head)
         if self._phase is Phase.SEAL:
             assert self._payload_id is not None
             assert self._attributes is not None
-            return SealBlockAction(
+            return actions.SealBlockAction(
                 self._job, self._payload_id, self._config.payload_version(self._attributes.timestamp)
             )
         assert self._envelope is not None
         return (
-            CommitPayloadAction(self._job, self._envelope)
+            actions.CommitPayloadAction(self._job, self._envelope)
             if self._phase is Phase.COMMIT
-            else InsertPayloadAction(self._job, self._envelope)
+            else actions.InsertPayloadAction(self._job, self._envelope)
         )
 
-    def _start_build(self, now: float, head: L2BlockRef) -> StartBuildAction | None:
+    def _start_build(self, now: float, head: L2BlockRef) -> actions.StartBuildAction | None:
         config = self._config
         resumed = self._open_block
         step_s = config.block_interval_ms(head) / 1000
@@ -226,7 +219,7 @@ class SequencerDriver:
             self._attributes = resumed.attributes
         if due_ms != time_ms:
             self._attributes = msgspec.structs.replace(self._attributes, due_ms=due_ms)
-        return StartBuildAction(self._job, head, self._attributes)
+        return actions.StartBuildAction(self._job, head, self._attributes)
 
     def _next_slot(self, now: float, head: L2BlockRef) -> Slot:
         if self._open_block is not None:
