@@ -97,6 +97,12 @@ class Cluster:
         """Run `flashblocks load` and return its report."""
         return self._json("load", "--tps", f"{tps:g}", "--duration", f"{seconds:g}", "--mix", mix)
 
+    def hops_ms(self, seconds: float) -> Counter[str]:
+        """Return the p50 of each hop of the transactions of the last `seconds`. Empty for releases up to 0.3.0."""
+        done = self._run("trace", "summary", "--last", f"{seconds:.0f}s", "--json")
+        rows = [] if done.returncode else json.loads(done.stdout)["transactions"]["hops"]
+        return Counter({row["hop"]: row["p50_ms"] for row in rows})
+
     def epoch(self) -> int | None:
         """Return the current leader epoch, or None if there is no leader."""
         return (self._json("status")["leader"] or {}).get("epoch")
@@ -187,6 +193,9 @@ def measure(cluster: Cluster, speed: CpuSpeedProbe, tps: float, seconds: float, 
             f"{format_signatures(each_s, 'signatures', speed.recovery_s(), 1)}",
             flush=True,
         )
+        if hops_ms := cluster.hops_ms(took_s):
+            del hops_ms["pool"]
+            print(f"  hops but the wait in the pool, p50: {format_breakdown(hops_ms, 'ms', 1)}", flush=True)
     print("memory: " + format_breakdown(cluster.memory_mb(), "MB", 0), flush=True)
 
 

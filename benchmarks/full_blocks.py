@@ -4,6 +4,7 @@
 
 One group gets 90 % of the gas limit; on two cores it stands for a deployment with a host per group. Five groups get
 increasing rates until one is not sustained, and then lose their leader's conductor at the highest sustained rate.
+With --overload-seconds, they finally get twice the rate that they can seal.
 The releases take turns on new clusters, and the table has the medians. This release's load generator drives all of
 them, and its own CPU time is not counted. The CPU time per swap includes what the processes use at rest.
 Shared cores vary in speed, so it is also given in multiples of one signature recovery during the same load.
@@ -48,6 +49,8 @@ from tests.ports import free_ports
 
 GAS_PER_SWAP = 139_000
 """What a swap uses. It only converts the offered gas to a rate; the results come from receipts."""
+FULL_MGAS_PER_S = 63
+STATUS_TRIES_MAX = 20
 ANVIL_CHAIN_ID = 31_337
 ANVIL_BLOCK_GAS = 30_000_000
 TRANSFERS_PER_FLASHBLOCK = 100
@@ -95,7 +98,10 @@ def measure_one_group(command: Path, mgas_per_s: float, seconds: float) -> Figur
     with Cluster(1, command) as cluster:
         target = LoadTarget.of(decode_endpoints(cluster.stdout))
         report, cost_ms = send_swaps(target, mgas_per_s, seconds, cluster.cpu_seconds)
+        hops_ms = cluster.hops_ms(seconds + 2)
     print(f"  one group: {describe(report)}; {format_breakdown(cost_ms, 'ms per swap')}", file=sys.stderr)
+    if hops_ms:
+        print(f"  hops, p50: {format_breakdown(hops_ms, 'ms', 0)}", file=sys.stderr)
     return {
         "one group: sealed Mgas/s": report.mgas_per_s_sealed,
         **{f"one group: {rank} ms": report.preconfirmed_ms.get(rank, math.inf) for rank in LATENCY_LIMITS_MS},
@@ -103,7 +109,7 @@ def measure_one_group(command: Path, mgas_per_s: float, seconds: float) -> Figur
     }
 
 
-def measure_five_groups(command: Path, rates: list[float], seconds: float) -> Figures:
+def measure_five_groups(command: Path, rates: list[float], seconds: float, overload_s: float) -> Figures:
     highest = sealed = 0.0
     with Cluster(5, command) as cluster:
         target = LoadTarget.of(decode_endpoints(cluster.stdout))
@@ -114,8 +120,34 @@ def measure_five_groups(command: Path, rates: list[float], seconds: float) -> Fi
             if report.sealed < report.due or any(seen[rank] > most for rank, most in LATENCY_LIMITS_MS.items()):
                 break
             highest, sealed = rate, report.mgas_per_s_sealed
+        epoch = current_epoch(cluster)
         gap_s = asyncio.run(gap_after_kill(target, highest or rates[0], seconds, cluster.leader_pid))
-    return {"five groups: highest sustained Mgas/s": sealed, "five groups: longest gap at a kill, ms": 1000 * gap_s}
+        return {
+            "five groups: highest sustained Mgas/s": sealed,
+            "five groups: longest gap at a kill, ms": 1000 * gap_s,
+            "five groups: failovers at that kill": current_epoch(cluster) - epoch,
+            **(measure_overload(cluster, target, seconds, overload_s) if overload_s else {}),
+        }
+
+
+def measure_overload(cluster: Cluster, target: LoadTarget, seconds: float, overload_s: float) -> Figures:
+    """Find what the cluster seals when it is offered full blocks, and then offer twice that for `overload_s`."""
+    epoch = current_epoch(cluster)
+    capacity = send_swaps(target, FULL_MGAS_PER_S, seconds, cluster.cpu_seconds)[0].mgas_per_s_sealed
+    report, _ = send_swaps(target, 2 * capacity, overload_s, cluster.cpu_seconds)
+    print(f"  five groups, offered {2 * capacity:.0f} Mgas/s: {describe(report)}", file=sys.stderr)
+    return {
+        "five groups: sealed Mgas/s under overload": report.mgas_per_s_sealed,
+        "five groups: failovers under overload": current_epoch(cluster) - epoch,
+    }
+
+
+def current_epoch(cluster: Cluster) -> int:
+    """Return the leader's epoch, which every failover increases, once there is a leader."""
+    for _ in range(STATUS_TRIES_MAX):
+        if (epoch := cluster.epoch()) is not None:
+            return epoch
+    raise SystemExit("the cluster has no leader")
 
 
 async def gap_after_kill(target: LoadTarget, mgas_per_s: float, seconds: float, leader_pid: Callable[[], int]) -> float:
@@ -202,13 +234,16 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.partition("\n\n")[0])
     parser.add_argument("--baseline", type=Path, help="the flashblocks command of another release (default: none)")
     parser.add_argument("--anvil", default=shutil.which("anvil"), help="path to anvil (default: found on PATH)")
-    parser.add_argument("--mgas", type=float, default=63, help="Mgas/s offered to one group (default: %(default)s)")
+    parser.add_argument(
+        "--mgas", type=float, default=FULL_MGAS_PER_S, help="Mgas/s offered to one group (default: %(default)s)"
+    )
     parser.add_argument(
         "--rates",
         default="8,12,16,20,24,32,40",
         help="comma-separated Mgas/s to offer five groups; empty to skip (default: %(default)s)",
     )
     parser.add_argument("--seconds", type=float, default=15, help="duration of each load (default: %(default)s)")
+    parser.add_argument("--overload-seconds", type=float, default=0, help="duration of the overload (default: none)")
     parser.add_argument("--turns", type=int, default=1, help="measurements per release (default: %(default)s)")
     options = parser.parse_args()
     rates = sorted(float(each) for each in options.rates.split(",") if each)
@@ -219,7 +254,7 @@ def main() -> None:
             print(f"{name}, turn {turn}", file=sys.stderr)
             results[name].append(measure_one_group(command, options.mgas, options.seconds))
             if rates:
-                results[name].append(measure_five_groups(command, rates, options.seconds))
+                results[name].append(measure_five_groups(command, rates, options.seconds, options.overload_seconds))
         if options.anvil:
             results["anvil"].append(measure_anvil(options.anvil, options.mgas, options.seconds))
     results[THIS_RELEASE].append(measure_building())
