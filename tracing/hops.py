@@ -7,6 +7,8 @@ from collections.abc import Iterable
 from flashblocks.tracing import names
 from flashblocks.tracing.reader import Span, covered_s
 
+RECEIVE = "receive"
+"""The time before a transaction's admission, which has no span: the rpc-node batches, decodes and forwards it."""
 REST = "rest"
 """The time that no hop covers: network, queues between processes, and waiting."""
 
@@ -52,4 +54,6 @@ def hop_durations(root: Span, spans: Iterable[Span]) -> dict[str, float]:
             own_s = covered_s(by_stage[stage], root.start, root.end)
             hops[hop_name(stage)] = own_s if root.name == names.BLOCK else max(0.0, together_s - later_s)
             later_s = together_s
-    return {**dict(reversed(hops.items())), REST: max(0.0, root.seconds - later_s)}
+    if names.ADMIT in by_stage:
+        hops[RECEIVE] = min(root.seconds, max(0.0, min(span.start for span in later) - root.start))
+    return {**dict(reversed(hops.items())), REST: max(0.0, root.seconds - later_s - hops.get(RECEIVE, 0.0))}

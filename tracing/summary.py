@@ -12,7 +12,7 @@ import msgspec
 
 from flashblocks.tracing import names
 from flashblocks.tracing.cluster_variables import EXPORT_S
-from flashblocks.tracing.hops import REST, STAGES, hop_durations, hop_name
+from flashblocks.tracing.hops import RECEIVE, REST, STAGES, hop_durations, hop_name
 from flashblocks.tracing.reader import Span
 from flashblocks.tracing.window import Window
 
@@ -148,7 +148,7 @@ def _section(traces: Sequence[_Trace], estimated_count: int) -> Section:
         return Section()
     rows = [
         _row(hop, values)
-        for hop in map(hop_name, STAGES[traces[0].root.name])
+        for hop in (RECEIVE, *map(hop_name, STAGES[traces[0].root.name]))
         if (values := [(trace.hops[hop], trace.weight) for trace in traces if hop in trace.hops])
     ]
     rows.append(_row(REST, [(trace.hops[REST], trace.weight) for trace in _prefer_complete(traces)]))

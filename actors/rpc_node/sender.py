@@ -242,7 +242,7 @@ class RpcSender:
         chain = self._view.chain
         head = chain.head
         if not self._view.is_included(transaction):
-            started_at = time.time()
+            started_at = time.time() - queued_s
             caller = CALLER.get()
             # Start the trace first: the flashblock may arrive before the ingress responds.
             self._trace.on_accepted(transaction.hash, started_at, started_at, caller.traceparent)

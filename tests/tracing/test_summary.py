@@ -67,7 +67,13 @@ def test_the_hops_of_a_transaction_add_up_despite_overlaps_repeats_and_clock_ske
         span(names.PRECONFIRM, 85, 103),
     ]
     hops = hop_durations(span(names.SEND, 0, 100, is_root=True), spans)
-    assert hops == {"admit": 10, "pool": 55, "include": 10, "fan-out": 5, "preconfirm": 15, "rest": 5}
+    assert hops == {"receive": 0, "admit": 10, "pool": 55, "include": 10, "fan-out": 5, "preconfirm": 15, "rest": 5}
+
+
+def test_the_time_in_the_rpc_node_before_the_admission_is_a_hop():
+    spans = [span(names.ADMIT, 30, 32), span(names.POOL, 31, 90)]
+    hops = hop_durations(span(names.SEND, 0, 100, is_root=True), spans)
+    assert hops == {"receive": 30, "admit": 1, "pool": 59, "rest": 10}
 
 
 def test_a_lagging_node_does_not_hide_a_blocks_other_hops():
@@ -81,9 +87,9 @@ def test_the_slowest_are_blamed_on_their_extra_time_and_not_on_the_longest_hop()
     summary = summary_of(*usual, *slow)
     section = summary.transactions
     assert [row.hop for row in section.hops] == [
-        *("admit", "pool", "include", "judge", "commit", "fan-out", "preconfirm", "rest")
+        *("receive", "admit", "pool", "include", "judge", "commit", "fan-out", "preconfirm", "rest")
     ]
-    assert section.hops[4] == Row("commit", 200, 1.0, 21.0)
+    assert section.hops[5] == Row("commit", 200, 1.0, 21.0)
     assert section.total == Row("total", 200, 130.0, 150.0)
     assert section.slowest == Slowest(count=2, hop="commit", extra_ms=50.0, trace_id="slow 61", trace_ms=190.0)
     assert summary.notes == []

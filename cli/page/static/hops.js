@@ -5,7 +5,7 @@ import { usePromise } from './widgets.js';
 import { count, plural } from './format.js';
 
 const REFRESH_S = 4;
-const COLOURS = { admit: 'g3', pool: 'g0', include: 'g1', judge: 'g2', commit: 'g4', 'fan-out': 'accent', preconfirm: 'good', rest: 'soft' };
+const COLOURS = { receive: 'text', admit: 'g3', pool: 'g0', include: 'g1', judge: 'g2', commit: 'g4', 'fan-out': 'accent', preconfirm: 'good', rest: 'soft' };
 
 export function Hops({ connection, now }) {
   const [section] = usePromise(() => connection.call('page_hops'), [Math.floor(now / REFRESH_S)]);
