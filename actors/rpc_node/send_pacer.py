@@ -7,7 +7,8 @@ The rpc-node, the ingress and the builder each pay that once per batch.
 import asyncio
 from collections import deque
 
-WINDOW_S_PER_TRANSACTION = 0.01  # of the previous batch
+WINDOW_S_PER_TRANSACTION = 0.004
+"""Of the previous batch. Windows therefore grow only above 250 tx/s, where CPU time matters more than the delay."""
 WINDOW_S_MAX = 0.03
 EXTENSION_S = 0.02
 RELEASED_AT_ONCE_MAX = 64

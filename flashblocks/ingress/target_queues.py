@@ -15,7 +15,7 @@ from flashblocks.ingress.actions import Action, ForwardAction
 
 BATCH_TRANSACTIONS_MAX = 256
 BATCH_BYTES_MAX = 1 << 20  # so that large transactions do not delay small ones for long
-BATCH_INTERVAL_S = 0.01
+BATCH_INTERVAL_S = 0.004  # no longer than an rpc-node's shortest window, so that a transaction does not wait twice
 NO_RESPONSE_RETRY_S = 0.2
 
 

@@ -10,17 +10,17 @@ from tests.virtual_clock import World, on_virtual_clock
 
 
 @on_virtual_clock
-async def test_occasional_transaction_does_not_wait(world: World) -> None:
+async def test_transactions_do_not_wait_at_200_a_second(world: World) -> None:
     pacer = SendPacer()
-    for _ in range(3):
+    for _ in range(20):
         arrived_at = world.time()
         await pacer.wait()
         assert world.time() == arrived_at
-        await asyncio.sleep(0.02)
+        await asyncio.sleep(0.005)
 
 
 @on_virtual_clock
-async def test_steady_arrivals_pass_in_order_and_in_batches(world: World) -> None:
+async def test_450_transactions_a_second_pass_in_order_and_in_batches(world: World) -> None:
     pacer = SendPacer()
     passed: list[tuple[float, float]] = []
 
@@ -30,7 +30,7 @@ async def test_steady_arrivals_pass_in_order_and_in_batches(world: World) -> Non
         await pacer.wait()
         passed.append((arrived_at, world.time()))
 
-    await asyncio.gather(*(send(number * 0.009) for number in range(200)))
+    await asyncio.gather(*(send(number / 450) for number in range(200)))
     assert passed == sorted(passed)
     assert max(at - arrived_at for arrived_at, at in passed) <= WINDOW_S_MAX + EXTENSION_S + 0.001
     assert len(Counter(round(at, 3) for _, at in passed)) < 200 / 4
