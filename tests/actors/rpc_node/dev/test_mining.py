@@ -407,7 +407,8 @@ def test_shifted_clock_keeps_the_cadence_the_leader_and_l1(shift, subsecond):
             snapshot = await chain.call("evm_snapshot")
             await asyncio.sleep(12)
             await chain.call("evm_revert", snapshot)
-        await asyncio.sleep(2)  # after a revert, the L1 origin of 200 ms blocks catches up, by one per block
+            await asyncio.sleep(12 * subsecond)  # the origin of 200 ms blocks catches up, by one L1 block a second
+        await asyncio.sleep(2)
         leader = chain.leader
         op_node = chain.component(f"{leader}/op-node").core
         first_origin = op_node.head.l1_origin.number
