@@ -6,9 +6,9 @@ import re
 import pytest
 
 from flashblocks.chaos.checking.evaluation import first_sightings
+from flashblocks.chaos.simulation import network
 from flashblocks.chaos.simulation import schedule as faults
 from flashblocks.chaos.simulation.cluster import ClusterParts, ClusterShape, SimulatedCluster, SimulationOptions
-from flashblocks.chaos.simulation.network import REMOTE_S_SPREAD
 from flashblocks.chaos.simulation.schedule import LEADER, FaultPlan
 from flashblocks.raft.leader_loss import NO_HEARTBEAT
 
@@ -16,7 +16,7 @@ pytestmark = pytest.mark.extended
 
 NEVER_S = 10**6
 SHAPE = ClusterShape(3, 2, 200, -110, 3.0, 1)
-SUBSCRIBER_JITTER_MS = 1000 * REMOTE_S_SPREAD
+SUBSCRIBER_JITTER_MS = 1000 * network.REMOTE_S_SPREAD
 """The two flashblocks take different times to reach the proxy, which the conductor cannot know."""
 SILENT = ("leader lost", "conductor", NO_HEARTBEAT.reason)
 CLOSED = ("leader lost", "conductor", "connection closed")
@@ -47,7 +47,8 @@ CASES = [
 
 
 @pytest.mark.parametrize(("kind", "component", "seed"), CASES)
-def test_trace_names_the_cause_and_covers_the_gap(kind, component, seed):
+def test_trace_names_the_cause_and_covers_the_gap(kind, component, seed, monkeypatch):
+    monkeypatch.setattr(network, "STRAGGLER_SHARE", 0)  # no trace can show a message's delay on its way to a proxy
     summaries = []
 
     def collect(conductor):
