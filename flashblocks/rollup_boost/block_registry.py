@@ -57,10 +57,8 @@ class BlockRegistry:
         return block
 
     def committed_child_of(self, parent_hash: bytes) -> BlockState | None:
-        """Return the open block on this parent that has committed flashblocks. No other child can be sealed."""
-        return next(
-            (one for one in self if one.parent_hash == parent_hash and one.committed_count and not one.done), None
-        )
+        """Return the open block on this parent that can be resumed. No other child can be sealed."""
+        return next((one for one in self if one.parent_hash == parent_hash and one.is_resumable and not one.done), None)
 
     def supersede_current(self, committed: BlockState) -> None:
         """Abandon the current block if `committed` has the same parent, and redirect its payload ids to `committed`.
@@ -73,6 +71,7 @@ class BlockRegistry:
             or current is committed
             or current.parent_hash != committed.parent_hash
             or current.committed_count
+            or not committed.is_resumable
         ):
             return
         current.done = True

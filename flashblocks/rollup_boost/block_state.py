@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 
 from flashblocks.rollup_boost.selection import ExecutionMode
 from flashblocks.wire.assembly import assemble
+from flashblocks.wire.dialects import OMITTED_HASH
 from flashblocks.wire.engine import Envelope, PayloadAttributes
 from flashblocks.wire.flashblock import Flashblock, decode_body
 from flashblocks.wire.frames import FlashblockFrame
@@ -170,6 +171,12 @@ class BlockState:
             if entry.stage is not FlashblockStage.COMMITTED:
                 return index
         return len(self.entries)
+
+    @property
+    def is_resumable(self) -> bool:
+        """Whether the committed flashblocks form a payload. Without a block hash, the conductor has another built."""
+        count = self.committed_count
+        return count > 0 and self.entries[count - 1].frame.block_hash != OMITTED_HASH
 
     @property
     def is_fully_executed(self) -> bool:

@@ -53,6 +53,12 @@ def test_stream_goes_on_within_a_second_after_a_kill(fleet, component, seed):
         assert longest_silence_ms(first_sightings(run.history), at, at + 2) < 1000
 
 
+def test_our_rollup_boost_seals_a_block_of_only_deposits_that_was_streamed_without_a_hash(monkeypatch):
+    monkeypatch.setitem(FLEETS, "mixed", ("subblocks", None, None))
+    run = simulate(FaultPlan(2.04, faults.CRASH, LEADER, "conductor", 1.0, 0.0), fleet="mixed")
+    assert run.leaders > 1 and not rewinds(run)
+
+
 def test_published_transactions_are_sealed_instead_of_a_payload_that_lacks_them():
     """With wrong roots in the stream, getPayload returns the fallback EL's block."""
     run = simulate(FaultPlan(2.3, faults.WRONG_ROOTS, LEADER, "", 1.5, 0.0), groups=1)
