@@ -90,8 +90,9 @@ class Backlog(Generic[Item]):
         Without `start`, that is the open block. With it, everything kept from that position on; `missing` is set if the
         position is older than the backlog.
         """
-        if not self._entries:
-            return CatchUp([])
+        if not self._entries:  # after a rewind, the stream continues with the block above its target
+            is_missing = start is not None and self._first_rebuilt is not None and start < (self._first_rebuilt, 0)
+            return CatchUp([], start if is_missing else None)
         oldest = self._entries[0][0]
         newest = self._entries[-1][0]
         if start is None:

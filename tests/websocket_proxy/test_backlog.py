@@ -92,3 +92,10 @@ def test_clear_allows_lower_block_numbers():
     assert (len(backlog), backlog.size_bytes, backlog.oldest) == (0, 0, None)
     backlog.add(1, 0, 10, "new")
     assert backlog.catch_up_from(None).items == ["new"]
+
+
+def test_position_below_a_rewind_that_emptied_the_backlog_is_missing():
+    backlog = filled_backlog([6])
+    backlog.truncate_after(5)
+    assert backlog.catch_up_from((5, 9)) == CatchUp([], (5, 9))
+    assert backlog.catch_up_from((6, 0)) == backlog.catch_up_from(None) == CatchUp([])

@@ -18,12 +18,13 @@ from flashblocks.chaos.simulation.cluster import GENESIS_TIME_S, ClusterShape, S
 QUICK_SEEDS = (0, 2, 3, 4)  # a plain chain, a pruned one, upstream's programs and a development chain
 SEEDS_THAT_FOUND_FAULTS = (
     *(157, 265, 321, 1031, 1101, 1106, 2008, 2231, 2283),
-    *(2361, 2520, 2526, 2563, 2720, 3354, 3490, 4069, 5034, 5055, 200_064),
+    *(2361, 2520, 2526, 2563, 2720, 3354, 3490, 4069, 5034, 5055, 200_064, 400_737),
 )
 UPSTREAM_SEEDS_THAT_FOUND_FAULTS = (
     *(100_643, 100_718, 100_833, 101_178, 101_348, 101_663, 120_028, 120_038, 120_468, 120_563, 121_553),
     121_703,  # a member needs a snapshot that is still being written, which 2283 no longer reaches
     300_913,  # an rpc-node restarts after a rewind, while the execution clients still have the discarded block
+    400_163,  # a subscriber resumes at a restarted proxy whose whole backlog a rewind has discarded
 )
 LONG_SEEDS = 120
 SEEDS_PER_TEST = 8
