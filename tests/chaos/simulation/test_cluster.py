@@ -15,7 +15,7 @@ from flashblocks.chaos.simulation import schedule as faults
 from flashblocks.chaos.simulation.cli import Selection, run_seed
 from flashblocks.chaos.simulation.cluster import GENESIS_TIME_S, ClusterShape, SimulationOptions, simulate
 
-QUICK_SEEDS = (0, 2, 3, 4)  # a plain chain, a pruned one, upstream's programs and a development chain
+QUICK_SEEDS = (0, 2, 4)  # a plain chain, a pruned one and a development chain
 SEEDS_THAT_FOUND_FAULTS = (
     *(157, 265, 321, 1031, 1101, 1106, 2008, 2231, 2283),
     *(2361, 2520, 2526, 2563, 2720, 3354, 3490, 4069, 5034, 5055, 200_064, 400_737),
@@ -45,6 +45,12 @@ def failures(outcomes):
 @pytest.mark.parametrize("seed", QUICK_SEEDS)
 def test_guarantees_hold_under_a_random_schedule(seed):
     assert Selection().create_cluster(seed).run().report.violations == ()
+
+
+def test_guarantees_hold_among_upstreams_programs():
+    """It costs more than most tests of `make test`, but no other runs the conductor in that stack under faults."""
+    run = Selection().create_cluster(3).run()
+    assert run.options.upstream and run.report.violations == ()
 
 
 @pytest.mark.long
