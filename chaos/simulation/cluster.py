@@ -211,6 +211,15 @@ class SimulatedCluster:
         return self._reset_s * sum(each.has_met_orphaned_head for each in self._upstream_op_nodes)
 
     @property
+    def _second_reset_s(self) -> float:
+        """The time for the reset of a rewind that comes while all op-nodes are still in the reset of their start."""
+        outages = [plan for plan in self.schedule if plan.kind in (faults.POWER_LOSS, faults.KILL_ALL)]
+        rewinds = [plan for plan in self.schedule if plan.kind == faults.REWIND]
+        return self._reset_s * any(
+            0 <= rewind.at - outage.at <= outage.lasts_s + self._reset_s for outage in outages for rewind in rewinds
+        )
+
+    @property
     def _settle_s_max(self) -> float:
         return SETTLE_S_MAX + RESETS_TO_SETTLE_MAX * self._reset_s + self._orphaned_heads_s
 
@@ -305,7 +314,8 @@ class SimulatedCluster:
             violations = [*self._wait_for_recovery(end_s), *self.execution.violations(), *self._raft_rules.violations]
             self.history += self.execution.observe_blocks()
             simulated_s = self.clock.now
-        report = evaluate(self.history, self.shape.groups, self.shape.block_s + self._reset_s + self._orphaned_heads_s)
+        resets_s = self._reset_s + self._orphaned_heads_s + self._second_reset_s
+        report = evaluate(self.history, self.shape.groups, self.shape.block_s + resets_s)
         report = msgspec.structs.replace(report, violations=(*report.violations, *violations))
         return SimulationRun(
             seed=self.seed,

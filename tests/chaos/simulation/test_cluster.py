@@ -25,6 +25,7 @@ UPSTREAM_SEEDS_THAT_FOUND_FAULTS = (
     121_703,  # a member needs a snapshot that is still being written, which 2283 no longer reaches
     300_913,  # an rpc-node restarts after a rewind, while the execution clients still have the discarded block
     400_163,  # a subscriber resumes at a restarted proxy whose whole backlog a rewind has discarded
+    401_103,  # a rewind right after a power loss takes two resets in a row
 )
 LONG_SEEDS = 120
 SEEDS_PER_TEST = 8
