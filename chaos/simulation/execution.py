@@ -87,6 +87,7 @@ class ExecutionLayer:
         self._keep_blocks = keep_blocks
         self._stored: dict[str, ObservedBlock] = {}  # by hash; clients may prune theirs
         self._groups = groups
+        self._rewinds = 0  # the highest count seen; a restarted conductor reports less until it has caught up
         self._rewindable = rewindable
         self._network = network
         self._timing = timing
@@ -177,9 +178,10 @@ class ExecutionLayer:
 
     def _pools_version(self) -> object:
         """Return a value that changes when a builder stops or starts, and when the chain is rewound."""
-        builders = [self._network.slots[name] for name in self._clients if name.endswith("/builder")]
-        eras = [slot.component.client.live.era for slot in builders if slot.component]
-        return [slot.process for slot in builders], max(eras, default=0)
+        slots = self._network.slots
+        conductors = (slots[f"{group}/conductor"].component for group in self._groups)
+        self._rewinds = max([self._rewinds, *(each.raft.replicated_state.rewind_count for each in conductors if each)])
+        return [slots[f"{group}/builder"].process for group in self._groups], self._rewinds
 
     def _add(
         self,

@@ -26,6 +26,7 @@ UPSTREAM_SEEDS_THAT_FOUND_FAULTS = (
     300_913,  # an rpc-node restarts after a rewind, while the execution clients still have the discarded block
     400_163,  # a subscriber resumes at a restarted proxy whose whole backlog a rewind has discarded
     401_103,  # a rewind right after a power loss takes two resets in a row
+    401_998,  # the ingress restarts between a seal and its rewind, and payload ids carry no era to tell the wallets
 )
 LONG_SEEDS = 120
 SEEDS_PER_TEST = 8
