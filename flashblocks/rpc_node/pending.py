@@ -25,6 +25,7 @@ from flashblocks.rpc_node.actions import (
     RewindAction,
     SealAction,
 )
+from flashblocks.rpc_node.discarded_blocks import DiscardedBlocks
 from flashblocks.rpc_node.events import BlockRef, CanonicalBlockEvent, ExecutionStatus, FlashblockEvent
 from flashblocks.rpc_node.reorder_buffer import ReorderBuffer
 from flashblocks.wire.base_time import BLOCKS_IN_TWO_SECONDS
@@ -39,10 +40,6 @@ MAX_UNCONFIRMED_BLOCKS = 8  # in 2 s blocks: how far the stream may run ahead of
 EPOCH_RESET_S = 5.0  # once the newest epoch is silent this long, an older epoch is no longer taken for a stale leader
 REMEMBERED_BLOCKS = 64  # in 2 s blocks; allows late comparison of streamed with sealed blocks
 MAX_DISPUTES = 64
-MAX_REWOUND_HASHES = 1024
-# Stream silence after which rewound hashes are pruned, since the same blocks may have been rebuilt.
-REWOUND_HASHES_S_MAX = 10.0
-SLOW_REWIND_S_MAX = 300.0  # the same, until the stream has resumed: the execution clients may still be rewinding
 
 DUPLICATE = "duplicate"
 EQUIVOCATION = "equivocation"
@@ -123,44 +120,6 @@ class EpochFence:
         self._first_number = number
 
 
-class ImportHold:
-    """Holds back the clients' blocks above a rewind's target, for a node that cannot recognise the discarded ones.
-
-    A client that has yet to rewind still serves them. The hold ends once the new chain is known to have a sealed block
-    above the target, or after `SLOW_REWIND_S_MAX`.
-    """
-
-    def __init__(self) -> None:
-        self._rewind: RewindFrame | None = None
-        self._ends_at = 0.0
-        self._client_heads: dict[str, int] = {}
-
-    def begin(self, now: float, rewind: RewindFrame) -> None:
-        """Hold back the blocks above this rewind's target."""
-        self._rewind = rewind
-        self._ends_at = now + SLOW_REWIND_S_MAX
-        self._client_heads.clear()
-
-    def end(self) -> None:
-        """Accept all blocks again."""
-        self._rewind = None
-
-    def covers(self, now: float, number: int) -> bool:
-        """Return whether a client's block at this height is held back."""
-        return self._rewind is not None and number > self._rewind.number and now < self._ends_at
-
-    def on_streamed_seal(self, epoch: int, number: int) -> None:
-        """Record that, according to the stream, the leader of `epoch` has a sealed block `number`."""
-        if self._rewind is not None and epoch >= self._rewind.epoch and number > self._rewind.number:
-            self.end()
-
-    def on_client_head(self, source: str, number: int) -> None:
-        """Record a client's head. Only the new chain grows, and its blocks need not have flashblocks."""
-        if self._rewind is not None and number > max(self._rewind.number, self._client_heads.get(source, number)):
-            self.end()
-        self._client_heads[source] = number
-
-
 Requests = tuple[RequestResendAction | BackfillAction, ...]
 
 
@@ -219,29 +178,20 @@ class PendingStateMachine:
         self._pacer = RequestPacer()
         self._polled_at = float("-inf")
         self._disputes: dict[tuple[int, bytes], set[str]] = {}
-        self._rewind_epoch = 0
-        self.rewind_era = 0
-        """The era that the newest rewind began."""
-        self._rewound_silence_s_max = REWOUND_HASHES_S_MAX
-        self._unverified_rewind: RewindFrame | None = None
-        """A rewind to a local block below the head, when it is unknown whether the blocks above it are the old ones."""
-        self._rewound_hashes: dict[bytes, bytes | None] = {}
-        """Rewound blocks and their parents. An execution client that still reports one does not dispute the head."""
-        self._import_hold = ImportHold()
+        self._discarded = DiscardedBlocks()
 
     # Inputs
 
     def on_flashblock(self, now: float, arrival: FlashblockEvent) -> list[Action]:
         """Handle a flashblock from a proxy. Flashblocks may arrive from any proxy, in any order, and repeatedly."""
-        self._import_hold.on_streamed_seal(arrival.epoch, arrival.number - 1)
+        self._discarded.on_streamed_seal(arrival.epoch, arrival.number - 1)
         actions = self._apply_unverified_rewind() if self._contradicts_unverified_blocks(arrival) else []
         reason = self._drop_reason(arrival, now)
         if reason is None:
             reason = self._buffer.put(arrival)
         if reason is not None:
             return [*actions, ReportDropAction(reason, arrival.number, arrival.index)]
-        if arrival.epoch >= self._rewind_epoch:
-            self._forget_rewound_ancestors(arrival)
+        self._discarded.on_buffered(arrival.epoch, arrival.parent_hash)
         return actions + self._step(now)
 
     def on_executed(
@@ -260,9 +210,7 @@ class PendingStateMachine:
             block.add(arrival, block_hash or arrival.block_hash)
             self._record_preconfirmed(block)
             self.last_appended_at = now
-            self._rewound_silence_s_max = REWOUND_HASHES_S_MAX
-            if self._unverified_rewind is not None and arrival.epoch >= self._unverified_rewind.epoch:
-                self._unverified_rewind = None  # the chain after the rewind builds on the local blocks
+            self._discarded.on_appended(arrival.epoch)
             actions.append(PublishAction(arrival))
             if arrival.is_single_flashblock:
                 actions += self._seal(block)
@@ -281,13 +229,13 @@ class PendingStateMachine:
 
     def on_canonical_block(self, now: float, block: CanonicalBlockEvent) -> list[Action]:
         """Handle a block imported from an execution client. Pass a range of blocks in ascending order."""
-        if block.hash in self._rewound_hashes or block.parent_hash in self._rewound_hashes:
-            self._rewound_hashes[block.hash] = block.parent_hash  # from a client that has not applied the rewind yet
+        if block.hash in self._discarded or block.parent_hash in self._discarded:
+            self._discarded.add(block.hash, block.parent_hash)  # from a client that has not applied the rewind yet
             return self._step(now)
         if self._canonical.get(block.number) == block.hash:
             self._confirm(BlockRef(block.number, block.hash))
             return self._step(now)
-        if self._import_hold.covers(now, block.number):
+        if self._discarded.is_held(now, block.number):
             return self._step(now)
         actions: list[Action] = []
         known_parent = self._canonical.get(block.number - 1)
@@ -315,8 +263,7 @@ class PendingStateMachine:
         self.open_block = None
         self._preconfirmed.clear()
         self._canonical.clear()
-        self._unverified_rewind = None
-        self._import_hold.end()
+        self._discarded.on_state_synced()
         self._set_head(block)
         self._confirm(block)
         return self._step(now)
@@ -324,13 +271,13 @@ class PendingStateMachine:
     def on_client_block(self, now: float, source: str, block: BlockRef) -> list[Action]:
         """Handle a report from execution client `source` that `block` is its head, or its block at that height."""
         if block.number != self.disputable_number:  # at that height, the block need not be the client's head
-            self._import_hold.on_client_head(source, block.number)
+            self._discarded.on_client_head(source, block.number)
         ours = self._canonical.get(block.number)
         if ours == block.hash:
             self._confirm(block)
             self._disputes.clear()
             return self._step(now)
-        if block.hash in self._rewound_hashes:
+        if block.hash in self._discarded:
             return []
         if block.number > self.head.number:
             if self.is_stale(now) or block.number > self.head.number + 1:
@@ -363,12 +310,9 @@ class PendingStateMachine:
         execution client instead, the rewind stays unverified until the stream builds on them or contradicts them.
         Without local blocks above the target, as after a restart that followed the rewind, imports are held back.
         """
-        if rewind.epoch <= self._rewind_epoch:
+        if rewind.epoch <= self._discarded.epoch:
             return []
-        self._rewind_epoch = rewind.epoch
-        self.rewind_era = rewind.era
-        self._import_hold.end()
-        self._rewound_silence_s_max = SLOW_REWIND_S_MAX
+        self._discarded.on_rewind(rewind)
         if rewind.epoch > self.epoch:
             self._fence.reset(rewind.epoch, rewind.number + 1)
         self._buffer.discard_older_epochs(rewind.epoch)
@@ -378,18 +322,18 @@ class PendingStateMachine:
         target = BlockRef(rewind.number, rewind.block_hash)
         actions = self._discard_open_block_above(target.number)
         if self._local_hash(target.number) not in (None, target.hash):  # the local chain diverged below the target
-            self._import_hold.begin(now, rewind)
+            self._discarded.hold_imports(now, rewind)
             return [
                 *actions,
                 *self._apply_unverified_rewind(),
                 BackfillAction(target.number, target.number, target.hash),
             ]
         if self.head.number >= target.number:
-            self._unverified_rewind = None  # the local chain is correct up to this target, which is the highest so far
+            self._discarded.unverified = None  # the local chain is correct up to this target, the highest so far
         if self.head.number <= target.number:
-            self._import_hold.begin(now, rewind)
+            self._discarded.hold_imports(now, rewind)
         elif streamed_epoch is None:
-            self._unverified_rewind = rewind
+            self._discarded.unverified = rewind
         else:
             self._remember_rewound_hashes(target.number)
             actions += self._rewind_to(target)
@@ -404,8 +348,7 @@ class PendingStateMachine:
 
     def tick(self, now: float) -> list[Action]:
         """Request flashblocks that have been missing for a while, and poll the clients while the stream is stale."""
-        if (self.stream_age_s(now) or 0.0) > self._rewound_silence_s_max:
-            self._rewound_hashes.clear()
+        self._discarded.on_silence(self.stream_age_s(now) or 0.0)
         actions = self._step(now)
         if self.is_stale(now) and now - self._polled_at >= STALE_POLL_S:
             self._polled_at = now
@@ -420,14 +363,19 @@ class PendingStateMachine:
         return self._fence.epoch
 
     @property
+    def rewind_era(self) -> int:
+        """The era that the newest rewind began."""
+        return self._discarded.era
+
+    @property
     def settled_rewind_epoch(self) -> int:
         """The epoch of the last rewind, once the head is known to reflect it; 0 while it is unverified."""
-        return self._rewind_epoch if self._unverified_rewind is None else 0
+        return self._discarded.epoch if self._discarded.unverified is None else 0
 
     @property
     def disputable_number(self) -> int | None:
         """The height that execution clients should be asked for, to verify a rewind; None if there is no need."""
-        return None if self._unverified_rewind is None else self.head.number
+        return None if self._discarded.unverified is None else self.head.number
 
     @property
     def has_gap(self) -> bool:
@@ -536,7 +484,7 @@ class PendingStateMachine:
     def _seal(self, block: PreconfirmedBlock) -> list[Action]:
         sealed = BlockRef(block.number, block.block_hash)
         self.open_block = None
-        self._import_hold.on_streamed_seal(block.first.epoch, block.number)
+        self._discarded.on_streamed_seal(block.first.epoch, block.number)
         self._set_head(sealed)
         return [SealAction(sealed, block.first.payload_id, block.next_index - 1)]
 
@@ -573,7 +521,7 @@ class PendingStateMachine:
 
     def _contradicts_unverified_blocks(self, arrival: FlashblockEvent) -> bool:
         """Return whether a flashblock from after the unverified rewind builds on a block that differs from ours."""
-        rewind = self._unverified_rewind
+        rewind = self._discarded.unverified
         if rewind is None or arrival.epoch < rewind.epoch:
             return False
         return self._local_hash(arrival.number - 1) not in (None, arrival.parent_hash)
@@ -583,8 +531,8 @@ class PendingStateMachine:
 
         Their hashes are not remembered as rewound: the lower ones may have been rebuilt identically.
         """
-        rewind = self._unverified_rewind
-        self._unverified_rewind = None
+        rewind = self._discarded.unverified
+        self._discarded.unverified = None
         if rewind is None:
             return []
         return [
@@ -597,22 +545,14 @@ class PendingStateMachine:
         if block is None or block.number <= number:
             return []
         self.open_block = None
-        self._rewound_hashes[block.block_hash] = block.first.parent_hash  # an execution client may have sealed it
+        self._discarded.add(block.block_hash, block.first.parent_hash)  # an execution client may have sealed it
         return self._invalidate(block)
 
     def _remember_rewound_hashes(self, target_number: int) -> None:
         """Remember the hashes of the blocks above the target. The lowest identifies descendants that are not listed."""
         for number in (*(each for each in self._canonical if each > target_number), target_number + 1):
             if (block_hash := self._local_hash(number)) is not None:
-                self._rewound_hashes[block_hash] = self._local_hash(number - 1)
-        for oldest in list(self._rewound_hashes)[:-MAX_REWOUND_HASHES]:
-            del self._rewound_hashes[oldest]
-
-    def _forget_rewound_ancestors(self, arrival: FlashblockEvent) -> None:
-        """Accept the blocks that the chain builds on again. A block with the same transactions has the same hash."""
-        ancestor: bytes | None = arrival.parent_hash
-        while ancestor is not None:
-            ancestor = self._rewound_hashes.pop(ancestor, None)
+                self._discarded.add(block_hash, self._local_hash(number - 1))
 
     def _rewind_to(self, target: BlockRef) -> list[Action]:
         actions = list[Action]()
@@ -669,7 +609,7 @@ class PendingStateMachine:
 
     def _set_head(self, block: BlockRef) -> None:
         self.head = block
-        self._rewound_hashes.pop(block.hash, None)
+        self._discarded.on_new_head(block.hash)
         self._canonical[block.number] = block.hash
         oldest = block.number - REMEMBERED_BLOCKS * self._blocks_per_two_seconds
         for number in [n for n in self._canonical if n > block.number or n <= oldest]:

@@ -3,8 +3,9 @@
 import pytest
 
 from flashblocks.rpc_node.actions import BackfillAction, InvalidateAction, RewindAction
+from flashblocks.rpc_node.discarded_blocks import REWOUND_HASHES_S_MAX, SLOW_REWIND_S_MAX
 from flashblocks.rpc_node.events import BlockRef, CanonicalBlockEvent
-from flashblocks.rpc_node.pending import REMEMBERED_BLOCKS, REWOUND_HASHES_S_MAX, SLOW_REWIND_S_MAX, PendingStateMachine
+from flashblocks.rpc_node.pending import REMEMBERED_BLOCKS, PendingStateMachine
 from flashblocks.wire.frames import RewindFrame
 from tests.rpc_node.harness import HEAD, PendingHarness, block_flashblocks, fake_hash, flashblock
 
