@@ -85,7 +85,7 @@ class ComponentSlot:
             await startup
             await component.run()
         except* StoreCorrupt as errors:
-            if not all(REWOUND_BELOW_OLDEST_STATE in str(error) for error in errors.exceptions):
+            if errors.split(lambda error: REWOUND_BELOW_OLDEST_STATE in str(error))[1] is not None:  # groups may nest
                 raise
             self.exits += 1
             self._network.clock.after(0.0, None, self.kill)
