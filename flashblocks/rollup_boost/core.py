@@ -293,6 +293,10 @@ class RollupBoostCore:
 
     def _on_rewind(self, event: events.RewindEvent) -> None:
         """Stop submitting and executing blocks of earlier eras, and allow publishing from the rewound height again."""
+        if self.epoch < event.epoch == self._rewind_epoch:
+            # A restarted conductor has replayed the log from before this rewind, and the discarded blocks in it have
+            # closed or superseded their replacements. It is about to report those again.
+            self.context.blocks = BlockRegistry()
         if event.epoch <= self._rewind_epoch:
             return
         self._rewind_epoch = event.epoch

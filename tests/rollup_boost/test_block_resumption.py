@@ -3,14 +3,18 @@
 from types import SimpleNamespace
 
 import pytest
+from msgspec.structs import replace
 
 from flashblocks.rollup_boost.actions import ForwardForkchoiceAction, ReturnEnvelopeAction
 from flashblocks.rollup_boost.events import (
     BlockSealedEvent,
+    ConductorDisconnectedEvent,
+    FlashblockCommittedEvent,
     ForkchoiceUpdatedEvent,
     GetPayloadEvent,
     LeadershipEvent,
     PayloadIdReceivedEvent,
+    RewindEvent,
 )
 from flashblocks.wire.payload_id import payload_id
 from tests.rollup_boost.core_harness import EL, CoreHarness, of_type
@@ -64,3 +68,26 @@ def test_sealed_block_is_not_resumed(harness: CoreHarness) -> None:
     harness.commit(0)
     harness.dispatch(BlockSealedEvent(harness.frame(0).number))
     assert start_build(harness, **NEWER_L1).payload_id != harness.samples.payload_id
+
+
+@pytest.mark.parametrize("replayed", ["flashblock", "seal"])
+@pytest.mark.parametrize("was_committed", [True, False], ids=["committed", "only started"])
+def test_open_block_survives_a_conductor_that_replays_the_log_from_before_a_rewind(
+    harness: CoreHarness, replayed: str, was_committed: bool
+) -> None:
+    discarded = harness.frame(0, epoch=1)
+    rewind = RewindEvent(2, discarded.number - 1, era=1)
+    harness.dispatch(rewind, LeadershipEvent(2, False))
+    identifier = harness.open_block(leading=False, era=1)
+    first = harness.samples.frame(replace(harness.samples.flashblock(0), payload_id=identifier), 2)
+    if was_committed:
+        harness.dispatch(FlashblockCommittedEvent(first))
+
+    harness.dispatch(ConductorDisconnectedEvent(), LeadershipEvent(1, False))
+    harness.dispatch(
+        FlashblockCommittedEvent(discarded) if replayed == "flashblock" else BlockSealedEvent(first.number)
+    )
+    harness.dispatch(rewind, LeadershipEvent(2, False), FlashblockCommittedEvent(first), LeadershipEvent(3, True))
+
+    assert start_build(harness, **NEWER_L1).payload_id == identifier
+    assert not harness.core.block(CLIENT_PAYLOAD_ID).done
