@@ -241,6 +241,7 @@ class RpcSender:
         self._sent.clear_drop_reason(transaction.hash)
         chain = self._view.chain
         head = chain.head
+        clear_count = self._sent.clear_count
         if not self._view.is_included(transaction):
             started_at = time.time() - queued_s
             caller = CALLER.get()
@@ -252,7 +253,8 @@ class RpcSender:
                 self._trace.on_rejected(transaction.hash, started_at, time.time(), caller.traceparent, error.message)
                 raise
         is_sealed = chain.head is not head and chain.find_transaction(transaction.hash) is not None
-        if not is_sealed and self._sent.drop_reason(transaction.hash) is None:
+        may_be_dropped = self._sent.clear_count != clear_count or self._sent.drop_reason(transaction.hash) is not None
+        if not is_sealed and not may_be_dropped:
             self._sent.add(transaction, self._now())
         self._publish(TransactionAccepted(transaction))
 

@@ -245,7 +245,7 @@ class ExecutionLayer:
         self._wallets.sending = False
         sealed = self._sealed_hashes()
         self._wallets.discarded = {each for block in self._stored.values() for each in block.transactions} - sealed
-        return not self._wallets.unresolved(sealed)
+        return self._wallets.is_settled(sealed)
 
     def violations(self) -> list[Violation]:
         """Return the violations of the wallets' rules."""

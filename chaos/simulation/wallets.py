@@ -26,9 +26,10 @@ from flashblocks.wire.hexadecimal import data, to_int
 from flashblocks.wire.keccak import keccak256
 
 NONCE_REUSED: Final = "nonce reused"
+NONCE_SKIPPED: Final = "nonce skipped"
 VANISHED_TRANSACTION: Final = "vanished transaction"
 
-WALLETS: Final = 2
+ACCOUNTS: Final = TEST_ACCOUNTS[:2]
 PAUSE_S_MAX: Final = 0.4
 """Longest pause between two transactions of one wallet. The mean is a third of it, so bursts are common."""
 RETRY_S: Final = 0.1
@@ -55,7 +56,7 @@ class Wallets:
     """Sends signed transfers through the rpc-nodes in turn, reads `pending`, and listens for drop notices.
 
     On a rewindable chain it also reverts to snapshots. A rewind there discards transactions and frees their nonces by
-    design, so the wallets' rules do not apply.
+    design, so only one rule applies: once the wallets stop, every `pending` nonce comes down to the sealed one.
 
     The ingress and the pools back each other up. If both may have lost a transaction, its nonce can be offered again,
     and the wallet resends it. `pools_version` changes whenever the pools may have lost one.
@@ -91,6 +92,8 @@ class Wallets:
         self._accepted: dict[str, str] = {}  # transaction hash → description
         self._dropped: set[str] = set()
         self._reuses: list[tuple[str, str]] = []  # (hash of the transaction that has the nonce, description)
+        self._nonces_ahead = {(node, each.address): "" for node in self._nodes for each in ACCOUNTS if rewindable}
+        """The pairs whose `pending` nonce has yet to be seen at the sealed one, each with the last reading."""
 
     async def start(self) -> None:
         """Subscribe to the ingress's drop notices."""
@@ -98,18 +101,24 @@ class Wallets:
 
     async def run(self) -> None:
         """Run the wallets and the readers until the simulation ends."""
-        wallets = map(self._run_wallet, TEST_ACCOUNTS[:WALLETS])
+        wallets = map(self._run_wallet, ACCOUNTS)
         await asyncio.gather(*wallets, *map(self._read_pending, self._nodes), self._revert_to_snapshots())
 
     def unresolved(self, sealed: Container[str]) -> list[str]:
         """Describe the accepted transactions that are neither in `sealed` nor reported as dropped."""
         return [text for each, text in self._accepted.items() if each not in sealed and each not in self._dropped]
 
+    def is_settled(self, sealed: Container[str]) -> bool:
+        """Return whether no transaction is waited for any more."""
+        return not self._nonces_ahead and not self.unresolved(sealed)
+
     def violations(self, sealed: Container[str]) -> Iterator[Violation]:
         """Check the wallets' rules against the hashes of the finally sealed transactions."""
         for tx_hash, text in self._reuses:
             if tx_hash not in self._dropped or tx_hash in sealed:  # a reported drop frees the nonce
                 yield Violation(NONCE_REUSED, text)
+        for (node, address), reading in self._nonces_ahead.items():
+            yield Violation(NONCE_SKIPPED, f"{_name_of(node)} offers {data(address)[:8]} {reading or 'no nonce'}")
         for text in self.unresolved(sealed):
             yield Violation(VANISHED_TRANSACTION, f"{text} was neither included nor reported as dropped")
 
@@ -155,11 +164,25 @@ class Wallets:
             self._record(history.TransactionAcknowledged(now(), tx_hash))
             if draw() < RECEIPT_SHARE:
                 await self._request_receipt(accepted_by, tx_hash)
+        for node in self._nodes if self._rewindable else ():
+            await self._wait_for_sealed_nonce(node, account.address)
         while True:  # the end of the run is the limit
             await asyncio.sleep(RESEND_DISCARDED_S)
             for each in used.values():
                 if each.hash in self.discarded and each.ingress is not self._ingress.process:
                     await self._send(each.raw, next(nodes))
+
+    async def _wait_for_sealed_nonce(self, node: RpcClient, address: bytes) -> None:
+        """Wait until the node counts no unsealed transaction of the account, such as one that a revert has dropped."""
+        while True:
+            with suppress(RpcNoResponse, RpcRejected):
+                sealed = to_int(await node.call("eth_getTransactionCount", data(address), "latest"))
+                pending = to_int(await node.call("eth_getTransactionCount", data(address), "pending"))
+                if pending == sealed:
+                    del self._nonces_ahead[node, address]
+                    return
+                self._nonces_ahead[node, address] = f"the nonce {pending}, but its next one stays {sealed}"
+            await asyncio.sleep(RETRY_S)
 
     async def _send(self, raw: bytes, node: RpcClient) -> RpcClient | None:
         """Send a transaction until its outcome is known. Return the node that accepted it, or None if rejected."""

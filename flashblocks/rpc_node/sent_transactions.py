@@ -27,6 +27,7 @@ class SentTransactions:
         self._sent: OrderedDict[bytes, tuple[Transaction, float]] = OrderedDict()
         self._nonces: dict[bytes, dict[int, bytes]] = {}
         self._drop_reasons: dict[bytes, str] = {}
+        self.clear_count = 0
 
     def add(self, transaction: Transaction, now: float) -> None:
         """Add a transaction that a pool accepted, replacing one with the same sender and nonce."""
@@ -56,6 +57,13 @@ class SentTransactions:
         """Remove a transaction if it is present, which frees its nonce."""
         if tx_hash in self._sent:
             self._remove(tx_hash)
+
+    def clear(self) -> None:
+        """Remove all transactions, which frees their nonces."""
+        self._sent.clear()
+        self._nonces.clear()
+        self._size_bytes = 0
+        self.clear_count += 1
 
     def on_dropped(self, tx_hash: bytes, reason: str) -> bool:
         """Remove a transaction that an ingress dropped, record the reason, and return whether it was sent from here."""

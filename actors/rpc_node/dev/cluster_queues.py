@@ -17,6 +17,7 @@ from flashblocks.actors.links.jsonrpc.execution_peers import call_batch
 from flashblocks.actors.links.jsonrpc.fan_out import ask_all, call_all
 from flashblocks.actors.rpc_node.anvil.methods import NodeParts
 from flashblocks.actors.rpc_node.settings import Settings
+from flashblocks.rpc_node.chain_updates import ChainRewound, ChainUpdate
 from flashblocks.rpc_node.evm_snapshots import QueueContents
 from flashblocks.wire.hexadecimal import data, to_bytes
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
@@ -39,6 +40,7 @@ class ClusterQueues:
         self.ingresses = ClientList(node.settings.ingress_urls, connect)
         self._pools = ClientList(node.settings.execution_urls, connect)
         self._op_nodes = ClientList(node.settings.deposit_urls, connect)
+        node.follower.listeners.append(self._on_update)
 
     async def set_urls(self, settings: Settings) -> None:
         """Replace the execution clients and the op-nodes."""
@@ -97,8 +99,6 @@ class ClusterQueues:
 
     async def refill(self, contents: QueueContents, old_eras: Mapping[str, int]) -> None:
         """After a rewind, queue the transactions and bundles of `contents` again."""
-        for tx_hash in self._sent.hashes():
-            self._sent.discard(tx_hash)
         for raw in contents.transactions:
             with suppress(RpcError):  # the transaction depended on state that was rewound
                 await self._sender.send(data(raw))
@@ -106,6 +106,11 @@ class ClusterQueues:
         await asyncio.gather(
             *(_send_bundles(each, contents.bundles[each.url], old_eras[each.url]) for each in builders)
         )
+
+    def _on_update(self, update: ChainUpdate) -> None:
+        """Empty this node's queue at any rewind, as the ingresses and pools do. Another node may have asked for it."""
+        if isinstance(update, ChainRewound):
+            self._sent.clear()
 
     async def _deposits(self) -> tuple[frozenset[str], set[bytes]]:
         """Return the ids of the op-nodes' L1 deposits and the hashes of their forced ones."""

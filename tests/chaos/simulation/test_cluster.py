@@ -21,6 +21,7 @@ SEEDS_THAT_FOUND_FAULTS = (
     *(2361, 2520, 2526, 2563, 2720, 3354, 3490, 4069, 5034, 5055, 200_064, 400_737),
     402_821,  # a builder exits from a nested task group, to have its store repaired after a rewind
     403_074,  # all conductors restart, and replay a block that their rollup-boosts know to be discarded
+    403_779,  # an operator rewinds a development chain, which drops transactions that the rpc-nodes have accepted
 )
 UPSTREAM_SEEDS_THAT_FOUND_FAULTS = (
     *(100_643, 100_718, 100_833, 101_178, 101_348, 101_663, 120_028, 120_038, 120_468, 120_563, 121_553),

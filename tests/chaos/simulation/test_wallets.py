@@ -7,7 +7,8 @@ from flashblocks.chaos.history import ObservedBlock, RewindAnnounced, Transactio
 from flashblocks.chaos.simulation import schedule as faults
 from flashblocks.chaos.simulation.cluster import NO_RECOVERY, ClusterShape, SimulatedCluster, SimulationOptions
 from flashblocks.chaos.simulation.schedule import INGRESS, LEADER, FaultPlan
-from flashblocks.chaos.simulation.wallets import NONCE_REUSED, VANISHED_TRANSACTION
+from flashblocks.chaos.simulation.wallets import NONCE_REUSED, NONCE_SKIPPED, VANISHED_TRANSACTION
+from flashblocks.rpc_node.sent_transactions import SentTransactions
 from flashblocks.wire.hexadecimal import data, to_bytes
 from flashblocks.wire.keccak import keccak256
 
@@ -17,9 +18,13 @@ NEVER = 1 << 40
 SHAPE = ClusterShape(3, 1, 250, -70, 1.0, 0)
 
 
-def cluster_with(*schedule, single_flashblock_from=NEVER):
+def cluster_with(*schedule, single_flashblock_from=NEVER, rewindable=False):
     options = SimulationOptions(
-        shape=SHAPE, schedule=schedule, fork_s=NEVER, single_flashblock_from=single_flashblock_from
+        shape=SHAPE,
+        schedule=schedule,
+        fork_s=NEVER,
+        single_flashblock_from=single_flashblock_from,
+        rewindable=rewindable,
     )
     return SimulatedCluster(0, options)
 
@@ -74,6 +79,14 @@ def override_rpc_method(monkeypatch, name, wrap):
 def test_catches_a_pending_nonce_that_ignores_accepted_transactions(monkeypatch):
     override_rpc_method(monkeypatch, "eth_getTransactionCount", lambda read: lambda address, _: read(address, "latest"))
     assert rules_of(cluster_with().run()) == {NONCE_REUSED}
+
+
+@pytest.mark.long
+def test_catches_a_pending_nonce_that_counts_transactions_dropped_by_a_rewind(monkeypatch):
+    rewind = FaultPlan(2.3, faults.REWIND, LEADER, "", 0.1, 0.0)
+    assert rules_of(cluster_with(rewind, rewindable=True).run()) == set()
+    monkeypatch.setattr(SentTransactions, "clear", lambda sent: None)
+    assert NONCE_SKIPPED in rules_of(cluster_with(rewind, rewindable=True).run())
 
 
 @pytest.mark.long

@@ -1,11 +1,13 @@
-"""Test that a revert returns only after every ingress and execution client has applied the rewind."""
+"""Test that every ingress, execution client and rpc-node applies a revert, and that the call waits for them."""
 
 import asyncio
 
 import pytest
 
+from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.replicated_state.commands import ChainRewound
-from tests.actors.rpc_node.dev.simulated_chain import run_on_dev_chain
+from flashblocks.wire.hexadecimal import data
+from tests.actors.rpc_node.dev.simulated_chain import run_on_dev_chain, signed
 
 LAG_S = 0.3
 
@@ -64,5 +66,31 @@ def test_revert_with_one_group_waits_for_its_clients(lagging):
         assert await chain.call("evm_revert", snapshot)
         assert chain.now - began >= LAG_S
         assert client.canonical_hash(number) != reverted
+
+    run_on_dev_chain(scenario, groups=1)
+
+
+@pytest.mark.parametrize("is_reply_late", [False, pytest.param(True, marks=pytest.mark.extended)])
+def test_revert_frees_the_nonces_that_another_rpc_node_has_accepted(is_reply_late):
+    async def scenario(chain):
+        other = chain.nodes[1]
+        if is_reply_late:
+            forwarder = chain.component("rpc-1")._sender._forwarder
+            forward = forwarder.forward
+
+            async def reply_after_the_revert(*arguments):
+                await forward(*arguments)
+                await asyncio.sleep(2 * LAG_S)
+
+            forwarder.forward = reply_after_the_revert
+        snapshot = await chain.call("evm_snapshot")
+        sent = asyncio.ensure_future(other.call("eth_sendRawTransaction", signed(5, 0)))
+        await asyncio.sleep(LAG_S)
+        assert await chain.call("evm_revert", snapshot)
+        assert sent.done() != is_reply_late
+        tx_hash = await sent
+        await asyncio.sleep(LAG_S)
+        assert await other.call("eth_getTransactionCount", data(TEST_ACCOUNTS[5].address), "pending") == "0x0"
+        assert await other.call("eth_getTransactionByHash", tx_hash) is None
 
     run_on_dev_chain(scenario, groups=1)
