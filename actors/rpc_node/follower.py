@@ -111,6 +111,7 @@ class PreconfFollower:
             max_unconfirmed_blocks=max_unconfirmed_blocks,
             agreeing_clients=min(2, max(1, len(execution_urls))),
             stored_hash=self.chain.canonical_hash,
+            stored_transactions=self._stored_transactions,
         )
         self.peers = ExecutionPeers(execution_urls, platform.rpc_client, platform.monotonic)
         self._state_sync = None
@@ -226,6 +227,10 @@ class PreconfFollower:
         self._queue.put_nowait(_Jump(install))
         self._enqueue(self.machine.on_state_synced(self._now(), BlockRef(pivot.number, pivot.hash)))
         await self.wait_until_published()
+
+    def _stored_transactions(self, block_hash: bytes) -> list[bytes] | None:
+        block = self.chain.block(block_hash)
+        return None if block is None else block.transaction_hashes()
 
     # Inputs from the proxies
 

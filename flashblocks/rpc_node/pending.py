@@ -9,7 +9,7 @@ state: it executes the next flashblock, seals a block when its child names it as
 missing. A preconfirmed flashblock is removed only when it has provably been replaced.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Literal
 
 import msgspec
@@ -148,7 +148,8 @@ class PendingStateMachine:
 
     `now` is monotonic time in seconds. Input methods return the actions to execute, in order. After an `ExecuteAction`,
     no other flashblock is executed until `on_executed` reports the outcome. `stored_hash` looks up the hash of a
-    local block by number; it is used for blocks older than the remembered ones.
+    local block by number; it is used for blocks older than the remembered ones. `stored_transactions` looks up the
+    transaction hashes of a local block by its hash.
     """
 
     def __init__(
@@ -159,6 +160,7 @@ class PendingStateMachine:
         max_unconfirmed_blocks: int = MAX_UNCONFIRMED_BLOCKS,
         agreeing_clients: int = 2,
         stored_hash: Callable[[int], bytes | None] = lambda number: None,
+        stored_transactions: Callable[[bytes], Sequence[bytes] | None] = lambda block_hash: None,
     ) -> None:
         self.head = head
         self.open_block: PreconfirmedBlock | None = None
@@ -169,6 +171,7 @@ class PendingStateMachine:
         self._max_unconfirmed_blocks = max_unconfirmed_blocks
         self._agreeing_clients = agreeing_clients
         self._stored_hash = stored_hash
+        self._stored_transactions = stored_transactions
         self._fence = EpochFence()
         self._executing: FlashblockEvent | None = None
         self._buffer = ReorderBuffer()
@@ -520,11 +523,15 @@ class PendingStateMachine:
         return None if newest is None or newest.number <= number else newest.first.epoch or None
 
     def _contradicts_unverified_blocks(self, arrival: FlashblockEvent) -> bool:
-        """Return whether a flashblock from after the unverified rewind builds on a block that differs from ours."""
+        """Return whether a flashblock from after the unverified rewind differs from our block, or builds on another."""
         rewind = self._discarded.unverified
         if rewind is None or arrival.epoch < rewind.epoch:
             return False
-        return self._local_hash(arrival.number - 1) not in (None, arrival.parent_hash)
+        if self._local_hash(arrival.number - 1) not in (None, arrival.parent_hash):
+            return True
+        local_hash = self._local_hash(arrival.number)
+        stored = None if local_hash is None else self._stored_transactions(local_hash)
+        return stored is not None and not set(arrival.transactions).issubset(stored)
 
     def _apply_unverified_rewind(self) -> list[Action]:
         """Apply the unverified rewind, if any, because the local blocks above its target turned out to be wrong.

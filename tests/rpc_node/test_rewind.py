@@ -139,6 +139,18 @@ def test_missed_rewind_is_applied_when_the_stream_contradicts_the_stored_blocks(
     assert harness.appended == [(43, 0)]
 
 
+def test_missed_rewind_is_applied_when_a_flashblock_has_a_transaction_that_the_stored_block_lacks() -> None:
+    first, second = block_flashblocks(2, 41, stored(40))
+    transactions = {stored(41): [*first.transactions, fake_hash("discarded")]}
+    harness = PendingHarness(PendingStateMachine(HEAD, stored_hash=stored, stored_transactions=transactions.get))
+    harness.execute_actions(harness.machine.on_rewind(harness.now, RewindFrame(5, 40, stored(40), 1, "why")))
+    harness.stream(first, flashblock(41, 1, parent=stored(40), body="discarded", epoch=4))
+    assert harness.machine.head == HEAD, "the stored blocks may be the new ones, and the proxy may lag"
+    assert harness.stream(second) == [RewindAction(BlockRef(40, stored(40)))]
+    harness.stream(first)  # sent again on request
+    assert harness.appended == [(41, 0), (41, 1)]
+
+
 def test_missed_rewind_is_applied_when_two_clients_dispute_the_stored_head() -> None:
     harness = restarted_node((5, 10))
     theirs = BlockRef(harness.machine.disputable_number, fake_hash("the new 100"))
