@@ -50,7 +50,7 @@ async def stream_messages(
         on_link: Called with True on connect, and with False on disconnect or a failed attempt.
         on_error: Called with the cause of a lost connection or a failed attempt.
     """
-    position = _Position()
+    position = ResumePosition()
     for url in itertools.cycle(urls):
         try:
             async with platform.websocket_client(
@@ -74,25 +74,27 @@ async def stream_messages(
         await asyncio.sleep(RETRY_S)
 
 
-class _Position:
+class ResumePosition:
     """The position in a stream at which a new connection resumes."""
 
     def __init__(self) -> None:
-        self._next: tuple[int, int] | None = None
-        self._rewind_epoch = 0
+        self.next: tuple[int, int] | None = None
+        self.rewind_epoch = 0
 
     def advance(self, message: StreamMessage) -> None:
+        """Record a message of the stream."""
         if isinstance(message, FlashblockFrame | ExternalFlashblock):
-            self._next = (message.number, message.index + 1)
-        elif isinstance(message, RewindFrame) and message.epoch > self._rewind_epoch:
-            self._rewind_epoch = message.epoch
-            self._next = self._next and min(self._next, (message.number + 1, 0))
+            self.next = (message.number, message.index + 1)
+        elif isinstance(message, RewindFrame) and message.epoch > self.rewind_epoch:
+            self.rewind_epoch = message.epoch
+            self.next = self.next and min(self.next, (message.number + 1, 0))
 
     def add_to(self, url: str) -> str:
-        if self._next is None:
+        """Return the URL with the query that resumes here."""
+        if self.next is None:
             return url
-        number, index = self._next
-        return f"{url}{'&' if '?' in url else '?'}from={number}.{index}&rewind_epoch={self._rewind_epoch}"
+        number, index = self.next
+        return f"{url}{'&' if '?' in url else '?'}from={number}.{index}&rewind_epoch={self.rewind_epoch}"
 
 
 def _decode_message(message: str | bytes, foreign: ExternalStreamDecoder | None) -> StreamMessage:

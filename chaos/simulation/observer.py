@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import lru_cache, partial
 
+from flashblocks.actors.links.stream_reader import ResumePosition
 from flashblocks.actors.links.websocket.connections import Query
 from flashblocks.chaos import history
 from flashblocks.chaos.simulation.kernel import Process
@@ -17,7 +18,6 @@ from flashblocks.wire.keccak import keccak256
 EventRecorder = Callable[[history.HistoryEvent], None]
 
 EDGE = "edge"
-INDEX_MAX = 1_000
 
 _decode = lru_cache(maxsize=64)(decode_body)  # every stream has the same flashblocks
 
@@ -42,7 +42,7 @@ def to_seen_event(at: float, source: str, frame: FlashblockFrame, edge: bool) ->
 class StreamObserver:
     """A subscriber that records the streams of every proxy (edge) and every conductor.
 
-    It starts at the current position. After reconnecting to a proxy it resumes after the last flashblock it saw; each
+    It starts at the current position. After reconnecting to a proxy it resumes as the Python client does; each
     new connection to a conductor is recorded as a separate source.
     """
 
@@ -54,8 +54,7 @@ class StreamObserver:
         self._streams = streams
         self._record = record
         self._connections: dict[str, int] = {}
-        self._last: dict[str, tuple[int, int]] = {}
-        self._rewound: dict[str, int] = {}
+        self._positions = {slot: ResumePosition() for slot, _ in streams}
 
     def start(self) -> None:
         """Subscribe to every stream."""
@@ -72,8 +71,8 @@ class StreamObserver:
             )
 
     def _resume_query(self, slot: str) -> Query | None:
-        last = self._last.get(slot)
-        return None if last is None else Query("/ws", (last[0], last[1] + 1), {}, self._rewound.get(slot, 0))
+        position = self._positions[slot]
+        return None if position.next is None else Query("/ws", position.next, {}, position.rewind_epoch)
 
     def _on_change(self, slot: str, up: bool) -> None:
         if up:
@@ -82,15 +81,11 @@ class StreamObserver:
     def _record_frame(self, slot: str, edge: bool, frame: FlashblockFrame | AnnounceGapFrame | RewindFrame) -> None:
         name = slot.partition(":")[0]
         source = name if edge else f"{name}#{self._connections[slot]}"
+        self._positions[slot].advance(frame)
         if isinstance(frame, AnnounceGapFrame):
             gap = history.GapAnnounced(self.process.clock.now, source, frame.number, frame.index_from, frame.index_to)
             self._record(gap)
         elif isinstance(frame, RewindFrame):
             self._record(history.RewindAnnounced(self.process.clock.now, source, frame.epoch, frame.number))
-            is_new = frame.epoch > self._rewound.get(slot, 0)
-            self._rewound[slot] = max(frame.epoch, self._rewound.get(slot, 0))
-            if is_new and self._last.get(slot, (0, 0))[0] > frame.number:
-                self._last[slot] = (frame.number, INDEX_MAX)
         else:
-            self._last[slot] = frame.key
             self._record(to_seen_event(self.process.clock.now, source, frame, edge))
