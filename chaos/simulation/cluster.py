@@ -17,7 +17,7 @@ from flashblocks.actors.conductor.actor import Conductor
 from flashblocks.actors.op_node.actor import OpNode
 from flashblocks.builder.schedule import FlashblockTiming
 from flashblocks.chaos.checking.checker import CheckReport, Violation
-from flashblocks.chaos.history import FlashblockSeen, HistoryEvent
+from flashblocks.chaos.history import FlashblockSeen, HistoryEvent, RewindAnnounced
 from flashblocks.chaos.simulation import schedule as faults
 from flashblocks.chaos.simulation.components import (
     STREAM_PORT,
@@ -169,6 +169,9 @@ class SimulatedCluster:
         self._reset_s = 0.0 if options.upstream is None else L1_BLOCK_S + options.upstream.reset_s + self.shape.block_s
         """The time that upstream's op-node needs from a start, or a request for a reset, until it builds again."""
         self._upstream_op_nodes: list[UpstreamOpNode] = []
+        self._rewind_epoch = 0
+        self._second_reset_s = 0.0
+        """The time of one reset, if a rewind came while no op-node had a head. Its current reset must end first."""
         begin_s = STEADY_S + self._reset_s
         end_s = self._end_s = begin_s + self.shape.chaos_s
         fork_s = options.fork_s or random_fork_time(seed, end_s)
@@ -209,15 +212,6 @@ class SimulatedCluster:
         tell why an op-node resets, or for how long, so it lets the next group try meanwhile.
         """
         return self._reset_s * sum(each.has_met_orphaned_head for each in self._upstream_op_nodes)
-
-    @property
-    def _second_reset_s(self) -> float:
-        """The time for the reset of a rewind that comes while all op-nodes are still in the reset of their start."""
-        outages = [plan for plan in self.schedule if plan.kind in (faults.POWER_LOSS, faults.KILL_ALL)]
-        rewinds = [plan for plan in self.schedule if plan.kind == faults.REWIND]
-        return self._reset_s * any(
-            0 <= rewind.at - outage.at <= outage.lasts_s + self._reset_s for outage in outages for rewind in rewinds
-        )
 
     @property
     def _settle_s_max(self) -> float:
@@ -295,12 +289,20 @@ class SimulatedCluster:
         addresses = list(proxies.values())
         self.execution.add_rpc_nodes(addresses, record)
         all_streams = [(address, True) for address in addresses] + [(stream, False) for stream in conductor_streams]
-        network.add("witness", EDGE, lambda process, _: StreamObserver(network, process, all_streams, record))
+        network.add("witness", EDGE, lambda process, _: StreamObserver(network, process, all_streams, self._on_seen))
         self.execution.add_users(record, is_upstream=self._options.upstream is not None)
         for slot in network.slots.values():
             self.clock.at(0.02 * self.clock.draw(), None, slot.start)
         for number, plan in enumerate(self.schedule):
             self.clock.at(plan.at, None, self._injector.inject, number, plan)
+
+    def _on_seen(self, event: HistoryEvent) -> None:
+        self.history.append(event)
+        if isinstance(event, RewindAnnounced) and event.epoch > self._rewind_epoch:
+            self._rewind_epoch = event.epoch
+            op_nodes = (self.network.slots[f"{group}/op-node"].component for group in self.groups)
+            if not any(each and head_of(each) for each in op_nodes):
+                self._second_reset_s = self._reset_s
 
     # Execution
 

@@ -309,7 +309,7 @@ class Process:
         self.host = host
         self.alive = True
         self.paused = False
-        self.paused_at = 0.0
+        self.paused_at = self.woken_at = 0.0
         self.slow_s = 0.0
         self.busy_until = 0.0
         self.deferred: list[tuple[Callable[..., Any], tuple[Any, ...]]] = []
@@ -384,7 +384,7 @@ class Process:
 
     def wake(self) -> None:
         """Resume the process, like SIGCONT. Deferred events run now, in order, before any newer ones."""
-        self.paused = False
+        self.paused, self.woken_at = False, self.clock.now
         held = self.deferred
         self.deferred = []
         for function, arguments in held:

@@ -58,8 +58,9 @@ class Wallets:
     On a rewindable chain it also reverts to snapshots. A rewind there discards transactions and frees their nonces by
     design, so only one rule applies: once the wallets stop, every `pending` nonce comes down to the sealed one.
 
-    The ingress and the pools back each other up. If both may have lost a transaction, its nonce can be offered again,
-    and the wallet resends it. `pools_version` changes whenever the pools may have lost one.
+    The ingress and the pools back each other up. If the pools may have lost a transaction, and the ingress hangs or
+    has restarted, its nonce can be offered again, and the wallet resends it. `pools_version` changes whenever the pools
+    may have lost one.
 
     After a rewind, an ingress resends only what was sealed since it started, and the leader's pool may never have had
     the discarded block. The wallet therefore resends such a transaction too, if it still waits at the end of the run.
@@ -134,13 +135,16 @@ class Wallets:
         while self.sending:
             await asyncio.sleep(PAUSE_S_MAX * draw() ** 2)
             node = next(nodes)
+            asked_at = now()
             try:
                 nonce = to_int(await node.call("eth_getTransactionCount", data(account.address), "pending"))
             except (RpcNoResponse, RpcRejected):
                 continue
             if (earlier := used.get(nonce)) is not None and earlier.hash not in self._dropped:
                 has_ingress_lost_it = earlier.ingress is None or earlier.ingress is not self._ingress.process
-                if has_ingress_lost_it and earlier.pools_version != self._pools_version():
+                if (
+                    has_ingress_lost_it or self._has_ingress_hung(asked_at)
+                ) and earlier.pools_version != self._pools_version():
                     await self._send(earlier.raw, node)
                 else:
                     text = f"at {now():.3f} s {_name_of(node)} offered the nonce of {self._accepted[earlier.hash]}"
@@ -171,6 +175,10 @@ class Wallets:
             for each in used.values():
                 if each.hash in self.discarded and each.ingress is not self._ingress.process:
                     await self._send(each.raw, next(nodes))
+
+    def _has_ingress_hung(self, since: float) -> bool:
+        process = self._ingress.process
+        return process is not None and (process.paused or process.woken_at >= since)
 
     async def _wait_for_sealed_nonce(self, node: RpcClient, address: bytes) -> None:
         """Wait until the node counts no unsealed transaction of the account, such as one that a revert has dropped."""

@@ -22,6 +22,9 @@ SEEDS_THAT_FOUND_FAULTS = (
     402_821,  # a builder exits from a nested task group, to have its store repaired after a rewind
     403_074,  # all conductors restart, and replay a block that their rollup-boosts know to be discarded
     403_779,  # an operator rewinds a development chain, which drops transactions that the rpc-nodes have accepted
+    410_219,  # a subscriber resumes after a rewind's target at a restarted proxy, which lacks the next block
+    410_399,  # an rpc-node restarts with discarded blocks while the first block after the rewind is still open
+    411_440,  # the ingress hangs while the only pool that has a transaction restarts
 )
 UPSTREAM_SEEDS_THAT_FOUND_FAULTS = (
     *(100_643, 100_718, 100_833, 101_178, 101_348, 101_663, 120_028, 120_038, 120_468, 120_563, 121_553),
@@ -29,6 +32,7 @@ UPSTREAM_SEEDS_THAT_FOUND_FAULTS = (
     300_913,  # an rpc-node restarts after a rewind, while the execution clients still have the discarded block
     400_163,  # a subscriber resumes at a restarted proxy whose whole backlog a rewind has discarded
     401_103,  # a rewind right after a power loss takes two resets in a row
+    410_113,  # so does a rewind during the reset after an L1 reorg
     401_998,  # the ingress restarts between a seal and its rewind, and payload ids carry no era to tell the wallets
 )
 LONG_SEEDS = 120
