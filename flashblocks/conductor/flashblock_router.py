@@ -50,6 +50,8 @@ APPEND_S_MAX: Final = 2.0
 class FlashblockRouter:
     """Propose or reject submitted flashblocks, publish committed ones, and keep rollup-boost informed."""
 
+    _sent_rewind_epoch = 0  # a class-level default, because saved incident files may lack it
+
     def __init__(self, context: StepContext) -> None:
         self.publisher = Publisher(context.node)
         self._context = context
@@ -69,15 +71,18 @@ class FlashblockRouter:
         if isinstance(change, ChainRewound):
             self._announce_rewinds(rewinds[-1:])
             self._send_to_rollup_boost(rewinds[-1])
+        # The state can be ahead of the changes, so rollup-boost may already know of a rewind that follows this one.
+        is_outdated = bool(rewinds) and change.epoch < rewinds[-1].epoch == self._sent_rewind_epoch
         if isinstance(change, FlashblockAppended):
             frame = with_previous_position(self._context.raft_status.replicated_state, appended_frame(change))
             self._recent_commits.on_appended(self._context.now, frame.number, frame.index)
             if self.publisher.should_publish(change.epoch, change.node):
                 self._publish(PublishAction(frame))
-            self._send_to_rollup_boost(CommittedFrame(frame))
+            if not is_outdated:
+                self._send_to_rollup_boost(CommittedFrame(frame))
         elif isinstance(change, EpochClaimed | ChainRewound):
             self._on_epoch_claimed(change)
-        elif not isinstance(change, SnapshotRestored):
+        elif not isinstance(change, SnapshotRestored) and not is_outdated:
             self._send_to_rollup_boost(SealedFrame(change.number, change.block_hash))
 
     def _announce_rewinds(self, rewinds: Sequence[RewindFrame]) -> None:
@@ -164,6 +169,8 @@ class FlashblockRouter:
         self._send_to_rollup_boost(RejectedFrame(frame.number, frame.index, frame.payload_id, reason))
 
     def _send_to_rollup_boost(self, frame: Frame) -> None:
+        if isinstance(frame, RewindFrame):
+            self._sent_rewind_epoch = frame.epoch
         self._context.emit(SendToRollupBoostAction(frame))
 
     def _publish(self, publish: PublishAction) -> None:

@@ -233,9 +233,9 @@ class BlockState:
             self.fallback_cursor.next_index += 1
 
     def commit(self, frame: FlashblockFrame, now: float) -> bool:
-        """Record a committed flashblock. Return False if earlier flashblocks are missing and it cannot be added."""
+        """Record a committed flashblock. Return False if the commit of an earlier one was missed."""
         index = frame.index
-        if index > len(self.entries):
+        if index > self.committed_count:
             return False
         if index < len(self.entries) and self.entries[index].frame.digest == frame.digest:
             entry = self.entries[index]

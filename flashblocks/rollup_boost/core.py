@@ -37,6 +37,8 @@ class RollupBoostCore:
 
     _rewound_to = b""
     """The hash of the newest rewind's target, if the update that selects it is to carry the era."""
+    _was_conductor_behind = False
+    """Whether the conductor has restarted with a state from before the newest rewind, and has yet to repeat that."""
 
     def __init__(self, config: CoreConfig) -> None:
         self.context = CoreContext(config, config.mode)
@@ -293,9 +295,9 @@ class RollupBoostCore:
 
     def _on_rewind(self, event: events.RewindEvent) -> None:
         """Stop submitting and executing blocks of earlier eras, and allow publishing from the rewound height again."""
-        if self.epoch < event.epoch == self._rewind_epoch:
-            # A restarted conductor has replayed the log from before this rewind, and the discarded blocks in it have
-            # closed or superseded their replacements. It is about to report those again.
+        if self._was_conductor_behind and event.epoch >= self._rewind_epoch:
+            # The discarded blocks that it reported have closed or superseded their replacements, which it reports next.
+            self._was_conductor_behind = False
             self.context.blocks = BlockRegistry()
         if event.epoch <= self._rewind_epoch:
             return
@@ -315,6 +317,8 @@ class RollupBoostCore:
             context.conductor_absent_since_s = context.now
         if leading and not context.leading:
             context.builder_last_seen_s = context.now
+        if known and not context.leadership_known:
+            self._was_conductor_behind |= epoch < self._rewind_epoch
         context.epoch = epoch
         context.leading = leading
         context.leadership_known = known

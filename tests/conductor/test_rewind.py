@@ -1,5 +1,7 @@
 """Tests of rewinds in the core: subscribers are notified, and the op-node rewinds before submissions resume."""
 
+import pytest
+
 from flashblocks.conductor.actions import (
     AnnounceRewindAction,
     ProposeAction,
@@ -14,6 +16,7 @@ from flashblocks.conductor.events import (
     FlashblockSubmittedEvent,
     PushBlockResultEvent,
     RewindOpNodeResultEvent,
+    RollupBoostConnectionEvent,
     StateChangedEvent,
     TickEvent,
 )
@@ -22,7 +25,7 @@ from flashblocks.conductor.lag import LAG_S_MAX
 from flashblocks.conductor.op_node_sync import SELF_INSERT_GRACE_S
 from flashblocks.conductor.publishing import open_block_frames
 from flashblocks.replicated_state.commands import Accepted, BlockSealed, ChainRewound, Rewind
-from flashblocks.wire.frames import LeadershipFrame, RejectedFrame
+from flashblocks.wire.frames import CommittedFrame, LeadershipFrame, RejectedFrame, RewindFrame, SealedFrame
 from tests.conductor.chain_builder import NODE
 from tests.conductor.test_core import CoreHarness
 
@@ -69,6 +72,28 @@ def test_leader_announces_rewind_and_rejects_submissions_until_op_node_rewinds()
     harness.report_op_node_status(harness.last_action(QueryOpNodeAction), target, active=True)
     harness.dispatch(FlashblockSubmittedEvent(frame))
     assert ProposeAction in harness.action_types()
+
+
+@pytest.mark.parametrize("reconnects", [False, True])
+def test_rollup_boost_gets_no_discarded_block_after_the_rewind_if_the_state_is_ahead_of_its_changes(reconnects) -> None:
+    harness = CoreHarness()
+    machine = harness.chain.state_machine
+    harness.dispatch(StateChangedEvent(BlockSealed(3, NODE, *machine.head, False), False))
+    target = machine.head
+    queued = []
+    apply = machine.apply
+    machine.apply = lambda command: (outcome := apply(command), queued.extend(outcome[1]))[0]
+    harness.chain.add_blocks(1, flashblocks=1)
+    machine.apply(Rewind(4, NODE, *target, "why"))
+    actions = harness.dispatch(RollupBoostConnectionEvent(True)) if reconnects else []
+    actions = [
+        *actions,
+        *(action for change in queued for action in harness.dispatch(StateChangedEvent(change, False))),
+    ]
+    frames = [type(action.frame) for action in actions if isinstance(action, SendToRollupBoostAction)]
+    assert [each for each in frames if each is not LeadershipFrame] == (
+        [RewindFrame, RewindFrame] if reconnects else [CommittedFrame, SealedFrame, RewindFrame]
+    )
 
 
 def test_sequencer_drops_its_block_when_only_open_block_is_rewound() -> None:

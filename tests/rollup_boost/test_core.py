@@ -227,6 +227,17 @@ def test_block_tracks_stage_of_each_flashblock(harness: CoreHarness) -> None:
     assert [entry.stage for entry in block.entries] == [FlashblockStage.SUBMITTED, FlashblockStage.RECEIVED]
 
 
+def test_commit_is_not_added_to_own_flashblocks_whose_commit_was_missed(harness: CoreHarness) -> None:
+    harness.open_block(leading=False)
+    for index in range(2):
+        harness.receive(index)
+        harness.validate(index)
+    harness.commit(0)
+    assert of_type(harness.commit(2, "other leader"), PublishFlashblockAction) == []
+    block = harness.core.block(harness.samples.payload_id)
+    assert [entry.stage for entry in block.entries] == [FlashblockStage.COMMITTED, FlashblockStage.VALIDATED]
+
+
 def test_flashblocks_from_before_a_rewind_are_not_submitted(samples):
     harness = CoreHarness(samples)
     harness.open_block()
