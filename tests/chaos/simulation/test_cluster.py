@@ -26,6 +26,7 @@ SEEDS_THAT_FOUND_FAULTS = (
     410_399,  # an rpc-node restarts with discarded blocks while the first block after the rewind is still open
     411_440,  # the ingress hangs while the only pool that has a transaction restarts
     *(412_871, 413_654),  # a restarted conductor reports only the last flashblock of a block that it has seen sealed
+    415_524,  # the ingress fetches an account from a client that has yet to rewind
 )
 UPSTREAM_SEEDS_THAT_FOUND_FAULTS = (
     *(100_643, 100_718, 100_833, 101_178, 101_348, 101_663, 120_028, 120_038, 120_468, 120_563, 121_553),
