@@ -39,7 +39,7 @@ UPSTREAM_SEEDS_THAT_FOUND_FAULTS = (
 )
 LONG_SEEDS = 120
 SEEDS_PER_TEST = 8
-SHORT_STREAMS = {34: 7, 109: 6}
+SHORT_STREAMS = {34: 9, 109: 8}
 """The seeds that stream few flashblocks, with their number. In both, reverts make the chain build an upgrade block
 again, which has none."""
 MANY_SEEDS = 2000
