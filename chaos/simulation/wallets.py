@@ -105,13 +105,13 @@ class Wallets:
         wallets = map(self._run_wallet, ACCOUNTS)
         await asyncio.gather(*wallets, *map(self._read_pending, self._nodes), self._revert_to_snapshots())
 
-    def unresolved(self, sealed: Container[str]) -> list[str]:
+    def _unresolved(self, sealed: Container[str]) -> list[str]:
         """Describe the accepted transactions that are neither in `sealed` nor reported as dropped."""
         return [text for each, text in self._accepted.items() if each not in sealed and each not in self._dropped]
 
     def is_settled(self, sealed: Container[str]) -> bool:
         """Return whether no transaction is waited for any more."""
-        return not self._nonces_ahead and not self.unresolved(sealed)
+        return not self._nonces_ahead and not self._unresolved(sealed)
 
     def violations(self, sealed: Container[str]) -> Iterator[Violation]:
         """Check the wallets' rules against the hashes of the finally sealed transactions."""
@@ -120,7 +120,7 @@ class Wallets:
                 yield Violation(NONCE_REUSED, text)
         for (node, address), reading in self._nonces_ahead.items():
             yield Violation(NONCE_SKIPPED, f"{_name_of(node)} offers {data(address)[:8]} {reading or 'no nonce'}")
-        for text in self.unresolved(sealed):
+        for text in self._unresolved(sealed):
             yield Violation(VANISHED_TRANSACTION, f"{text} was neither included nor reported as dropped")
 
     def _on_dropped(self, tx_hash: bytes, reason: str) -> None:
@@ -141,10 +141,7 @@ class Wallets:
             except (RpcNoResponse, RpcRejected):
                 continue
             if (earlier := used.get(nonce)) is not None and earlier.hash not in self._dropped:
-                has_ingress_lost_it = earlier.ingress is None or earlier.ingress is not self._ingress.process
-                if (
-                    has_ingress_lost_it or self._has_ingress_hung(asked_at)
-                ) and earlier.pools_version != self._pools_version():
+                if not self._could_ingress_report(earlier, asked_at) and earlier.pools_version != self._pools_version():
                     await self._send(earlier.raw, node)
                 else:
                     text = f"at {now():.3f} s {_name_of(node)} offered the nonce of {self._accepted[earlier.hash]}"
@@ -176,9 +173,10 @@ class Wallets:
                 if each.hash in self.discarded and each.ingress is not self._ingress.process:
                     await self._send(each.raw, next(nodes))
 
-    def _has_ingress_hung(self, since: float) -> bool:
+    def _could_ingress_report(self, sent: _Accepted, asked_at: float) -> bool:
+        """Return whether the ingress process that got the transaction has been running ever since `asked_at`."""
         process = self._ingress.process
-        return process is not None and (process.paused or process.woken_at >= since)
+        return process is not None and process is sent.ingress and not process.paused and process.woken_at < asked_at
 
     async def _wait_for_sealed_nonce(self, node: RpcClient, address: bytes) -> None:
         """Wait until the node counts no unsealed transaction of the account, such as one that a revert has dropped."""

@@ -82,14 +82,18 @@ def test_rollup_boost_gets_no_discarded_block_after_the_rewind_if_the_state_is_a
     target = machine.head
     queued = []
     apply = machine.apply
-    machine.apply = lambda command: (outcome := apply(command), queued.extend(outcome[1]))[0]
+
+    def apply_and_queue(command):
+        result, changes = apply(command)
+        queued.extend(changes)
+        return result, changes
+
+    machine.apply = apply_and_queue
     harness.chain.add_blocks(1, flashblocks=1)
     machine.apply(Rewind(4, NODE, *target, "why"))
-    actions = harness.dispatch(RollupBoostConnectionEvent(True)) if reconnects else []
-    actions = [
-        *actions,
-        *(action for change in queued for action in harness.dispatch(StateChangedEvent(change, False))),
-    ]
+    events = [RollupBoostConnectionEvent(True)] if reconnects else []
+    events += [StateChangedEvent(change, False) for change in queued]
+    actions = [action for event in events for action in harness.dispatch(event)]
     frames = [type(action.frame) for action in actions if isinstance(action, SendToRollupBoostAction)]
     assert [each for each in frames if each is not LeadershipFrame] == (
         [RewindFrame, RewindFrame] if reconnects else [CommittedFrame, SealedFrame, RewindFrame]
