@@ -6,6 +6,10 @@ compaction has passed it. Term and vote are stored in a one-sector file that is 
 process crash immediately, and a power cut after `sync`, which is called before any message that depends on the write is
 sent.
 
+No later record vouches for the last synced ones, or for the vote. After each sync, another one-sector file, the sync
+mark, therefore notes how far both have come. The mark itself is not synced, which would double the cost of a commit:
+whichever version of it reaches the disk is true, and a journal that opens with less has lost data.
+
 Failures are explicit: `JournalDamaged` on opening (call `quarantine_journal` and rejoin from the peers), and
 `JournalFull` when there is no space for a record. Nothing is written through a memory map, so a full disk raises an
 error instead of a signal.
@@ -19,25 +23,30 @@ import os
 import time
 import zlib
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final, overload
+from typing import Final, TypeVar, overload
 
 import msgspec
 
 from flashblocks.raft.records import (
     MAGIC,
-    RECORD_OVERHEAD_BYTES,
+    SECTOR_BYTES,
     SEGMENT_HEADER_BYTES,
     CorruptSegment,
     Record,
     RecordKind,
     encode_record,
+    encode_sync_record,
     has_newer_format,
+    read_previous_end,
     read_segment,
     segment_header,
 )
 from flashblocks.wire.durable import make_directory, sync_directory, write_file
+
+T = TypeVar("T")
 
 LogEntry = tuple[bytes, int, int]
 """A log entry: (command, index, term)."""
@@ -49,8 +58,7 @@ SLOW_WRITE_S: Final = 0.08
 """Duration above which a write counts as slow. A healthy disk takes milliseconds; a flashblock is due every 200."""
 SLOW_WRITES: Final = 3
 """Number of consecutive slow writes after which the disk counts as slow."""
-VOTE_BYTES: Final = 512
-"""Size of the vote file: one sector, which a disk writes atomically even on power loss."""
+SYNC_MARK_FILE: Final = "synced"
 REJOINING_FILE: Final = "rejoining"
 LOCK_FILE: Final = "lock"
 SNAPSHOT_FILE: Final = "snapshot"
@@ -86,6 +94,14 @@ class _Vote(msgspec.Struct, array_like=True):
     voted_for: str | None
 
 
+class _SyncMark(msgspec.Struct, array_like=True):
+    """What was on disk after a sync: the log up to offset `end` of the segment `sequence`, and this vote."""
+
+    sequence: int
+    end: int
+    vote: _Vote | None
+
+
 @dataclass(eq=False)
 class _Segment:
     """One segment file, either the current one or a finished one."""
@@ -117,7 +133,8 @@ class Journal:
         self._commit_index = 1
         self._commit_saved = 1
         self._segments: list[_Segment] = []
-        self._file = self._vote_file = -1
+        self._file = self._vote_file = self._mark_file = -1
+        self._needs_sync_record = False
         self._unsynced: set[int] = set()
         """Descriptors of the files with writes that have not been synced yet."""
         self._write_time_s = 0.0
@@ -131,10 +148,16 @@ class Journal:
         make_directory(directory)
         self._lock = _lock(directory)
         try:
-            self._vote = _read_vote(directory / VOTE_FILE)
+            mark = _read_mark(directory)
+            self._vote = _read_vote(directory, mark)
             if self._vote is not None:
                 self._vote_file = os.open(directory / VOTE_FILE, os.O_WRONLY)
-            self._load()
+            self._load(mark)
+            if mark is None or self.fresh:
+                for descriptor in {self._file, self._vote_file} - {-1}:
+                    os.fdatasync(descriptor)
+                write_file(directory / SYNC_MARK_FILE, self._encode_mark())
+            self._mark_file = os.open(directory / SYNC_MARK_FILE, os.O_WRONLY)
             self._unsynced = {self._file, self._vote_file} - {-1}  # a killed process may not have synced them
         except BaseException:
             self._destroy()
@@ -173,10 +196,15 @@ class Journal:
         started_at = time.monotonic()
         for descriptor in self._unsynced:
             os.fdatasync(descriptor)
+        self._needs_sync_record |= self._file in self._unsynced
         self._unsynced.clear()
+        os.pwrite(self._mark_file, self._encode_mark(), 0)
         took_s = self._write_time_s + time.monotonic() - started_at
         self._write_time_s = 0.0
         self._slow_writes = self._slow_writes + 1 if took_s > SLOW_WRITE_S else 0
+
+    def _encode_mark(self) -> bytes:
+        return _encode_sector(_SyncMark(self._segments[-1].sequence, self._segments[-1].end, self._vote))
 
     # PySyncObj's journal interface. Positions count from the log's first entry; indices are Raft indices.
 
@@ -240,8 +268,7 @@ class Journal:
     def setCurrentTerm(self, term: int, votedForNodeId: str | None) -> None:
         """Store the term and vote. The library calls this before it grants or requests a vote."""
         self._vote = _Vote(term, votedForNodeId)
-        encoded = msgspec.msgpack.encode(self._vote).ljust(VOTE_BYTES - 4, b"\0")
-        encoded += zlib.crc32(encoded).to_bytes(4, "big")
+        encoded = _encode_sector(self._vote)
         try:
             if self._vote_file < 0:
                 write_file(self._directory / VOTE_FILE, encoded)
@@ -268,16 +295,18 @@ class Journal:
 
     def _destroy(self) -> None:
         """Close the files and release the directory lock; idempotent."""
-        for descriptor in {self._file, self._vote_file, self._lock} - {-1}:
+        for descriptor in {self._file, self._vote_file, self._mark_file, self._lock} - {-1}:
             os.close(descriptor)
-        self._file = self._vote_file = self._lock = -1
+        self._file = self._vote_file = self._mark_file = self._lock = -1
 
     def _write(self, kind: RecordKind, index: int, term: int, payload: bytes = b"") -> None:
-        needed = RECORD_OVERHEAD_BYTES + len(payload)
         segment = self._segments[-1]
+        record: tuple[bytes, ...] = encode_record(kind, index, term, payload)
+        if self._needs_sync_record or segment.end + sum(map(len, record)) > segment.size:
+            record = (encode_sync_record(segment.end), *record)
+        needed = sum(map(len, record))
         if segment.end + needed > segment.size:
             segment = self._add_segment(needed)
-        record = encode_record(kind, index, term, payload)
         started_at = time.monotonic()
         try:
             written = os.pwritev(self._file, record, segment.end)
@@ -286,6 +315,7 @@ class Journal:
         if written != needed:
             raise JournalFull(f"short write to {segment.path}: {written} of {needed} bytes")
         segment.end += needed
+        self._needs_sync_record = False
         self._write_time_s += time.monotonic() - started_at
         self._unsynced.add(self._file)
 
@@ -325,7 +355,7 @@ class Journal:
             os.close(self._file)
         self._file = os.open(self._segments[-1].path, os.O_WRONLY)
 
-    def _load(self) -> None:
+    def _load(self, mark: _SyncMark | None) -> None:
         for leftover in self._directory.glob("log-*.new"):
             leftover.unlink()
         paths = sorted(self._directory.glob("log-*.segment"))
@@ -335,8 +365,10 @@ class Journal:
             raise JournalDamaged(f"{self._directory} contains a segment with an invalid name: {error}") from error
         if sequences and sequences != list(range(sequences[0], sequences[0] + len(sequences))):
             raise JournalDamaged(f"{self._directory} is missing a journal segment: found {sequences}")
+        if sequences and mark is not None and mark.sequence > sequences[-1]:
+            raise JournalDamaged(f"{self._directory} is missing journal segment {mark.sequence}, which was synced")
         for path, sequence in zip(paths, sequences, strict=True):
-            self._load_segment(path, sequence, last=path == paths[-1])
+            self._load_segment(path, sequence, mark, last=path == paths[-1])
         if not self._segments:
             self.fresh = True
             self._add_segment(0)
@@ -346,19 +378,23 @@ class Journal:
         self._commit_index = self._commit_saved = min(self._commit_index, last_index)
         self._bytes = sum(len(command) for command, _, _ in self._entries)
 
-    def _load_segment(self, path: Path, sequence: int, last: bool) -> None:
+    def _load_segment(self, path: Path, sequence: int, mark: _SyncMark | None, last: bool) -> None:
         data = path.read_bytes()
         if has_newer_format(data):
             raise NewerFormat(f"{path} has format {data[len(MAGIC) - 1]}, but this release reads format {MAGIC[-1]}")
+        if self._segments and (previous := self._segments[-1]).end < (synced := read_previous_end(data)):
+            raise _lost_records(previous, synced)
         segment = _Segment(path, sequence, len(data), SEGMENT_HEADER_BYTES, 0)
         try:
-            for record in read_segment(data, sequence, last):
+            for record in read_segment(data, sequence, last, has_sync_records=mark is not None):
                 self._replay(record)
                 segment.end = record.end
                 if record.kind is RecordKind.ENTRY:
                     segment.last_index = max(segment.last_index, record.index)
         except CorruptSegment as error:
             raise JournalDamaged(f"{path}: {error}") from error
+        if mark is not None and mark.sequence == sequence and segment.end < mark.end:
+            raise _lost_records(segment, mark.end)
         if last and data.count(0, segment.end) != len(data) - segment.end:
             _zero_range(path, segment.end, len(data))
         self._segments.append(segment)
@@ -391,10 +427,10 @@ def quarantine_journal(directory: Path) -> Path:
     write_file(directory / REJOINING_FILE, b"rejoining\n")
     moved = [*directory.glob("log-*"), directory / SNAPSHOT_FILE]
     try:
-        _read_vote(directory / VOTE_FILE)
+        _read_vote(directory, _read_mark(directory))
     except JournalDamaged:
         moved.append(directory / VOTE_FILE)
-    for path in moved:
+    for path in (*moved, directory / SYNC_MARK_FILE):  # the mark last: after a crash, it still shows what is damaged
         if path.exists():
             path.rename(target / path.name)
     sync_directory(directory)
@@ -411,7 +447,17 @@ def _lock(directory: Path) -> int:
     return descriptor
 
 
-def _read_vote(path: Path) -> _Vote | None:
+def _lost_records(segment: _Segment, synced: int) -> JournalDamaged:
+    return JournalDamaged(f"{segment.path}: the records end at offset {segment.end}, but were synced up to {synced}")
+
+
+def _encode_sector(value: msgspec.Struct) -> bytes:
+    """Encode a checksummed file of one sector, which a disk writes atomically even on power loss."""
+    encoded = msgspec.msgpack.encode(value).ljust(SECTOR_BYTES - 4, b"\0")
+    return encoded + zlib.crc32(encoded).to_bytes(4, "big")
+
+
+def _read_sector(path: Path, kind: type[T]) -> T | None:
     try:
         data = path.read_bytes()
     except FileNotFoundError:
@@ -419,9 +465,24 @@ def _read_vote(path: Path) -> _Vote | None:
     if len(data) < 4 or zlib.crc32(data[:-4]).to_bytes(4, "big") != data[-4:]:
         raise JournalDamaged(f"{path}: checksum mismatch")
     try:
-        return msgspec.msgpack.decode(data[:-4].rstrip(b"\0"), type=_Vote)
+        return msgspec.msgpack.decode(data[:-4].rstrip(b"\0"), type=kind)
     except msgspec.MsgspecError as error:
         raise JournalDamaged(f"{path}: {error}") from error
+
+
+def _read_mark(directory: Path) -> _SyncMark | None:
+    """Return the sync mark. It is None if an earlier release wrote the journal, or if the mark itself is damaged."""
+    with suppress(JournalDamaged):
+        return _read_sector(directory / SYNC_MARK_FILE, _SyncMark)
+    return None
+
+
+def _read_vote(directory: Path, mark: _SyncMark | None) -> _Vote | None:
+    vote = _read_sector(directory / VOTE_FILE, _Vote)
+    synced = mark and mark.vote
+    if vote and synced and (vote.term, bool(vote.voted_for)) < (synced.term, bool(synced.voted_for)):
+        raise JournalDamaged(f"{directory / VOTE_FILE} is older than the vote of term {synced.term}, which was synced")
+    return vote
 
 
 def _zero_range(path: Path, start: int, end: int) -> None:

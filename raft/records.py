@@ -9,10 +9,14 @@ trailer ends with a non-zero marker. Segments are preallocated with zeros. A rea
 - a record contains a sector of zeros: power failed before it was fully on disk, as disks write whole sectors in any
   order. Nothing from there on was acknowledged, and all of it is dropped;
 - any other mismatch is corruption. The journal is rejected, so corrupt bytes are never applied.
+
+A disk can also zero a sector that was synced long ago. The first write after each sync is therefore a sync record,
+which says that all bytes before it were on disk. Zeros before a sync record are corruption too.
 """
 
 from __future__ import annotations
 
+import re
 import struct
 import zlib
 from collections.abc import Iterator
@@ -27,6 +31,8 @@ _SEGMENT: Final = struct.Struct(">8sQQI")
 _HEADER: Final = struct.Struct(">BIQQI")
 _TRAILER: Final = struct.Struct(">I4s")
 _END_MARK: Final = b"\xe7\x1e\xc0\xde"
+_RECORD_START: Final = re.compile(rb"[\x01-\x04]")  # a `RecordKind`
+_SYNC_INDEX: Final = 2**64 - 1
 SEGMENT_HEADER_BYTES: Final = _SEGMENT.size
 RECORD_OVERHEAD_BYTES: Final = _HEADER.size + _TRAILER.size
 
@@ -79,8 +85,25 @@ def encode_record(kind: RecordKind, index: int, term: int, payload: bytes = b"")
     return header, payload, _TRAILER.pack(zlib.crc32(payload, head_checksum), _END_MARK)
 
 
-def read_segment(data: bytes, sequence: int, last: bool) -> Iterator[Record]:
+def encode_sync_record(offset: int) -> bytes:
+    """Encode the record that says that a segment was synced up to `offset`.
+
+    It is written at that offset, or as the first record of the next segment.
+    It truncates the log at an index that no log reaches, so that earlier releases read it without effect.
+    """
+    return b"".join(encode_record(RecordKind.TRUNCATE, _SYNC_INDEX, offset))
+
+
+def read_previous_end(data: bytes) -> int:
+    """Return the offset up to which the segment before this one was synced, or 0 if this one does not say."""
+    first = _read_record(data, SEGMENT_HEADER_BYTES)
+    return first.term if first is not None and (first.kind, first.index) == (RecordKind.TRUNCATE, _SYNC_INDEX) else 0
+
+
+def read_segment(data: bytes, sequence: int, last: bool, *, has_sync_records: bool = True) -> Iterator[Record]:
     """Yield all records of a segment. Only the `last` segment may end in a torn record.
+
+    Unless the segment is known to have sync records, any intact record after a torn one may have been synced.
 
     Raises:
         CorruptSegment: If the segment is corrupt.
@@ -94,8 +117,20 @@ def read_segment(data: bytes, sequence: int, last: bool) -> Iterator[Record]:
             break
         yield record
         offset = record.end
-    if not _all_zeros(data, offset) and not (last and (_is_torn(data, offset) or _has_unwritten_sector(data, offset))):
+    if _all_zeros(data, offset):
+        return
+    if not (last and (_is_torn(data, offset) or _has_unwritten_sector(data, offset))):
         raise CorruptSegment(f"record at offset {offset} is damaged")
+    for start in _find_intact_records(data, offset):
+        if not has_sync_records or data.startswith(encode_sync_record(start), start):
+            raise CorruptSegment(f"record at offset {offset} is damaged, but a later one at {start} is intact")
+
+
+def _find_intact_records(data: bytes, offset: int) -> Iterator[int]:
+    """Yield the start of every intact record after `offset`, without relying on the lengths before it."""
+    for found in _RECORD_START.finditer(data, offset):
+        if _read_record(data, found.start()) is not None:
+            yield found.start()
 
 
 def _read_record(data: bytes, offset: int) -> Record | None:
