@@ -8,8 +8,11 @@
 # types, each in a different availability zone, so that losing one zone does not lose the quorum.
 #
 # The launcher creates a key pair. Create the security group yourself, and allow all traffic from the group itself,
-# port 22 from your address, and ports 8545 and 8550 on the edge host from a TLS-terminating load balancer. If Ray
-# creates the group, it opens port 22 to the whole internet regardless of any rules in this file.
+# port 22 from your address, and ports 8545, 8550 and 8560 on the edge host from a TLS-terminating load balancer. If
+# Ray creates the group, it opens port 22 to the whole internet regardless of any rules in this file.
+#
+# Create the head's instance profile too. Its role needs to describe, run, tag, start and stop this cluster's instances.
+# Without one, Ray creates a role with full access to EC2 and S3, which any host could use through Ray's token.
 
 cluster_name: flashblocks
 
@@ -17,7 +20,8 @@ provider:
   type: aws
   region: eu-central-1
   use_internal_ips: false  # true when you run this from within the VPC
-  cache_stopped_nodes: false
+  cache_stopped_nodes: true  # stop instances instead of terminating them, and start the same ones again
+  disable_launch_config_check: true  # or Ray would replace all workers at once when `node_config` or `auth` changes
 
 auth:
   ssh_user: ubuntu
@@ -34,6 +38,11 @@ available_node_types:
       ImageId: ami-0123456789abcdef0  # Ubuntu 24.04 (Python 3.12), x86_64; `auth.ssh_user` must match the image
       SecurityGroupIds: &group [sg-0123456789abcdef0]
       SubnetIds: &first [subnet-0123456789abcdefa]
+      IamInstanceProfile: {Name: flashblocks-head}
+      # `ray up` replaces a head whose `node_config` or `auth` has changed, and the actors' records are on its disk.
+      # With these two, it fails instead. Turn them off in EC2 before `ray down`.
+      DisableApiStop: true
+      DisableApiTermination: true
     resources: {}
     min_workers: 0
     max_workers: 0
@@ -49,6 +58,7 @@ available_node_types:
             VolumeSize: 100
             VolumeType: gp3
             Encrypted: true
+            DeleteOnTermination: false
     resources: {"sequencer": 1}
     min_workers: 2
     max_workers: 2
@@ -74,7 +84,8 @@ available_node_types:
             VolumeSize: 100
             VolumeType: gp3
             Encrypted: true
-    resources: {"edge": 1}
+            DeleteOnTermination: false
+    resources: {"edge": 1}  # for two edge hosts, add "edge_hosts": 2, and raise both limits here and `max_workers` above
     min_workers: 1
     max_workers: 1
 
@@ -90,20 +101,38 @@ file_mounts:
   ~/flashblocks/actors: actors
   ~/flashblocks/chaos: chaos
   ~/flashblocks/cli: cli
+  # This file differs each time. Otherwise `ray up` would skip a tree that it has sent before, even if another machine has
+  # sent a different one since.
+  ~/.ray/last_up: /proc/sys/kernel/random/uuid
 cluster_synced_files: []
 file_mounts_sync_continuously: false
 rsync_exclude: ["**/__pycache__"]
 rsync_filter: []
 
-initialization_commands: []
+# The head keeps the cluster's first token, also if `ray up` runs on a machine with another one.
+initialization_commands:
+  - test ! -f ~/.flashblocks/auth_token || cp -p ~/.flashblocks/auth_token ~/.ray/auth_token
 setup_commands:
   - sudo apt-get update -q && sudo apt-get install -qy python3-venv rsync
   - sudo install -d -o "$(id -un)" -m 700 /var/lib/flashblocks
   - python3 -c 'import sys; sys.exit(None if (3, 11) <= sys.version_info < (3, 15) else "Python 3.11 to 3.14 is needed")'
   - install -d -m 700 ~/.flashblocks
   - test -x ~/.flashblocks/venv/bin/python || python3 -m venv ~/.flashblocks/venv
+  # rsync deletes nothing, and skips a file of the same size and time. So every file gets a random time here. The next
+  # rsync then replaces all files of its tree, and those that still have that time are left over from this one.
+  - |
+    cd ~/flashblocks && rm -rf build *.egg-info || exit
+    stamp=$(stat -c %Y .stamp 2>/dev/null || echo -1)
+    test $(stat -c %Y pyproject.toml) = $stamp || find . ! -type d -newermt @$((stamp - 1)) ! -newermt @$stamp -delete
+    touch .stamp && find . -exec touch -h -d @$(shuf -i 400000000-900000000 -n 1) {} +
   - ~/.flashblocks/venv/bin/pip install --quiet --disable-pip-version-check --require-hashes -r ~/flashblocks/requirements.lock
-  - ~/.flashblocks/venv/bin/pip install --quiet --disable-pip-version-check --no-deps --no-build-isolation ~/flashblocks
+  # Components may be running from this installation, so it is replaced only if the tree differs.
+  - |
+    cd ~/flashblocks && mkdir -p ~/.flashblocks/venv || exit
+    tree=$(find . -type f ! -name '.*' -print0 | LC_ALL=C sort -z | xargs -0 sha256sum | sha256sum)
+    grep -qsxF "$tree" ~/.flashblocks/venv/tree && test ! ~/.flashblocks/venv/bin/flashblocks -nt ~/.flashblocks/venv/tree && exit
+    ~/.flashblocks/venv/bin/pip install --quiet --disable-pip-version-check --no-deps --no-build-isolation ~/flashblocks || exit
+    rm -rf build *.egg-info && echo "$tree" > ~/.flashblocks/venv/tree
   - grep -qs flashblocks/venv ~/.bashrc || echo 'export PATH="$HOME/.flashblocks/venv/bin:$PATH"' >> ~/.bashrc
 head_setup_commands:
   - ~/.flashblocks/venv/bin/pip install --quiet --disable-pip-version-check 'boto3>=1.26,<2'  # the head creates the workers
@@ -111,6 +140,6 @@ worker_setup_commands: []
 
 # A worker's role comes from its node type's `resources`, which the launcher passes to the host.
 head_start_ray_commands:
-  - flashblocks ray start --head --gcs-storage rocksdb:~/.flashblocks/gcs --autoscaling-config=~/ray_bootstrap_config.yaml
+  - flashblocks ray start --restart --head --gcs-storage rocksdb:~/.flashblocks/gcs --autoscaling-config=~/ray_bootstrap_config.yaml
 worker_start_ray_commands:
   - flashblocks ray start --head-address $RAY_HEAD_IP

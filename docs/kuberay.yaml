@@ -61,12 +61,15 @@ spec:
               - {name: RAY_worker_niceness, value: "0"}
               - {name: RAY_memory_monitor_refresh_ms, value: "0"}
               - {name: RAY_worker_oom_score_adjustment, value: "0"}
-              # Keeps Ray from querying cloud metadata addresses. The path is that of the image in many-hosts.md.
+              # Keeps Ray from querying cloud metadata addresses. The path is that of the image in how-to/deploy.md.
               - {name: PYTHONPATH, value: /usr/local/lib/python3.13/site-packages/flashblocks/actors/cluster/ray_site}
               - {name: RAY_DEDUP_LOGS, value: "0"}
               - {name: RAY_ROTATION_MAX_BYTES, value: "52428800"}
               - {name: RAY_ROTATION_BACKUP_COUNT, value: "2"}
               - {name: RAY_DEFAULT_PYTHON_VERSION_MATCH_LEVEL, value: minor}
+            ports:  # without a port named `metrics`, the operator claims 8080, which is the ingress's
+              - {name: gcs-server, containerPort: 6379}
+              - &metrics {name: metrics, containerPort: 6385}
             resources:
               requests: {cpu: "1", memory: 2Gi}
               limits: {memory: 4Gi}
@@ -94,16 +97,19 @@ spec:
         resources: '"{\"sequencer\": 1}"'
       template:
         metadata:
-          labels: *host
+          labels: {<<: *host, role: sequencer}
         spec: &worker-pod
           <<: *pod
           nodeSelector: {flashblocks: sequencer}
           containers:
-            - <<: *container
+            - &worker-container
+              <<: *container
+              ports: [*metrics]
               resources:
                 requests: {cpu: "4", memory: 8Gi}
                 limits: {memory: 16Gi}
-              readinessProbe: {tcpSocket: {port: 6380}, periodSeconds: 5}
+              # For the disruption budget below. A sequencer pod becomes ready only after `flashblocks up`.
+              readinessProbe: {httpGet: {path: /readyz, port: 8547}, periodSeconds: 5, failureThreshold: 1}
               livenessProbe: {tcpSocket: {port: 6380}, initialDelaySeconds: 30, periodSeconds: 10, failureThreshold: 12}
               volumeMounts:
                 - {name: data, mountPath: /var/lib/flashblocks}
@@ -124,3 +130,16 @@ spec:
         spec:
           <<: *worker-pod
           nodeSelector: {flashblocks: edge}
+          containers:
+            - <<: *worker-container
+              readinessProbe: {tcpSocket: {port: 6380}, periodSeconds: 5}
+---
+# A node drain evicts a sequencer pod only while the other four are ready.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: flashblocks-sequencers
+spec:
+  minAvailable: 4  # Kubernetes supports only this form for the pods of an operator
+  selector:
+    matchLabels: {app: flashblocks, role: sequencer}

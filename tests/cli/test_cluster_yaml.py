@@ -9,6 +9,8 @@ from typing import Any
 
 import pytest
 
+from tests.actors.hosts.test_spec import cluster_spec
+
 yaml = pytest.importorskip("yaml")
 
 ROOT = Path(__file__).parents[2]
@@ -17,7 +19,7 @@ NODES = 7
 
 
 def load(name: str) -> dict[str, Any]:
-    found: dict[str, Any] = yaml.safe_load((ROOT / name).read_text())
+    found: dict[str, Any] = next(yaml.safe_load_all((ROOT / name).read_text()))
     return found
 
 
@@ -61,6 +63,7 @@ def test_the_package_is_installed_from_the_lock_file(name: str) -> None:
     assert "--no-deps" in setup
     mounts = config["file_mounts"]
     assert mounts.pop("~/.ray/auth_token") == "~/.ray/auth_token"
+    assert mounts.pop("~/.ray/last_up") == "/proc/sys/kernel/random/uuid"
     assert all(target == f"~/flashblocks/{source}" for target, source in mounts.items())
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())
     packages = {"flashblocks", *(path.name for path in (ROOT / "flashblocks").iterdir() if path.is_symlink())}
@@ -71,6 +74,36 @@ def test_the_package_is_installed_from_the_lock_file(name: str) -> None:
         "requirements.lock",
         project["project"]["readme"],
         *packages,
+    }
+
+
+@pytest.mark.cluster  # imports Ray's launcher; starts nothing
+def test_ray_accepts_a_second_edge_host() -> None:
+    from ray.autoscaler._private.util import prepare_config, validate_config
+
+    config = load("cluster.yaml")
+    config["provider"]["worker_ips"].append("192.0.2.32")
+    config = prepare_config(config)
+    validate_config(config)
+    assert [kind["min_workers"] for kind in config["available_node_types"].values()] == [NODES]
+
+
+def test_both_files_install_alike_and_survive_an_edit() -> None:
+    own, cloud = map(load, FILES)
+    assert cloud["setup_commands"][-len(own["setup_commands"]) :] == own["setup_commands"]
+    for key in ("file_mounts", "initialization_commands", "head_start_ray_commands"):
+        assert cloud[key] == own[key]
+    assert own["provider"]["disable_launch_config_check"] is cloud["provider"]["disable_launch_config_check"] is True
+
+
+def test_cloud_volumes_outlive_their_instances() -> None:
+    config = load("docs/cluster-aws.yaml")
+    assert config["provider"]["cache_stopped_nodes"] is True
+    nodes = {name: kind["node_config"] for name, kind in config["available_node_types"].items()}
+    head = nodes.pop("head")
+    assert head["DisableApiStop"] is head["DisableApiTermination"] is True
+    assert {each["Ebs"]["DeleteOnTermination"] for node in nodes.values() for each in node["BlockDeviceMappings"]} == {
+        False
     }
 
 
@@ -137,3 +170,22 @@ def test_kuberay_pods_use_host_network_and_persist_data() -> None:
         assert apart["labelSelector"]["matchLabels"].items() <= group["template"]["metadata"]["labels"].items()
         mounts = pod["containers"][0].get("volumeMounts", [])
         assert [mount["mountPath"] for mount in mounts] == ([] if name == "head" else ["/var/lib/flashblocks"])
+
+
+def test_kuberay_drain_leaves_more_than_a_quorum() -> None:
+    _, budget = yaml.safe_load_all((ROOT / "docs/kuberay.yaml").read_text())
+    groups = kuberay_groups()
+    selector = budget["spec"]["selector"]["matchLabels"].items()
+    selected = [name for name, group in groups.items() if selector <= group["template"]["metadata"]["labels"].items()]
+    assert selected == ["sequencer"]
+    assert budget["spec"]["minAvailable"] == groups["sequencer"]["replicas"] - 1
+    conductor = next(each for each in cluster_spec().plan() if each.component == "conductor")
+    (container,) = groups["sequencer"]["template"]["spec"]["containers"]
+    assert conductor.addresses.rpc.endswith(f":{container['readinessProbe']['httpGet']['port']}")
+
+
+def test_kuberay_names_rays_metrics_port() -> None:
+    for group in kuberay_groups().values():
+        (container,) = group["template"]["spec"]["containers"]
+        port = int(group["rayStartParams"]["metrics-export-port"])
+        assert {"name": "metrics", "containerPort": port} in container["ports"]

@@ -1,17 +1,24 @@
-"""Keeps Ray's dashboard process from contacting addresses that the user did not give.
+"""Changes two things that Ray has no option for.
 
-Ray starts that process on every head, also without the dashboard. Even with usage statistics off, it asks the metadata
-addresses of three clouds, and tells Ray's authors that statistics are off. Ray has no option for either, and gives the
-process no environment of its own. So this directory is on the ``PYTHONPATH`` of Ray's processes, and Python imports
-this module when it starts.
+Ray starts its dashboard process on every head, also without the dashboard. Even with usage statistics off, it asks the
+metadata addresses of three clouds, and tells Ray's authors that statistics are off.
+
+Ray's autoscaler shuts down every worker on which a setup command or SSH fails, or that its configuration no longer
+describes. That happens to all workers at once.
+
+Ray gives these processes no environment of their own. So this directory is on the ``PYTHONPATH`` of Ray's processes,
+and Python imports this module when it starts. Of Ray's private names, it uses only
+`StandardAutoscaler.schedule_node_termination`.
 """
 
 import os
 import sys
+from collections.abc import Callable
 from importlib.machinery import PathFinder
 from importlib.util import module_from_spec
 
 DASHBOARD_PROGRAM = os.path.join("ray", "dashboard", "dashboard.py")
+AUTOSCALER_PROGRAM = os.path.join("ray", "autoscaler", "_private", "monitor.py")
 INVALID_PROXY = "disabled://"  # `requests` rejects it before it resolves a name or opens a socket
 
 
@@ -22,6 +29,21 @@ def restrict_dashboard() -> None:
     os.environ["ALL_PROXY"] = INVALID_PROXY
     for name in ("RAY_GRAFANA_HOST", "RAY_PROMETHEUS_HOST"):
         os.environ.setdefault(name, "DISABLED")
+
+
+def keep_workers() -> None:
+    """Make the autoscaler terminate only idle workers, which run no actor. It logs why it would terminate another."""
+    from ray.autoscaler._private.autoscaler import StandardAutoscaler
+
+    terminate = StandardAutoscaler.schedule_node_termination
+
+    def terminate_if_idle(self: StandardAutoscaler, node_id: str, reason: str, log: Callable[[str], None]) -> None:
+        if reason == "idle":
+            terminate(self, node_id, reason, log)
+        else:
+            log(f"flashblocks keeps the worker {node_id}, which Ray would terminate ({reason})")
+
+    StandardAutoscaler.schedule_node_termination = terminate_if_idle  # type: ignore[method-assign,assignment]
 
 
 def run_hidden_module() -> None:
@@ -36,3 +58,5 @@ if __name__ == "sitecustomize":
     run_hidden_module()
     if any(word.endswith(DASHBOARD_PROGRAM) for word in sys.orig_argv):
         restrict_dashboard()
+    if any(word.endswith(AUTOSCALER_PROGRAM) for word in sys.orig_argv):
+        keep_workers()
