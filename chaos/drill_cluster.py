@@ -20,6 +20,7 @@ from flashblocks.actors.cluster.storage.data_directory import prepare_data_direc
 from flashblocks.actors.component.fault_points import FAULT_POINTS_VARIABLE
 from flashblocks.actors.component.host_health import with_host_problems
 from flashblocks.actors.hosts.signalling import connect_to_hosts
+from flashblocks.actors.hosts.start import rediscover_clusters
 from flashblocks.actors.local.start import start
 from flashblocks.chaos.chain import START_S_MAX, Chain
 from flashblocks.chaos.drills.state_sync import wait_until_pruned
@@ -50,6 +51,7 @@ def drill_cluster(
     Raises:
         DrillError: If the named cluster is not running, or several are running and none is named.
     """
+    rediscover_clusters()
     running = running_clusters()
     if name is None and len(running) > 1:
         raise DrillError(f"several clusters are running; select one with --name: {', '.join(running)}")

@@ -1,8 +1,9 @@
-"""Problems of a single-machine cluster that do not stop its chain, for ``up`` and ``status``."""
+"""Problems of a cluster that do not stop its chain, for ``up`` and ``status``."""
 
 from __future__ import annotations
 
 import os
+import socket
 import tempfile
 from collections.abc import Iterator
 from contextlib import suppress
@@ -11,10 +12,40 @@ from pathlib import Path
 from flashblocks.actors.cluster.endpoints import Endpoints
 from flashblocks.actors.cluster.run_directory import RunDirectory
 
+GCS_S_MAX = 3.0
+HTTP2_PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
+
 
 def describe_warnings(directory: RunDirectory, endpoints: Endpoints) -> list[str]:
     """Return a line for each of the supervisor's warnings, and for logs and traces that cannot be written."""
     return [f"WARNING: {text}" for text in _find_warnings(directory, endpoints)]
+
+
+def describe_host_warnings(endpoints: Endpoints) -> list[str]:
+    """Return a line for each failure that a multi-host cluster would not recover from. No disk is used."""
+    lines = []
+    if endpoints.ray_address and not _is_gcs_responding(endpoints.ray_address):
+        lines.append(
+            f"WARNING: the Ray head at {endpoints.ray_address} is not responding, so Ray cannot restart an actor that "
+            "fails; start Ray there with its systemd unit or with `ray up`"
+        )
+    lost = {host.address for host in endpoints.hosts if not host.alive}
+    for kind, effect, processes in (
+        ("rpc-node", "all RPC", endpoints.rpc_nodes),
+        ("websocket-proxy", "the stream of flashblocks", endpoints.proxies),
+    ):
+        if endpoints.hosts and len(hosts := {each.host for each in processes} - lost) == 1:
+            lines.append(f"WARNING: losing {hosts.pop()} would end {effect}, because no other live host has any {kind}")
+    return lines
+
+
+def _is_gcs_responding(address: str) -> bool:
+    """Return whether a gRPC server responds at *address*. The kernel accepts connections for a hung one too."""
+    host, _, port = address.rpartition(":")
+    with suppress(OSError), socket.create_connection((host.strip("[]"), int(port)), GCS_S_MAX) as connection:
+        connection.sendall(HTTP2_PREFACE)
+        return bool(connection.recv(1))
+    return False
 
 
 def _find_warnings(directory: RunDirectory, endpoints: Endpoints) -> Iterator[str]:

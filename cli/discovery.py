@@ -6,18 +6,24 @@ import argparse
 import asyncio
 import os
 import time
+from contextlib import suppress
+from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from flashblocks.actors.cluster.endpoints import Endpoints, decode_endpoints, read_endpoints
-from flashblocks.actors.cluster.run_directory import RunDirectory, running_clusters
-from flashblocks.actors.hosts.ray_watchdog import watched_addresses
+from flashblocks.actors.cluster.run_directory import RunDirectory
+from flashblocks.actors.hosts.ray_watchdog import stopped_addresses, watched_addresses
+from flashblocks.actors.hosts.start import CONTROLLER_S_MAX, find_clusters
 from flashblocks.cli.output import CommandError, print_notice
 from flashblocks.wire.durable import write_file
 from flashblocks.wire.keys import Secret
 
+if TYPE_CHECKING:
+    from flashblocks.cli.disk_guard import DiskGuard
+
 DEFAULT_NAME = "default"
 NAME_BYTES_MAX = 255
-CONTROLLER_S_MAX = 2.0
 RESTORE_S_MAX = 10.0
 RESTORE_POLL_S = 0.1
 
@@ -54,7 +60,7 @@ def find_cluster(name: str | None) -> RunDirectory:
     Raises:
         CommandError: If there is no such cluster, or the choice is ambiguous.
     """
-    running = running_clusters()
+    running = find_clusters(name)
     if name is None:
         name = next(iter(running)) if len(running) == 1 else DEFAULT_NAME
         if name not in running and running:
@@ -63,13 +69,22 @@ def find_cluster(name: str | None) -> RunDirectory:
         _wait_for_deleted_files(running[name])
         return running[name]
     others = f"; running: {', '.join(running)}" if running else ""
-    hint = (
-        "; if this host was rebooted, it lost the cluster's run directory: try another host"
-        if watched_addresses()
-        else ""
+    if hint := describe_missing_ray():
+        raise CommandError(f"no cluster named {name!r} is known here{others}; {hint}")
+    address = " --address auto" if watched_addresses() else ""
+    raise CommandError(
+        f"no cluster named {name!r} is running{others}; start one with: flashblocks up --name {name}{address}"
     )
-    text = f"no cluster named {name!r} is running{others}; start one with: flashblocks up --name {name}{hint}"
-    raise CommandError(text)
+
+
+def describe_missing_ray() -> str:
+    """Return what to do if this is a host of a Ray cluster on which Ray is not running, or else ""."""
+    if not (addresses := stopped_addresses()):
+        return ""
+    return (
+        f"Ray is not running on this host ({addresses[0]}), so a cluster on other hosts cannot be found; "
+        "after a reboot, start Ray with its systemd unit or with `ray up`"
+    )
 
 
 def _wait_for_deleted_files(run: RunDirectory) -> None:
@@ -91,15 +106,15 @@ def _is_starting(run: RunDirectory) -> bool:
         return False
 
 
-def load_endpoints(run: RunDirectory) -> Endpoints:
+def load_endpoints(run: RunDirectory, disk: DiskGuard | None = None) -> Endpoints:
     """Return the cluster's ``endpoints.json``. Raise `CommandError` if the cluster is still starting."""
-    found = _fetch_from_controller(run) or read_endpoints(run.endpoints)
+    found = _fetch_from_controller(run, disk) or read_endpoints(run.endpoints)
     if found is None:
         raise CommandError(f"the cluster {run.name!r} is still starting; try again in a moment")
     return found
 
 
-def _fetch_from_controller(run: RunDirectory) -> Endpoints | None:
+def _fetch_from_controller(run: RunDirectory, disk: DiskGuard | None) -> Endpoints | None:
     """Fetch ``endpoints.json`` from a multi-host cluster's controller and update the local copy.
 
     Return None for a single-machine cluster, or if the controller does not respond.
@@ -113,7 +128,9 @@ def _fetch_from_controller(run: RunDirectory) -> Endpoints | None:
     if content is None:
         print_notice("the cluster controller is not responding; pids and restart counts may be stale")
         return None
-    write_file(run.endpoints, content, durable=False)
+    store = partial(write_file, run.endpoints, content, private=True, durable=False)
+    with suppress(OSError):  # a full disk
+        store() if disk is None else disk.call(store, lambda: None)
     return decode_endpoints(content)
 
 

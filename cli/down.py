@@ -11,9 +11,9 @@ from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.actors.cluster.run_directory import RunDirectory, all_runs
 from flashblocks.actors.component.switches import SWITCHES_FILE_SUFFIX
 from flashblocks.actors.hosts.ray_watchdog import watched_addresses
-from flashblocks.actors.hosts.start import MissingRayToken, TeardownResult, tear_down
+from flashblocks.actors.hosts.start import MissingRayToken, TeardownResult, find_clusters, tear_down
 from flashblocks.actors.local.start import stop
-from flashblocks.cli.discovery import DEFAULT_NAME, parse_name
+from flashblocks.cli.discovery import DEFAULT_NAME, describe_missing_ray, parse_name
 from flashblocks.cli.output import CommandError, print_line, print_notice
 
 
@@ -43,6 +43,7 @@ def run(options: argparse.Namespace) -> int:
     if options.address is not None:
         directory = RunDirectory(options.name or DEFAULT_NAME)
         return _tear_down(directory, options.address)
+    find_clusters(options.name)
     runs = list(all_runs())
     if options.name is not None:
         runs = [RunDirectory(options.name)]
@@ -53,7 +54,9 @@ def run(options: argparse.Namespace) -> int:
             raise CommandError(f"several clusters are running; use --all, or --name with one of: {names}")
     if not runs:
         print_line("nothing is running")
-        if watched_addresses():
+        if hint := describe_missing_ray():
+            print_line(hint)
+        elif watched_addresses():
             print_line(
                 "to stop a multi-host cluster whose files this host lost: flashblocks down --address auto [--name NAME]"
             )
@@ -103,12 +106,15 @@ def _tear_down(directory: RunDirectory, address: str = "") -> int:
         return 1
     for line in format_teardown(directory, result):
         print_line(line)
-    return 1 if result.error or result.silent else 0
+    return 1 if result.error or result.silent or result.is_still_running else 0
 
 
 def format_teardown(directory: RunDirectory, result: TeardownResult) -> list[str]:
     """Return output lines that summarize a multi-host teardown, including hosts that need manual cleanup."""
     name = directory.name
+    if result.is_still_running:
+        reason = f"Ray did not respond ({result.error})" if result.error else "that Ray cluster has none of its actors"
+        return [f"{name}: still running, and nothing was changed: {reason}. Check Ray on the head, and try again"]
     if result.error:
         return [
             f"{name}: Ray did not respond ({result.error}); only this host's files were removed. "

@@ -18,12 +18,15 @@ from pathlib import Path
 
 import msgspec
 
+from flashblocks.actors.cluster.placement import EDGE, EDGE_HOSTS
 from flashblocks.actors.cluster.ray_environment import TOKEN_PATH_DEFAULT, missing_dashboard_extra, server_environment
 from flashblocks.actors.component.command_line import ArgumentParser
 from flashblocks.actors.hosts import ray_options, ray_watchdog
+from flashblocks.actors.hosts.start import find_clusters
 from flashblocks.cli.output import CommandError, print_json, print_line, print_notice
 from flashblocks.tracing.cluster_variables import check_variables
-from flashblocks.wire.durable import make_directory
+from flashblocks.wire.durable import make_directory, write_file
+from flashblocks.wire.forwarded_for import is_loopback
 
 STARTED_S_MAX = 150.0  # three attempts by the watchdog on a busy machine; Ray times out after 30 s
 STOPPED_S_MAX = 30.0
@@ -31,6 +34,7 @@ POLL_S = 0.2
 LOG_TAIL_BYTES = 3000
 REDIS_PASSWORD_VARIABLE = "RAY_REDIS_PASSWORD"
 OVERRIDE_VARIABLE = "RAY_OVERRIDE_RESOURCES"
+FIB_TRIE = Path("/proc/net/fib_trie")
 PROBE_ADDRESS = "192.0.2.1"
 PROBE_PORT = 9  # the discard port; nothing is sent, the kernel only selects a source address
 
@@ -86,7 +90,7 @@ def _add_start_options(start: argparse.ArgumentParser) -> None:
         "--edge",
         default="",
         metavar="A,B",
-        help="addresses of the edge hosts; a worker that is not listed is a sequencer host (default: none)",
+        help="addresses or names of the edge hosts; a worker that is not listed is a sequencer host (default: none)",
     )
     start.add_argument(
         "--resources",
@@ -149,7 +153,12 @@ def _start(options: argparse.Namespace) -> int:
         raise CommandError(f"no Ray token at {token_path()}; create it on one host with: flashblocks ray token")
     check_variables()
     files = ray_watchdog.WatchdogFiles(wanted.address)
+    if wanted.head and wanted.autoscaling_config:
+        _keep_cluster_token(files)
+    if options.restart and not options.foreground:
+        return _restart_watchdog(files, config, wanted.address)
     if options.restart:
+        _check_head_keeps_actors(files, config)
         _stop_watchdog(files)
     if options.foreground:
         return ray_watchdog.run_in_foreground(files, config)
@@ -158,6 +167,39 @@ def _start(options: argparse.Namespace) -> int:
             print_notice("Ray is already running with other options; add --restart to apply these")
         return _wait_until_running(files, wanted.address)
     return _start_watchdog(files, config, wanted.address)
+
+
+def _keep_cluster_token(files: ray_watchdog.WatchdogFiles) -> None:
+    """Undo what ``ray up`` from another machine does to the head's token, which would lock out every worker."""
+    token = token_path().read_bytes()
+    if not files.token.exists():
+        files.create_root()
+        write_file(files.token, token, private=True)
+    elif (kept := files.token.read_bytes()) != token:
+        write_file(token_path(), kept, private=True)
+        print_notice(f"the cluster keeps its Ray token; to replace it, stop all hosts and delete {files.token}")
+
+
+def _restart_watchdog(files: ray_watchdog.WatchdogFiles, config: ray_watchdog.WatchdogConfig, address: str) -> int:
+    _check_head_keeps_actors(files, config)
+    with files.restarting():
+        _stop_watchdog(files)
+        return _start_watchdog(files, config, address)
+
+
+def _check_head_keeps_actors(files: ray_watchdog.WatchdogFiles, config: ray_watchdog.WatchdogConfig) -> None:
+    """Refuse to restart a head that would forget a running cluster, and so make its hosts kill their actors."""
+    running = files.read_config() if files.read_status() is not None else None
+    if running is None or "--head" not in running.command:
+        return
+    storage, new_storage = (ray_options.gcs_storage_of(each.environment) for each in (running, config))
+    if storage and storage == new_storage:
+        return
+    if names := [name for name, run in find_clusters().items() if run.is_multi_host()]:
+        raise CommandError(
+            "a head keeps its actors only if it restarts with the --gcs-storage that it had, so this restart would end "
+            f"the cluster {names[0]!r}; stop it first with: flashblocks down --name {names[0]}"
+        )
 
 
 def _launcher_environment() -> dict[str, str]:
@@ -199,7 +241,10 @@ def _ray_options(options: argparse.Namespace) -> ray_options.RayOptions:
     elif options.head or os.environ.get(OVERRIDE_VARIABLE):
         resources = {}  # for cloud workers, the launcher sets the resources
     else:
-        resources = dict(ray_options.host_resources([address], [each.strip() for each in options.edge.split(",")]))
+        edges = {each.strip() for each in options.edge.split(",")} - {""}
+        resources = dict(ray_options.host_resources([each for each in edges if _is_this_host(each, address)], edges))
+        if EDGE in resources and len(edges) > 1:
+            resources[EDGE_HOSTS] = float(len(edges))
     return ray_options.RayOptions(
         address=address,
         head=options.head,
@@ -212,6 +257,19 @@ def _ray_options(options: argparse.Namespace) -> ray_options.RayOptions:
         port_offset=options.port_offset,
         dashboard=options.dashboard,
     )
+
+
+def _is_this_host(name: str, node_address: str) -> bool:
+    """Return whether an entry of ``--edge`` is any name or address of this host. Raise `CommandError` if unknown."""
+    if name in (node_address, socket.gethostname()):
+        return True
+    try:
+        found = {str(each[4][0]) for each in socket.getaddrinfo(name, None)}
+    except (OSError, UnicodeError) as error:
+        raise CommandError(f"--edge {name}: cannot resolve this name ({error}); use the host's address", 2) from None
+    if name not in found and any(map(is_loopback, found)):  # Debian maps a host's own names to 127.0.1.1
+        return True
+    return bool(found & {node_address, *local_addresses(FIB_TRIE.read_text())})
 
 
 def own_address(destination: str = "") -> str:
@@ -233,7 +291,7 @@ def own_address(destination: str = "") -> str:
 
 def _only_address() -> str:
     """Return the single address of a host that has no default route."""
-    found = local_addresses(Path("/proc/net/fib_trie").read_text())
+    found = local_addresses(FIB_TRIE.read_text())
     if len(found) != 1:
         raise CommandError(f"this host has {len(found)} addresses ({', '.join(found)}); specify --node-address")
     return found[0]
@@ -280,9 +338,8 @@ def _restart(options: argparse.Namespace) -> int:
     config = files.read_config() if files.read_status() is not None else None
     if config is None:
         raise CommandError(f"no Ray watchdog is running on {address}; start one with: flashblocks ray start")
-    _stop_watchdog(files)
     config = msgspec.structs.replace(config, environment=config.environment | server_environment())
-    return _start_watchdog(files, config, address)
+    return _restart_watchdog(files, config, address)
 
 
 def _stop_watchdog(files: ray_watchdog.WatchdogFiles) -> None:

@@ -4,21 +4,26 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import os
 import textwrap
 import time
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import msgspec
 
 from flashblocks.actors.cluster.endpoints import Endpoints
 from flashblocks.actors.component.host_health import with_host_problems
-from flashblocks.cli.cluster_warnings import describe_warnings
+from flashblocks.cli.cluster_warnings import describe_host_warnings, describe_warnings
 from flashblocks.cli.discovery import add_name_option, find_cluster, load_endpoints
 from flashblocks.cli.output import print_json, print_line, print_notice
 
 if TYPE_CHECKING:
     from flashblocks.cli.snapshot import Snapshot
+
+T = TypeVar("T")
 
 UNHEALTHY_STATUS = 3
 MULTI_HOST_KEYS = ("hosts", "keeper", "listens", "remarks", "ray_address")
@@ -32,7 +37,8 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Print the status. Exit with 0 if the chain advances and all components respond, else with 3."""
-    from flashblocks.cli.diagnosis import describe_blocker, find_blocker
+    from flashblocks.cli.diagnosis import Blocker, describe_blocker, find_blocker
+    from flashblocks.cli.disk_guard import DiskGuard
     from flashblocks.cli.lag import describe_lag
     from flashblocks.cli.snapshot import describe_upgrades
     from flashblocks.cli.switches import (
@@ -44,14 +50,38 @@ def run(options: argparse.Namespace) -> int:
     from flashblocks.cli.unfinished import describe_unfinished, find_unfinished
 
     directory = find_cluster(options.name)
-    endpoints = load_endpoints(directory)
-    snapshot, voters, advancing = asyncio.run(_inspect(directory.endpoints, endpoints))
+    disk = DiskGuard()
+    endpoints = load_endpoints(directory, disk)
+    unfinished = disk.call(lambda: find_unfinished(directory, endpoints), dict[str, str])
+    warnings = [
+        *disk.call(lambda: describe_warnings(directory, endpoints), list[str]),
+        *describe_host_warnings(endpoints),
+    ]
+    no_secret = Path(os.devnull) if disk.has_timed_out else None
+    snapshot, voters, advancing = asyncio.run(_inspect(directory.endpoints, endpoints, no_secret))
+
+    def with_data_dir(function: Callable[[str], T]) -> T:
+        return disk.call(lambda: function(endpoints.data_dir), lambda: function(os.devnull))
+
+    def blocker_in(data_dir: str) -> Blocker:
+        moved = msgspec.structs.replace(snapshot, endpoints=msgspec.structs.replace(endpoints, data_dir=data_dir))
+        return find_blocker(moved, voters, time.time())
+
     halt = describe_halt(snapshot, or_leader=True)
-    blocker = None if advancing or halt else find_blocker(snapshot, voters, time.time())
-    unfinished = find_unfinished(directory, endpoints)
+    blocker = None if advancing or halt else with_data_dir(blocker_in)
+    if disk.has_timed_out:
+        warnings.append(
+            f"WARNING: a disk of {endpoints.data_dir} or {directory.path} did not respond within {disk.timeout_s:.0f} s"
+        )
     silent = [name for name, status in snapshot.statuses.items() if status is None]
     if options.json:
-        findings = {"voters": voters, "advancing": advancing, "blocker": blocker, "unfinished": unfinished}
+        findings: dict[str, Any] = {
+            "voters": voters,
+            "advancing": advancing,
+            "blocker": blocker,
+            "unfinished": unfinished,
+        }
+        findings["warnings"] = [line.removeprefix("WARNING: ") for line in warnings]
         print_json(snapshot_json(snapshot) | msgspec.to_builtins(findings))
     else:
         from rich.console import Console
@@ -78,25 +108,27 @@ def run(options: argparse.Namespace) -> int:
             print_line(line)
     for line in halt or describe_unused_builder(snapshot):
         print_notice(line)
-    for line in describe_warnings(directory, endpoints):
+    for line in warnings:
         print_notice(line)
     for host in endpoints.hosts:
         if not host.alive:
             print_notice(f"host {host.address} is not responding: {', '.join(host.instances) or 'nothing runs there'}")
     if silent:
-        print_notice(with_host_problems(f"no response from: {', '.join(silent)}", endpoints.data_dir))
+        print_notice(with_data_dir(partial(with_host_problems, f"no response from: {', '.join(silent)}")))
     if blocker is not None:
-        print_notice(f"the chain does not advance, because of {describe_blocker(blocker, endpoints.data_dir)}")
+        print_notice(f"the chain does not advance, because of {with_data_dir(partial(describe_blocker, blocker))}")
     return 0 if advancing and not silent else UNHEALTHY_STATUS
 
 
-async def _inspect(endpoints_path: Path, endpoints: Endpoints) -> tuple[Snapshot, list[str] | None, bool]:
+async def _inspect(
+    endpoints_path: Path, endpoints: Endpoints, secret_path: Path | None
+) -> tuple[Snapshot, list[str] | None, bool]:
     """Return a snapshot, the Raft voters, and whether the chain is advancing."""
     from flashblocks.actors.cluster.client import ClusterClient
     from flashblocks.cli.diagnosis import find_voters, is_advancing
     from flashblocks.cli.snapshot import take_snapshot
 
-    cluster = ClusterClient(endpoints_path)
+    cluster = ClusterClient(endpoints_path, secret_path)
     try:
         snapshot = await take_snapshot(cluster, endpoints)
         advancing = snapshot.is_sequencing and await is_advancing(cluster, snapshot)

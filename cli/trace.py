@@ -16,8 +16,9 @@ import msgspec
 
 from flashblocks.actors.cluster.endpoints import read_endpoints
 from flashblocks.actors.cluster.jaeger import STANDARD_JAEGER
-from flashblocks.actors.cluster.run_directory import RunDirectory, running_clusters
+from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.actors.component.aliases import parse_duration_s
+from flashblocks.actors.hosts.start import find_clusters
 from flashblocks.cli.discovery import add_name_option, find_cluster
 from flashblocks.cli.last_failover import wait_for_last_failover
 from flashblocks.cli.output import CommandError, print_json, print_line, print_notice
@@ -144,7 +145,7 @@ def _show_trace(source: Source, cluster: RunDirectory | None, options: argparse.
 
 def _running_cluster(options: argparse.Namespace) -> RunDirectory | None:
     """Return the selected cluster if it is running, and so may still be recording the trace."""
-    running = running_clusters()
+    running = find_clusters()
     if options.data_dir is not None:
         states = ((cluster, cluster.read_state()) for cluster in running.values())
         wanted = options.data_dir.resolve()

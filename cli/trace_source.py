@@ -10,8 +10,9 @@ from typing import TYPE_CHECKING
 from flashblocks.actors.cluster.endpoints import read_endpoints
 from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.actors.cluster.jaeger import STANDARD_JAEGER
-from flashblocks.actors.cluster.run_directory import ENDPOINTS_FILE, RunDirectory, RunState, running_clusters
+from flashblocks.actors.cluster.run_directory import ENDPOINTS_FILE, RunDirectory, RunState
 from flashblocks.actors.component.chain_files import read_cluster_run_id
+from flashblocks.actors.hosts.start import find_clusters
 from flashblocks.cli.discovery import find_cluster, load_endpoints
 from flashblocks.cli.jaeger import Jaeger
 from flashblocks.cli.output import CommandError
@@ -132,7 +133,7 @@ def _jaeger_source(name: str | None, directory: Path | None, url: str) -> Jaeger
     Raises:
         CommandError: If several clusters are running and none is selected.
     """
-    running = running_clusters()
+    running = find_clusters()
     if directory is None and name is None:
         if len(running) > 1:
             raise CommandError(f"several clusters are running; choose one with --name: {', '.join(running)}")

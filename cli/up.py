@@ -35,7 +35,7 @@ from flashblocks.actors.hosts import start as multi_host
 from flashblocks.actors.hosts.start import MissingRayToken, MultiHostClusterHandle
 from flashblocks.actors.local.start import LocalClusterHandle, start
 from flashblocks.cli import access_options, fork_options
-from flashblocks.cli.cluster_warnings import describe_warnings
+from flashblocks.cli.cluster_warnings import describe_host_warnings, describe_warnings
 from flashblocks.cli.first_flashblock import StartFailed, read_launched, wait_for_first_flashblock
 from flashblocks.cli.init_process import limit_shutdown_time
 from flashblocks.cli.output import (
@@ -61,7 +61,10 @@ SNAPSHOT_INTERVAL_S = 1.0
 DRAW_INTERVAL_S = 0.2
 STATUS_LINE_INTERVAL_S = 5.0
 LIVE_ROWS_MIN = 2
-STORED_FIELDS = ("groups", "proxies", "rpc_nodes", "ingresses", "keep_blocks", "rewindable")
+STORED_FIELDS = (
+    *("groups", "proxies", "rpc_nodes", "ingresses"),
+    *("keep_blocks", "rewindable", "round_trip_ms", "overrides"),
+)
 """The options whose default is what the data directory has stored."""
 EXTERNAL_BINARY_HELP = {
     "op-node": "op-node binary or command to run, or the URL of a running op-node",
@@ -126,12 +129,12 @@ def _add_general_options(group: argparse._ArgumentGroup, defaults: ClusterOption
     )
     group.add_argument(
         "--set",
+        dest="overrides",
         action="append",
-        default=[],
         metavar="COMPONENT.KEY=VALUE",
         help="give a setting to every instance of a component, as in builder.max_gas_per_txn=5000000; can be repeated, "
-        "and --data-dir does not remember it; 'flashblocks run COMPONENT --help' describes the settings "
-        "(default: none)",
+        "and replaces all settings that --data-dir has stored; --set '' removes them; "
+        "'flashblocks run COMPONENT --help' describes the settings (default: as before in --data-dir, else none)",
     )
     group.add_argument(
         "--detach",
@@ -155,7 +158,8 @@ def _add_size_options(group: argparse._ArgumentGroup, defaults: ClusterOptions) 
         ),
     )
     for flag, default, text in counts:
-        stored = f"(default: that of the cluster in --data-dir, else {default})"
+        per_host = "" if flag == "--groups" else ", and at least one for each edge host"
+        stored = f"(default: that of the cluster in --data-dir, else {default}{per_host})"
         group.add_argument(flag, type=int, metavar="N", help=f"{text} {stored}")
 
 
@@ -249,7 +253,7 @@ def _add_multi_host_options(group: argparse._ArgumentGroup, defaults: ClusterOpt
         type=int,
         default=0,
         metavar="S",
-        help="with --address: seconds to wait for one host per group plus an edge host, before using those available",
+        help="with --address: seconds to wait for one host per group plus the edge hosts, before using those available",
     )
     group.add_argument(
         "--port-offset",
@@ -260,10 +264,11 @@ def _add_multi_host_options(group: argparse._ArgumentGroup, defaults: ClusterOpt
     )
     group.add_argument(
         "--round-trip",
+        dest="round_trip_ms",
         type=int,
-        default=defaults.round_trip_ms,
         metavar="MS",
-        help="longest round-trip time between sequencer hosts, in milliseconds; Raft's timeouts scale with it",
+        help="longest round-trip time between sequencer hosts, in milliseconds; Raft's timeouts scale with it "
+        f"(default: as before in --data-dir, else {defaults.round_trip_ms})",
     )
 
 
@@ -363,7 +368,7 @@ def run(options: argparse.Namespace) -> int:
         ingresses=options.ingresses,
         block_time_s=options.block_time,
         flashblock_time_ms=options.flashblock_time,
-        round_trip_ms=options.round_trip,
+        round_trip_ms=options.round_trip_ms,
         host=options.host,
         rpc_port=options.port,
         trusted_proxy_addresses=options.trusted_proxy_addresses,
@@ -387,8 +392,8 @@ def run(options: argparse.Namespace) -> int:
         jaeger=jaeger,
         jaeger_version=jaeger_version,
     )
-    if options.set:
-        wanted = _with_overrides(wanted, options.set)
+    if options.overrides:
+        wanted = _with_overrides(wanted, options.overrides)
     if options.otlp:
         os.environ.update(collector_variables(os.environ, options.otlp))  # every actor's process inherits them
     check_variables()
@@ -420,7 +425,7 @@ def _with_overrides(wanted: ClusterOptions, assignments: list[str]) -> ClusterOp
     from flashblocks.actors.cluster.overrides import check_overrides, parse_overrides
 
     try:
-        wanted = msgspec.structs.replace(wanted, overrides=parse_overrides(assignments))
+        wanted = msgspec.structs.replace(wanted, overrides=parse_overrides(filter(None, assignments)))
         check_overrides(wanted)
     except OptionsError as error:
         raise CommandError(str(error), status=2) from None
@@ -449,6 +454,7 @@ def _start(
 ) -> LocalClusterHandle | MultiHostClusterHandle:
     install_chain = None if fork is None else fork.install
     if options.address is None:
+        multi_host.check_not_deployed(wanted.name, options.data_dir)
         progress = ProgressReporter(lambda report: print_notice(f"{report.task}, {report.percent} %"))
         return start(wanted, options.data_dir, command_at, custom, install_chain, progress, omitted)
     if wanted.dashboard:
@@ -552,7 +558,8 @@ async def _run_cluster(
             print_line(line)
     remarks += describe_unfinished(find_unfinished(cluster.directory, endpoints))
     remarks += describe_warnings(cluster.directory, endpoints)
-    if options.otlp or (options.address is None and options.jaeger is None and has_otel_variables()):
+    remarks += await asyncio.to_thread(describe_host_warnings, endpoints)
+    if options.address is None and options.jaeger is None and has_otel_variables():  # each host checks for itself
         from flashblocks.tracing.collector_check import check_collector
 
         remarks += await asyncio.to_thread(check_collector)

@@ -17,6 +17,12 @@ def cluster_variables(variables: Mapping[str, str], cluster: str) -> dict[str, s
     return {"OTEL_RESOURCE_ATTRIBUTES": ",".join(filter(None, attributes))}
 
 
+def exported_variables(variables: Mapping[str, str], cluster: str) -> dict[str, str]:
+    """Return those of *variables* that the cluster's processes on other hosts need; none if there is no OTEL_* one."""
+    found = {name: value for name, value in variables.items() if name.startswith("OTEL_")}
+    return found and found | cluster_variables(variables, cluster)
+
+
 def has_otel_variables() -> bool:
     """Return whether the environment has an OTEL_* variable."""
     return any(name.startswith("OTEL_") for name in os.environ)

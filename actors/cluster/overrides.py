@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 
 import msgspec
@@ -18,6 +18,7 @@ OVERRIDABLE = frozenset(
     {"log_level", "idle_s_max", "per_ip_connection_limit", "instance_connection_limit", "second_opinions"}
 )
 """The settings that the plan chooses, but on which no other component depends."""
+SECRET_SUFFIXES = ("_keys", "_token")
 SOMETIMES_PLANNED = frozenset(
     {
         *("rewindable", "keep_blocks", "skip_gap_before", "genesis_hash", "raft_joining_peers", "state_edits"),
@@ -44,6 +45,15 @@ def parse_overrides(assignments: Iterable[str]) -> dict[str, dict[str, str]]:
             )
         found.setdefault(component, {})[key.replace("-", "_")] = value
     return found
+
+
+def format_overrides(overrides: Mapping[str, Mapping[str, str]]) -> str:
+    """Return the ``--set`` options that give *overrides*, without the values of secrets."""
+    return " ".join(
+        f"--set {component}.{key}={'***' if key.endswith(SECRET_SUFFIXES) else value}"
+        for component, values in overrides.items()
+        for key, value in values.items()
+    )
 
 
 def check_overrides(options: ClusterOptions) -> None:

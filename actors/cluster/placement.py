@@ -16,6 +16,8 @@ import msgspec
 
 SEQUENCER = "sequencer"
 EDGE = "edge"
+EDGE_HOSTS = "edge_hosts"
+"""The resource with which an edge host says how many edge hosts to expect, if there are several."""
 NODE_PREFIX = "node:"
 HEAD_RESOURCE = "node:__internal_head__"
 LOOPBACK = "127.0.0.1"
@@ -33,6 +35,7 @@ class Host(msgspec.Struct, frozen=True, kw_only=True):
     sequencer: bool = False
     edge: bool = False
     head: bool = False
+    edge_hosts: int = 1
 
     @property
     def sort_key(self) -> tuple[int, str]:
@@ -107,6 +110,7 @@ def read_hosts(nodes: Iterable[Mapping[str, object]]) -> list[Host]:
                 sequencer=SEQUENCER in resources,
                 edge=EDGE in resources,
                 head=HEAD_RESOURCE in resources,
+                edge_hosts=int(resources.get(EDGE_HOSTS, 1)),
             )
             found.append(host)
     return sorted(found, key=lambda host: host.sort_key)
@@ -131,8 +135,11 @@ def place_components(hosts: Sequence[Host], *, groups: int, proxies: int, rpc_no
         keepers=tuple(edge_addresses),
         keeper_kind=EDGE if edges else SEQUENCER,
     )
-    remarks = tuple(_placement_warnings(placed, hosts, edges, groups))
-    return msgspec.structs.replace(placed, remarks=remarks)
+    remarks = list(_placement_warnings(placed, hosts, edges, groups))
+    for kind, count in (("rpc-nodes", rpc_nodes), ("ingresses", ingresses)):
+        if count == 1 < len(edges):
+            remarks.append(f"only {edges[0]} has {kind}; to use every edge host, start with --{kind} {len(edges)}")
+    return msgspec.structs.replace(placed, remarks=tuple(remarks))
 
 
 def resize_placement(
@@ -169,11 +176,12 @@ def _resize(placed: Sequence[str], count: int, addresses: Sequence[str], role: s
 
 
 def describe_missing_hosts(hosts: Sequence[Host], *, groups: int) -> str:
-    """Describe the hosts still needed for one per group plus an edge host; return "" if none are."""
+    """Describe the hosts still needed for one per group plus the edge hosts; return "" if none are."""
     sequencers = sum(1 for host in hosts if host.sequencer)
     lacking = [f"{groups - sequencers} sequencer hosts"] if sequencers < groups else []
-    if not any(host.edge for host in hosts):
-        lacking.append("an edge host")
+    edges = max((host.edge_hosts for host in hosts), default=1) - sum(host.edge for host in hosts)
+    if edges > 0:
+        lacking.append("an edge host" if edges == 1 else f"{edges} edge hosts")
     return " and ".join(lacking)
 
 

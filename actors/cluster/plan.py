@@ -585,7 +585,8 @@ class _PlanBuilder:
             **self._pruning_settings(),
             "stream_urls": self._stream_urls(),
             "execution_urls": self._execution_urls(),
-            "ingress_urls": self._ingress_urls(),
+            # Its own host's ingress comes first, so that it never waits for one whose host is lost.
+            "ingress_urls": sorted(self._ingress_urls(), key=lambda url: not url.startswith(http_url(host, 0)[:-1])),
             "block_time_s": self.options.slow_block_time_s,
             "flashblock_time_ms": self.options.flashblock_time_ms,
             "idle_s_max": self.options.idle_timeout_s,

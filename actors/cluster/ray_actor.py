@@ -35,6 +35,8 @@ STATUS_S_MAX = 1.0
 STOP_S_MAX = 5.0
 DELIVERY_POLL_S = 0.1
 WAKE_PIPE = "wake"  # file name, in the directory of the pid files
+VARIABLES_FILE = "variables.json"
+"""Environment variables for the components, in the run directory. Ray would show them in its logs and in ``ps``."""
 PID_FILE_RETRY_S = 1.0
 RESTART_PAUSE_S = 1.0  # minimum interval between attempts to start a component that fails at startup
 
@@ -136,6 +138,8 @@ class ComponentActor:
         # After a host reboots, Ray may restart the actor before the host's files have been delivered again.
         while self._wait_for and not os.path.exists(self._wait_for):
             time.sleep(DELIVERY_POLL_S)
+        with suppress(FileNotFoundError):
+            os.environ.update(json.loads(self._pid_file.parent.with_name(VARIABLES_FILE).read_bytes()))
         skip_unneeded_imports()
         from flashblocks.actors.component.crash_report import record_crashes
         from flashblocks.actors.component.fault_points import install_fault_hooks

@@ -109,6 +109,11 @@ class RunDirectory:
         """Return those of the cluster's reaper and supervisor that are alive, other than this process."""
         return [each for each in _managing_processes() if each.name == self.name]
 
+    def create(self) -> None:
+        """Create the directory and the run root. Raise `PermissionError` if one exists and is not private."""
+        _make_private(self.path.parent)
+        _make_private(self.path)
+
     def remove(self) -> None:
         """Remove the directory, and the run root too if this was the last cluster."""
         remove_path(str(self.path))
@@ -166,8 +171,7 @@ def claim_name(name: str) -> NameClaim:
     _check_socket_paths(directory)
     for _ in range(CLAIM_TRIES_MAX):
         try:
-            _make_private(directory.path.parent)
-            _make_private(directory.path)
+            directory.create()
             descriptor = _try_lock(directory.lock)
         except FileNotFoundError:  # the last cluster's reaper is removing the root right now
             continue

@@ -47,6 +47,10 @@ class StoredSize(msgspec.Struct, frozen=True, kw_only=True):
     ingresses: int | None = None
     keep_blocks: int | None = None
     """Like `ingresses`, None in a file of an earlier release."""
+    round_trip_ms: int = 0
+    overrides: dict[str, dict[str, str]] = {}
+    started_at: float = 0
+    """Unix time of the ``up`` that chose the options, on multiple hosts. A host may have missed the last one."""
 
 
 def resized_options(options: ClusterOptions, size: ClusterSize) -> ClusterOptions:
@@ -66,7 +70,7 @@ def _with_size(options: ClusterOptions, size: ClusterSize, revision: int) -> Clu
     return msgspec.structs.replace(options, **msgspec.structs.asdict(size), ingresses=ingresses, size_revision=revision)
 
 
-def encode_size(options: ClusterOptions, placement: Placement | None = None) -> bytes:
+def encode_size(options: ClusterOptions, placement: Placement | None = None, started_at: float = 0) -> bytes:
     """Return the content of `SIZE_FILE` for a cluster with these *options*."""
     stored = StoredSize(
         revision=options.size_revision,
@@ -74,6 +78,9 @@ def encode_size(options: ClusterOptions, placement: Placement | None = None) -> 
         placement=placement,
         ingresses=options.ingresses,
         keep_blocks=options.keep_blocks,
+        round_trip_ms=options.round_trip_ms,
+        overrides=options.overrides,
+        started_at=started_at,
     )
     return msgspec.json.encode(stored)
 

@@ -28,7 +28,7 @@ from flashblocks.actors.cluster.plan import GENESIS_FILE, JWT_FILE, LOG_DIRECTOR
 from flashblocks.actors.cluster.ports import can_listen
 from flashblocks.actors.cluster.preparation import read_preparations
 from flashblocks.actors.cluster.process_registry import KILLS_MAX, MemoryKills
-from flashblocks.actors.cluster.ray_actor import read_pid_file
+from flashblocks.actors.cluster.ray_actor import VARIABLES_FILE, read_pid_file
 from flashblocks.actors.cluster.reaper import remove_path
 from flashblocks.actors.cluster.requests import respond
 from flashblocks.actors.cluster.run_directory import ENDPOINTS_FILE, PID_FILES_DIRECTORY, STATE_FILE, RunState
@@ -128,7 +128,9 @@ class HostAgent:
     def _store_spec(self, content: bytes) -> None:
         """Write the spec after the files derived from it, so that the controller repeats a delivery that failed."""
         spec = msgspec.json.decode(content, type=ClusterSpec)
-        write_file(self._data_dir / SIZE_FILE, encode_size(spec.options, spec.placement), private=True)
+        write_file(self._data_dir / SIZE_FILE, encode_size(spec.options, spec.placement, spec.command_at), private=True)
+        if spec.otel_variables:
+            write_file(self._run_dir / VARIABLES_FILE, msgspec.json.encode(spec.otel_variables), private=True)
         if spec.options.size_revision or spec.version > 1:
             write_file(self._run_dir / SETTINGS_FILE, encode_settings(spec.plan()), private=True)
         # A reboot clears /tmp. With the second copy, the host can recover even if no other host comes back.

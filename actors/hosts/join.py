@@ -23,7 +23,8 @@ from flashblocks.actors.cluster.placement import (
     read_hosts,
     resize_placement,
 )
-from flashblocks.actors.cluster.plan import JWT_FILE, OptionsError
+from flashblocks.actors.cluster.plan import JWT_FILE, ClusterOptions, OptionsError
+from flashblocks.actors.cluster.ports import CONTROLLER_PORT, INGRESSES_MAX, PROXIES_MAX, RPC_NODES_MAX
 from flashblocks.actors.cluster.progress import ProgressWriter
 from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.actors.cluster.size import StoredSize
@@ -39,7 +40,36 @@ STORED_SIZE_S_MAX = 60.0
 
 
 class AlreadyDeployed(Exception):
-    """Ray already has actors of a cluster with this name."""
+    """Ray already has actors of a cluster with this name or this data directory."""
+
+
+def already_deployed(name: str, address: str, what: str = "") -> AlreadyDeployed:
+    """Return the error for a start that the running cluster *name* is in the way of."""
+    return AlreadyDeployed(
+        f"this Ray cluster already has actors of a cluster named {name!r}{what}, and they keep running; see them with: "
+        f"flashblocks status --name {name}; or stop them with: flashblocks down --name {name} --address {address}"
+    )
+
+
+def check_name_is_free(request: JoinRequest) -> None:
+    """Raise `AlreadyDeployed` if a cluster of this name is running."""
+    if ray_cluster.named_actors(request.options.name):
+        raise already_deployed(request.options.name, request.address)
+
+
+def check_data_directory_is_free(spec: ClusterSpec) -> None:
+    """Raise `AlreadyDeployed` if a running cluster uses the data directory of *spec* on one of its hosts."""
+    if running := ray_cluster.cluster_names():
+        for other in ray_cluster.read_specs(spec.placement.hosts(), spec.data_dir, STORED_SIZE_S_MAX):
+            if other.options.name in running:
+                raise already_deployed(other.options.name, spec.ray_address, f", which use {spec.data_dir}")
+
+
+def check_controller_port_is_free(spec: ClusterSpec) -> None:
+    """Raise `OptionsError` if the controller could not listen. It checks the other ports itself."""
+    port = CONTROLLER_PORT + spec.port_offset
+    if busy := ray_cluster.find_hosts_with_busy_port(spec.placement.keepers, port, STORED_SIZE_S_MAX):
+        raise OptionsError(f"{busy[0]}:{port} is in use (to use other ports, pass --port-offset)")
 
 
 def wait_for_hosts(request: JoinRequest, progress: ProgressWriter) -> list[Host]:
@@ -62,6 +92,33 @@ def find_stored_cluster(request: JoinRequest, hosts: Sequence[Host]) -> StoredCl
     addresses = [] if request.temporary_data else [host.address for host in hosts if host.sequencer or host.edge]
     is_dev = request.options.rewindable
     return merge_hosts(ray_cluster.read_stored_clusters(addresses, request.data_dir, is_dev, STORED_SIZE_S_MAX))
+
+
+def with_every_edge_host(request: JoinRequest, hosts: Sequence[Host]) -> ClusterOptions:
+    """Return the options of a new cluster, in which each edge host by default serves users without the others."""
+    options = request.options
+    edges = sum(host.edge for host in hosts)
+    limits = {"proxies": PROXIES_MAX} | (
+        {"rpc_nodes": RPC_NODES_MAX, "ingresses": INGRESSES_MAX} if options.rpc_nodes else {}
+    )
+    counts = {
+        field: max(getattr(options, field), min(edges, limit))
+        for field, limit in limits.items()
+        if field in request.omitted
+    }
+    return msgspec.structs.replace(options, **counts)
+
+
+def describe_collector_problems(spec: ClusterSpec) -> list[str]:
+    """Return a warning if the OTLP collector does not take spans from every host, each with its own network."""
+    if not spec.otel_variables:
+        return []
+    found = ray_cluster.check_collector_from(spec.placement.hosts(), spec.otel_variables, STORED_SIZE_S_MAX)
+    failed = [address for address in spec.placement.hosts() if found.get(address)]
+    if not failed:
+        return []
+    advice = "Each host sends its own spans, so a loopback address means that host, and not the head."
+    return [*found[failed[0]], f"This was checked on {', '.join(failed)}. {advice}"]
 
 
 def build_spec(
@@ -87,6 +144,7 @@ def build_spec(
         ray_address=ray_cluster.gcs_address(),
         command_at=request.command_at,
         otlp_url=request.otlp_url,
+        otel_variables=request.otel_variables,
         replaced_hosts={},
     )
     sequencers = [] if request.temporary_data else [host.address for host in hosts if host.sequencer]
@@ -96,14 +154,11 @@ def build_spec(
 
 def join(request: JoinRequest, directory: RunDirectory, progress: ProgressWriter) -> bool:
     """Deploy the cluster and return whether all components are serving."""
-    if ray_cluster.named_actors(request.options.name):
-        raise AlreadyDeployed(
-            f"this Ray cluster already has actors of a cluster named {request.options.name!r}; "
-            f"stop it with: flashblocks down --name {request.options.name} --address {request.address}"
-        )
+    check_name_is_free(request)
     hosts = wait_for_hosts(request, progress)
     stored = find_stored_cluster(request, hosts)
-    options, notes = reconcile(request.options, request.omitted, stored)
+    options = request.options if stored.size or stored.found else with_every_edge_host(request, hosts)
+    options, notes = reconcile(options, request.omitted, stored)
     for note in notes:
         progress.emit(NOTE_EVENT, text=note)
     needs_more_hosts = options.groups > request.options.groups
@@ -112,11 +167,20 @@ def join(request: JoinRequest, directory: RunDirectory, progress: ProgressWriter
         hosts = wait_for_hosts(request, progress)
     spec = build_spec(request, directory, hosts, stored.size)
     placement = spec.placement
+    check_name_is_free(request)  # again, because the wait for hosts takes minutes
+    check_data_directory_is_free(spec)
+    check_controller_port_is_free(spec)
+    for warning in describe_collector_problems(spec):
+        progress.emit(NOTE_EVENT, text=warning)
     progress.emit("placed", hosts=list(placement.hosts()), remarks=list(placement.remarks))
     write_file(directory.path / SPEC_FILE, msgspec.json.encode(spec), private=True)
     write_file(directory.state, msgspec.json.encode(spec.run_state()), durable=False)
     seed_files = {path.name: path.read_text() for path in (directory.path / SEED_FILES_DIRECTORY).glob("*")}
-    controller = ray_cluster.ClusterActors(spec).ensure_controller(seed_files)
+    try:
+        controller = ray_cluster.ClusterActors(spec).ensure_controller(seed_files, is_first=True)
+    except ValueError:  # another `up` was faster
+        (directory.path / SPEC_FILE).unlink()  # so that this one tears nothing down
+        raise already_deployed(request.options.name, request.address) from None
     return forward_controller_events(controller, spec, directory, progress)
 
 

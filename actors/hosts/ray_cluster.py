@@ -13,7 +13,7 @@ import os
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 import msgspec
 import ray
@@ -25,16 +25,19 @@ from flashblocks.actors.cluster.endpoints import GROUP_COMPONENTS
 from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.actors.cluster.inventory import runtime_env_for
 from flashblocks.actors.cluster.placement import NODE_PREFIX, SEQUENCER
-from flashblocks.actors.cluster.plan import LOG_DIRECTORY, ComponentPlan
+from flashblocks.actors.cluster.plan import LOG_DIRECTORY, ClusterOptions, ComponentPlan
+from flashblocks.actors.cluster.ports import can_listen
 from flashblocks.actors.cluster.ray_actor import actor_class
 from flashblocks.actors.cluster.ray_environment import NAMESPACE, namespace_of
 from flashblocks.actors.cluster.run_directory import PID_FILES_DIRECTORY
 from flashblocks.actors.cluster.storage.stored_cluster import StoredCluster, read_stored_cluster
 from flashblocks.actors.hosts.agent import HostAgent, delivered_file_name
-from flashblocks.actors.hosts.spec import CONTROLLER_NAME, ClusterSpec
+from flashblocks.actors.hosts.spec import CONTROLLER_NAME, SPEC_FILE, ClusterSpec
 from flashblocks.actors.local.ray_cluster import component_job_config
 from flashblocks.tracing.cluster_variables import cluster_variables
 from flashblocks.tracing.collector_variables import collector_variables
+
+T = TypeVar("T")
 
 PIN_AMOUNT = 0.001  # resource amount that pins an actor to a node, small enough never to run out
 ACTOR_CONCURRENCY = 2  # lets an actor respond to `info` while `stop` is waiting
@@ -96,11 +99,12 @@ class ClusterActors:
         """Return the names of the actors that are running, or that Ray will start or restart."""
         return {each["name"] for each in list_named_actors(True) if each["namespace"] == self._spec.namespace}
 
-    def ensure_controller(self, seed_files: Mapping[str, str]) -> Any:
+    def ensure_controller(self, seed_files: Mapping[str, str], *, is_first: bool = False) -> Any:
         """Return the controller actor, creating it on any host of the right role if needed.
 
         Args:
             seed_files: The files of a prebuilt chain by name, used if no host has a chain.
+            is_first: Whether to raise `ValueError` if there is a controller already.
         """
         settings = {
             "order": msgspec.to_builtins(self._spec),
@@ -110,7 +114,13 @@ class ClusterActors:
         }
         kind = {self._spec.placement.keeper_kind: PIN_AMOUNT}
         return self._ensure_component_actor(
-            CONTROLLER_NAME, CONTROLLER_COMPONENT, settings, CONTROLLER_NAME, wait_for="", resources=kind
+            CONTROLLER_NAME,
+            CONTROLLER_COMPONENT,
+            settings,
+            CONTROLLER_NAME,
+            wait_for="",
+            get_if_exists=not is_first,
+            resources=kind,
         )
 
     def ensure_agent(self, address: str) -> Any:
@@ -187,13 +197,14 @@ class ClusterActors:
         pid_file_name: str,
         *,
         wait_for: str,
+        get_if_exists: bool = True,
         **scheduling: Any,
     ) -> Any:
         spec = self._spec
         runtime_env = runtime_env_for(spec.installations.of(name))
-        if spec.otlp_url:
+        if spec.otlp_url:  # for the actors of earlier releases, which do not read `spec.otel_variables`
             runtime_env["env_vars"] = {
-                **collector_variables(os.environ, spec.otlp_url),
+                **collector_variables({**os.environ, **spec.otel_variables}, spec.otlp_url),
                 **cluster_variables(os.environ, spec.options.name),
             }
         return (
@@ -202,7 +213,7 @@ class ClusterActors:
                 name=name,
                 namespace=spec.namespace,
                 lifetime="detached",
-                get_if_exists=True,
+                get_if_exists=get_if_exists,
                 max_restarts=-1,
                 max_concurrency=CONTROLLER_CONCURRENCY if name == CONTROLLER_NAME else ACTOR_CONCURRENCY,
                 num_cpus=0,
@@ -259,6 +270,12 @@ def named_actors(name: str) -> dict[str, Any]:
             except ValueError:  # the actor was killed meanwhile
                 continue
     return found
+
+
+def cluster_names() -> set[str]:
+    """Return the names of the clusters that have actors in this Ray cluster."""
+    namespaces = (each["namespace"].partition("/") for each in list_named_actors(all_namespaces=True))
+    return {name or ClusterOptions().name for prefix, _, name in namespaces if prefix == NAMESPACE}
 
 
 def actors_by_role(name: str) -> tuple[Any, dict[str, Any], dict[str, Any]]:
@@ -327,9 +344,39 @@ def list_data_directories(addresses: Collection[str], data_dir: str, timeout_s: 
     return _ask_hosts(addresses, lambda path: [each.name for each in path.iterdir()], Path(data_dir), timeout_s)
 
 
-def _ask_hosts(addresses: Collection[str], read: Callable[[Path], Any], path: Path, timeout_s: float) -> dict[str, Any]:
-    task = ray.remote(read)
-    calls = {task.options(num_cpus=0, resources=_pinned_to(each)).remote(path): each for each in addresses}
+def read_specs(addresses: Collection[str], data_dir: str, timeout_s: float) -> list[ClusterSpec]:
+    """Return the cluster specs that the hosts *addresses* have in *data_dir*. `down` removes them."""
+    found = _ask_hosts(addresses, lambda path: path.read_bytes(), Path(data_dir, SPEC_FILE), timeout_s)
+    specs = []
+    for content in found.values():
+        with contextlib.suppress(msgspec.DecodeError):
+            specs.append(msgspec.json.decode(content, type=ClusterSpec))
+    return specs
+
+
+def find_hosts_with_busy_port(addresses: Collection[str], port: int, timeout_s: float) -> list[str]:
+    """Return those of the hosts *addresses* on which another process listens at *port*."""
+    found = _ask_hosts(addresses, lambda port: can_listen(ray.util.get_node_ip_address(), port), port, timeout_s)
+    return [address for address in addresses if found.get(address) is False]
+
+
+def check_collector_from(addresses: Collection[str], variables: Mapping[str, str], timeout_s: float) -> dict[str, Any]:
+    """Return what `check_collector` says on each host, with the OTEL_* *variables*."""
+
+    def check(variables: Mapping[str, str]) -> list[str]:
+        from flashblocks.tracing.collector_check import check_collector
+
+        os.environ.update(variables)
+        return check_collector()
+
+    return _ask_hosts(addresses, check, variables, timeout_s, max_calls=1)  # no actor inherits that environment
+
+
+def _ask_hosts(
+    addresses: Collection[str], read: Callable[[T], Any], argument: T, timeout_s: float, max_calls: int = 0
+) -> dict[str, Any]:
+    task = ray.remote(max_calls=max_calls)(read)
+    calls = {task.options(num_cpus=0, resources=_pinned_to(each)).remote(argument): each for each in addresses}
     return _collect_results(calls, timeout_s)
 
 

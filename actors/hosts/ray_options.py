@@ -191,6 +191,11 @@ def ray_start_environment(options: RayOptions) -> dict[str, str]:
     return found
 
 
+def gcs_storage_of(environment: Mapping[str, str]) -> str:
+    """Return where a head with this `ray_start_environment` stores its state, or "" if it is in memory."""
+    return environment.get("RAY_gcs_storage_path") or environment.get("RAY_REDIS_ADDRESS", "")
+
+
 def host_resources(own_addresses: Collection[str], edge_addresses: Collection[str]) -> Mapping[str, float]:
     """Return a host's Ray resources: edge if one of its addresses is in *edge_addresses*, else sequencer."""
     return {EDGE: 1.0} if set(own_addresses) & set(edge_addresses) else {SEQUENCER: 1.0}

@@ -3,10 +3,10 @@
     python -P -m flashblocks.actors.hosts.ray_watchdog CONFIG_FILE
 
 A raylet that is partitioned from the head for too long exits, along with everything it runs, and nothing starts Ray on
-a host that comes back. The watchdog adopts Ray's processes (PR_SET_CHILD_SUBREAPER) to see their exit status. After a
-graceful exit (``ray stop``: SIGTERM or status 0), the watchdog exits too. After any other exit, it kills the remaining
-processes to free their ports and restarts Ray. The exception is a head without GCS storage, which would not recognize
-its hosts and would make them stop all actors.
+a host that comes back. The watchdog adopts Ray's processes (PR_SET_CHILD_SUBREAPER) to see their exit status. It exits
+when it is asked to, or after ``ray stop``. After any other exit, it kills the remaining processes to free their ports
+and restarts Ray. The exception is a head without GCS storage, which would not recognize its hosts and would make them
+stop all actors. Its GCS is left running for as long as it lives.
 """
 
 from __future__ import annotations
@@ -20,14 +20,19 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
 import msgspec
 
-from flashblocks.actors.cluster.ray_environment import RAY_PROCESSES
-from flashblocks.actors.cluster.reaper import PR_SET_CHILD_SUBREAPER, find_descendants_by_name, kill_descendants
+from flashblocks.actors.cluster.ray_environment import GCS, RAY_PROCESSES
+from flashblocks.actors.cluster.reaper import (
+    PR_SET_CHILD_SUBREAPER,
+    descendants,
+    find_descendants_by_name,
+    kill_descendants,
+)
 from flashblocks.actors.cluster.run_directory import is_locked
 from flashblocks.actors.cluster.storage.data_directory import PRIVATE_DIRECTORY_MODE
 from flashblocks.actors.component.open_files import raise_open_files_limit
@@ -36,6 +41,9 @@ from flashblocks.wire.durable import PRIVATE_MODE, make_directory, write_file
 
 ROOT = "~/.flashblocks"
 GRACEFUL_EXIT_STATUSES = (0, -signal.SIGTERM)
+STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
+LOG_MONITOR_PROGRAM = b"log_monitor.py"
+RAY_STOP_S_MAX = 10.0  # from the raylet's exit until ``ray stop`` has ended the log monitor
 RESTART_PAUSE_S = 2.0
 START_S_MAX = 120.0
 STOP_S_MAX = 15.0
@@ -63,6 +71,16 @@ class WatchdogFiles:
         self.lock = root / f"ray-{address}.lock"
         self.config = root / f"ray-{address}.json"
         self.log = root / f"ray-{address}.log"
+        self.restart_lock = root / f"ray-{address}.restart"
+        self.token = root / "auth_token"  # the head's copy; cluster.yaml names it too
+
+    @contextlib.contextmanager
+    def restarting(self) -> Iterator[None]:
+        """Tell a foreground watchdog that Ray is not stopped for good, for as long as the context lasts."""
+        self.create_root()
+        with self.restart_lock.open("a") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            yield
 
     def create_root(self) -> None:
         """Create the root directory and make it private, even if a virtual environment created it first."""
@@ -116,6 +134,18 @@ def watched_addresses() -> list[str]:
     return [lock.stem.removeprefix("ray-") for lock in locks if is_locked(lock)]
 
 
+def stopped_addresses() -> list[str]:
+    """Return the addresses on this host at which Ray has run and does not run now, unless it runs at another."""
+    found = [log.stem.removeprefix("ray-") for log in sorted(Path(ROOT).expanduser().glob("ray-*.log"))]
+    return [] if any(map(is_ray_running, found)) else found
+
+
+def is_ray_running(address: str) -> bool:
+    """Return whether this user's watchdog has started Ray at *address*, and Ray is running."""
+    status = WatchdogFiles(address).read_status()
+    return status is not None and status[1]
+
+
 class Watchdog:
     """Keeps Ray running on one host until it is stopped deliberately."""
 
@@ -128,7 +158,7 @@ class Watchdog:
         """Start Ray and restart it as needed. Return after a graceful stop, or if restarts are disabled."""
         ctypes.CDLL(None, use_errno=True).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
         raise_open_files_limit()
-        for number in (signal.SIGTERM, signal.SIGINT):
+        for number in STOP_SIGNALS:
             signal.signal(number, self._on_stop_signal)
         while not self._stopping:
             kill_descendants()
@@ -178,7 +208,20 @@ class Watchdog:
                     code = os.waitstatus_to_exitcode(status)
                     _log(f"{watched[pid]} (pid {pid}) exited with status {code}")
                     self._write_state(STARTING)
-                    return code in GRACEFUL_EXIT_STATUSES
+                    if code in GRACEFUL_EXIT_STATUSES and self._is_all_of_ray_stopping():
+                        return True
+                    if self._config.again or GCS not in essential_children().values():
+                        return False
+                    _log("leaving the GCS running, so that it goes on restarting the actors on other hosts")
+            time.sleep(POLL_S)
+        return True
+
+    def _is_all_of_ray_stopping(self) -> bool:
+        """Return whether ``ray stop`` is at work. A raylet exits with status 0 also when one of its agents dies."""
+        deadline = time.monotonic() + RAY_STOP_S_MAX
+        while _has_log_monitor() and not self._stopping:
+            if time.monotonic() > deadline:
+                return False
             time.sleep(POLL_S)
         return True
 
@@ -199,6 +242,15 @@ class Watchdog:
 def essential_children() -> dict[int, str]:
     """Return the descendants without which Ray does not work, as pid → program name."""
     return find_descendants_by_name(os.getpid(), RAY_PROCESSES)
+
+
+def _has_log_monitor() -> bool:
+    """Return whether Ray's log monitor is running. It outlives the raylet, unless all of Ray is stopped."""
+    for pid in descendants(os.getpid()):
+        with contextlib.suppress(OSError):
+            if LOG_MONITOR_PROGRAM in Path(f"/proc/{pid}/cmdline").read_bytes():
+                return True
+    return False
 
 
 def _reap_children() -> list[tuple[int, int]]:
@@ -257,7 +309,7 @@ def run_in_foreground(files: WatchdogFiles, config: WatchdogConfig) -> int:
     """Run the watchdog in this process, first waiting for any existing watchdog to exit.
 
     A watchdog that exits cleanly removes its config. If the config remains, that watchdog was killed and this one takes
-    over.
+    over. It also stays during a restart, and then waits for the restarted watchdog.
 
     Returns:
         0, once Ray has been stopped deliberately under either watchdog.
@@ -267,11 +319,16 @@ def run_in_foreground(files: WatchdogFiles, config: WatchdogConfig) -> int:
             _log("another watchdog is running on this host; waiting for it to exit")
             while files.read_status() is not None:
                 time.sleep(POLL_S)
-            if not files.config.exists():
-                return 0
-        _write_config(files, config)
-        if main([str(files.config)]) == 0:
+            is_stopped = not files.config.exists()
+        else:
+            _write_config(files, config)
+            is_stopped = main([str(files.config)]) == 0
+            for number in STOP_SIGNALS:
+                signal.signal(number, signal.SIG_DFL)
+        if is_stopped and not is_locked(files.restart_lock):
             return 0
+        while is_locked(files.restart_lock):
+            time.sleep(POLL_S)
 
 
 def _write_config(files: WatchdogFiles, config: WatchdogConfig) -> None:

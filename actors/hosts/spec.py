@@ -56,10 +56,11 @@ class JoinRequest(msgspec.Struct, frozen=True, kw_only=True):
     data_dir: str
     temporary_data: bool
     port_offset: int
-    wait_s: int = 0  # how long to wait for one host per group plus an edge host
+    wait_s: int = 0  # how long to wait for one host per group plus the edge hosts
     marker: str
     command_at: float
     otlp_url: str = ""
+    otel_variables: dict[str, str] = {}
     omitted: tuple[str, ...] = ()  # the fields of `options` that the operator did not choose
 
 
@@ -77,6 +78,8 @@ class ClusterSpec(msgspec.Struct, frozen=True, kw_only=True):
     ray_address: str
     command_at: float  # Unix time in seconds
     otlp_url: str = ""
+    otel_variables: dict[str, str] = {}
+    """The OTEL_* variables of ``up``, for every component. They may hold a collector's credentials."""
     installations: Installations = Installations()
     was_scaled_last: bool = False
     """Set in every later version. Without it, the controller of an earlier release kills actors with old settings."""

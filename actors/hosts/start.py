@@ -1,15 +1,17 @@
 """Starts and stops a multi-host cluster from the CLI, without importing Ray into the CLI process.
 
 The interface matches `actors/local/start.py`, so ``flashblocks up`` handles both kinds of cluster alike. The Ray
-calls run in two subprocesses, `actors/hosts/join.py` and `actors/hosts/teardown.py`.
+calls run in subprocesses: `join.py`, `teardown.py` and `rediscover.py` in this package.
 """
 
 from __future__ import annotations
 
+import asyncio
 import os
 import subprocess
 import sys
 from collections.abc import Callable, Collection, Mapping
+from contextlib import suppress
 from pathlib import Path
 
 import msgspec
@@ -19,12 +21,23 @@ from flashblocks.actors.cluster.plan import ClusterOptions, OptionsError
 from flashblocks.actors.cluster.ports import largest_cluster_ports
 from flashblocks.actors.cluster.progress import ProgressReader
 from flashblocks.actors.cluster.ray_environment import TOKEN_PATH_DEFAULT, driver_environment
-from flashblocks.actors.cluster.run_directory import RunDirectory, RunState, claim_name
+from flashblocks.actors.cluster.run_directory import (
+    AlreadyRunning,
+    RunDirectory,
+    RunState,
+    claim_name,
+    running_clusters,
+)
+from flashblocks.actors.cluster.storage.preflight import DirectoryInUse
 from flashblocks.actors.hosts.ray_options import PORT_MAX
-from flashblocks.actors.hosts.spec import REQUEST_FILE, SEED_FILES_DIRECTORY, JoinRequest
+from flashblocks.actors.hosts.ray_watchdog import is_ray_running, watched_addresses
+from flashblocks.actors.hosts.spec import REQUEST_FILE, SEED_FILES_DIRECTORY, SPEC_FILE, JoinRequest
+from flashblocks.tracing.cluster_variables import exported_variables
 from flashblocks.wire.durable import write_file
 
 TEARDOWN_S_MAX = 120.0
+REDISCOVERY_S_MAX = 60.0
+CONTROLLER_S_MAX = 2.0
 
 
 class MissingRayToken(Exception):
@@ -34,11 +47,12 @@ class MissingRayToken(Exception):
 class MultiHostClusterHandle:
     """The CLI's handle on a multi-host cluster that it started."""
 
-    def __init__(self, directory: RunDirectory, process: subprocess.Popen[bytes]) -> None:
+    def __init__(self, directory: RunDirectory, process: subprocess.Popen[bytes], marker: str = "") -> None:
         self.directory = directory
         self.progress = ProgressReader(directory.progress)
         self.detached = False
         self._process = process
+        self._marker = marker
 
     def detach(self) -> None:
         """Let the cluster keep running after this process exits."""
@@ -49,12 +63,17 @@ class MultiHostClusterHandle:
         return self._process.poll() not in (None, 0) or not self.directory.state.exists()
 
     def stop(self) -> None:
-        """Abort any start in progress and tear the cluster down."""
+        """Abort any start in progress and remove what it created. Another run of this name is left alone."""
         if self._process.poll() is None:
             self._process.terminate()
             self._process.wait()
-        if self.directory.state.exists():
-            tear_down(self.directory)
+        state = self.directory.read_state()
+        if state is None or state.marker != self._marker:
+            return
+        if (self.directory.path / SPEC_FILE).exists():  # written just before the first actor is created
+            tear_down(self.directory, marker=self._marker)
+        else:
+            self.directory.remove()
 
 
 def start(
@@ -76,7 +95,7 @@ def start(
     Args:
         data_dir: Persistent data directory on every host, or None for a temporary one.
         command_at: Unix time in seconds at which the user's command started.
-        wait_s: How long to wait for one host per group plus an edge host.
+        wait_s: How long to wait for one host per group plus the edge hosts.
         install_chain: Called with a directory to write a prebuilt chain, such as a fork, into it.
         omitted: The fields of *options* that the operator did not choose, and that the data directories may.
 
@@ -103,9 +122,10 @@ def start(
             marker=claim.marker,
             command_at=command_at,
             otlp_url=otlp_url,
+            otel_variables=exported_variables(os.environ, options.name),
             omitted=tuple(omitted),
         )
-        (directory.path / REQUEST_FILE).write_bytes(msgspec.json.encode(request))
+        write_file(directory.path / REQUEST_FILE, msgspec.json.encode(request), private=True, durable=False)
         if install_chain is not None:
             install_chain(directory.path / SEED_FILES_DIRECTORY)
         state = RunState(
@@ -128,7 +148,7 @@ def start(
                 stderr=log,
                 start_new_session=True,
             )
-        return MultiHostClusterHandle(directory, process)
+        return MultiHostClusterHandle(directory, process, claim.marker)
     except BaseException:
         claim.directory.remove()
         raise
@@ -144,16 +164,20 @@ class TeardownResult(msgspec.Struct, frozen=True, kw_only=True):
     cleaned: list[str] = []
     silent: list[str] = []
     error: str = ""  # set if Ray could not be reached
+    is_still_running: bool = False  # the cluster runs, but Ray could not stop it
 
 
-def tear_down(directory: RunDirectory, address: str = "") -> TeardownResult:
+def tear_down(directory: RunDirectory, address: str = "", marker: str = "") -> TeardownResult:
     """Tear down the cluster of *directory* on all its hosts, and remove the local run directory.
 
-    If Ray does not respond, only the local files are removed and the result has an `error`.
+    If Ray does not respond, the result has an `error`, and the local files are removed only if the cluster is gone too.
+
+    Args:
+        marker: If given, no other run of the cluster is torn down.
     """
     state = directory.read_state()
     address = address or (state.ray_address if state is not None else "auto")
-    command = [sys.executable, "-P", "-m", "flashblocks.actors.hosts.teardown", directory.name, address]
+    command = [sys.executable, "-P", "-m", "flashblocks.actors.hosts.teardown", directory.name, address, marker]
     try:
         done = subprocess.run(
             command, env=checked_driver_environment(), capture_output=True, timeout=TEARDOWN_S_MAX, check=False
@@ -161,8 +185,60 @@ def tear_down(directory: RunDirectory, address: str = "") -> TeardownResult:
         result = _parse_teardown_result(done)
     except subprocess.TimeoutExpired:
         result = TeardownResult(error=f"Ray at {address} did not respond within {TEARDOWN_S_MAX:.0f} s")
-    directory.remove()
+    if not result.actors and not marker and _is_alive(directory):
+        return msgspec.structs.replace(result, is_still_running=True)
+    if directory.is_multi_host() or not directory.is_running():  # a single-machine cluster may have this name too
+        directory.remove()
     return result
+
+
+def _is_alive(directory: RunDirectory) -> bool:
+    """Return whether a multi-host cluster has a process on this host, or a controller that responds."""
+    from flashblocks.actors.cluster.ray_actor import read_pid_file
+    from flashblocks.actors.component.processes import is_alive
+    from flashblocks.actors.hosts.controller_client import fetch_first
+
+    state = directory.read_state()
+    if state is None or not state.ray_address:
+        return False
+    if any(is_alive(entry[0]) for entry in map(read_pid_file, directory.pid_dir.glob("*")) if entry):
+        return True
+    urls = [f"{url}/{directory.endpoints.name}" for url in state.keeper_urls]
+    return asyncio.run(fetch_first(urls, CONTROLLER_S_MAX)) is not None
+
+
+def find_clusters(name: str | None = None) -> dict[str, RunDirectory]:
+    """Return the running clusters by name. If there is none, or *name* is not one, first ask this host's Ray."""
+    running = running_clusters()
+    if name in running or (running and name is None):
+        return running
+    rediscover_clusters()
+    return running_clusters()
+
+
+def check_not_deployed(name: str, data_dir: Path | None) -> None:
+    """Raise `AlreadyRunning` or `DirectoryInUse` if a multi-host cluster has this name or this data directory."""
+    for run in find_clusters(name).values():
+        state = run.read_state()
+        if state is None or not state.ray_address:
+            continue
+        if run.name == name:
+            raise AlreadyRunning(name)
+        if data_dir is not None and data_dir.resolve() == Path(state.data_dir).resolve():
+            raise DirectoryInUse(f"{data_dir} is in use by the multi-host cluster {run.name}; choose another directory")
+
+
+def rediscover_clusters() -> None:
+    """If Ray runs on this host, restore the run directories that its clusters have lost here in a reboot."""
+    if any(map(is_ray_running, watched_addresses())):
+        with suppress(MissingRayToken, subprocess.TimeoutExpired):
+            subprocess.run(
+                [sys.executable, "-P", "-m", "flashblocks.actors.hosts.rediscover"],
+                env=checked_driver_environment(),
+                capture_output=True,
+                timeout=REDISCOVERY_S_MAX,
+                check=False,
+            )
 
 
 def _parse_teardown_result(done: subprocess.CompletedProcess[bytes]) -> TeardownResult:

@@ -1,6 +1,6 @@
 """Tears down a multi-host cluster: its actors, placement groups and files. Ray keeps running.
 
-    python -m flashblocks.actors.hosts.teardown NAME ADDRESS
+    python -m flashblocks.actors.hosts.teardown NAME ADDRESS [MARKER]
 
 Prints one JSON object with the number of actors stopped, the hosts cleaned and the hosts that did not respond.
 """
@@ -13,14 +13,22 @@ from typing import Any
 import orjson
 
 from flashblocks.actors.hosts import ray_cluster
+from flashblocks.actors.hosts.spec import decode_specs
 
 STOP_S_MAX = 6.0
 STOP_WATCHING_S_MAX = 2.0
 
 
-def tear_down(name: str) -> dict[str, Any]:
-    """Stop all actors of the cluster *name*, remove its files from reachable hosts, and return a summary."""
+def tear_down(name: str, marker: str = "") -> dict[str, Any]:
+    """Stop all actors of the cluster *name*, remove its files from reachable hosts, and return a summary.
+
+    With a *marker*, do nothing if the actors belong to another run of the cluster.
+    """
     controller, agents, components = ray_cluster.actors_by_role(name)
+    if marker:
+        specs = decode_specs(ray_cluster.call_all(agents, "fetch", timeout_s=STOP_S_MAX))
+        if any(spec.marker != marker for spec in specs):
+            return {}
     # The agents of earlier releases do not watch the controller.
     watching = {address: agent for address, agent in agents.items() if hasattr(agent, "stop_watching_controller")}
     ray_cluster.call_all(watching, "stop_watching_controller", timeout_s=STOP_WATCHING_S_MAX)
@@ -45,9 +53,9 @@ def tear_down(name: str) -> dict[str, Any]:
 
 def main(arguments: list[str]) -> int:
     """Tear down the cluster NAME in the Ray cluster at ADDRESS and print the summary."""
-    name, address = arguments
+    name, address, *marker = arguments
     with ray_cluster.connect(address, name):
-        print(orjson.dumps(tear_down(name)).decode(), flush=True)
+        print(orjson.dumps(tear_down(name, *marker)).decode(), flush=True)
     return 0
 
 

@@ -36,7 +36,7 @@ def store_spec(directory: RunDirectory, spec: LaunchSpec) -> None:
     assert spec.ports is not None
     try:
         _reserve_ports(directory, spec.ports, spec.options.host)
-        write_file(Path(spec.data_dir) / SIZE_FILE, encode_size(spec.options))
+        write_file(Path(spec.data_dir) / SIZE_FILE, encode_size(spec.options), private=True)
         write_file(directory.options, msgspec.json.encode(spec))
         write_file(directory.path / SETTINGS_FILE, encode_settings(spec.plan))
     except OSError as error:

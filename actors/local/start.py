@@ -185,7 +185,7 @@ def start(
             make_directory(data)
             if data_lock is None and not temporary and (data_lock := lock_data_directory(data)) is not None:
                 held.append(data_lock)
-            write_file(data / SIZE_FILE, encode_size(options))
+            write_file(data / SIZE_FILE, encode_size(options), private=True)  # --set may hold API keys
             with closing(ProgressWriter(claim.directory.progress, command_at)) as events:
                 for note in notes:
                     events.emit(NOTE_EVENT, text=note)

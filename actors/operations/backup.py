@@ -144,7 +144,7 @@ async def _back_up_from(
     progress = ProgressReporter(lambda report: cluster.progress(f"{report.task}, {report.percent} %"))
     names = {name: name for name in (*CHAIN_FILES, *FORK_SECRETS, *(CLUSTER_SECRETS if include_secrets else ()))}
     names |= {f"{source.group.name}/op-node/{name}": f"{RESTORED_DIRECTORY}/op-node/{name}" for name in OP_NODE_FILES}
-    names[SIZE_FILE] = f"{RESTORED_DIRECTORY}/{SIZE_FILE}"  # for --keep-blocks; a restored cluster may have any size
+    names[SIZE_FILE] = f"{RESTORED_DIRECTORY}/{SIZE_FILE}"  # for its options; a restored cluster may have any size
     host = source.group.actors[source.client].host
     await _copy(cluster, host, f"{source.name}/{CHAIN_DIRECTORY}", names, directory, progress)
     for l1 in (each for each in cluster.endpoints().others if each.name == "l1"):  # later, so it has every origin

@@ -1,5 +1,6 @@
 """``flashblocks ray``: the generated command, address detection and the private token."""
 
+import socket
 import stat
 from pathlib import Path
 
@@ -98,3 +99,44 @@ def test_stop_fails_while_ray_is_left(tmp_path: Path, monkeypatch: pytest.Monkey
         assert main(["ray", "stop"]) == 1
         assert "Ray is still running on 127.0.0.2" in capsys.readouterr().err
     assert main(["ray", "stop"]) == 0
+
+
+@pytest.mark.parametrize(
+    ("edge", "resources"),
+    [
+        ("edge-1", '{"edge": 1.0}'),
+        ("10.77.3.11", '{"edge": 1.0}'),  # its second address
+        ("alias", '{"edge": 1.0}'),
+        ("other, edge-1", '{"edge": 1.0, "edge_hosts": 2.0}'),
+        ("other,10.0.0.22,127.0.0.2", '{"sequencer": 1.0}'),
+    ],
+)
+def test_edge_host_is_found_by_any_name_or_address(edge, resources, tmp_path, monkeypatch, capsys) -> None:
+    def resolve(name, _):
+        if name == "typo":
+            raise socket.gaierror("Name or service not known")
+        return [(0, 0, 0, "", ({"edge-1": "10.0.0.21", "alias": "127.0.1.1", "other": "10.0.0.22"}.get(name, name), 0))]
+
+    (tmp_path / "routes").write_text(FIB_TRIE)
+    monkeypatch.setattr("flashblocks.cli.host_ray.FIB_TRIE", tmp_path / "routes")
+    monkeypatch.setattr(socket, "getaddrinfo", resolve)
+    start = ["start", "--head-address", "10.0.0.1", "--node-address", "10.0.0.21", "--dry-run", "--edge"]
+    assert app([*start, edge]) == 0
+    assert f"--resources={resources}" in capsys.readouterr().out
+    with pytest.raises(CommandError, match="--edge typo: cannot resolve"):
+        app([*start, f"{edge},typo"])
+
+
+def test_head_of_the_launcher_keeps_its_first_token(tmp_path, monkeypatch, capsys) -> None:
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setenv("RAY_AUTH_TOKEN_PATH", str(token := tmp_path / "token"))
+    monkeypatch.setattr("flashblocks.cli.host_ray._start_watchdog", lambda *_: 0)
+    start = ["start", "--head", "--node-address", "10.0.0.1"]
+    for text in ("first", "second"):
+        token.write_text(text)
+        assert app([*start, "--autoscaling-config", "config.yaml"]) == 0
+        assert token.read_text() == "first"
+    assert "the cluster keeps its Ray token" in capsys.readouterr().err
+    token.write_text("replaced by hand")
+    assert app(start) == 0
+    assert token.read_text() == "replaced by hand"

@@ -1,6 +1,7 @@
 """Output and requests of the CLI commands for a multi-host cluster."""
 
 import os
+import socket
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -10,7 +11,7 @@ import orjson
 import pytest
 from aiohttp import web
 
-from flashblocks.actors.cluster.placement import Host, place_components
+from flashblocks.actors.cluster.placement import Host, describe_missing_hosts, place_components
 from flashblocks.actors.cluster.plan import ClusterOptions
 from flashblocks.actors.cluster.run_directory import (
     ROOT_VARIABLE,
@@ -21,7 +22,7 @@ from flashblocks.actors.cluster.run_directory import (
 )
 from flashblocks.actors.hosts.controller_client import fetch_first
 from flashblocks.actors.hosts.endpoints import describe_hosts
-from flashblocks.actors.hosts.spec import SPEC_FILE
+from flashblocks.actors.hosts.spec import SPEC_FILE, ClusterSpec
 from flashblocks.actors.hosts.start import (
     MissingRayToken,
     MultiHostClusterHandle,
@@ -29,6 +30,7 @@ from flashblocks.actors.hosts.start import (
     checked_driver_environment,
 )
 from flashblocks.cli import first_flashblock
+from flashblocks.cli.cluster_warnings import describe_host_warnings
 from flashblocks.cli.discovery import find_cluster
 from flashblocks.cli.down import format_teardown
 from flashblocks.cli.main import main
@@ -150,3 +152,85 @@ async def test_fetch_first_returns_response_of_any_edge_host() -> None:
 def test_down_fails_unless_every_host_was_cleaned(result, status, directory, monkeypatch) -> None:
     monkeypatch.setattr("flashblocks.cli.down.tear_down", lambda *_: result)
     assert main(["down", "--name", directory.name, "--address", "auto"]) == status
+
+
+@pytest.mark.parametrize(
+    ("marker", "has_created_actors", "is_torn_down", "is_kept"),
+    [(SPEC.marker, False, False, False), (SPEC.marker, True, True, True), ("another run", True, False, True)],
+)
+def test_failed_start_removes_only_what_it_created(
+    directory, monkeypatch, marker, has_created_actors, is_torn_down, is_kept
+) -> None:
+    calls = []
+    monkeypatch.setattr("flashblocks.actors.hosts.start.tear_down", lambda _, marker: calls.append(marker))
+    if has_created_actors:
+        (directory.path / SPEC_FILE).touch()
+    MultiHostClusterHandle(directory, subprocess.Popen(["true"]), marker).stop()
+    assert calls == [SPEC.marker] * is_torn_down
+    assert directory.state.exists() == is_kept
+
+
+@pytest.mark.parametrize("is_running", [False, True])
+def test_down_without_ray_keeps_the_files_of_a_running_cluster(directory, monkeypatch, capsys, is_running) -> None:
+    failed = subprocess.CompletedProcess([], 1, b"", b"no route")
+    monkeypatch.setattr("flashblocks.actors.hosts.start.subprocess.run", lambda *_, **__: failed)
+    monkeypatch.setenv("RAY_AUTH_MODE", "disabled")
+    directory.state.write_bytes(msgspec.json.encode(msgspec.structs.replace(SPEC.run_state(), keeper_urls=())))
+    directory.pid_dir.mkdir()
+    if is_running:
+        (directory.pid_dir / "sequencer-0.conductor").write_text(f"{os.getpid()} serving")
+    assert main(["down", "--name", "x"]) == 1
+    assert directory.state.exists() == is_running
+    assert ("still running, and nothing was changed" in capsys.readouterr().out) == is_running
+
+
+def test_down_with_an_address_leaves_a_single_machine_cluster_of_that_name(directory, monkeypatch) -> None:
+    done = subprocess.CompletedProcess([], 0, b"{}", b"")
+    monkeypatch.setattr("flashblocks.actors.hosts.start.subprocess.run", lambda *_, **__: done)
+    monkeypatch.setenv("RAY_AUTH_MODE", "disabled")
+    directory.state.unlink()
+    claim = claim_name("x")
+    assert main(["down", "--name", "x", "--address", "auto"]) == 0
+    assert directory.is_running()
+    claim.release()
+
+
+def two_edge_hosts(**counts) -> tuple[list[Host], ClusterSpec]:
+    edges = [Host(address=f"10.0.0.2{number}", edge=True, edge_hosts=2) for number in (1, 2)]
+    hosts = [*(Host(address=f"10.0.0.1{number}", sequencer=True) for number in range(5)), *edges]
+    options = ClusterOptions(**counts)
+    return hosts, cluster_spec(options=options, placement=place_components(hosts, **options.counts))
+
+
+def test_up_waits_for_the_second_edge_host_and_warns_if_it_is_not_used() -> None:
+    hosts, spec = two_edge_hosts()
+    assert [describe_missing_hosts(hosts[:count], groups=5) for count in (6, 7)] == ["an edge host", ""]
+    assert [remark.rpartition("start with ")[2] for remark in spec.placement.remarks] == [
+        "--rpc-nodes 2",
+        "--ingresses 2",
+    ]
+
+
+def test_each_rpc_node_prefers_the_ingress_of_its_own_host() -> None:
+    _, spec = two_edge_hosts(rpc_nodes=2, ingresses=2)
+    first, second = (f"http://10.0.0.2{number}:8080" for number in (1, 2))
+    found = [each.settings["ingress_urls"] for each in spec.plan() if each.component == "rpc-node"]
+    assert found == [[first, second], [second, first]]
+    assert spec.placement.remarks == ()
+
+
+def test_status_warns_of_a_hung_head_and_of_the_last_edge_host(monkeypatch) -> None:
+    monkeypatch.setattr("flashblocks.cli.cluster_warnings.GCS_S_MAX", 0.01)
+    _, spec = two_edge_hosts(rpc_nodes=2, ingresses=2)
+
+    def warnings(lost: set[str], ray_address: str = "") -> list[str]:
+        found = describe_hosts(
+            spec, spec.plan(), pids={}, restarts={}, chain={}, alive={*spec.placement.hosts()} - lost
+        )
+        return describe_host_warnings(msgspec.structs.replace(found, ray_address=ray_address))
+
+    assert warnings(set()) == []
+    assert warnings({"10.0.0.21"})[0].startswith("WARNING: losing 10.0.0.22 would end all RPC")
+    with socket.create_server(("127.0.0.1", 0)) as hung:
+        (warning,) = warnings(set(), "{}:{}".format(*hung.getsockname()))
+    assert "Ray cannot restart an actor" in warning

@@ -1,7 +1,8 @@
 """What a data directory says about its cluster, and how ``flashblocks up`` reconciles its options with that.
 
-``size.json`` has the size and ``--keep-blocks``, and the genesis says whether the chain is a development chain. Earlier
-releases wrote ``size.json`` only when scaling, so the rest is inferred from the components' directories.
+``size.json`` has the size, ``--keep-blocks``, ``--round-trip`` and ``--set``, and the genesis says whether the chain is
+a development chain. Earlier releases wrote ``size.json`` only when scaling, so the rest is inferred from the
+components' directories.
 """
 
 from __future__ import annotations
@@ -52,6 +53,8 @@ class StoredCluster(msgspec.Struct, frozen=True, kw_only=True):
     is_dev_chain: bool = False
     keep_blocks: int | None = None
     """None if the release that wrote the directory did not store it."""
+    last_start: StoredSize | None = None
+    """The newest file with ``--round-trip`` and ``--set``, which may be that of a backup."""
     is_pruned: bool = False
     """Whether the stores lack their oldest blocks. They are read only if the options depend on it."""
 
@@ -77,6 +80,7 @@ def read_stored_cluster(data_dir: Path, wants_dev_chain: bool = False) -> Stored
         block_time_s=read_block_time_s(data_dir) or 0,
         is_dev_chain=is_dev_chain,
         keep_blocks=keep_blocks,
+        last_start=backed_up,
         is_pruned=not is_dev_chain and (keep_blocks is None or wants_dev_chain) and _are_stores_pruned(data_dir),
     )
 
@@ -129,6 +133,9 @@ def merge_hosts(hosts: Sequence[StoredCluster]) -> StoredCluster:
         block_time_s=max((each.block_time_s for each in hosts), default=0),
         is_dev_chain=any(each.is_dev_chain for each in hosts),
         keep_blocks=backed_up if size is None else size.keep_blocks,
+        last_start=max(
+            filter(None, (each.last_start for each in hosts)), key=lambda each: each.started_at, default=None
+        ),
         is_pruned=any(each.is_pruned for each in hosts),
     )
 
@@ -151,7 +158,41 @@ def reconcile(
     options = msgspec.structs.replace(options, **chain)
     options = _with_kind(_with_size(options, omitted, stored, notes), omitted, stored, notes)
     options.check()
+    if stored.last_start is not None:
+        options = _with_round_trip(options, omitted, stored.last_start.round_trip_ms, notes)
+        options = _with_overrides(options, omitted, stored.last_start.overrides, notes)
     return options, notes
+
+
+def _with_round_trip(
+    options: ClusterOptions, omitted: Collection[str], stored: int, notes: list[str]
+) -> ClusterOptions:
+    if stored and "round_trip_ms" in omitted:
+        notes.append(f"--round-trip {stored} is applied, as stored in the data directory; --round-trip 0 turns it off")
+        return msgspec.structs.replace(options, round_trip_ms=stored)
+    if stored != options.round_trip_ms:
+        notes.append(f"the cluster had --round-trip {stored}, and from now on has --round-trip {options.round_trip_ms}")
+    return options
+
+
+def _with_overrides(
+    options: ClusterOptions, omitted: Collection[str], stored: dict[str, dict[str, str]], notes: list[str]
+) -> ClusterOptions:
+    if stored == options.overrides:
+        return options
+    from flashblocks.actors.cluster.overrides import check_overrides, format_overrides
+
+    if "overrides" not in omitted:
+        had, has = (format_overrides(each) or "no --set" for each in (stored, options.overrides))
+        notes.append(f"the cluster had {had}, and from now on has {has}")
+        return options
+    options = msgspec.structs.replace(options, overrides=stored)
+    try:
+        check_overrides(options)
+    except OptionsError as error:
+        raise OptionsError(f"{error}; the data directory has stored this, and --set '' removes it") from None
+    notes.append(f"{format_overrides(stored)} is applied, as stored in the data directory; --set '' turns it off")
+    return options
 
 
 def _with_size(

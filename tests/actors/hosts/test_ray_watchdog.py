@@ -25,6 +25,11 @@ WAIT_S_MAX = 40.0
 FAKE_RAY_SCRIPT = """#!/bin/sh
 {directory}/raylet 1000 >/dev/null 2>&1 &
 until read -r name < /proc/$!/comm && [ "$name" = raylet ]; do :; done  # as `ray start` waits for it
+for other in log_monitor.py gcs_server; do
+    [ -e {directory}/$other ] || continue
+    {directory}/$other 1000 >/dev/null 2>&1 &
+    until read -r name < /proc/$!/comm && [ "$name" = $other ]; do :; done
+done
 echo started >> {directory}/starts
 """
 
@@ -47,8 +52,8 @@ class WatchedRay:
     def is_running(self) -> bool:
         return self.files.read_status() == (self.process.pid, True)
 
-    def raylet(self) -> int:
-        found = [pid for pid in descendants(self.process.pid) if Path(f"/proc/{pid}/comm").read_text() == "raylet\n"]
+    def raylet(self, name: str = "raylet") -> int:
+        found = [pid for pid in descendants(self.process.pid) if Path(f"/proc/{pid}/comm").read_text() == f"{name}\n"]
         assert len(found) == 1
         return found[0]
 
@@ -213,3 +218,52 @@ def test_waits_for_space_to_store_its_options(tmp_path: Path, monkeypatch: pytes
     files = WatchdogFiles("10.0.0.11")
     assert ray_watchdog.run_in_foreground(files, config_for(tmp_path / "ray")) == 0
     assert files.read_config() == config_for(tmp_path / "ray")
+
+
+@pytest.fixture
+def head(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest) -> Iterator[WatchedRay]:
+    """A Ray that has a GCS and a log monitor too. The parameter says whether the GCS has storage."""
+    monkeypatch.setenv("HOME", str(tmp_path))
+    for name in ("log_monitor.py", "gcs_server"):
+        shutil.copy("/bin/sleep", tmp_path / name)
+    ray = WatchedRay(tmp_path, again=request.param)
+    yield ray
+    ray.process.terminate()
+    ray.process.wait(WAIT_S_MAX)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("head", [True], indirect=True)
+def test_restarts_ray_after_a_graceful_exit_of_the_raylet_alone_but_not_after_ray_stop(head: WatchedRay) -> None:
+    os.kill(head.raylet(), signal.SIGTERM)
+    wait_until(lambda: head.starts.read_text().count("started") == 2 and head.is_running())
+    for pid in [head.raylet(name) for name in ("raylet", "log_monitor.py")]:
+        os.kill(pid, signal.SIGTERM)
+    assert head.process.wait(WAIT_S_MAX) == 0
+    assert head.starts.read_text().count("started") == 2
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("head", [False], indirect=True)
+def test_gcs_without_storage_outlives_its_raylet(head: WatchedRay) -> None:
+    gcs = head.raylet("gcs_server")
+    os.kill(head.raylet(), signal.SIGKILL)
+    wait_until(lambda: "leaving the GCS running" in head.files.log.read_text())
+    os.kill(gcs, signal.SIGKILL)
+    assert head.process.wait(WAIT_S_MAX) == 0
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("has_taken_over", [False, True])
+def test_foreground_watchdog_outlives_a_restart(watched: WatchedRay, has_taken_over: bool) -> None:
+    ray = [sys.executable, "-m", "flashblocks.cli.main", "ray"]
+    raylet = watched.raylet()
+    with start_foreground_watchdog(watched) as unit:
+        if has_taken_over:
+            watched.process.kill()
+            os.kill(raylet, signal.SIGKILL)
+            wait_until(lambda: watched.files.read_status() == (unit.pid, True))
+        subprocess.run([*ray, "restart", "--node-address", "10.0.0.11"], check=True)
+        assert any(b"another watchdog" in line for line in unit.stdout)
+        subprocess.run([*ray, "stop", "--node-address", "10.0.0.11"], check=True)
+        assert unit.wait(WAIT_S_MAX) == 0

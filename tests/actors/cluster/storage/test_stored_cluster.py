@@ -225,3 +225,43 @@ def test_every_components_directory_counts_as_our_own(tmp_path):
     for path in directories:
         path.mkdir(parents=True)
     assert set(own_paths(tmp_path)) == directories
+
+
+TUNED = replace(THREE, round_trip_ms=80, overrides={"builder": {"max_gas_per_txn": "5000000"}})
+UNTUNED = (*STORED, "round_trip_ms", "overrides")
+
+
+def test_round_trip_and_settings_are_remembered(tmp_path):
+    stored = read_stored_cluster(write_directory(tmp_path, TUNED))
+    options, notes = reconcile(ClusterOptions(), UNTUNED, stored)
+    assert (options.round_trip_ms, options.overrides) == (80, TUNED.overrides)
+    assert [note.partition(" is applied")[0] for note in notes] == [
+        "--round-trip 80",
+        "--set builder.max_gas_per_txn=5000000",
+    ]
+
+
+def test_new_round_trip_and_settings_replace_the_stored_ones(tmp_path):
+    stored = read_stored_cluster(write_directory(tmp_path, TUNED))
+    keys = {"websocket-proxy": {"api_keys": "app:secret"}}
+    options, notes = reconcile(ClusterOptions(overrides=keys), STORED, stored)
+    assert (options.round_trip_ms, options.overrides) == (0, keys)
+    assert notes == [
+        "the cluster had --round-trip 80, and from now on has --round-trip 0",
+        "the cluster had --set builder.max_gas_per_txn=5000000, and from now on has --set websocket-proxy.api_keys=***",
+    ]
+
+
+def test_stored_setting_that_no_longer_applies_is_refused(tmp_path):
+    stored = read_stored_cluster(write_directory(tmp_path, TUNED))
+    with pytest.raises(OptionsError, match="--set '' removes it"):
+        reconcile(ClusterOptions(seats={"builder": ["op-rbuilder"]}), UNTUNED, stored)
+
+
+def test_host_that_missed_the_last_start_does_not_decide_the_settings(tmp_path):
+    hosts = []
+    for started_at, options in ((1, TUNED), (2, THREE), (1, TUNED)):
+        (tmp_path / SIZE_FILE).write_bytes(encode_size(options, started_at=started_at))
+        hosts.append(read_stored_cluster(tmp_path))
+    options, notes = reconcile(ClusterOptions(), UNTUNED, merge_hosts(hosts))
+    assert (options.round_trip_ms, options.overrides, notes) == (0, {}, [])
