@@ -16,6 +16,7 @@ PIP := $(BIN)/pip install --quiet --disable-pip-version-check
 QUICK := not extended and not long and not hosts and not slow and not soak
 EXTENDED := extended and not long and not slow
 LONG := long and not slow and not soak
+INSTALL_TEST := tests/hosts/test_installation.py
 UNIT_AND_COMPONENT := ($(QUICK) or $(EXTENDED)) and not cluster
 
 # Two workers per core, because component tests often wait. Each needs seconds to import the tests.
@@ -40,7 +41,7 @@ WEBSOCKET_TESTS := $(addprefix tests/,actors/links actors/websocket_proxy actors
 # The Rust crate from which engine.wasm.gz is built.
 ENGINE := flashblocks/execution/evm/engine
 
-.PHONY: up test test-extended test-part test-all stalls pythons web3-7 setup tools check bench drill docs picture lock engine clean
+.PHONY: up test test-extended test-install test-part test-all stalls pythons web3-7 setup tools check bench drill docs picture lock engine clean
 
 up: setup  ## start five sequencers on this machine and watch them
 	$(BIN)/flashblocks up
@@ -52,12 +53,15 @@ test: tools  ## format, lint, types, import contracts; unit and component tests,
 test-extended: tools  ## costly variants of those tests, and the tests that need root or other programs
 	@$(SUMMARY) '$(PARALLEL) --files-with extended -m "$(EXTENDED) and not cluster"' '--files-with extended -m "$(EXTENDED) and cluster"'
 
+test-install: tools  ## install three emulated hosts with cluster.yaml, then update and reboot them (as root)
+	@$(SUMMARY) '$(ONE_BY_ONE) -m hosts $(INSTALL_TEST)'
+
 test-part: tools  ## a tenth of the long tests, the drills and the tests of many hosts (as root); choose it with PART=1 to 10
 	@test -n "$(PART)" || { echo "choose a part from 1 to 10, as in: make test-part PART=1"; exit 2; }
 	@$(SUMMARY) '$(PARALLEL) --part $(PART) -m "$(LONG) and not cluster"' \
-		'$(ONE_BY_ONE) --part $(PART) -m "$(LONG) and cluster"' '$(ONE_BY_ONE) --part $(PART) -m hosts tests/hosts'
+		'$(ONE_BY_ONE) --part $(PART) -m "$(LONG) and cluster"' '$(ONE_BY_ONE) --part $(PART) -m "hosts and not soak" --ignore $(INSTALL_TEST) tests/hosts'
 
-test-all: test test-extended stalls pythons web3-7  ## also event loop stalls, other Pythons, web3.py 7 and all ten parts
+test-all: test test-extended test-install stalls pythons web3-7  ## also event loop stalls, other Pythons, web3.py 7 and all ten parts
 	for part in $$(seq 10); do $(MAKE) --no-print-directory test-part PART=$$part || exit 1; done
 
 stalls: tools  ## the unit and component tests with random event loop stalls; choose others with SEED=2

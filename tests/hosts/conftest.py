@@ -7,13 +7,16 @@ import pytest
 from tests.hosts.deployment import MEASUREMENTS, Deployment, deployed
 from tests.hosts.machines import missing_requirement
 
+FIRST_FILES = ("test_installation.py", "test_documented_commands.py", "test_second_day.py")
+"""They have hosts of their own, which should not compete with the shared deployment for the cores."""
 LAST_FILES = ("test_ray_head_failure.py", "test_host_power_loss.py", "test_with_a_spare_host.py")
-"""They change the shared deployment for good: a rebooted head has no run directory, and a replaced host stays off."""
+"""They change the shared deployment for good: hosts are rebooted, and a replaced one stays off."""
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Put `LAST_FILES` last, and skip tests marked `hosts` if this machine cannot create hosts."""
-    items.sort(key=lambda item: LAST_FILES.index(item.path.name) if item.path.name in LAST_FILES else -1)
+    """Order the files, and skip tests marked `hosts` if this machine cannot create hosts."""
+    order = {name: place for place, name in enumerate((*FIRST_FILES, "", *LAST_FILES))}
+    items.sort(key=lambda item: order.get(item.path.name if item.path.parent.name == "hosts" else "", order[""]))
     marked = [item for item in items if item.get_closest_marker("hosts") is not None]
     reason = missing_requirement() if marked else None
     if reason is not None:

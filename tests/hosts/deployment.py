@@ -7,9 +7,11 @@ import os
 import re
 import shutil
 import subprocess
+import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -46,6 +48,7 @@ SOURCE_PATHS = (
 )
 NODES_S_MAX = 240.0
 RAY_S_MAX = 240.0
+INSTALL_S_MAX = 1200.0
 UP_S_MAX = 300.0
 POLL_S = 1.0
 
@@ -55,10 +58,27 @@ MEASUREMENTS: list[str] = []
 
 
 class Deployment:
-    """A cluster on simulated hosts, with the duration of each deployment step."""
+    """A cluster on simulated hosts, with the duration of each deployment step.
 
-    def __init__(self, machines: Machines) -> None:
+    Unless it `installs` with the setup commands of cluster.yaml, the hosts share this process's installation.
+    """
+
+    def __init__(
+        self,
+        machines: Machines,
+        sequencers: Sequence[str] = SEQUENCERS,
+        edges: Sequence[str] = (EDGE,),
+        *,
+        installs: bool = False,
+    ) -> None:
         self.machines = machines
+        self.workers = (*sequencers, *edges)
+        self._sequencers = sequencers
+        self._edges = edges
+        self._installs = installs
+        for machine in machines if installs else ():  # the hosts cannot reach a package index
+            (directory := machine.file(f"{HOME}/.config/pip")).mkdir(parents=True)
+            (directory / "pip.conf").write_text(f"[global]\nno-index = true\nfind-links = {download_packages()}\n")
         self.took_s: dict[str, float] = {}
         self.edge = EDGE
         """The name of the controller's host. One test replaces it."""
@@ -78,17 +98,23 @@ class Deployment:
         found: dict[str, Any] = json.loads(self.endpoints_path.read_bytes())
         return found
 
-    def copy_sources(self) -> None:
-        """Give the operator's host the SSH key, the source tree and a cluster.yaml with these hosts."""
-        operator = self.machines[OPERATOR]
+    def actor_processes(self) -> dict[str, list[str]]:
+        """Return the pids of the components that run on each worker, according to its kernel."""
+        titles = "^ray::(OpNode|Conductor|RollupBoost|Builder|FallbackEl|WebsocketProxy|RpcNode|Ingress)"
+        return {name: self.machines[name].run("pgrep", "-f", titles).stdout.split() for name in self.workers}
+
+    def copy_sources(self, name: str = OPERATOR) -> None:
+        """Give an operator's host the SSH key, the source tree and a cluster.yaml with these hosts."""
+        operator = self.machines[name]
+        shutil.rmtree(operator.file(SOURCES), ignore_errors=True)
         key = operator.file(f"{HOME}/.ssh/id_ed25519")
         shutil.copy(self.machines.key, key)
         key.chmod(0o600)
-        for name in SOURCE_PATHS:
-            source = REPOSITORY / name
-            target = operator.file(f"{SOURCES}/{name}")
+        for path in SOURCE_PATHS:
+            source = REPOSITORY / path
+            target = operator.file(f"{SOURCES}/{path}")
             if source.is_dir():
-                shutil.copytree(source, target, ignore=shutil.ignore_patterns("__pycache__"))
+                shutil.copytree(source, target, symlinks=True, ignore=shutil.ignore_patterns("__pycache__"))
             else:
                 target.parent.mkdir(exist_ok=True)
                 shutil.copy(source, target)
@@ -99,7 +125,7 @@ class Deployment:
         started_at = time.monotonic()
         self.copy_sources()
         self.machines[OPERATOR].run("flashblocks", "ray", "token")
-        self._run_as_operator("ray", "up", "-y", "cluster.yaml")
+        self.run_as_operator("ray", "up", "-y", "cluster.yaml")
         self.await_nodes()
         self.took_s["ray up"] = time.monotonic() - started_at
 
@@ -113,14 +139,17 @@ class Deployment:
     def replace_address(self, old: str, new: str) -> None:
         """Replace address *old* with *new* in the operator's cluster.yaml and run `ray up` again."""
         self.edit_address(old, new)
-        self._run_as_operator("ray", "up", "-y", "cluster.yaml")
+        self.run_as_operator("ray", "up", "-y", "cluster.yaml")
 
     def await_nodes(self) -> None:
         """Wait until the Ray head lists every sequencer and edge host. Raise MachineError on timeout."""
-        deadline = time.monotonic() + NODES_S_MAX
+        deadline = time.monotonic() + (INSTALL_S_MAX if self._installs else NODES_S_MAX)
         while True:
             done = self.machines[HEAD].run("ray", "status", check=False, RAY_AUTH_MODE="token")
-            if f"/{len(SEQUENCERS)}.0 sequencer" in done.stdout and "/1.0 edge" in done.stdout:
+            if (
+                f"/{len(self._sequencers)}.0 sequencer" in done.stdout
+                and f"/{len(self._edges)}.0 edge\n" in done.stdout
+            ):
                 return
             if time.monotonic() > deadline:
                 raise MachineError(f"not all hosts joined Ray:\n{done.stdout}{done.stderr}")
@@ -136,10 +165,9 @@ class Deployment:
         self.took_s["flashblocks up"] = time.monotonic() - started_at
 
     def down(self) -> None:
-        """Run `flashblocks down` on the head, or on the edge host if a reboot cleared the head's run directory."""
+        """Run `flashblocks down` on the head."""
         started_at = time.monotonic()
-        head_has_files = self.machines[HEAD].is_up and run_files(self.machines[HEAD])
-        machine = self.machines[HEAD if head_has_files else self.edge]
+        machine = self.machines[HEAD]
         # It fails if it cannot clean a host of the cluster, which a test may have left switched off.
         machine.run("flashblocks", "down", "--name", NAME, check=all(each.is_up for each in self.machines))
         self.took_s["flashblocks down"] = time.monotonic() - started_at
@@ -147,14 +175,14 @@ class Deployment:
     def ray_down(self) -> None:
         """Stop Ray on all hosts. The head goes first (`ray down`), because it would restart Ray on the workers."""
         started_at = time.monotonic()
-        self._run_as_operator("ray", "down", "-y", "cluster.yaml")
+        self.run_as_operator("ray", "down", "-y", "cluster.yaml")
         stopping = [
             (
                 machine.name,
                 subprocess.Popen(machine.wrap_command("flashblocks", "ray", "stop"), stdout=subprocess.DEVNULL),
             )
             for machine in self.machines
-            if machine.name in (*SEQUENCERS, EDGE, SPARE) and machine.is_up
+            if machine.name in (*self.workers, SPARE) and machine.is_up
         ]
         failed = [name for name, process in stopping if process.wait(RAY_S_MAX) != 0]
         if failed:
@@ -173,30 +201,46 @@ class Deployment:
             command = config["head_start_ray_commands"][-1]
         else:
             command = config["worker_start_ray_commands"][-1]
-        return machine.wrap_command("bash", "-l", "-c", command, RAY_HEAD_IP=self.machines.address(HEAD))
+        return machine.wrap_command(
+            "bash", "-l", "-c", f". ~/.bashrc; {command}", RAY_HEAD_IP=self.machines.address(HEAD)
+        )
 
-    def _run_as_operator(self, *words: str) -> None:
-        """Run a command on the operator's host, in the source directory."""
-        self.machines[OPERATOR].run("sh", "-c", f'cd {SOURCES} && exec "$@"', "sh", *words, timeout_s=RAY_S_MAX)
+    def run_as_operator(self, *words: str, operator: str = OPERATOR) -> None:
+        """Run a command on an operator's host, in the source directory."""
+        self.machines[operator].run("sh", "-c", f'cd {SOURCES} && exec "$@"', "sh", *words, timeout_s=INSTALL_S_MAX)
 
     def _cluster_yaml(self) -> str:
-        """Return cluster.yaml with these hosts' addresses. Setup commands are dropped: hosts share this repository."""
+        """Return cluster.yaml with these hosts' addresses. A second edge host is given by its name."""
         address = self.machines.address
-        config = yaml.safe_load(CLUSTER_FILE.read_text().replace(EXAMPLE_EDGE_ADDRESS, address(EDGE)))
-        workers = [address(name) for name in (*SEQUENCERS, EDGE)]
-        config["provider"] = {**config["provider"], "head_ip": address(HEAD), "worker_ips": workers}
-        config["auth"] = {"ssh_user": "root", "ssh_private_key": "~/.ssh/id_ed25519"}
-        config["min_workers"] = config["max_workers"] = len(workers)
-        for words in ("setup_commands", "head_setup_commands", "worker_setup_commands", "initialization_commands"):
-            config[words] = []
+        edges = ",".join((address(self._edges[0]), *self._edges[1:]))
+        config = yaml.safe_load(CLUSTER_FILE.read_text().replace(f"--edge {EXAMPLE_EDGE_ADDRESS}", f"--edge {edges}"))
+        config["provider"] |= {"head_ip": address(HEAD), "worker_ips": [address(name) for name in self.workers]}
+        if not self._installs:
+            config["setup_commands"] = []
         return str(yaml.safe_dump(config, sort_keys=False))
 
 
+@cache
+def download_packages() -> Path:
+    """Download the packages of requirements.lock into a directory that the hosts see, and return it."""
+    directory = Path(sys.prefix, "downloads")
+    for wanted in (("-r", REPOSITORY / "requirements.lock"), ("wheel",)):  # pip builds PySyncObj with the second
+        subprocess.run([sys.executable, "-m", "pip", "download", "--quiet", *wanted, "-d", directory], check=True)
+    return directory
+
+
 @contextmanager
-def deployed(*options: str, seed: int = 1) -> Iterator[Deployment]:
+def deployed(
+    *options: str,
+    seed: int = 1,
+    sequencers: Sequence[str] = SEQUENCERS,
+    edges: Sequence[str] = (EDGE,),
+    others: Sequence[str] = (SPARE,),
+    installs: bool = False,
+) -> Iterator[Deployment]:
     """Deploy a cluster and tear it down on exit. Raise MachineError if a host has leftover files or processes."""
-    with Machines(HOSTS, seed) as machines:
-        deployment = Deployment(machines)
+    with Machines((OPERATOR, HEAD, *sequencers, *edges, *others), seed) as machines:
+        deployment = Deployment(machines, sequencers, edges, installs=installs)
         deployment.ray_up()
         deployment.up(*options)
         yield deployment

@@ -20,6 +20,7 @@ from typing import IO
 from tests.hosts.network import REPOSITORY, Network
 
 HOME = "/root"  # sshd reads it from /etc/passwd
+VENV = f"{HOME}/.flashblocks/venv"  # where cluster.yaml installs
 PRIVATE_DIRECTORIES = (HOME, "/tmp", "/run", "/var/tmp")  # each host has its own copy
 CLEARED_ON_BOOT = ("/tmp", "/run", "/var/tmp")
 SHARED_READ_ONLY = (
@@ -158,7 +159,7 @@ class Machine:
         if not self.is_up:
             raise MachineError(f"{self.name} is down")
         variables = {
-            "PATH": SEARCH_PATH + _stub_search_path(),
+            "PATH": f"{VENV}/bin:{SEARCH_PATH}{_stub_search_path()}",
             "HOME": HOME,
             "USER": "root",
             "SHELL": "/bin/bash",

@@ -7,12 +7,14 @@ import pytest
 
 from tests.clients.first_transaction import first_transactions
 from tests.docs.pages import ROOT, examples
-from tests.hosts.deployment import EDGE, HEAD, HOSTS, OPERATOR, SEQUENCERS, SOURCES, SPARE, Deployment
+from tests.hosts.deployment import EDGE, HEAD, HOSTS, OPERATOR, SEQUENCERS, SOURCES, SPARE, Deployment, ray_processes
 from tests.hosts.machines import Machines
+from tests.hosts.operator_steps import read_status, wait_until_whole
 from tests.hosts.test_with_a_spare_host import wait_for_ray
 from tests.system.test_data_directory import call
+from tests.waiting import wait_until
 
-pytestmark = [pytest.mark.hosts, pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.hosts, pytest.mark.timeout(3600)]
 
 PAGES = ("tutorials/many-hosts.md", "runbooks/host-failure.md", "runbooks/upgrade-with-a-stop.md")
 COMMAND_S_MAX = 600.0
@@ -20,6 +22,11 @@ REPLACED = SEQUENCERS[2]
 EXAMPLE_HOSTS = {"192.0.2.13": REPLACED, "192.0.2.16": SPARE}
 WORKERS_AFTER_REPLACEMENT = (*(name for name in SEQUENCERS if name != REPLACED), SPARE, EDGE)
 NEW_HEAD = "new-head"
+STOP_COMMANDS = (
+    "flashblocks down --address auto # on the head",
+    "ray down -y cluster.yaml",
+    "flashblocks ray stop # on each worker",
+)
 
 
 def run(machines: Machines, line: str, head: str) -> None:
@@ -29,7 +36,7 @@ def run(machines: Machines, line: str, head: str) -> None:
         "on your machine, from the new source tree": (OPERATOR,),
         "on the head": (head,),
         "on each worker": WORKERS_AFTER_REPLACEMENT,
-        "on each host once updated, head first": (head, *WORKERS_AFTER_REPLACEMENT),
+        "on each worker once updated": WORKERS_AFTER_REPLACEMENT,
     }
     for address, name in EXAMPLE_HOSTS.items():
         line = line.replace(address, machines.address(name))
@@ -40,17 +47,25 @@ def run(machines: Machines, line: str, head: str) -> None:
         print(f"{name}$ {line}  ({time.monotonic() - started:.0f} s)\n{done.stdout}")
 
 
+def kill_the_leader(machines: Machines) -> None:
+    """Follow the tutorial's section of this name."""
+    before = read_status(machines[HEAD])[1]["leader"]["group"]
+    run(machines, "ray exec cluster.yaml 'flashblocks leader kill'", HEAD)
+    assert wait_until_whole(Deployment(machines))["leader"]["group"] != before
+
+
 def test_page_deploys_replaces_a_host_and_the_head_and_upgrades() -> None:
     commands = [each for page in PAGES for each in examples(ROOT / "docs" / page)]
     with Machines((*HOSTS, NEW_HEAD)) as machines:
         for machine in machines:  # a host's root file system is read-only
             machine.run("sh", "-c", "mount -t tmpfs tmpfs /var/lib && install -d -m 700 /var/lib/flashblocks")
-        deployment = Deployment(machines)
+        deployment = Deployment(machines, installs=True)
         deployment.copy_sources()
         url = f"http://{machines.address(EDGE)}:8545"
         head = HEAD
         for command, following in zip(commands, [*commands[1:], None], strict=True):
-            if following is not None and following.key == "ray exec cluster.yaml 'flashblocks ray restart'":
+            if following is not None and "replace-host" in following.key:
+                kill_the_leader(machines)
                 machines[REPLACED].kill()
                 deployment.edit_address(machines.address(REPLACED), machines.address(SPARE))
             if "replace-host" in command.key:
@@ -63,3 +78,7 @@ def test_page_deploys_replaces_a_host_and_the_head_and_upgrades() -> None:
             run(machines, command.text, head)
         assert first_transactions(url, count=5)["transfers"] == 5
         assert call(url, "eth_getBlockByNumber", sealed["number"], False)["hash"] == sealed["hash"]
+        for line in STOP_COMMANDS:
+            run(machines, line, head)
+        for name in (head, *WORKERS_AFTER_REPLACEMENT):
+            wait_until(lambda name=name: not ray_processes(machines[name]), f"Ray has stopped on {name}")

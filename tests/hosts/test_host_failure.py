@@ -1,4 +1,4 @@
-"""The short scenario that CI runs: deploy to seven hosts, preconfirm, lose the leader's host and recover."""
+"""Deploy to seven hosts, preconfirm, lose the leader's host and recover."""
 
 import sys
 from typing import Any

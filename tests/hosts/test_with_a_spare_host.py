@@ -45,7 +45,7 @@ def group_pids(deployment: Deployment, without: str = "") -> dict[str, list[int]
 
 
 def replace_host(deployment: Deployment, old: Machine, new: Machine, check: bool = True) -> CompletedProcess[str]:
-    """Run `replace-host`. It gets --address, because the head lost its run directory when another test rebooted it."""
+    """Run `replace-host`. It gets --address, as in the manual."""
     words = ("flashblocks", "replace-host", "--name", NAME, "--address", "auto", "--json", old.address, new.address)
     return deployment.machines[HEAD].run(*words, timeout_s=REPLACED_S_MAX, check=check)
 

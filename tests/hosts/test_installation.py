@@ -1,0 +1,152 @@
+"""The scenario of every CI run: cluster.yaml installs three hosts for real, and the chain survives their upkeep."""
+
+import http.server
+import threading
+from collections.abc import Iterator
+
+import pytest
+
+from tests.clients.first_transaction import first_transactions
+from tests.hosts import operator_steps as steps
+from tests.hosts.deployment import (
+    DATA_DIRECTORY,
+    EDGE,
+    HEAD,
+    NAME,
+    OPERATOR,
+    RUN_DIRECTORY,
+    SEQUENCERS,
+    SOURCES,
+    UP_S_MAX,
+    Deployment,
+    deployed,
+)
+from tests.hosts.machine import HOME, VENV
+from tests.waiting import wait_until
+
+pytestmark = [pytest.mark.hosts, pytest.mark.timeout(1800)]
+
+SEQUENCER = SEQUENCERS[0]
+SETTING = "builder.max_gas_per_txn=5000000"
+API_KEY = "key-of-the-collector"
+UP = ("up", "--address", "auto", "--detach", "--data-dir", DATA_DIRECTORY)
+FAILING_COMMANDS = [
+    (HEAD, (*UP, "--name", NAME)),
+    (HEAD, (*UP, "--name", "second", "--port-offset", "1000")),  # the same data directory
+    (HEAD, ("up", "--address", "auto", "--detach", "--name", "second", "--groups", "1")),  # the same ports
+    (SEQUENCER, ("up", "--detach", "--name", "local", "--data-dir", DATA_DIRECTORY)),
+    (SEQUENCER, ("up", "--detach", "--name", NAME)),
+    (SEQUENCER, ("down", "--name", NAME, "--address", "no address")),
+    (HEAD, ("ray", "start", "--restart", "--head")),  # without its GCS storage
+    (SEQUENCER, ("ray", "start", "--restart", "--head-address", HEAD, "--edge", "unknown-host")),
+    (HEAD, ("rollout",)),  # one group is too few
+    (HEAD, ("rollout", "--python", "/missing/python")),
+    (HEAD, ("scale", "--groups", "99")),
+    (HEAD, ("replace-host", "10.0.0.1", "10.0.0.2")),
+    (HEAD, ("rotate-secrets", "--new-jwt-secret", "/missing/secret")),
+    (HEAD, ("rewind", "99999999", "--reason", "test", "--yes")),
+    (HEAD, ("leader", "transfer")),
+    (SEQUENCER, ("backup", DATA_DIRECTORY)),
+    (HEAD, ("restore", f"{HOME}/backup", "--address", "auto", "--data-dir", DATA_DIRECTORY)),
+    (SEQUENCER, ("restore", "/missing/backup", "--data-dir", DATA_DIRECTORY)),
+]
+
+
+@pytest.fixture(scope="module")
+def site() -> Iterator[Deployment]:
+    options = ("--groups", "1", "--round-trip", "30", "--set", SETTING)
+    with deployed(*options, sequencers=[SEQUENCER], others=[], installs=True) as found:
+        yield found
+
+
+def test_actors_run_from_the_installation_of_ray_up(site: Deployment) -> None:
+    assert first_transactions(site.endpoints["rpc"]["http"], count=3)["transfers"] == 3
+    for name in (SEQUENCER, EDGE):
+        assert f"{VENV}/lib/" in site.machines[name].run("pgrep", "-a", "-x", "raylet").stdout
+    (rpc, stream) = steps.wait_until_whole(site)["warnings"]
+    assert rpc.startswith(f"losing {site.machines.address(EDGE)} would end all RPC")
+    assert "stream" in stream
+
+
+def test_refused_commands_change_nothing(site: Deployment) -> None:
+    def files() -> dict:
+        directories = [
+            site.machines[name].file(path) for name in site.workers for path in (DATA_DIRECTORY, RUN_DIRECTORY)
+        ]
+        paths = [path for directory in directories for path in directory.iterdir()]
+        return {path: path.is_file() and path.name != "endpoints.json" and path.read_bytes() for path in paths}
+
+    site.machines[HEAD].run("flashblocks", "backup", f"{HOME}/backup")
+    before = files()
+    with steps.no_restarts(site):
+        for host, words in FAILING_COMMANDS:
+            done = site.machines[host].run("flashblocks", *words, check=False, timeout_s=UP_S_MAX)
+            print(f"{host}$ flashblocks {' '.join(words)}\n{done.stdout}{done.stderr}")
+            assert done.returncode, words
+            assert "--help" not in done.stderr, "the command line must be valid"
+            assert files() == before, words
+
+
+def test_hosts_get_exactly_an_older_tree(site: Deployment) -> None:
+    steps.install_tree(site, "newer", 0)
+    steps.install_tree(site, "older", 30)
+
+
+def test_failing_setup_command_shuts_down_no_worker(site: Deployment) -> None:
+    config = site.machines[OPERATOR].file(f"{SOURCES}/cluster.yaml")
+    text = config.read_text()
+    log = ("grep", "-c", "flashblocks keeps the worker", "/tmp/ray/session_latest/logs/monitor.log")
+    with steps.no_restarts(site):
+        config.write_text(text.replace("worker_setup_commands: []", "worker_setup_commands: [exit 1]"))
+        site.run_as_operator("ray", "up", "-y", "cluster.yaml")
+        config.write_text(text)
+        wait_until(
+            lambda: site.machines[HEAD].run(*log, check=False).stdout.strip() == "2", wait_s_max=steps.INSTALL_S_MAX
+        )
+    steps.change_ssh_key(site)
+
+
+def test_ray_returns_after_its_agent_on_the_head_dies(site: Deployment) -> None:
+    steps.kill_ray_agent_on_head(site)
+
+
+def test_rebooted_head_finds_the_cluster_and_up_kills_nothing(site: Deployment) -> None:
+    steps.reboot_head(site)
+
+
+def test_next_start_has_the_stored_options_and_the_collectors_headers(site: Deployment) -> None:
+    senders = set()
+
+    class Collector(http.server.BaseHTTPRequestHandler):
+        def do_POST(self) -> None:
+            is_authorized = self.headers.get("x-api-key") == API_KEY
+            if self.rfile.read(int(self.headers["Content-Length"])) and is_authorized:
+                senders.add(self.client_address[0])
+            self.send_response(200 if is_authorized else 401)
+            self.send_header("Content-Length", "0")
+            self.end_headers()
+
+        def log_message(self, *_) -> None:
+            pass
+
+    head = site.machines[HEAD]
+
+    def restart(url: str) -> str:
+        head.run("rm", "-r", RUN_DIRECTORY)  # as after a reboot
+        assert "actors stopped" in head.run("flashblocks", "down").stdout
+        words = ("flashblocks", *UP, "--name", NAME, "--otlp", url)
+        return head.run(*words, timeout_s=UP_S_MAX, OTEL_EXPORTER_OTLP_HEADERS=f"x-api-key={API_KEY}").stderr
+
+    assert "a loopback address means that host" in restart("http://127.0.0.1:4318")
+    with http.server.ThreadingHTTPServer((site.machines.outside_address, 0), Collector) as server:
+        threading.Thread(target=server.serve_forever).start()
+        try:
+            said = restart("http://{}:{}".format(*server.server_address))
+            wait_until(lambda: senders == {site.machines.address(name) for name in site.workers})
+        finally:
+            server.shutdown()
+    assert "collector" not in said
+    assert "--round-trip 30 is applied" in said
+    assert f"--set {SETTING} is applied" in said
+    for name in site.workers:
+        assert site.machines[name].run("grep", "-rl", API_KEY, "/tmp/ray", check=False).stdout == ""
