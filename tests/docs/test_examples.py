@@ -59,7 +59,6 @@ EXEMPT = {
         NEEDS_HOSTS
     ),
     "ray exec cluster.yaml 'flashblocks status'": NEEDS_HOSTS,
-    "ray exec cluster.yaml 'flashblocks ray restart'": NEEDS_HOSTS,
     "ray exec cluster.yaml 'flashblocks replace-host --address auto 192.0.2.13 192.0.2.16'": NEEDS_HOSTS,
     "flashblocks down --address auto": NEEDS_HOSTS,
     "flashblocks ray restart": NEEDS_HOSTS,
