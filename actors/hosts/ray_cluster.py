@@ -29,7 +29,7 @@ from flashblocks.actors.cluster.plan import LOG_DIRECTORY, ClusterOptions, Compo
 from flashblocks.actors.cluster.ports import can_listen
 from flashblocks.actors.cluster.ray_actor import actor_class
 from flashblocks.actors.cluster.ray_environment import NAMESPACE, namespace_of
-from flashblocks.actors.cluster.run_directory import PID_FILES_DIRECTORY
+from flashblocks.actors.cluster.run_directory import PID_FILES_DIRECTORY, RunDirectory
 from flashblocks.actors.cluster.storage.stored_cluster import StoredCluster, read_stored_cluster
 from flashblocks.actors.hosts.agent import HostAgent, delivered_file_name
 from flashblocks.actors.hosts.spec import CONTROLLER_NAME, SPEC_FILE, ClusterSpec
@@ -352,6 +352,16 @@ def read_specs(addresses: Collection[str], data_dir: str, timeout_s: float) -> l
         with contextlib.suppress(msgspec.DecodeError):
             specs.append(msgspec.json.decode(content, type=ClusterSpec))
     return specs
+
+
+def remove_run_directories(addresses: Collection[str], directory: RunDirectory, timeout_s: float) -> None:
+    """Remove a stopped cluster's run directory on hosts without an agent, where only a command has written it."""
+
+    def remove(directory: RunDirectory) -> None:
+        if (state := directory.read_state()) is not None and state.keeper_urls:
+            directory.remove()
+
+    _ask_hosts(addresses, remove, directory, timeout_s)
 
 
 def find_hosts_with_busy_port(addresses: Collection[str], port: int, timeout_s: float) -> list[str]:

@@ -12,6 +12,8 @@ from typing import Any
 
 import orjson
 
+from flashblocks.actors.cluster.placement import read_hosts
+from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.actors.hosts import ray_cluster
 from flashblocks.actors.hosts.spec import decode_specs
 
@@ -43,6 +45,9 @@ def tear_down(name: str, marker: str = "") -> dict[str, Any]:
     for handle in ray_cluster.named_actors(name).values():  # the agents, and any actor that was being recreated
         ray_cluster.kill_actor(handle)
     ray_cluster.wait_until_gone(name, ray_cluster.named_actors(name))
+    if agents:
+        others = {host.address for host in read_hosts(ray_cluster.nodes())} - agents.keys()
+        ray_cluster.remove_run_directories(others, RunDirectory(name), ray_cluster.REMOVE_S_MAX)
     return {
         "actors": len(components) + len(agents) + (controller is not None),
         "ended_cleanly": sum(1 for result in stopped.values() if result),

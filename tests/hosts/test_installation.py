@@ -131,17 +131,17 @@ def test_next_start_has_the_stored_options_and_the_collectors_headers(site: Depl
 
     head = site.machines[HEAD]
 
-    def restart(url: str) -> str:
-        head.run("rm", "-r", RUN_DIRECTORY)  # as after a reboot
-        assert "actors stopped" in head.run("flashblocks", "down").stdout
+    def restart(stopping: str, url: str) -> str:
+        assert "actors stopped" in site.machines[stopping].run("flashblocks", "down").stdout
         words = ("flashblocks", *UP, "--name", NAME, "--otlp", url)
         return head.run(*words, timeout_s=UP_S_MAX, OTEL_EXPORTER_OTLP_HEADERS=f"x-api-key={API_KEY}").stderr
 
-    assert "a loopback address means that host" in restart("http://127.0.0.1:4318")
+    head.run("rm", "-rf", RUN_DIRECTORY)  # as after a reboot
+    assert "a loopback address means that host" in restart(HEAD, "http://127.0.0.1:4318")
     with http.server.ThreadingHTTPServer((site.machines.outside_address, 0), Collector) as server:
         threading.Thread(target=server.serve_forever).start()
         try:
-            said = restart("http://{}:{}".format(*server.server_address))
+            said = restart(EDGE, "http://{}:{}".format(*server.server_address))
             wait_until(lambda: senders == {site.machines.address(name) for name in site.workers})
         finally:
             server.shutdown()
