@@ -30,7 +30,14 @@ from flashblocks.chaos.expectation import (
 )
 from flashblocks.chaos.faults import fault_points as fault_point_faults
 from flashblocks.chaos.faults import full_disk, network
-from flashblocks.chaos.faults.file_damage import FileDamage, corrupt_middle_byte, tear_last_record, wipe_directory
+from flashblocks.chaos.faults.file_damage import (
+    FileDamage,
+    corrupt_middle_byte,
+    tear_last_record,
+    tear_next_record,
+    wipe_directory,
+    zero_middle_block,
+)
 from flashblocks.chaos.faults.full_disk import FullDisk
 from flashblocks.chaos.faults.operator_actions import StandaloneOverride
 from flashblocks.chaos.faults.parameters import clock_jump, slow_disk
@@ -369,7 +376,7 @@ def _host_drills() -> list[Drill]:
             name="torn-journal",
             title="kill the leader's conductor and leave its last journal record half-written",
             row="torn journal",
-            fault=damage("torn journal", tear_last_record, ["conductor"]),
+            fault=damage("torn journal", tear_next_record, ["conductor"]),
             preconditions=(remote_hosts_skip_reason,),
         ),
         Drill(
@@ -377,6 +384,13 @@ def _host_drills() -> list[Drill]:
             title="kill the leader's conductor and corrupt a byte in the middle of its journal",
             row="corrupt journal: it is rejected, and the node rejoins from its peers",
             fault=damage("altered journal", corrupt_middle_byte, ["conductor"]),
+            preconditions=(remote_hosts_skip_reason,),
+        ),
+        Drill(
+            name="zeroed-journal",
+            title="kill the leader's conductor and zero 4 KiB in the middle of its journal",
+            row="corrupt journal: it is rejected, and the node rejoins from its peers",
+            fault=damage("zeroed journal", zero_middle_block, ["conductor"]),
             preconditions=(remote_hosts_skip_reason,),
         ),
         Drill(

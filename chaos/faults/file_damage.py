@@ -1,4 +1,4 @@
-"""File damage from a crash or a bad disk: a torn log tail, a corrupted byte, or a wiped directory.
+"""File damage from a crash or a bad disk: a torn log tail, a corrupted byte, a zeroed block, or a wiped directory.
 
 The processes are stopped while their files are damaged and are then killed, so they restart on the damaged files.
 """
@@ -14,10 +14,12 @@ from flashblocks.actors.hosts.signalling import send_signal, signal_process
 from flashblocks.chaos.faults.process import Fault, Victim, wait_until_restored
 from flashblocks.chaos.history import HistoryEvent
 from flashblocks.chaos.target import DrillError, DrillTarget
+from flashblocks.raft.records import SECTOR_BYTES, RecordKind, encode_record
 
 TORN_BYTES = 37
 """Longer than a record header and shorter than any record, so the tear lands inside the last record."""
 ALTERED_MASK = 0x5A
+BLOCK_BYTES = 4096
 
 DamageFunction = Callable[[Path], None]
 
@@ -68,6 +70,22 @@ def tear_last_record(directory: Path) -> None:
         else:  # the segment is preallocated, so unwritten bytes are zero
             file.seek(max(0, used - TORN_BYTES))
             file.write(bytes(TORN_BYTES))
+
+
+def tear_next_record(directory: Path) -> None:
+    """Begin one more record in the Raft journal. Cutting off one that was synced would be damage, not a torn write."""
+    log = newest_segment(directory)
+    with open(log, "r+b") as file:
+        file.seek(len(log.read_bytes().rstrip(b"\0")))
+        file.write(b"".join(encode_record(RecordKind.ENTRY, 0, 0, b"torn" * TORN_BYTES))[:-TORN_BYTES])
+
+
+def zero_middle_block(directory: Path) -> None:
+    """Zero a block's worth of bytes from the middle of the written part of the newest log segment."""
+    log = newest_segment(directory)
+    with open(log, "r+b") as file:
+        file.seek(len(log.read_bytes().rstrip(b"\0")) // 2 // SECTOR_BYTES * SECTOR_BYTES)
+        file.write(bytes(BLOCK_BYTES))
 
 
 def corrupt_middle_byte(directory: Path) -> None:

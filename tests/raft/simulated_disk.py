@@ -29,6 +29,11 @@ class SimulatedDisk:
         """Record a file sync, which makes its contents durable but not necessarily its name."""
         self._durable[path.stat().st_ino] = path.read_bytes()
 
+    def is_durable(self, *patterns: str) -> bool:
+        """Return whether the files with these names would survive a power cut as they are."""
+        paths = [path for pattern in patterns for path in self._directory.glob(pattern)]
+        return all(self._durable.get(path.stat().st_ino) == path.read_bytes() for path in paths)
+
     def lose_power(self, kept: Callable[[], bool]) -> None:
         """Revert the directory to its durable state; `kept` decides whether each unsynced sector survives."""
         found = {}

@@ -140,6 +140,9 @@ class SimulatedTransport:
         other = self.world.nodes[node.id].transport
         if connection is None:
             return False
+        if message["type"] in ("next_node_idx", "response_vote"):
+            disk = self.world.disks[self.world.directory / self.name]
+            assert disk.is_durable("vote", "log-*.segment"), f"{self.name} sent {message['type']} before it had synced"
         if other is not None:
             inbox = other.inbox[self.name]
             due = max(self.world.now + self.world.delay(), inbox[-1][0] if inbox else 0.0)
@@ -206,6 +209,7 @@ class SimulatedNode:
         self.consensus: CheckedConsensus | None = None
         self.paused = False
         self.members = len(NAMES)
+        self.applied_index = 0  # the highest of all its processes and disks
         self.settings = RaftSettings(
             node_id=name,
             peers={other: address_of(other) for other in NAMES},
@@ -224,7 +228,7 @@ class SimulatedNode:
         return self.consensus.transport if self.consensus is not None else None
 
     def start(self) -> None:
-        journal = Journal(self.settings.data_dir, self.settings.segment_bytes, 1)
+        self.journal = journal = Journal(self.settings.data_dir, self.settings.segment_bytes, 1)
         self.consensus = CheckedConsensus(self.world, self.settings, journal, self, SimulatedTransport)
         self.consensus.library.poller = NoPoller()
 
@@ -259,6 +263,9 @@ class SimulatedNode:
         self.transport.receive()
         self.consensus.tick()
         self.members = len(self.consensus.membership.voters)
+        if not self.consensus.rejoin.is_active:
+            assert self.journal.last_index >= self.applied_index, f"{self.name} votes without entries that it had"
+            self.applied_index = max(self.applied_index, self.consensus.library.last_applied)
         if self.consensus._restorer.snapshots._writer is not None:
             self.consensus._restorer.snapshots._writer.join()
         if self.consensus.role() == LEADER and self.world.proposes and self.world.random.random() < 0.3:

@@ -3,7 +3,8 @@
 Only sockets and time are simulated; PySyncObj with its corrections, the journal, snapshots and the state machine are
 production code. The network delays, stalls and breaks each direction of a connection separately. Nodes crash, restart,
 hang, lose power and unsynced writes (singly or all at once), and occasionally lose their journal or disk. Members are
-removed, demoted, re-added and promoted. Every step checks one leader per term and one entry per log index. At the end,
+removed, demoted, re-added and promoted. Every step checks one leader per term, one entry per log index, that a node
+has synced what it acknowledges, and that a voter has every committed entry that it ever had. At the end,
 all nodes must agree and have everything that was acknowledged.
 
 `pytest -m slow` runs hundreds of additional seeds. PySyncObj iterates over sets of names, so set PYTHONHASHSEED=0 to
@@ -15,10 +16,11 @@ from collections import Counter
 
 import pytest
 
+from flashblocks.chaos.faults.file_damage import zero_middle_block
 from flashblocks.raft import consensus as consensus_module
 from flashblocks.raft import rejoin
 from flashblocks.raft.consensus import REPORT_INTERVAL_S
-from flashblocks.raft.journal import Journal, JournalDamaged
+from flashblocks.raft.journal import Journal, JournalDamaged, quarantine_journal
 from flashblocks.raft.replication import RepairedAppend
 from flashblocks.raft.syncobj import LEADER
 from flashblocks.replicated_state.state_machine import Accepted, Claim, encode_command
@@ -178,6 +180,38 @@ def test_power_cut_loses_no_committed_entry(role, tmp_path, monkeypatch):
         hung.paused = False
         run(world, CALM_S, False, until=lambda: has_converged(world))
         assert last_indices(world) == {2}
+
+
+def test_member_with_a_zeroed_block_does_not_elect_leader_missing_committed_entries(tmp_path, monkeypatch):
+    with create_world(tmp_path, 1, monkeypatch) as world:
+        leader, damaged, hung, *behind = commit_on_three_nodes(world, at_once=False)
+        leader.paused = hung.paused = True
+        damaged.crash()
+        zero_middle_block(damaged.settings.data_dir)
+        with pytest.raises(JournalDamaged):
+            damaged.start()
+        quarantine_journal(damaged.settings.data_dir)
+        damaged.start()
+        world.cut_links.clear()
+        run(world, 3.0, with_faults=False)
+        assert not any(is_ready_leader(node) for node in (damaged, *behind))
+        leader.paused = hung.paused = False
+        run(world, CALM_S, False, until=lambda: has_converged(world))
+        assert last_indices(world) == {2}
+
+
+def test_wiped_member_votes_only_once_it_has_the_whole_log_again(tmp_path, monkeypatch):
+    with create_world(tmp_path, 2, monkeypatch) as world:
+        world.proposes = False
+        leader = wait_for_leader(world)
+        claim(world, leader)
+        for _ in range(4):  # too large to be sent in one message
+            state = leader.consensus.state_machine.state
+            assert submit(world, leader, next_append(state, state.epoch, leader.name, 100_000)) == [Accepted()]
+        run(world, 1.0, with_faults=False)
+        lose_disk(next(node for node in world.nodes.values() if node is not leader))
+        run(world, CALM_S, False, until=lambda: has_converged(world))
+        assert last_indices(world) == {3}
 
 
 def last_indices(world: World) -> set[int]:
@@ -372,6 +406,26 @@ def test_wiped_member_test_fails_without_vote_guard(mutate, tmp_path, monkeypatc
     mutate(monkeypatch)
     with pytest.raises(AssertionError):
         test_wiped_member_does_not_elect_leader_missing_committed_entries(True, tmp_path, monkeypatch)
+
+
+def test_rule_catches_a_member_that_votes_at_its_first_contact(tmp_path, monkeypatch):
+    monkeypatch.setattr(rejoin.Rejoin, "finish_if_caught_up", lambda self, _: self._finish_rejoin())
+    with pytest.raises(AssertionError, match="votes without entries that it had"):
+        test_wiped_member_votes_only_once_it_has_the_whole_log_again(tmp_path, monkeypatch)
+
+
+def test_rule_catches_an_acknowledgement_before_the_sync(tmp_path, monkeypatch):
+    intercept = consensus_module.Consensus.intercept_outgoing
+
+    def acknowledge_early(self, message):
+        with monkeypatch.context() as context:
+            if message["type"] == "next_node_idx":
+                context.setattr(Journal, "sync", lambda _: None)
+            return intercept(self, message)
+
+    monkeypatch.setattr(consensus_module.Consensus, "intercept_outgoing", acknowledge_early)
+    with pytest.raises(AssertionError, match="sent next_node_idx before it had synced"):
+        simulate(tmp_path, 0, monkeypatch)
 
 
 def test_earlier_term_test_fails_without_follow_guard(tmp_path, monkeypatch):

@@ -22,6 +22,7 @@ from flashblocks.chaos.faults.file_damage import (
     corrupt_middle_byte,
     newest_segment,
     tear_last_record,
+    tear_next_record,
     wipe_directory,
 )
 from flashblocks.chaos.faults.full_disk import FullDisk
@@ -59,6 +60,15 @@ def test_a_torn_journal_lacks_its_last_record(tmp_path):
     after = journal(tmp_path)
     assert 0 < after.last_index < last
     after._destroy()
+
+
+def test_torn_next_record_leaves_the_journal_whole(tmp_path):
+    written_journal(tmp_path)
+    before = newest_segment(tmp_path).read_bytes()
+    tear_next_record(tmp_path)
+    assert newest_segment(tmp_path).read_bytes() != before
+    journal(tmp_path)._destroy()
+    assert newest_segment(tmp_path).read_bytes() == before
 
 
 def test_corrupted_journal_is_rejected(tmp_path):
