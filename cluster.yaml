@@ -78,6 +78,7 @@ setup_commands:
     cd ~/flashblocks && mkdir -p ~/.flashblocks/venv || exit
     tree=$(find . -type f ! -name '.*' -print0 | LC_ALL=C sort -z | xargs -0 sha256sum | sha256sum)
     grep -qsxF "$tree" ~/.flashblocks/venv/tree && test ! ~/.flashblocks/venv/bin/flashblocks -nt ~/.flashblocks/venv/tree && exit
+    rm -f ~/.flashblocks/venv/tree  # so that an interrupted installation is repeated
     ~/.flashblocks/venv/bin/pip install --quiet --disable-pip-version-check --no-deps --no-build-isolation ~/flashblocks || exit
     rm -rf build *.egg-info && echo "$tree" > ~/.flashblocks/venv/tree
   - grep -qs flashblocks/venv ~/.bashrc || echo 'export PATH="$HOME/.flashblocks/venv/bin:$PATH"' >> ~/.bashrc

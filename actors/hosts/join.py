@@ -98,9 +98,9 @@ def with_every_edge_host(request: JoinRequest, hosts: Sequence[Host]) -> Cluster
     """Return the options of a new cluster, in which each edge host by default serves users without the others."""
     options = request.options
     edges = sum(host.edge for host in hosts)
-    limits = {"proxies": PROXIES_MAX} | (
-        {"rpc_nodes": RPC_NODES_MAX, "ingresses": INGRESSES_MAX} if options.rpc_nodes else {}
-    )
+    limits = {"proxies": PROXIES_MAX}
+    if options.rpc_nodes:
+        limits |= {"rpc_nodes": RPC_NODES_MAX, "ingresses": INGRESSES_MAX}
     counts = {
         field: max(getattr(options, field), min(edges, limit))
         for field, limit in limits.items()
