@@ -36,7 +36,11 @@ FILLED_IN = {
 }
 """Replacements for the placeholders in the examples of 0.2.0."""
 
-NOT_RUN = ("sudo ", "flashblocks run conductor")  # tests/upstream runs the conductor without its newer options too
+NOT_RUN = (
+    "sudo ",
+    "flashblocks run conductor",  # tests/upstream runs the conductor without its newer options too
+    "ray exec cluster.yaml 'flashblocks ray restart'",  # needs hosts; tests/hosts/test_with_a_spare_host.py runs it
+)
 
 PREPARATIONS = today.PREPARATIONS | {
     ("developers.md", "async def listen():"): today.start_cluster,
