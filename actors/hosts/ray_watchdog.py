@@ -42,6 +42,7 @@ from flashblocks.wire.durable import PRIVATE_MODE, make_directory, write_file
 ROOT = "~/.flashblocks"
 GRACEFUL_EXIT_STATUSES = (0, -signal.SIGTERM)
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
+HEAD_ADDRESS_FILE = "ray_current_cluster"
 LOG_MONITOR_PROGRAM = b"log_monitor.py"
 RAY_STOP_S_MAX = 10.0  # from the raylet's exit until ``ray stop`` has ended the log monitor
 RESTART_PAUSE_S = 2.0
@@ -162,8 +163,11 @@ class Watchdog:
             signal.signal(number, self._on_stop_signal)
         while not self._stopping:
             kill_descendants()
-            if self._start_ray() and self._wait_for_exit():
-                break
+            if self._start_ray():
+                is_deliberate = self._wait_for_exit()
+                _remove_head_address(self._config.command)
+                if is_deliberate:
+                    break
             if not self._config.again:
                 _log(
                     "not restarting the Ray head: without --gcs-storage, a new head would kill the actors on every host"
@@ -242,6 +246,18 @@ class Watchdog:
 def essential_children() -> dict[int, str]:
     """Return the descendants without which Ray does not work, as pid → program name."""
     return find_descendants_by_name(os.getpid(), RAY_PROCESSES)
+
+
+def _remove_head_address(command: Sequence[str]) -> None:
+    """Remove the address that a head has recorded, as ``ray stop`` does.
+
+    With that file, ``ray start --head`` takes any process that still names the address for a running head.
+    """
+    if "--head" in command:
+        default = Path(os.environ.get("RAY_TMPDIR") or os.environ.get("TMPDIR") or "/tmp", "ray")
+        directory = next((word.partition("=")[2] for word in command if word.startswith("--temp-dir=")), default)
+        with contextlib.suppress(OSError):
+            Path(directory, HEAD_ADDRESS_FILE).unlink()
 
 
 def _has_log_monitor() -> bool:

@@ -267,3 +267,10 @@ def test_foreground_watchdog_outlives_a_restart(watched: WatchedRay, has_taken_o
         assert any(b"another watchdog" in line for line in unit.stdout)
         subprocess.run([*ray, "stop", "--node-address", "10.0.0.11"], check=True)
         assert unit.wait(WAIT_S_MAX) == 0
+
+
+@pytest.mark.parametrize(("role", "is_kept"), [("--head", False), ("--address=10.0.0.1:6379", True)])
+def test_only_a_head_removes_its_recorded_address(tmp_path: Path, role: str, is_kept: bool) -> None:
+    (tmp_path / "ray_current_cluster").touch()
+    ray_watchdog._remove_head_address(["ray", "start", role, f"--temp-dir={tmp_path}"])
+    assert (tmp_path / "ray_current_cluster").exists() == is_kept
