@@ -43,7 +43,7 @@ from flashblocks.actors.operations.cluster import ManagedCluster
 from flashblocks.actors.operations.health import group_problem
 from flashblocks.conductor.lag import BlockStatus
 from flashblocks.execution.chain.database import DATABASE_FILE
-from flashblocks.execution.chain.store import Progress, StoreError
+from flashblocks.execution.chain.store import SYNC_MARK_FILE, Progress, StoreError
 from flashblocks.execution.chain.verification import VerifiedStore, verify_store
 from flashblocks.wire.files import FileError, read_json
 from flashblocks.wire.hexadecimal import data
@@ -200,6 +200,7 @@ def _verify(files: Path, source: str, progress: Progress) -> BackupManifest:
     store = verify(files / STORE_DIRECTORY, progress)
     for path in (files / STORE_DIRECTORY).glob("*[lL][oO][cC][kK]"):
         path.unlink()
+    (files / STORE_DIRECTORY / SYNC_MARK_FILE).unlink(missing_ok=True)
     if missing := [name for name in (GENESIS_FILE, CHAIN_FILE) if not (files / name).exists()]:
         raise ClusterError(f"its data directory has no {missing[0]}")
     chain = read_json(files / CHAIN_FILE)

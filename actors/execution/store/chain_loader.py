@@ -86,6 +86,9 @@ def open_chain(
         except BaseException:
             persistence.close()
             raise
+        finally:
+            if store.loss is not None:
+                log.error("block log is damaged; the lost blocks must come from peers", error=store.loss)
 
     try:
         try:

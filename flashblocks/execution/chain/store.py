@@ -1,17 +1,21 @@
 """The block log: an append-only file of blocks with their state diffs, split into segments.
 
 Records are atomic across crashes: each carries its length and a CRC-32, and reopening truncates the log at the first
-record that fails the check. Writing a block costs one `write`; nothing is rewritten in place. Unlike the sans-I/O code
-around it, this module does disk I/O. It knows nothing of consensus: blocks and receipts are bytes.
+record that fails the check. If that record was synced, the truncation is reported as a loss, which peers make up for.
+Writing a block costs one `write`; nothing is rewritten in place. Unlike the sans-I/O code around it, this module does
+disk I/O. It knows nothing of consensus: blocks and receipts are bytes.
 
     <directory>/LOCK                 held with flock(2) while the store is open
     <directory>/FORMAT               the data format; absent before format 4
+    <directory>/SYNCED               how far the log was synced
     <directory>/blocks-00000000.log  magic, then records; a new segment starts when one is full
+    <directory>/segment.damaged      a copy of the last segment that lost synced records
 """
 
 import errno
 import fcntl
 import os
+import shutil
 import struct
 import zlib
 from collections.abc import Callable, Iterator
@@ -21,11 +25,14 @@ from typing import NamedTuple
 
 import msgspec
 
+from flashblocks.execution.chain.sync_mark import SyncMark
 from flashblocks.execution.state.world import StateDiff
 from flashblocks.wire.durable import write_file
 
 DATA_FORMAT = 4
 FORMAT_FILE = "FORMAT"
+SYNC_MARK_FILE = "SYNCED"
+DAMAGED_SEGMENT_FILE = "segment.damaged"
 SEGMENT_PATTERN = "blocks-" + "[0-9]" * 8 + ".log"
 SEGMENT_MAGIC = b"FBCHAIN2"
 SEGMENT_SIZE_BYTES_MAX = 64 << 20
@@ -109,6 +116,7 @@ class ChainStore:
         """
         self.directory = directory
         self.dropped_bytes = 0  # torn or corrupt bytes truncated from the end of the log at opening
+        self.loss: str | None = None  # where synced records were found missing at opening
         self.damage: str | None = None  # the last corrupt record that was read
         self.sync_error: StoreError | None = None  # once it is set, the log must be opened again
         self.segment_size_bytes_max = segment_size_bytes_max
@@ -126,6 +134,7 @@ class ChainStore:
         except OSError as error:
             raise store_error(directory, error) from error
         self._lock = _lock(directory / "LOCK")
+        self._sync_mark = SyncMark(directory / SYNC_MARK_FILE)
         try:
             check_format(directory / FORMAT_FILE)
             self._open_segments()
@@ -249,7 +258,8 @@ class ChainStore:
         """
         if self.sync_error is not None:
             raise self.sync_error
-        last = self._segment
+        end = self.end
+        last = _split(end)[0]
         try:
             for segment, file in list(self._files.items()):
                 if segment >= self._synced_segment:
@@ -266,9 +276,10 @@ class ChainStore:
                     os.posix_fadvise(file, 0, 0, os.POSIX_FADV_DONTNEED)
             raise self.sync_error from error
         self._synced_segment = last
+        self._sync_mark.write(max(end, self._sync_mark.position))
 
     def truncate_torn_tail(self, position: int = 0) -> None:
-        """Check the records from `position` on, and truncate the log at the first bad one.
+        """Check the records from `position` on, and truncate the log at the first bad one. Set `loss` if it was synced.
 
         Only the last segment is truncated, or the last two if `position` is in them: release 0.2.0 could tear both.
 
@@ -283,10 +294,11 @@ class ChainStore:
             file = self._file(segment)
             size = os.fstat(file).st_size
             offset = max(offset, len(SEGMENT_MAGIC))
-            while offset < size and (found := read_frame(file, offset, size)) is not None and found[0]:
+            while offset < size and (found := read_frame(file, offset, size)) is not None:
                 offset = found[2]
             if offset < size:
                 self.dropped_bytes = self.size_before(self.end) - self.size_before(segment << _OFFSET_BITS | offset)
+                self._check_for_loss(segment << _OFFSET_BITS | offset)
                 if segment != self._segment:
                     self._delete_segment(self._segment)
                 os.ftruncate(file, offset)
@@ -294,6 +306,16 @@ class ChainStore:
                 self._end = offset
                 return
             offset = 0
+        self._check_for_loss(self.end)
+
+    def _check_for_loss(self, end: int) -> None:
+        if end < self._sync_mark.position:
+            segment, offset = _split(end)
+            path = self.directory / _segment_name(segment)
+            self.loss = f"{path}: the records from byte {offset} on were synced, but are damaged or missing"
+            with suppress(OSError):
+                shutil.copyfile(path, self.directory / DAMAGED_SEGMENT_FILE)
+            self._sync_mark.write(end)
 
     def delete_before(self, position: int) -> None:
         """Delete the segments that end before a position. Raises StoreError."""
@@ -433,7 +455,7 @@ def read_frame(file: int, offset: int, size: int) -> tuple[int, bytes, int] | No
         return None
     length, checksum, kind = _FRAME.unpack(head)
     next_offset = offset + _FRAME.size + length
-    if length > RECORD_SIZE_BYTES_MAX or next_offset > size:
+    if not kind or length > RECORD_SIZE_BYTES_MAX or next_offset > size:  # zeros would pass the checksum
         return None
     payload = os.pread(file, length, offset + _FRAME.size)
     if len(payload) < length or zlib.crc32(payload, kind) != checksum:
