@@ -92,6 +92,7 @@ class Builder:
     """The builder component: an execution client, a flashblock stream and a bundle pool."""
 
     def __init__(self, settings: Settings, log: Logger, platform: Platform = REAL_PLATFORM) -> None:
+        platform = platform.for_chain_of(settings)
         self._platform = platform
         self.settings = settings
         self._log = log

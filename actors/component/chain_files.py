@@ -6,21 +6,23 @@ The cluster stores the genesis hash so that a conductor does not have to load th
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
 from flashblocks.actors.component.secret_files import follow_secret
+from flashblocks.wire.chain_identity import UNKNOWN_CHAIN, ChainIdentity
 from flashblocks.wire.files import FileError, parse_uint, read_json, read_text, with_canonical_keys
 from flashblocks.wire.genesis_outline import read_json_outline
-from flashblocks.wire.hexadecimal import to_bytes
+from flashblocks.wire.hexadecimal import data, to_bytes
 from flashblocks.wire.keys import Secret
 
 CHAIN_FILE = "chain.json"
 FORK_FILE = "fork.json"
+"""Holds the settings that a process needs to read the live chain from which this chain was forked."""
 GENESIS_OUTLINE_FILE = ".genesis-outline.json"
 GENESIS_STATE_PREFIX = "genesis-state-"
-"""Holds the settings that a process needs to read the live chain from which this chain was forked."""
 RUN_ID_BYTES = 8
 
 
@@ -104,6 +106,30 @@ def read_run_id(settings: Mapping[str, Any]) -> bytes:
     places = [Path(genesis_path).parent] if genesis_path else []
     places += [Path(data_dir).parent.parent] if data_dir else []
     return next((run for place in places if (run := read_cluster_run_id(place))), b"")
+
+
+def read_chain_identity(settings: object) -> ChainIdentity:
+    """Return what a component's genesis tells of its chain. Without one, use the cluster's above its data directory."""
+    genesis_path = getattr(settings, "genesis_path", "")
+    genesis_hash = getattr(settings, "genesis_hash", "")
+    if not genesis_path and not genesis_hash:
+        data_dir = getattr(settings, "data_dir", "")
+        return read_cluster_identity(Path(data_dir).parent.parent) if data_dir else UNKNOWN_CHAIN
+    with suppress(ValueError):  # a component that needs the hash reports that itself
+        genesis_hash = data(read_genesis_hash(genesis_hash, genesis_path))
+        run = read_cluster_identity(Path(genesis_path).parent).run if genesis_path else ""
+        return ChainIdentity(str(read_chain_id(genesis_path) or ""), genesis_hash, run)
+    return ChainIdentity(str(read_chain_id(genesis_path) or ""))
+
+
+def read_cluster_identity(directory: Path) -> ChainIdentity:
+    """Return the chain that the `chain.json` in a cluster's data directory describes; unknown if it cannot be read."""
+    try:
+        chain = read_json(directory / CHAIN_FILE)
+        genesis_hash = data(to_bytes(chain["genesis_hash"], 32))
+        return ChainIdentity(str(parse_chain_id(chain) or ""), genesis_hash, str(chain.get("run", "")))
+    except (OSError, ValueError, KeyError, TypeError):
+        return UNKNOWN_CHAIN
 
 
 def read_cluster_run_id(directory: Path) -> bytes:

@@ -10,6 +10,9 @@ Host = Annotated[str, Meta(description="IP address to listen on")]
 DataDir = Annotated[str, Meta(description="Directory for this component's stored data and traces")]
 LogLevel = Annotated[str, Meta(description="Lowest level to log: debug, info, warning or error")]
 GenesisPath = Annotated[str, Meta(description="Path to the chain's genesis file")]
+OptionalGenesisPath = Annotated[
+    str, Meta(description="Path to the chain's genesis file or rollup.json, to refuse peers of another chain")
+]
 BlockTimeS = Annotated[int, Meta(description="Time between blocks, in seconds")]
 FlashblockTimeMs = Annotated[int, Meta(description="Time between flashblocks, in milliseconds")]
 KeepBlocks = Annotated[

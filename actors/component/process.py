@@ -14,13 +14,14 @@ from typing import Any, Protocol
 import msgspec
 
 from flashblocks.actors.component import settings as settings_loader
-from flashblocks.actors.component.chain_files import read_run_id
+from flashblocks.actors.component.chain_files import read_chain_identity, read_run_id
 from flashblocks.actors.component.crash_report import record_crashes
 from flashblocks.actors.component.log_levels import parse_log_level
 from flashblocks.actors.component.registry import EXTERNAL_COMPONENT, PROGRAM_KEY, locate_component
 from flashblocks.actors.component.restored_data import copy_restored_data
 from flashblocks.tracing.context import set_run_name
 from flashblocks.tracing.logs import Logger, forward_standard_library, get_logger
+from flashblocks.wire.chain_identity import claim_directory
 
 CLOSE_S_MAX = 3.0
 CANCEL_S_MAX = 1.0
@@ -58,9 +59,13 @@ def settings_type(component: str) -> type[msgspec.Struct]:
 
 
 def create_component(component: str, values: Mapping[str, Any], log: Logger) -> Component:
-    """Create `component` from raw setting values; raise SettingsError if they are invalid.
+    """Create `component` from raw setting values.
 
     If the values include a ``program`` entry, an `ExternalBinary` runs that program in place of the component.
+
+    Raises:
+        SettingsError: If the values are invalid.
+        OtherChainData: If the data directory belongs to another chain.
     """
     if PROGRAM_KEY in values:
         component = EXTERNAL_COMPONENT
@@ -68,6 +73,8 @@ def create_component(component: str, values: Mapping[str, Any], log: Logger) -> 
         set_run_name(run)
     module, name = locate_component(component)
     settings = settings_loader.load(settings_type(component), values)
+    if data_dir := getattr(settings, "data_dir", ""):
+        claim_directory(Path(data_dir), read_chain_identity(settings))
     copy_restored_data(component, settings, log)
     instance: Component = getattr(importlib.import_module(module), name)(settings, log)
     return instance

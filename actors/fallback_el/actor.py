@@ -40,6 +40,7 @@ class FallbackEl:
     """The fallback EL component. After `start` it serves immediately, at the head where it was stopped or killed."""
 
     def __init__(self, settings: Settings, log: Logger, platform: Platform = REAL_PLATFORM) -> None:
+        platform = platform.for_chain_of(settings)
         self._platform = platform
         self.settings = settings
         role = ClientRole("fallback-el", settings.sync_every_block, settings.archive, settings.second_opinions)

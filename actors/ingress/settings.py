@@ -4,7 +4,7 @@ from typing import Annotated
 
 from msgspec import Meta
 
-from flashblocks.actors.component.options import Group, Host, LogLevel, Name
+from flashblocks.actors.component.options import Group, Host, LogLevel, Name, OptionalGenesisPath
 from flashblocks.actors.links.jsonrpc.limits import ServerLimits
 from flashblocks.ingress.transaction_table import DEFAULT_LIMITS
 
@@ -24,6 +24,7 @@ class Settings(ServerLimits, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         ),
     ] = ""
     log_level: LogLevel = "info"
+    genesis_path: OptionalGenesisPath = ""
     target_urls: Annotated[
         list[str], Meta(description="JSON-RPC URLs of the builders and execution clients to forward transactions to")
     ]

@@ -53,6 +53,7 @@ class L1:
     """The only node of the simulated L1."""
 
     def __init__(self, settings: Settings, log: Logger, platform: Platform = REAL_PLATFORM) -> None:
+        platform = platform.for_chain_of(settings)
         self.settings = settings
         self._log = log
         self._clock = platform.schedule_time

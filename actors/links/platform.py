@@ -10,14 +10,16 @@ from __future__ import annotations
 import random
 import time
 from collections.abc import Callable
-from dataclasses import dataclass
-from typing import Final
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import Any, Final
 
 from prometheus_client import CollectorRegistry
 from websockets.asyncio.client import connect
 
 from flashblocks.actors.component import fault_points
-from flashblocks.actors.component.clock import schedule_time
+from flashblocks.actors.component.chain_files import read_chain_identity
+from flashblocks.actors.component.clock import schedule_time, wall_time
 from flashblocks.actors.links.jsonrpc.client import RpcClient
 from flashblocks.actors.links.jsonrpc.payload_backfill import PayloadBackfill
 from flashblocks.actors.links.jsonrpc.server import RpcServer
@@ -27,6 +29,16 @@ from flashblocks.actors.links.websocket.frame_server import FrameServer
 from flashblocks.actors.links.websocket.lifeline import Lifeline
 from flashblocks.actors.links.websocket.transaction_link import ForwardingClient, ForwardingEndpoint
 from flashblocks.tracing.stages import StageRecorder, create_stage_recorder
+from flashblocks.wire.chain_identity import UNKNOWN_CHAIN, ChainIdentity
+
+CHAIN_CHECKING_LINKS: Final = (
+    "rpc_client",
+    "rpc_server",
+    "frame_client",
+    "frame_server",
+    "backfill",
+    "forwarding_client",
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,6 +59,8 @@ class Platform:
     """The event loop's clock in seconds, for deadlines and ages. Worker threads may read it too."""
     cpu_time: Callable[[], float] = time.thread_time
     """Processor seconds used by the calling thread, for work budgets."""
+    wall_time: Callable[[], float] = wall_time
+    """The host's clock in Unix seconds, which conductors compare."""
     schedule_time: Callable[[], float] = schedule_time
     """The clock that schedules blocks and flashblocks, in Unix seconds."""
     random_float: Callable[[], float] = random.random
@@ -57,6 +71,15 @@ class Platform:
     """Marks a named point at which a drill may kill the process."""
     simulated: bool = False
     """Whether the component shares its process with a simulation, and so must have no process-wide side effects."""
+    chain: ChainIdentity = UNKNOWN_CHAIN
+    """The component's chain, as far as its files tell."""
+
+    def for_chain_of(self, settings: object) -> Platform:
+        """Return a platform whose links name the chain of a component, and refuse a peer that names another."""
+        if not (chain := read_chain_identity(settings)):
+            return self
+        links: dict[str, Any] = {name: partial(getattr(self, name), chain=chain) for name in CHAIN_CHECKING_LINKS}
+        return replace(self, chain=chain, **links)
 
 
 REAL_PLATFORM: Final = Platform()

@@ -56,6 +56,7 @@ class OpNode:
         platform: Platform = REAL_PLATFORM,
         chain: tuple[RollupConfig, SimulatedL1] | None = None,
     ) -> None:
+        platform = platform.for_chain_of(settings)
         self.settings = settings
         self.log = log
         config, l1 = chain or load_chain(settings)

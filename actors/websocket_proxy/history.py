@@ -29,7 +29,7 @@ class HistoryFetcher:
         wait_s: float,
         timeout_s: float,
         tasks: Tasks,
-        frame_client: type[FrameClient],
+        frame_client: Callable[..., FrameClient],
         upstreams: Callable[[], list[tuple[int, str]]],
         on_found: Callable[[list[FlashblockEvent]], None],
         own_secret: Secret | None = None,

@@ -5,7 +5,7 @@ from typing import Annotated, Literal
 import msgspec
 from msgspec import Meta
 
-from flashblocks.actors.component.options import Group, Host, LogLevel, Name
+from flashblocks.actors.component.options import Group, Host, LogLevel, Name, OptionalGenesisPath
 from flashblocks.wire.dialects import Dialect
 
 
@@ -29,6 +29,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     )
     data_dir: Annotated[str, Meta(description="Directory for this proxy's traces; if empty, none are stored")] = ""
     log_level: LogLevel = "info"
+    genesis_path: OptionalGenesisPath = ""
     upstream_ws: Annotated[list[str], Meta(description="WebSocket URLs of the upstream flashblock streams to merge")]
     message_buffer_size: Annotated[
         int, Meta(description="Number of messages a subscriber may lag behind before it is closed with code 1013")

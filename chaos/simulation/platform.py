@@ -61,6 +61,7 @@ def create_platform(
         forwarding_client=partial(SimulatedForwardingClient, network, process),
         monotonic=process.clock.time,
         cpu_time=process.clock.time,
+        wall_time=lambda: process.clock.now + clock_skew[0],
         schedule_time=lambda: process.clock.now + clock_skew[0],
         random_float=process.clock.draw,
         stages=lambda *_: NO_STAGES,
@@ -370,6 +371,6 @@ class Lifeline:
 class Backfill(PayloadBackfill):
     """The production source of blocks from execution clients, over simulated RPC clients."""
 
-    def __init__(self, rpc_client: Any, process: Process, urls: list[str], log: Logger) -> None:
+    def __init__(self, rpc_client: Any, process: Process, urls: list[str], log: Logger, **ignored: Any) -> None:
         super().__init__([], log)
         self._peers = ExecutionPeers(urls, rpc_client, process.clock.time)

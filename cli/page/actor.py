@@ -80,6 +80,7 @@ class Page:
     """The live page server of one cluster. It monitors the cluster only while a browser is connected."""
 
     def __init__(self, settings: Settings, log: Logger, platform: Platform = REAL_PLATFORM) -> None:
+        platform = platform.for_chain_of(settings)
         self.settings = settings
         self._log = log
         self._platform = platform

@@ -22,7 +22,7 @@ from flashblocks.actors.cluster.plan import (
     ClusterOptions,
     OptionsError,
 )
-from flashblocks.actors.component.chain_files import CHAIN_FILE, RUN_ID_BYTES
+from flashblocks.actors.component.chain_files import CHAIN_FILE, RUN_ID_BYTES, read_cluster_identity
 from flashblocks.actors.external.programs import L1_CHAIN_FILE, ROLLUP_FILE
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis_files import (
@@ -38,6 +38,7 @@ from flashblocks.execution.block.genesis_files import (
 from flashblocks.execution.chain.store import FORMAT_FILE, Progress, StoreError, check_format
 from flashblocks.execution.state.world import Account, WorldState
 from flashblocks.l1.headers import chain_config
+from flashblocks.wire.chain_identity import IDENTITY_FILE, OtherChainData, check_directory
 from flashblocks.wire.durable import make_directory, write_file
 from flashblocks.wire.files import FileError, read_json
 from flashblocks.wire.genesis_outline import is_large_file
@@ -129,7 +130,8 @@ def check_chain(data_dir: Path, options: ClusterOptions) -> bool:
     That is the case if it holds no genesis, or a fully prepared chain. The check is quick and writes nothing.
 
     Raises:
-        ChainMismatch: If the stored chain has a different chain id or block time, or a newer data format.
+        ChainMismatch: If the stored chain has a different chain id or block time, or a newer data format, or if
+            a component's directory belongs to another chain.
     """
     if reason := describe_needed_restore(data_dir):
         raise ChainMismatch(reason)
@@ -145,6 +147,7 @@ def check_chain(data_dir: Path, options: ClusterOptions) -> bool:
         chain = read_json(path)
     except FileError as error:
         raise ChainMismatch(str(error)) from None
+    _check_component_directories(data_dir)
     for key, flag in (("chain_id", "--chain-id"), ("block_time_s", "--block-time")):
         if chain[key] != (value := getattr(options, key)):
             raise ChainMismatch(
@@ -152,6 +155,17 @@ def check_chain(data_dir: Path, options: ClusterOptions) -> bool:
                 f"omit {flag} to continue it, or start a new chain in another --data-dir"
             )
     return (data_dir / ROLLUP_FILE).exists()
+
+
+def _check_component_directories(data_dir: Path) -> None:
+    chain = read_cluster_identity(data_dir)
+    raft_log = msgspec.structs.replace(chain, genesis_hash="")  # it may begin at a later block
+    try:
+        for pattern, identity in (("*/*", chain), ("*/conductor/raft", raft_log)):
+            for marker in data_dir.glob(f"{pattern}/{IDENTITY_FILE}"):
+                check_directory(marker.parent, identity)
+    except OtherChainData as error:
+        raise ChainMismatch(str(error)) from None
 
 
 def describe_needed_restore(data_dir: Path) -> str:

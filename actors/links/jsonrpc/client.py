@@ -15,6 +15,8 @@ import orjson
 
 from flashblocks.actors.links.http.client import IDLE_S_MAX, ConnectionPool, ResponseTooLarge, direct_address
 from flashblocks.actors.links.memory_budget import strip_exception
+from flashblocks.actors.links.other_chain import OtherChainLog
+from flashblocks.wire.chain_identity import UNKNOWN_CHAIN, ChainIdentity
 from flashblocks.wire.jwt import bearer_header
 from flashblocks.wire.keys import Secret
 
@@ -41,7 +43,10 @@ class RpcResponseTooLarge(RpcNoResponse):
 
 
 class RpcClient:
-    """JSON-RPC client for one server over keep-alive HTTP. With a JWT secret, each request carries a fresh token."""
+    """JSON-RPC client for one server over keep-alive HTTP. With a JWT secret, each request carries a fresh token.
+
+    Each request names `chain`. A server of another chain refuses it, and counts as not responding.
+    """
 
     def __init__(
         self,
@@ -50,11 +55,14 @@ class RpcClient:
         jwt_secret: Secret | None = None,
         timeout_s: float = 10.0,
         connections_max: int = CONNECTIONS_MAX,
+        chain: ChainIdentity = UNKNOWN_CHAIN,
     ) -> None:
         self.url = url
         self.timeout_s = timeout_s
         self.connections_max = connections_max
         self._secret = jwt_secret
+        self._chain_headers = chain.headers
+        self._other_chain = OtherChainLog(url)
         self._ids = itertools.count(1)
         address = direct_address(url)
         self._pool = None if address is None else ConnectionPool(*address, connections_max)
@@ -116,7 +124,15 @@ class RpcClient:
     async def _send(
         self, method: str, url: str, body: bytes | None, timeout_s: float | None, headers: dict[str, str]
     ) -> tuple[int, bytes]:
-        headers = {**headers, **bearer_header(self._secret, time.time())}
+        headers = {**headers, **self._chain_headers, **bearer_header(self._secret, time.time())}
+        status, raw = await self._request(method, url, body, timeout_s, headers)
+        if status == HTTPStatus.MISDIRECTED_REQUEST and self._chain_headers:
+            raise RpcNoResponse(self._other_chain.report(ChainIdentity.decode(raw[:200].decode(errors="replace"))))
+        return status, raw
+
+    async def _request(
+        self, method: str, url: str, body: bytes | None, timeout_s: float | None, headers: dict[str, str]
+    ) -> tuple[int, bytes]:
         limit_s = self.timeout_s if timeout_s is None else timeout_s
         size_bytes_max = RESPONSE_SIZE_BYTES_MAX
         try:

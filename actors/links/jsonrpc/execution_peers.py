@@ -66,7 +66,7 @@ class ExecutionPeers:
     def __init__(
         self,
         urls: Sequence[str],
-        rpc_client: type[RpcClient] = RpcClient,
+        rpc_client: Callable[..., RpcClient] = RpcClient,
         monotonic: Callable[[], float] = time.monotonic,
     ) -> None:
         self._monotonic = monotonic

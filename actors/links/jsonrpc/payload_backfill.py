@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
-from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
+from functools import partial
+
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import ExecutionPeers
 from flashblocks.tracing.logs import Logger
+from flashblocks.wire.chain_identity import UNKNOWN_CHAIN, ChainIdentity
 from flashblocks.wire.engine import Envelope
 from flashblocks.wire.hexadecimal import WireError
 
@@ -12,8 +15,8 @@ from flashblocks.wire.hexadecimal import WireError
 class PayloadBackfill:
     """A source of payloads. They are not validated here; the engine that imports them does that."""
 
-    def __init__(self, urls: list[str], log: Logger) -> None:
-        self._peers = ExecutionPeers(urls)
+    def __init__(self, urls: list[str], log: Logger, chain: ChainIdentity = UNKNOWN_CHAIN) -> None:
+        self._peers = ExecutionPeers(urls, partial(RpcClient, chain=chain))
         self._log = log
 
     async def set_urls(self, urls: list[str]) -> None:

@@ -13,6 +13,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from functools import partial
+from http import HTTPStatus
 from itertools import groupby
 from typing import Any, NamedTuple, Protocol, cast
 
@@ -37,6 +38,7 @@ from flashblocks.actors.links.listening import listen_addresses
 from flashblocks.actors.links.memory_budget import MemoryBudget, strip_exception
 from flashblocks.tracing.exposition import encoder_for
 from flashblocks.tracing.logs import Logger
+from flashblocks.wire.chain_identity import CHAIN_HEADER, UNKNOWN_CHAIN, ChainIdentity
 from flashblocks.wire.forwarded_for import rate_limit_key
 from flashblocks.wire.hexadecimal import WireError
 from flashblocks.wire.jsonrpc import (
@@ -216,7 +218,8 @@ class RpcServer(RpcDispatcher):
 
     A handler raises RpcError for a client's error. A wrong argument count or a WireError becomes -32602. Any other
     exception is a bug: it is logged, counted and returned as -32603. Errors are counted in `registry`, which is also
-    served at /metrics unless there is an `exposed_registry`.
+    served at /metrics unless there is an `exposed_registry`. A request that names a chain other than `chain` gets
+    HTTP 421.
     """
 
     def __init__(
@@ -234,6 +237,7 @@ class RpcServer(RpcDispatcher):
         probes: Callable[[], Probes] = Probes,
         registry: CollectorRegistry | None = None,
         exposed_registry: CollectorRegistry | None = None,
+        chain: ChainIdentity = UNKNOWN_CHAIN,
     ) -> None:
         super().__init__(methods, rules)
         self.host = host
@@ -243,6 +247,7 @@ class RpcServer(RpcDispatcher):
         self.registry = registry if registry is not None else CollectorRegistry()
         self._exposed_registry = exposed_registry if exposed_registry is not None else self.registry
         self._log = log
+        self._chain = chain
         self._secret = access.jwt_secret
         self._probes = probes
         self._limits = limits
@@ -419,7 +424,7 @@ class RpcServer(RpcDispatcher):
     def _find_post_handler(self, transport: asyncio.Transport, path: str, headers: Headers) -> PostHandler | None:
         """Return the fast-path handler for a POST, or None if aiohttp must reject or restrict the request."""
         post = self._paths.posts.get(path)
-        if post is None and path != "/":
+        if (post is None and path != "/") or self._is_misdirected(headers.get(CHAIN_HEADER.lower())):
             return None
         if self._secret is not None:
             try:
@@ -445,6 +450,12 @@ class RpcServer(RpcDispatcher):
             return PostResponse(response, "application/json")
 
         return handle
+
+    def _is_misdirected(self, chain_header: str | None) -> bool:
+        """Return whether a request is meant for another chain."""
+        return chain_header not in (None, self._chain.encode()) and self._chain.conflicts_with(
+            ChainIdentity.decode(chain_header)
+        )
 
     def _should_compress(self, body: bytes, headers: Headers) -> bool:
         """Return whether to compress a response. The Engine API, which has a secret, is too sensitive to latency."""
@@ -602,6 +613,8 @@ class RpcServer(RpcDispatcher):
         headers = request.headers
         if "Host" not in headers and request.version >= HttpVersion11:
             return web.Response(status=400, text="missing Host header\n")
+        if self._is_misdirected(headers.get(CHAIN_HEADER)):
+            return web.Response(status=HTTPStatus.MISDIRECTED_REQUEST, text=self._chain.encode())
         open_paths = ("/healthz", "/readyz", "/livez", "/metrics", "/lifeline")
         if self._secret is not None and request.path not in open_paths:
             try:

@@ -12,6 +12,7 @@ from websockets.protocol import State
 
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.links.backoff import Backoff
+from flashblocks.actors.links.other_chain import OtherChainLog
 from flashblocks.actors.links.websocket.connections import LinkClientConnection
 from flashblocks.actors.links.websocket.frame_server import (
     OFFERED_SUBPROTOCOLS,
@@ -21,6 +22,7 @@ from flashblocks.actors.links.websocket.frame_server import (
 )
 from flashblocks.actors.links.websocket.stream_server import CLOSE_TIMEOUT_S, HANDSHAKE_TIMEOUT_S
 from flashblocks.actors.links.websocket.versions import SUBPROTOCOL_HEADER, RejectionLog
+from flashblocks.wire.chain_identity import CHAIN_HEADER, UNKNOWN_CHAIN, ChainIdentity
 from flashblocks.wire.frames import FRAME_SIZE_BYTES_MAX, FRAME_SUBPROTOCOLS, Frame, decode_frame, encode_frame
 from flashblocks.wire.hexadecimal import WireError
 from flashblocks.wire.jwt import TokenRenewal, bearer_header
@@ -43,6 +45,8 @@ class FrameClient:
         on_foreign: Called with each raw message (text or bytes) from a peer that does not support the frame
             subprotocol. Without it such messages count as malformed.
         start: Called before each connection attempt; returns the (block, index) to resume from, sent as `?from=`.
+        chain: The client's chain. A connection to a server that names another is closed before anything is read.
+        accepts_chain: Decides on the server's chain, if that does not conflict with `chain`.
     """
 
     def __init__(
@@ -60,8 +64,13 @@ class FrameClient:
         connect_timeout_s: float = HANDSHAKE_TIMEOUT_S,
         tasks: Tasks | None = None,
         secret: Secret | None = None,
+        chain: ChainIdentity = UNKNOWN_CHAIN,
+        accepts_chain: Callable[[ChainIdentity], bool] = lambda named: True,
     ) -> None:
         self.url = url
+        self._chain = chain
+        self._accepts_chain = accepts_chain
+        self._other_chain = OtherChainLog(url)
         self._secret = secret
         self.counters = LinkCounters()
         self._on_frame = on_frame
@@ -151,7 +160,13 @@ class FrameClient:
             max_size=FRAME_SIZE_BYTES_MAX,
             create_connection=LinkClientConnection,
         )
-        assert isinstance(connection, LinkClientConnection)
+        assert isinstance(connection, LinkClientConnection) and connection.response is not None
+        named = ChainIdentity.decode(",".join(connection.response.headers.get_all(CHAIN_HEADER)))
+        if named.conflicts_with(self._chain):
+            self._other_chain.report(named)
+        if named.conflicts_with(self._chain) or not self._accepts_chain(named):
+            connection.transport.abort()
+            return
         connection.renewal = renewal
         try:
             self._connection = connection

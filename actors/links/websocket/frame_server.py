@@ -35,6 +35,7 @@ from flashblocks.actors.links.websocket.connections import (
 from flashblocks.actors.links.websocket.stream_server import StreamServer
 from flashblocks.actors.links.websocket.versions import SUBPROTOCOL_HEADER, UPGRADE_REQUIRED
 from flashblocks.tracing.context import frame_traceparent
+from flashblocks.wire.chain_identity import UNKNOWN_CHAIN, ChainIdentity
 from flashblocks.wire.dialects import FlashblockPosition, PredecessorTracker
 from flashblocks.wire.flashblock import decode_body
 from flashblocks.wire.flashblock_json import encode_json
@@ -104,6 +105,7 @@ class FrameServer:
         traceparent_in_metadata: Whether the public JSON includes each flashblock's trace context.
         secret: If set, the frame subprotocol requires a JWT signed with this secret.
         own_secret: Peers with a JWT signed with this secret get reserved connections that other clients cannot use up.
+        chain: The chain that the handshake names, for the client to check.
     """
 
     def __init__(
@@ -122,6 +124,7 @@ class FrameServer:
         secret: Secret | None = None,
         own_secret: Secret | None = None,
         tasks: Tasks | None = None,
+        chain: ChainIdentity = UNKNOWN_CHAIN,
     ) -> None:
         self.counters = LinkCounters()
         self._path = path
@@ -147,6 +150,7 @@ class FrameServer:
             ping_interval_s=PING_INTERVAL_S,
             pong_timeout_s=PONG_TIMEOUT_S,
             message_bytes_max=FRAME_SIZE_BYTES_MAX,
+            chain=lambda: chain,
         )
         self._tasks = tasks or Tasks()
 

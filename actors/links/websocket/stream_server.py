@@ -19,6 +19,7 @@ from flashblocks.actors.links.websocket.connections import (
     json_reply,
     to_response,
 )
+from flashblocks.wire.chain_identity import UNKNOWN_CHAIN, ChainIdentity
 
 HANDSHAKE_TIMEOUT_S = 5.0
 CLOSE_TIMEOUT_S = 1.0
@@ -42,6 +43,7 @@ class StreamServer:
         connection_class: The class instantiated for each connection.
         serve_peer: Runs for the lifetime of each connection.
         process_request: May return an HTTP response instead of upgrading a request.
+        chain: Returns the chain that each response names.
     """
 
     def __init__(
@@ -56,6 +58,7 @@ class StreamServer:
         ping_interval_s: float | None,
         pong_timeout_s: float | None,
         message_bytes_max: int,
+        chain: Callable[[], ChainIdentity] = lambda: UNKNOWN_CHAIN,
     ) -> None:
         self._host = host
         self._port = port
@@ -64,6 +67,7 @@ class StreamServer:
         self._process_request = process_request
         self._options: dict[str, Any] = {
             "select_subprotocol": select_subprotocol,
+            "process_response": lambda connection, request, response: response.headers.update(chain().headers),
             "ping_interval": ping_interval_s,
             "ping_timeout": pong_timeout_s,
             "max_size": message_bytes_max,

@@ -21,6 +21,7 @@ from aiohttp import WSCloseCode, WSMsgType, web
 from flashblocks.actors.links.backoff import Backoff
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse
 from flashblocks.actors.links.websocket.versions import SUBPROTOCOL_HEADER, UPGRADE_REQUIRED, RejectionLog
+from flashblocks.wire.chain_identity import UNKNOWN_CHAIN, ChainIdentity
 from flashblocks.wire.hexadecimal import WireError
 from flashblocks.wire.jsonrpc import SERVER_ERROR
 from flashblocks.wire.jwt import REVOKED_MESSAGE, TokenError, TokenRenewal, authenticate, bearer_header, check_token
@@ -96,6 +97,7 @@ class ForwardingClient:
         on_dropped: Called with (hash, reason) when the receiver drops a transaction that it had accepted, even if that
             happened while the link was down.
         on_building: Called when the receiver reports that it is building the next block.
+        chain: The sender's chain. A receiver of another chain refuses the link.
     """
 
     def __init__(
@@ -106,8 +108,10 @@ class ForwardingClient:
         secret: Secret | None = None,
         on_dropped: Callable[[bytes, str], None] = lambda tx_hash, reason: None,
         on_building: Callable[[], None] = lambda: None,
+        chain: ChainIdentity = UNKNOWN_CHAIN,
     ) -> None:
         self.url = url
+        self._chain = chain
         self._on_change = on_change
         self._on_dropped = on_dropped
         self._on_building = on_building
@@ -197,7 +201,7 @@ class ForwardingClient:
 
     async def _run_connection(self, session: aiohttp.ClientSession) -> None:
         self._renewal = TokenRenewal(self._secret)
-        headers = bearer_header(self._secret, time.time())
+        headers = bearer_header(self._secret, time.time()) | self._chain.headers
         limit = asyncio.timeout(CONNECT_S_MAX)
         async with (
             limit,
