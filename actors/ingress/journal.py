@@ -1,52 +1,64 @@
 """On-disk journal of accepted transactions that are not yet sealed, so that a killed ingress can resume.
 
-The journal is one file of checksummed records, each written before the sender gets a reply. There is no fsync: the
-journal survives a process crash but not a power loss, which the in-memory pools would not survive either. The file is
-compacted when most of its records are obsolete.
+The journal is one file of checksummed records, each written before the sender gets a reply, and synced shortly after.
+A power loss can thus take the newest records, whose transactions the pools have. A damaged record costs only itself:
+the intact ones after it are found by their checksums. The file is compacted when most of its records are obsolete.
 """
 
 from __future__ import annotations
 
+import asyncio
 import os
+import re
+import shutil
 import struct
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from itertools import starmap
 from pathlib import Path
 from types import MappingProxyType
 
-from flashblocks.execution.chain.store import frame_record, read_frame
+from flashblocks.execution.chain.store import frame_record, read_frame, sync_path
+from flashblocks.execution.chain.sync_mark import SyncMark
+from flashblocks.wire.durable import make_directory, sync_directory
 from flashblocks.wire.keccak import keccak256
 
 JOURNAL_FILE = "outbox.log"
+SYNC_MARK_FILE = "outbox.synced"
+DAMAGED_FILE = "outbox.damaged"
 KIND_TRANSACTION = 1
 KIND_DROPPED = 2  # a transaction hash and the reason it was dropped; without a reason if it was sealed or rejected
 HASH_BYTES = 32
 COMPACTION_BYTES_MIN = 4 * 1024 * 1024  # bytes appended since the last compaction
 
 _ARRIVAL_TIME = struct.Struct(">d")  # Unix seconds
+_RECORD_START = re.compile(rb"\x00(?=.{7}[\x01\x02])", re.DOTALL)  # a length below 16 MiB, a checksum and a kind
 
 
 class OutboxJournal:
     """The outbox's journal file in `directory`. Writes raise OSError if the disk is full or failing."""
 
     def __init__(self, directory: Path) -> None:
-        directory.mkdir(parents=True, exist_ok=True)
+        make_directory(directory)
         self._path = directory / JOURNAL_FILE
         self._file = os.open(self._path, os.O_RDWR | os.O_CREAT, 0o600)
         self._written_bytes = self._kept_bytes = 0
+        self._sync_mark = SyncMark(directory / SYNC_MARK_FILE)
+        self._is_name_synced = False
+        self._compactions = 0
+        self._has_holes = False
         self.loaded_drop_reasons: dict[bytes, str] = {}
+        self.damage: str | None = None
+        """Where `load` found synced records missing. It keeps a copy of such a file."""
 
     def load(self) -> list[tuple[float, bytes]]:
         """Return (arrival time in Unix seconds, raw bytes) for each journaled transaction; truncate a torn tail.
 
         Removed transactions are left out; the reasons for the dropped ones are put in `loaded_drop_reasons`.
         """
-        size = os.fstat(self._file).st_size
         found: dict[bytes, tuple[float, bytes]] = {}
         drop_reasons = self.loaded_drop_reasons
-        offset = 0
-        while (record := read_frame(self._file, offset, size)) is not None:
-            kind, payload, offset = record
+        for kind, payload in self._read_records():
             if kind == KIND_DROPPED:
                 tx_hash = payload[:HASH_BYTES]
                 found.pop(tx_hash, None)
@@ -57,10 +69,29 @@ class OutboxJournal:
                 tx_hash = keccak256(raw)
                 drop_reasons.pop(tx_hash, None)  # resent after it was dropped
                 found[tx_hash] = _ARRIVAL_TIME.unpack_from(payload)[0], raw
-        os.ftruncate(self._file, offset)
-        os.lseek(self._file, offset, os.SEEK_SET)
-        self._written_bytes = offset
         return list(found.values())
+
+    def _read_records(self) -> Iterator[tuple[int, bytes]]:
+        content = self._path.read_bytes()
+        end = 0
+        first_hole = None
+        position = 0
+        while start := _RECORD_START.search(content, position):
+            position = start.start() + 1
+            if record := read_frame(self._file, start.start(), len(content)):
+                if first_hole is None and start.start() > end:
+                    first_hole = end
+                position = end = record[2]
+                yield record[:2]
+        intact_bytes = end if first_hole is None else first_hole
+        if intact_bytes < self._sync_mark.position:
+            self.damage = f"{self._path}: synced records are damaged or missing at byte {intact_bytes}"
+            with suppress(OSError):
+                shutil.copyfile(self._path, self._path.with_name(DAMAGED_FILE))
+        self._has_holes = first_hole is not None or self.damage is not None
+        os.ftruncate(self._file, end)
+        os.lseek(self._file, end, os.SEEK_SET)
+        self._written_bytes = end
 
     def add(self, arrived_at: float, raw: bytes) -> None:
         """Append a transaction. Once this returns, the record survives a process crash."""
@@ -70,9 +101,29 @@ class OutboxJournal:
         """Append, in one write, that these transactions were removed. The reason is empty unless one was dropped."""
         self._written_bytes += _append_record(self._file, b"".join(starmap(_removal_record, reasons.items())))
 
+    async def sync(self) -> None:
+        """Flush the records so far in another thread, so that they survive a power loss."""
+        end = os.lseek(self._file, 0, os.SEEK_CUR)
+        if self._has_holes or (end <= self._sync_mark.position and self._is_name_synced):
+            return
+        compactions = self._compactions
+        try:
+            await asyncio.to_thread(self._flush, self._is_name_synced)
+        except OSError:
+            self._has_holes = True  # Linux has discarded the writes, and would report success the next time
+            raise
+        if compactions == self._compactions:
+            self._is_name_synced = True
+            self._sync_mark.write(end)
+
+    def _flush(self, is_name_synced: bool) -> None:
+        sync_path(self._path)  # by name, because a compaction may close the descriptor meanwhile
+        if not is_name_synced:
+            sync_directory(self._path.parent)
+
     def needs_compaction(self) -> bool:
-        """Return whether compaction is worthwhile: as many bytes were appended as the last compaction kept."""
-        return self._written_bytes >= max(COMPACTION_BYTES_MIN, self._kept_bytes)
+        """Return whether as many bytes were appended as the last compaction kept, or the file may have holes."""
+        return self._has_holes or self._written_bytes >= max(COMPACTION_BYTES_MIN, self._kept_bytes)
 
     def compact(
         self, transactions: Iterable[tuple[float, bytes]], drop_reasons: Mapping[bytes, str] = MappingProxyType({})
@@ -82,18 +133,24 @@ class OutboxJournal:
         After a failure, the next compaction is due after the same number of appended bytes as after a success.
         """
         self._written_bytes = 0
+        self._has_holes = False
         path = self._path.with_suffix(".new")
         file = os.open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC, 0o600)
         try:
             records = list(starmap(_removal_record, drop_reasons.items()))
             records += [_transaction_record(arrived_at, raw) for arrived_at, raw in transactions]
             self._kept_bytes = sum(_append_record(file, record) for record in records)
+            if self._kept_bytes:
+                os.fdatasync(file)  # otherwise a power loss could leave the new name with an empty file
+            self._sync_mark.write(0)
             os.replace(path, self._path)
         except OSError:
             os.close(file)
             raise
         os.close(self._file)
         self._file = file
+        self._compactions += 1
+        self._is_name_synced = False
 
     def close(self) -> None:
         """Close the file. Idempotent."""

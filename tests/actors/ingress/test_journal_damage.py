@@ -1,0 +1,107 @@
+"""The outbox's journal opens with all that it synced, or reports damage, which the pools then make up for."""
+
+import asyncio
+import os
+import random
+from contextlib import closing
+
+import pytest
+
+from flashblocks.actors.ingress.actor import SYNC_INTERVAL_S
+from flashblocks.actors.ingress.journal import DAMAGED_FILE, JOURNAL_FILE, OutboxJournal
+from flashblocks.wire.hexadecimal import data
+from tests.actors.execution.fake_client import signed_transfer_hex
+from tests.actors.ingress.simulated import CONNECT_S, client_of, spawn_ingress, spawn_pools
+from tests.actors.ingress.test_restore import SEND, restored_by
+from tests.damage import SECTOR_BYTES, SEEDS, damage_each_sector, read_files
+from tests.virtual_clock import World, on_virtual_clock
+
+RECORD_BYTES_MIN = 100
+
+
+async def write_history(directory, chance):
+    """Return the transactions of a synced journal, and its files after each sync."""
+    added, versions = [], []
+    with closing(OutboxJournal(directory)) as journal:
+        journal.load()
+        for number in range(16):
+            added.append((float(number), chance.randbytes(chance.choice((RECORD_BYTES_MIN, 300, 1200)))))
+            journal.add(*added[-1])
+            if number == 3:
+                journal.compact(added)
+            if number % 3 == 0:
+                await journal.sync()
+                versions.append(read_files(directory))
+    return added, versions
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+async def test_damaged_sector_is_reported_and_costs_only_its_own_records(tmp_path, seed):
+    chance = random.Random(seed)
+    synced, versions = await write_history(tmp_path, chance)
+    reported = 0
+    for place in damage_each_sector(tmp_path, versions, chance):
+        damaged = (tmp_path / JOURNAL_FILE).read_bytes()
+        with closing(OutboxJournal(tmp_path)) as journal:
+            found = journal.load()
+        if journal.damage is None:
+            assert found == synced, place
+        else:
+            reported += 1
+            assert found == [each for each in synced if each in found], place
+            assert (tmp_path / DAMAGED_FILE).read_bytes() == damaged
+            if len(damaged) == len(versions[-1][JOURNAL_FILE]):
+                assert len(synced) - len(found) <= SECTOR_BYTES // RECORD_BYTES_MIN + 1, place
+    assert reported
+
+
+async def test_hole_in_unsynced_records_is_no_damage_also_after_the_next_sync(tmp_path):
+    synced, versions = await write_history(tmp_path, random.Random(0))
+    with closing(OutboxJournal(tmp_path)) as journal:
+        journal.load()
+        journal.add(20.0, b"lost")
+        journal.add(21.0, b"kept")
+    with (tmp_path / JOURNAL_FILE).open("r+b") as file:
+        file.seek(len(versions[-1][JOURNAL_FILE]))
+        file.write(bytes(12))
+    for _ in range(2):
+        with closing(OutboxJournal(tmp_path)) as journal:
+            assert (journal.load(), journal.damage) == ([*synced, (21.0, b"kept")], None)
+            assert journal.needs_compaction()
+            await journal.sync()
+
+
+async def test_journal_is_written_anew_after_a_failed_sync(tmp_path, monkeypatch):
+    def fail(descriptor):
+        raise OSError(5, "Input/output error")
+
+    with closing(OutboxJournal(tmp_path)) as journal:
+        journal.load()
+        journal.add(1.0, b"raw")
+        monkeypatch.setattr(os, "fsync", fail)
+        with pytest.raises(OSError, match="Input/output"):
+            await journal.sync()
+        assert journal.needs_compaction()
+
+
+@on_virtual_clock
+async def test_ingress_restores_lost_transactions_from_the_pools(world: World, tmp_path):
+    (pool,) = spawn_pools(world, 1)
+    ingress = await spawn_ingress(world, [pool], data_dir=str(tmp_path))
+    raws = [signed_transfer_hex(nonce) for nonce in range(10)]
+    for raw in raws:
+        await client_of(world, ingress).call(SEND, raw)
+    await asyncio.sleep(2 * SYNC_INTERVAL_S)
+    ingress.kill()
+    with (tmp_path / "outbox" / JOURNAL_FILE).open("r+b") as file:
+        file.seek(SECTOR_BYTES)
+        file.write(bytes(SECTOR_BYTES))
+
+    async def export():
+        return {"transactions": [data(each.raw) for each in pool.component.pool.transactions()]}
+
+    pool.component.server.methods["admin_exportTxpool"] = export
+    ingress.start()
+    await asyncio.sleep(CONNECT_S)
+    assert sorted(await restored_by(ingress, pool)) == sorted(raws)
+    assert ingress.component._journal.damage is None
