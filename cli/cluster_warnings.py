@@ -8,10 +8,15 @@ import tempfile
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from flashblocks.actors.cluster.endpoints import Endpoints
 from flashblocks.actors.cluster.run_directory import RunDirectory
 
+if TYPE_CHECKING:
+    from flashblocks.cli.snapshot import Snapshot
+
+CLOCK_WARNING_S = 0.5
 GCS_S_MAX = 3.0
 HTTP2_PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 
@@ -36,6 +41,22 @@ def describe_host_warnings(endpoints: Endpoints) -> list[str]:
     ):
         if endpoints.hosts and len(hosts := {each.host for each in processes} - lost) == 1:
             lines.append(f"WARNING: losing {hosts.pop()} would end {effect}, because no other live host has any {kind}")
+    return lines
+
+
+def describe_clock_warnings(snapshot: Snapshot) -> list[str]:
+    """Return a line for each group whose clock differs from the majority's."""
+    lines = []
+    for group in snapshot.endpoints.groups:
+        status = snapshot.status(group, "conductor")
+        if status is not None and abs(status.clock_ahead_s) > CLOCK_WARNING_S:
+            host = f" on {group.conductor.host}" if group.conductor.host else ""
+            effect = ", so the group does not lead" if status.health == "wrong_clock" else ""
+            lines.append(
+                f"WARNING: the clock of {group.name}{host} is {abs(status.clock_ahead_s):.1f} s "
+                f"{'ahead of' if status.clock_ahead_s > 0 else 'behind'} the majority's{effect}; "
+                "synchronize it with chrony or systemd-timesyncd"
+            )
     return lines
 
 

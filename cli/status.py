@@ -16,7 +16,7 @@ import msgspec
 
 from flashblocks.actors.cluster.endpoints import Endpoints
 from flashblocks.actors.component.host_health import with_host_problems
-from flashblocks.cli.cluster_warnings import describe_host_warnings, describe_warnings
+from flashblocks.cli.cluster_warnings import describe_clock_warnings, describe_host_warnings, describe_warnings
 from flashblocks.cli.discovery import add_name_option, find_cluster, load_endpoints
 from flashblocks.cli.output import print_json, print_line, print_notice
 
@@ -59,6 +59,7 @@ def run(options: argparse.Namespace) -> int:
     ]
     no_secret = Path(os.devnull) if disk.has_timed_out else None
     snapshot, voters, advancing = asyncio.run(_inspect(directory.endpoints, endpoints, no_secret))
+    warnings += describe_clock_warnings(snapshot)
 
     def with_data_dir(function: Callable[[str], T]) -> T:
         return disk.call(lambda: function(endpoints.data_dir), lambda: function(os.devnull))

@@ -9,6 +9,7 @@ not have its newest entries. The first election on such a log therefore waits fo
 
 from __future__ import annotations
 
+import math
 import random
 from typing import Final
 
@@ -59,7 +60,7 @@ class Elections:
         self.low_priority = False
         """Whether others campaign first. This member still campaigns, as it may have the only complete log."""
         self._started_at = self._deadline = clock()
-        self._leader_contact_at = -1e9
+        self._leader_contact_at = -math.inf
         self._deferred_for_contact_at: float | None = None  # the last leader contact for which this member has deferred
 
     def start(self) -> None:

@@ -18,6 +18,7 @@ from typing import Any, Final
 import msgspec
 
 from flashblocks.raft import syncobj
+from flashblocks.raft.clocks import ClockTimes
 from flashblocks.raft.consensus import COMMAND_ENTRY_PREFIX, Consensus, GroupHead
 from flashblocks.raft.journal import Journal, StorageError, is_disk_full
 from flashblocks.raft.leader_loss import DISK_FULL, LeaderLoss, LeaderLossCallback
@@ -39,6 +40,7 @@ from flashblocks.replicated_state.commands import (
 )
 from flashblocks.replicated_state.state import ReplicatedState
 from flashblocks.replicated_state.state_machine import StateMachine
+from flashblocks.wire.chain_identity import claim_directory
 from flashblocks.wire.protocol import PROTOCOL
 
 TRANSFER_RETRY_S: Final = 0.002
@@ -123,6 +125,7 @@ class RaftNode:
         Raises:
             JournalDamaged: If stored data is corrupt. Call `journal.quarantine_journal` and start again.
             JournalFull: If the disk is full.
+            OtherChainData: If the directory belongs to another chain.
             OSError: If the port is in use or another process has locked the directory.
         """
         if self._thread is not None:
@@ -157,6 +160,7 @@ class RaftNode:
 
     def _open_journal(self) -> Journal:
         settings = self._settings
+        claim_directory(settings.data_dir, settings.log_identity)
         return Journal(settings.data_dir, settings.segment_bytes, settings.free_space_bytes_min)
 
     async def close(self) -> None:
@@ -274,6 +278,11 @@ class RaftNode:
     def disk_slow(self) -> bool:
         """Whether this node's disk is slow enough to delay every flashblock that it commits as leader."""
         return self._running and self._journal is not None and self._journal.slow
+
+    def clock_offsets(self) -> ClockTimes | None:
+        """Return how far this member's clocks are ahead of the quorum's time, or None until that is known."""
+        consensus = self._consensus
+        return None if consensus is None else consensus.clocks.offsets(self.node_id, consensus.membership.voters)
 
     @property
     def _running(self) -> bool:

@@ -7,6 +7,7 @@ and a log, so it is implemented and tested as a plain function or class.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 from typing import Any, Final, Protocol
 
@@ -60,6 +61,8 @@ _FIELDS: Final[dict[str, dict[str, type]]] = {
     "higher_term": {"term": int},
     "ask_memory": {},
     "memory": {"term": int, "last_log_index": int, "whole": bool},
+    "ask_time": {"sent_at": float},
+    "time": {"sent_at": float, "wall": float, "schedule": float},
 }
 """Required fields of each message type. `apply_command` (forwarding to the leader) is deliberately omitted."""
 
@@ -162,10 +165,10 @@ class PreVotes:
         self.members = members
         self._hold_s = hold_s
         self._granted_to = ""
-        self._granted_at = -1e9
+        self._granted_at = -math.inf
         self._node_id = ""
         self._round = 0
-        self._started_at = -1e9
+        self._started_at = -math.inf
         self._granted: set[str] = set()
         self._won = False
         self.rounds = 0

@@ -8,7 +8,7 @@ from flashblocks.raft.journal import SNAPSHOT_FILE, Journal, JournalDamaged, New
 from flashblocks.raft.membership import Membership, MembershipOverlay
 from flashblocks.raft.replication import term_at
 from flashblocks.raft.settings import RaftSettings
-from flashblocks.raft.snapshots import Snapshot, SnapshotHeader, SnapshotStore, first_index_to_keep
+from flashblocks.raft.snapshots import Snapshot, SnapshotStore, first_index_to_keep
 from flashblocks.raft.syncobj import Library, clock
 from flashblocks.replicated_state.commands import StateChange
 from flashblocks.replicated_state.state import NewerSnapshot
@@ -44,6 +44,7 @@ class Restorer:
             overlay=membership.overlay,
             backlog_bytes=library.transport.backlog_bytes,
             on_no_chunk=library.skip_member,
+            on_damaged=self._write_snapshot,
             clock=clock,
         )
         library.use_snapshots(self.snapshots)
@@ -56,14 +57,18 @@ class Restorer:
                 raise JournalDamaged(f"the journal begins at entry {self._journal[0][1]} and there is no snapshot")
             self._restore_members(MembershipOverlay(), 0)
             return
-        self._install_snapshot(snapshot)
         _, index, term = snapshot.header.last
-        if self._journal[0][1] > index + 1:
+        if self._journal[0][1] > index:
             raise JournalDamaged(f"the snapshot ends at entry {index}, the journal begins at {self._journal[0][1]}")
-        if term_at(self._journal, index) != term:
-            self._replace_log(snapshot.header)
-        self._restore_members(snapshot.header.members, index)
+        self._install_snapshot(snapshot)
         self._library.term = max(self._library.term, term)
+
+    def restore_received(self) -> None:
+        """Install the snapshot that a leader has just sent, unless this member has applied more."""
+        snapshot = self.snapshots.load()
+        assert snapshot is not None
+        if snapshot.header.last[1] > self._library.last_applied:
+            self._install_snapshot(snapshot)
 
     def _restore_members(self, snapshot_overlay: MembershipOverlay, index: int) -> None:
         if self._membership.restore(snapshot_overlay, index, self._journal):
@@ -76,17 +81,19 @@ class Restorer:
             raise NewerFormat(str(error)) from error
         except SnapshotError as error:
             raise JournalDamaged(str(error)) from error
-        index = snapshot.header.last[1]
+        header = snapshot.header
+        _, index, term = header.last
+        # A log that has the snapshot's last entry stays, because later entries may be acknowledged (Raft, section 7).
+        if term_at(self._journal, index) != term:
+            self._journal.clear()
+            self._journal.add(*header.previous)
+            self._journal.add(*header.last)
+            self._library.commit_index = self.replayed_to = index
         self._library.last_applied = index
         self._library.commit_index = max(index, self._library.commit_index)
         self.replayed_to = max(index, self.replayed_to)
         self._on_change_applied(restored, True)
-
-    def _replace_log(self, header: SnapshotHeader) -> None:
-        self._journal.clear()
-        self._journal.add(*header.previous)
-        self._journal.add(*header.last)
-        self._library.commit_index = self.replayed_to = header.last[1]
+        self._restore_members(header.members, index)
 
     def _first_index_to_keep(self) -> int:
         applied = self._library.last_applied - 1
@@ -94,16 +101,7 @@ class Restorer:
             self._journal, applied, self._settings.trailing_entries, self._settings.trailing_bytes_max
         )
 
-    def restore_received(self) -> None:
-        """Install the snapshot that a leader has just sent."""
-        snapshot = self.snapshots.load()
-        assert snapshot is not None
-        applied = self._library.last_applied
-        if snapshot.header.last[1] <= applied:
-            # The snapshot is older than the applied state. PySyncObj next reports the log's end as matching, so keep
-            # only the entries known to match.
-            self._journal.deleteEntriesFrom(applied + 1 - self._journal[0][1])
-            return
-        self._install_snapshot(snapshot)
-        self._replace_log(snapshot.header)
-        self._restore_members(snapshot.header.members, snapshot.header.last[1])
+    def _write_snapshot(self) -> None:
+        """Write a snapshot now. PySyncObj would write none until another entry has been applied."""
+        position = self._library.last_applied - self._journal[0][1]
+        self.snapshots.serialize((None, self._journal[position], self._journal[position - 1], None), 0)

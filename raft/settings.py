@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import time
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
 
 import msgspec
 
+from flashblocks.wire.chain_identity import UNKNOWN_CHAIN, ChainIdentity
 from flashblocks.wire.files import BYTE_ORDER_MARKS, decode_text
 from flashblocks.wire.keys import Secret, keys_of
 
@@ -68,10 +71,15 @@ class RaftSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
     """The secret from which the TLS certificates are derived. The transport follows its rotation."""
     genesis_number: int
     genesis_hash: bytes
+    chain: ChainIdentity = UNKNOWN_CHAIN
+    """What else is known of the chain. Its genesis hash is not used, because the log may begin at a later block."""
     restored_head: tuple[int, bytes] | None = None
     """The number and hash of the block on which the log begins, if the chain was restored from a backup."""
     listen: str | None = None
     """The "host:port" to bind, if it differs from this node's address in `peers`."""
+    wall_time: Callable[[], float] = time.time
+    schedule_time: Callable[[], float] = time.time
+    """With `wall_time`, the clocks that the members compare (`clocks.py`). Both must be thread-safe."""
 
     raft_min_timeout_s: float = 0.3
     raft_max_timeout_s: float = 0.4
@@ -99,6 +107,11 @@ class RaftSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
     trailing_entries: int = 125
     """Log entries kept before a snapshot, so that a briefly offline node can catch up without one."""
     trailing_bytes_max: int = 32 * 1024 * 1024
+
+    @property
+    def log_identity(self) -> ChainIdentity:
+        """The chain of the log, with the block on which the log begins as its genesis."""
+        return msgspec.structs.replace(self.chain, genesis_hash="0x" + self.genesis_hash.hex())
 
     @property
     def required_free_bytes(self) -> int:

@@ -2,7 +2,8 @@
 
 The replicated state is immutable, so a short-lived thread writes the snapshot while commands continue; the leader never
 pauses and nothing is forked. A file consists of a header (the last two log entries that it covers), the state's parts,
-and a SHA-256 of both. It is installed atomically and loaded only if the checksum matches.
+and a SHA-256 of both. It is installed atomically and loaded only if the checksum matches. A file that
+turns out to be damaged while it is sent is written anew from the state in memory.
 """
 
 from __future__ import annotations
@@ -59,6 +60,18 @@ class _OutgoingTransfer:
     def __init__(self, file: BinaryIO) -> None:
         self.file = file
         self.first = True
+        self._digest = hashlib.sha256()
+        self._tail = b""  # the last bytes, which are the stored digest once the file has ended
+
+    def read_chunk(self) -> bytes:
+        """Return the next chunk, or nothing at the end. Raises JournalDamaged instead if the checksum is wrong."""
+        chunk = self.file.read(CHUNK_BYTES)
+        unhashed = self._tail + chunk
+        self._digest.update(unhashed[:-_DIGEST_BYTES])
+        self._tail = unhashed[-_DIGEST_BYTES:]
+        if not chunk and self._tail != self._digest.digest():
+            raise JournalDamaged("snapshot checksum mismatch")
+        return chunk
 
 
 class SnapshotStore:
@@ -72,6 +85,7 @@ class SnapshotStore:
         overlay: Callable[[int], MembershipOverlay],
         backlog_bytes: Callable[[str], int],
         on_no_chunk: Callable[[Any], None],
+        on_damaged: Callable[[], None],
         clock: Callable[[], float],
     ) -> None:
         self._path = path
@@ -80,11 +94,13 @@ class SnapshotStore:
         self._overlay = overlay
         self._backlog_bytes = backlog_bytes
         self._on_no_chunk = on_no_chunk
+        self._on_damaged = on_damaged
         self._clock = clock
         self._writer: threading.Thread | None = None
         self._write_status = IDLE
         self._failed_at = 0.0
         self._compact_up_to = 0
+        self._stored_index = 0  # the last entry that the file covers
         self._sending: dict[str, _OutgoingTransfer] = {}
         self._receiving: BinaryIO | None = None
         self.failure: str | None = None
@@ -96,7 +112,9 @@ class SnapshotStore:
             data = self._path.read_bytes()
         except FileNotFoundError:
             return None
-        return _decode(data, self._path)
+        snapshot = _decode(data, self._path)
+        self._stored_index = snapshot.header.last[1]
+        return snapshot
 
     def close(self) -> None:
         """Wait for any snapshot write to finish and close all files."""
@@ -156,6 +174,7 @@ class SnapshotStore:
             self._write_status = FAILED
         else:
             self.failure = None
+            self._stored_index = header.last[1]
             self._write_status = WRITTEN
 
     def getTransmissionData(self, node: Any) -> tuple[bytes, bool, bool] | None:
@@ -168,14 +187,16 @@ class SnapshotStore:
     def _next_chunk(self, node: Any) -> tuple[bytes, bool, bool] | None:
         if self._write_status == WRITING or self._backlog_bytes(node.id) > LINK_BACKLOG_BYTES_MAX:
             return None
-        sending = self._sending.get(node.id)
-        if sending is None:
-            try:
-                sending = self._sending[node.id] = _OutgoingTransfer(self._path.open("rb"))
-            except OSError as error:
-                _log.warning("snapshot cannot be sent: %s", error)
-                return None
-        chunk = sending.file.read(CHUNK_BYTES)
+        try:
+            if node.id not in self._sending:
+                self._sending[node.id] = _OutgoingTransfer(self._path.open("rb"))
+            sending = self._sending[node.id]
+            chunk = sending.read_chunk()
+        except (OSError, JournalDamaged) as error:
+            _log.warning("%s cannot be sent, and is written anew: %s", self._path, error)
+            self._stop_sending_all()
+            self._on_damaged()
+            return None
         first = sending.first
         sending.first = False
         if not chunk:
@@ -183,7 +204,7 @@ class SnapshotStore:
         return chunk, first, not chunk
 
     def setTransmissionData(self, data: tuple[bytes, bool, bool] | None) -> bool:
-        """Store a received chunk and return True once a complete, valid snapshot is installed."""
+        """Store a received chunk and return True once the file is that valid snapshot, or a later one."""
         if data is None:
             return False
         chunk, first, last = data
@@ -202,12 +223,17 @@ class SnapshotStore:
         self._receiving.close()
         self._receiving = None
         try:
-            _decode(incoming.read_bytes(), incoming)
+            index = _decode(incoming.read_bytes(), incoming).header.last[1]
         except JournalDamaged as error:
             _log.warning("rejected a peer's snapshot: %s", error)
             return False
-        incoming.rename(self._path)
-        sync_directory(self._path.parent)
+        if self._writer is not None:
+            self._writer.join()
+        if index >= self._stored_index:  # an earlier one may end before the compacted journal begins
+            incoming.rename(self._path)
+            sync_directory(self._path.parent)
+            self._stored_index = index
+        incoming.unlink(missing_ok=True)
         return True
 
     def cancelTransmisstion(self, node: Any) -> None:

@@ -9,6 +9,7 @@ Raft thread.
 from __future__ import annotations
 
 import ipaddress
+import math
 import socket
 import threading
 from collections.abc import Callable
@@ -23,6 +24,7 @@ from flashblocks.raft.channel import Channel, PreTlsPeer
 from flashblocks.raft.link import ERROR, KEEPALIVE, READ, Link, Poller
 from flashblocks.raft.rejections import RejectionLog
 from flashblocks.raft.settings import RaftSettings, split_address
+from flashblocks.wire.chain_identity import UNKNOWN_CHAIN, ChainIdentity
 from flashblocks.wire.hexadecimal import DECODE_ERRORS
 from flashblocks.wire.keys import keys_of
 from flashblocks.wire.protocol import PROTOCOL, IncompatibleProtocol, VersionRange, cluster_version, negotiate
@@ -74,6 +76,9 @@ class Handshake(msgspec.Struct, frozen=True, array_like=True, tag="hi"):
     version: int
     """The version of `members`."""
     protocol: VersionRange
+    chain: ChainIdentity = UNKNOWN_CHAIN
+    tells_time: bool = False
+    """Whether the sender knows the messages of `clocks.py`."""
 
 
 class HandshakeError(ValueError):
@@ -112,7 +117,7 @@ class Transport:
         self._context = cluster_context(settings)
         self._credentials = Credentials(self._self_id, keys_of(settings.password), self._context)
         self._rejections = RejectionLog()
-        self._protocols: dict[str, VersionRange] = {}
+        self._handshakes: dict[str, Handshake] = {}  # the latest of each member
         self._incompatible: dict[str, str] = {}
         self._peers: dict[str, Peer] = {}
         self._links: dict[str, Link] = {}
@@ -181,7 +186,12 @@ class Transport:
     def protocol_version(self) -> int:
         """Return the protocol version that all members speak. One that has not connected yet counts as the oldest."""
         unknown = VersionRange(PROTOCOL.lowest, PROTOCOL.lowest)
-        return cluster_version([PROTOCOL, *(self._protocols.get(name, unknown) for name in list(self._peers))])
+        handshakes = map(self._handshakes.get, list(self._peers))
+        return cluster_version([PROTOCOL, *(unknown if each is None else each.protocol for each in handshakes)])
+
+    def tells_time(self, name: str) -> bool:
+        """Return whether a member responds to a request for its clocks. Earlier releases do not."""
+        return name in self._handshakes and self._handshakes[name].tells_time
 
     def status(self) -> dict[str, Any]:
         """Return the protocol version, the incompatible members and the state of a password rotation. Thread-safe."""
@@ -269,7 +279,7 @@ class Transport:
             return
         if self._self_id < name and now - self._missing_since.setdefault(name, now) < REVERSE_DIAL_AFTER_S:
             return
-        if now - self._dialled_at.get(name, -1e9) < self._settings.connection_retry_s:
+        if now - self._dialled_at.get(name, -math.inf) < self._settings.connection_retry_s:
             return
         self._dialled_at[name] = now
         address = self._addresses.get(name)
@@ -360,7 +370,8 @@ class Transport:
         return self._peers.get(name) or self._non_members[name]
 
     def _encode_handshake(self, recipient: str) -> bytes:
-        return _encode(Handshake(self._self_id, recipient, self._members, self._version, PROTOCOL))
+        chain = self._settings.log_identity
+        return _encode(Handshake(self._self_id, recipient, self._members, self._version, PROTOCOL, chain, True))
 
     def _on_handshake(self, link: Link, data: bytearray, now: float) -> None:
         try:
@@ -373,7 +384,7 @@ class Transport:
             link.close(f"unexpected connection with {name!r}")
             return
         self._incompatible.pop(name, None)
-        self._protocols[name] = handshake.protocol
+        self._handshakes[name] = handshake
         link.peer = name
         if link in self._unauthenticated:
             self._unauthenticated.discard(link)
@@ -403,6 +414,8 @@ class Transport:
             raise HandshakeError(f"it claims to be {name!r}, but its certificate names {link.channel.peer.member!r}")
         if handshake.recipient != self._self_id:
             raise HandshakeError(f"{name!r} expects {handshake.recipient!r} at the address of {self._self_id!r}")
+        if handshake.chain.conflicts_with(self._settings.log_identity):
+            raise HandshakeError(f"{name!r} belongs to another chain ({handshake.chain})")
         try:
             negotiate(handshake.protocol, name)
         except IncompatibleProtocol:
@@ -445,7 +458,7 @@ class Transport:
         if self._links.get(link.peer) is link:
             del self._links[link.peer]
             if self._non_members.pop(link.peer, None) is not None:
-                self._protocols.pop(link.peer, None)
+                self._handshakes.pop(link.peer, None)
         peer = self._peers.get(link.peer)
         if peer is None:
             return
@@ -503,7 +516,7 @@ class Transport:
         """Remove this member and close its links."""
         self._peers.pop(node.id, None)
         self._addresses.pop(node.id, None)
-        self._protocols.pop(node.id, None)
+        self._handshakes.pop(node.id, None)
         self._incompatible.pop(node.id, None)
         for link in (self._links.pop(node.id, None), self._dialling.get(node.id)):
             if link is not None:

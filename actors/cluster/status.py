@@ -75,6 +75,7 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     publishing: bool = False
     sealed: int | None = None
     rewind_count: int | None = None
+    clock_ahead_s: float = 0.0  # of the majority's time
     forks: str = ""
     problems: list[str] = []  # with the configuration of upstream's programs
     last_failover: Failover | None = None

@@ -20,27 +20,32 @@ SLEW_INTERVAL_S_MAX: Final = 1.0
 
 
 class SlewingClock:
-    """Unix time derived from a monotonic clock and slewed towards a wall clock that may jump."""
+    """Unix time derived from a monotonic clock and slewed towards a wall clock that may jump. Thread-safe."""
 
     def __init__(self, wall: Callable[[], float], monotonic: Callable[[], float]) -> None:
         self._wall = wall
         self._monotonic = monotonic
-        self._read_at = monotonic()
-        self._offset_s = wall() - self._read_at  # this clock minus the monotonic clock
+        now = monotonic()
+        self._last_read = now, wall() - now  # the monotonic time, and this clock's offset from it
 
     def __call__(self) -> float:
         """Return the current time in Unix seconds."""
+        read_at, offset_s = self._last_read
         now = self._monotonic()
-        error_s = self._wall() - now - self._offset_s
+        error_s = self._wall() - now - offset_s
         if -TOLERANCE_S < error_s < TOLERANCE_S:
             error_s = 0.0
         elif abs(error_s) <= JUMP_S_MAX:
-            slewed_s = SLEW_RATE * min(now - self._read_at, SLEW_INTERVAL_S_MAX)
+            slewed_s = SLEW_RATE * min(now - read_at, SLEW_INTERVAL_S_MAX)
             error_s = max(-slewed_s, min(slewed_s, error_s))
-        self._offset_s += error_s
-        self._read_at = now
-        return now + self._offset_s
+        self._last_read = now, offset_s + error_s
+        return now + offset_s + error_s
 
 
-schedule_time: Final = SlewingClock(lambda: time.time(), time.monotonic)  # noqa: PLW0108  a drill replaces `time.time`
+def wall_time() -> float:
+    """Return `time.time()`, also after a drill has replaced that function."""
+    return time.time()
+
+
+schedule_time: Final = SlewingClock(wall_time, time.monotonic)
 """The scheduling clock of this process."""

@@ -22,6 +22,7 @@ from flashblocks.actors.component.restored_data import read_restore_rewind, read
 from flashblocks.actors.component.secret_files import follow_secret
 from flashblocks.actors.component.switches import SwitchStore
 from flashblocks.actors.conductor.adoption import BlockAdopter
+from flashblocks.actors.conductor.clock_guard import ClockGuard
 from flashblocks.actors.conductor.control import ControlLoop, health_limits
 from flashblocks.actors.conductor.engine_calls import EngineCalls
 from flashblocks.actors.conductor.metrics import ConductorMetrics
@@ -53,7 +54,7 @@ from flashblocks.conductor.sealing_strategies import UpstreamStrategy
 from flashblocks.raft.channel import check_tls_policy
 from flashblocks.raft.leader_loss import LeaderLoss
 from flashblocks.raft.node import RaftCallbacks, RaftNode
-from flashblocks.raft.settings import RaftSettings, read_password, scale_for_round_trip
+from flashblocks.raft.settings import RaftSettings, read_password, scale_for_round_trip, split_address
 from flashblocks.replicated_state.commands import StateChange
 from flashblocks.tracing.logs import Logger, last_warning
 from flashblocks.wire.frames import Frame, RewindFrame
@@ -75,18 +76,23 @@ class Conductor:
         platform: Platform = REAL_PLATFORM,
         create_raft: Callable[[RaftSettings, RaftCallbacks], RaftNode] = RaftNode,
     ) -> None:
+        platform = platform.for_chain_of(settings)
         self.settings = settings = _with_implied_values(settings)
         self.log = log
         self._platform = platform
         self.switches = SwitchStore(ConductorSwitches, settings.data_dir, "conductor", log)
-        raft_settings = build_raft_settings(settings)
+        raft_settings = build_raft_settings(settings, platform)
         if len(raft_settings.peers) > 1 and not platform.simulated:  # a single member needs no link
             check_tls_policy()
         callbacks = RaftCallbacks(self._on_raft_change, self._on_leadership, self._on_leader_loss, self._on_raft_fault)
         self.raft = create_raft(raft_settings, callbacks)
         self.journal = RaftSupervisor(self.raft, raft_settings.data_dir, raft_settings.required_free_bytes, log)
         restore = read_restore_rewind(settings.genesis_path)
-        self.state_selector = StateSelector(self.raft, self._on_state_change, 0 if restore is None else restore.epoch)
+        self.clock = ClockGuard(
+            self.raft, platform.schedule_time, None if settings.rewindable else settings.block_time_s
+        )
+        restore_epoch = 0 if restore is None else restore.epoch
+        self.state_selector = StateSelector(self.raft, self.clock, self._on_state_change, restore_epoch)
         registry = CollectorRegistry()
         stages = platform.stages("conductor", settings.name, settings.data_dir, registry)
         self.trace = ConductorTrace(
@@ -128,16 +134,18 @@ class Conductor:
             self.rollup_boost,
             self.stream_server,
             self.raft,
+            split_address(settings.raft_peers[settings.name], settings.name)[0],
             published=lambda: self.stream.published_count,
             publishing=lambda: self.control.core.epoch is not None,
             overridden=lambda: self.override.requested,
+            clock_offset_s=self.clock.offset_s,
         )
 
     def _create_control(self, genesis_number: int) -> None:
         """Create the clients of this group's components, and the control loop that uses them."""
         settings, platform, secret, log = self.settings, self._platform, self._secret, self.log
         op_node = platform.rpc_client(settings.op_node_url, jwt_secret=secret, timeout_s=QUERY_S_MAX)
-        self.op_node = OpNodeClient(op_node, self.trace.headers, platform.schedule_time, log, self.trace.on_imported)
+        self.op_node = OpNodeClient(op_node, self.trace.headers, self.clock.quorum_time, log, self.trace.on_imported)
         self.engine = EngineClient(platform.rpc_client(settings.rollup_boost_url, jwt_secret=secret))
         self.execution = platform.rpc_client(settings.execution_url, jwt_secret=secret, timeout_s=EXECUTION_S_MAX)
         own_blocks = platform.backfill([settings.execution_url] if settings.execution_url else [], log)
@@ -393,6 +401,7 @@ class Conductor:
             "index": open_block.last_index if open_block is not None else None,
             "sealed": state.head_number,
             "rewind_count": state.rewind_count,
+            "clock_ahead_s": self.clock.offset_s(),
             "forks": core.fork_schedule,
             "rollup_boost": core.health.rollup_boost_status,
             "published": self.stream.published_count,
@@ -447,7 +456,7 @@ def _start_block(settings: Settings) -> tuple[int, bytes]:
         raise ValueError(f"--start-block must be NUMBER:HASH, not {settings.start_block!r}") from None
 
 
-def build_raft_settings(settings: Settings) -> RaftSettings:
+def build_raft_settings(settings: Settings, platform: Platform = REAL_PLATFORM) -> RaftSettings:
     """Return the settings of a conductor's Raft node."""
     start_number, start_hash = _start_block(settings)
     base_settings = RaftSettings(
@@ -458,7 +467,10 @@ def build_raft_settings(settings: Settings) -> RaftSettings:
         password=follow_secret(Path(settings.raft_password_path), read_password),
         genesis_number=start_number,
         genesis_hash=start_hash,
+        chain=platform.chain,
         restored_head=read_restored_head(settings.genesis_path),
         listen=f"{settings.raft_host or settings.host}:{settings.raft_port}",
+        wall_time=platform.wall_time,
+        schedule_time=platform.schedule_time,
     )
     return scale_for_round_trip(base_settings, settings.round_trip_ms)

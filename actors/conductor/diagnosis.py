@@ -90,6 +90,8 @@ class Diagnosis:
                 return BUILDER, self._reported_reason()
             case UnhealthyReason.DISK_SLOW:
                 return CONDUCTOR, "slow disk"
+            case UnhealthyReason.WRONG_CLOCK:
+                return CONDUCTOR, "wrong clock"
             case UnhealthyReason.NO_PROGRESS | UnhealthyReason.CHAIN_STALLED:
                 return self._stall()
             case UnhealthyReason.NONE:

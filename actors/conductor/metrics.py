@@ -28,9 +28,11 @@ class ConductorMetrics(Collector):
         rollup_boost: FrameClient,
         stream_server: FrameServer,
         raft: RaftNode,
+        host: str,
         published: Callable[[], int],
         publishing: Callable[[], bool],
         overridden: Callable[[], bool],
+        clock_offset_s: Callable[[], float | None],
     ) -> None:
         self._rollup_boost = rollup_boost
         self._stream_server = stream_server
@@ -72,6 +74,9 @@ class ConductorMetrics(Collector):
             ),
         ):
             Gauge(name, text, registry=registry).set_function(value)
+        text = "How far the host's clock is ahead of the majority's; 0 until that is known"
+        offset = Gauge("flashblocks_clock_offset_seconds", text, ["host"], registry=registry)
+        offset.labels(host).set_function(lambda: clock_offset_s() or 0.0)
 
     def record_transfer(self, ok: bool) -> None:
         """Count a leadership transfer attempt."""

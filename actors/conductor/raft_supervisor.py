@@ -21,6 +21,10 @@ DISK_POLL_S = 0.5
 LOG_REPEAT_S = 60.0
 
 
+class RaftStopped(RuntimeError):
+    """The Raft node has stopped for a reason that only a restart of the process can remedy."""
+
+
 class RaftSupervisor:
     """Start the Raft node, and restart it after a full disk once `required_free_bytes` are free."""
 
@@ -53,13 +57,13 @@ class RaftSupervisor:
         """Restart the Raft node whenever it stops on a full disk, as soon as there is space.
 
         Raises:
-            RuntimeError: If the node stops for any other reason.
+            RaftStopped: If the node stops for any other reason.
         """
         while True:
             await self._stopped.wait()
             self._stopped.clear()
             if self.raft.fault is not None and not self.raft.disk_full:
-                raise RuntimeError(f"raft node stopped: {self.raft.fault}")
+                raise RaftStopped(f"raft node stopped: {self.raft.fault}")
             await self.raft.close()
             await self._wait_for_disk_space()
             await self.open()

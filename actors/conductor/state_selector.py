@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
+from flashblocks.actors.conductor.clock_guard import ClockGuard
 from flashblocks.conductor.events import RaftStatus
 from flashblocks.conductor.successors import Voter
 from flashblocks.raft.node import RaftNode, StateChangeCallback
@@ -19,8 +20,9 @@ class StateSelector:
     restored from a backup. Every claimed epoch is higher.
     """
 
-    def __init__(self, raft: RaftNode, notify: StateChangeCallback, restore_epoch: int = 0) -> None:
+    def __init__(self, raft: RaftNode, clock: ClockGuard, notify: StateChangeCallback, restore_epoch: int = 0) -> None:
         self.raft = raft
+        self._clock = clock
         self.notify = notify
         self._restore_epoch = restore_epoch
         self.standalone: StandaloneStateMachine | None = None
@@ -46,7 +48,8 @@ class StateSelector:
         raft = self.raft
         standalone = self.standalone
         is_raft_leader = raft.is_leader
-        if not is_raft_leader and standalone is None and not raft.disk_slow and not self.override_lock.locked():
+        clock_wrong = not self.override_active and self._clock.is_wrong()  # an override has no quorum to compare with
+        if not (is_raft_leader or standalone or raft.disk_slow or clock_wrong or self.override_lock.locked()):
             if (
                 self._cached_follower_status is None
                 or self._cached_follower_status.replicated_state is not raft.replicated_state
@@ -63,6 +66,7 @@ class StateSelector:
             epoch_min=self._epoch_min(),
             voters=self._voters() if is_raft_leader else (),
             disk_slow=raft.disk_slow,
+            clock_wrong=clock_wrong,
             overridden=self.override_active,
             standalone=standalone is not None,
             override_changing=self.override_lock.locked() or (standalone is not None and is_raft_leader),
@@ -85,7 +89,7 @@ class StateSelector:
         During an override it is applied locally, except claims and rewinds, which need a quorum.
         """
         if self.standalone is None or not self.override_active or isinstance(command, Claim | Rewind):
-            return await self.raft.propose(command, timeout_s)
+            return self._clock.check(command) or await self.raft.propose(command, timeout_s)
         result, changes = self.standalone.apply(command)
         for change in changes:
             self.notify(change, False)

@@ -38,6 +38,11 @@ groups:
         for: 30s
         annotations:
           summary: "{{ $labels.name }} is about 30 s or more behind and cannot take over as leader"
+      - alert: ClockOffset
+        expr: flashblocks_clock_offset_seconds > 0.5 or flashblocks_clock_offset_seconds < -0.5
+        for: 15s
+        annotations:
+          summary: "the clock of {{ $labels.name }} on {{ $labels.host }} is {{ $value }} s off the majority's; beyond 3 s, that group does not lead"
       - alert: ComponentDown
         expr: flashblocks_scrape_up == 0 or up{job="flashblocks-components"} == 0
         for: 15s

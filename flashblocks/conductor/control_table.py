@@ -33,6 +33,8 @@ TRANSFER_RETRY_S: Final = 0.25
 RETRY_S_FIRST: Final = 0.05
 RETRY_S_MAX: Final = 2.0
 """Maximum retry delay. op-conductor picks 0 to 2 s at random; here the delay doubles up to the same limit."""
+MINORITY_REASONS: Final = (UnhealthyReason.OTHER_FORKS, UnhealthyReason.WRONG_CLOCK)
+"""A group that disagrees with the majority in this way does not sequence, even if no other group can."""
 
 
 class Operation(Enum):
@@ -81,15 +83,15 @@ def decide(flags: ControlFlags) -> Operation:
                 return Operation.TRANSFER  # not sequencing yet: transfer to the healthier peer immediately
             if flags.unhealthy_reason in (UnhealthyReason.CONNECTION_DOWN, UnhealthyReason.STARTING):
                 return Operation.WAIT  # no op-node to start and no successor
-            if flags.unhealthy_reason is UnhealthyReason.OTHER_FORKS:
-                return Operation.WAIT  # a stalled chain can resume; one built under a minority's fork rules cannot
+            if flags.unhealthy_reason in MINORITY_REASONS:
+                return Operation.WAIT  # a stalled chain can resume; one built by a minority's rules or clock cannot
             return _decide_start(flags)  # all groups look unhealthy when the chain is stalled, so one must start anyway
         case _:
             if flags.recovering and flags.unhealthy_reason is UnhealthyReason.CHAIN_STALLED:
                 return Operation.WAIT  # the first block will make the group healthy
             if flags.has_successor:
                 return Operation.STOP_AND_TRANSFER
-            if flags.unhealthy_reason is UnhealthyReason.OTHER_FORKS:
+            if flags.unhealthy_reason in MINORITY_REASONS:
                 return Operation.STOP
             return Operation.WAIT  # no healthier peer: keep sequencing
 

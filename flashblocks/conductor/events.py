@@ -30,6 +30,8 @@ class RaftStatus(msgspec.Struct, frozen=True, kw_only=True):
     """All other members; may be empty on a follower."""
     disk_slow: bool = False
     """Whether this node's disk is slow enough to delay every flashblock."""
+    clock_wrong: bool = False
+    """Whether this node's clock is too far from the quorum's time for it to lead."""
     overridden: bool = False
     """Whether this node leads without a quorum under an operator override."""
     standalone: bool = False

@@ -31,6 +31,7 @@ class UnhealthyReason(Enum):
     CHAIN_STALLED = "sequencer is not healthy: the chain stands still"
     NO_PROGRESS = "sequencer is not healthy: it leads and publishes nothing"
     OTHER_FORKS = "sequencer is not healthy: a majority has other fork times"
+    WRONG_CLOCK = "sequencer is not healthy: its clock differs from the majority's"
     DISK_SLOW = "sequencer is not healthy: its disk is slow"
     ROLLUP_BOOST_DOWN = "cannot connect to rollup boost endpoint"
     ROLLUP_BOOST_UNHEALTHY = "rollup boost is not healthy"
@@ -61,6 +62,7 @@ READINESS_BY_REASON: Final = {
     UnhealthyReason.CHAIN_STALLED: Readiness.READY,
     UnhealthyReason.NO_PROGRESS: Readiness.BEHIND,
     UnhealthyReason.OTHER_FORKS: Readiness.UNABLE,
+    UnhealthyReason.WRONG_CLOCK: Readiness.UNABLE,
     UnhealthyReason.DISK_SLOW: Readiness.WITHOUT_BUILDER,
     UnhealthyReason.ROLLUP_BOOST_DOWN: Readiness.UNABLE,
     UnhealthyReason.ROLLUP_BOOST_UNHEALTHY: Readiness.UNABLE,

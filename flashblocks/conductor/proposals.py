@@ -12,6 +12,7 @@ from flashblocks.replicated_state.commands import (
     Accepted,
     Append,
     AppendAndSeal,
+    Command,
     FlashblockAppended,
     ProposalOutcome,
     Rejected,
@@ -21,8 +22,8 @@ from flashblocks.replicated_state.commands import (
 )
 from flashblocks.replicated_state.state import CommittedFlashblocks, ReplicatedState
 from flashblocks.wire.assembly import assemble
-from flashblocks.wire.engine import Envelope, envelope_to_bytes
-from flashblocks.wire.flashblock import decode_body
+from flashblocks.wire.engine import Envelope, envelope_from_bytes, envelope_to_bytes
+from flashblocks.wire.flashblock import decode_body, read_timestamp
 from flashblocks.wire.frames import FlashblockFrame
 
 COMMIT_S_MAX: Final = 1.0
@@ -40,7 +41,7 @@ NOT_LEADER_REASONS: Final = (
     RejectionReason.UNCLAIMED_EPOCH,
     RejectionReason.WRONG_OWNER,
 )
-TRANSIENT_REASONS: Final = (*NOT_LEADER_REASONS, RejectionReason.QUEUE_FULL)
+TRANSIENT_REASONS: Final = (*NOT_LEADER_REASONS, RejectionReason.QUEUE_FULL, RejectionReason.WRONG_CLOCK)
 """Rejections caused by the proposer's state rather than by the proposed content."""
 
 
@@ -138,6 +139,13 @@ def seal_with_payload_command(envelope: Envelope, epoch: int, node: str) -> Seal
         block_hash=payload.block_hash,
         payload=envelope_to_bytes(envelope),
     )
+
+
+def new_block_timestamp(command: Command) -> int | None:
+    """Return the timestamp of the block that a command begins, or None if it begins none."""
+    if isinstance(command, SealWithPayload):
+        return envelope_from_bytes(command.payload).payload.timestamp
+    return read_timestamp(command.body) if isinstance(command, Append) and command.index == 0 else None
 
 
 def is_permanent_rejection(outcome: ProposalOutcome | None) -> bool:

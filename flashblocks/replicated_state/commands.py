@@ -63,6 +63,8 @@ class RejectionReason(StrEnum):
     NOT_CAUGHT_UP = "not_caught_up"
     UNKNOWN_TARGET = "unknown_target"
     MEMBERSHIP = "membership"
+    # The conductor returns this one in place of the Raft node.
+    WRONG_CLOCK = "wrong_clock"
 
 
 class Claim(msgspec.Struct, frozen=True, tag="c", array_like=True):

@@ -84,3 +84,16 @@ tests:
     alert_rule_test:
       - {eval_time: 90s, alertname: FollowerBehind, exp_alerts: []}
       - {eval_time: 2m, alertname: FollowerBehind, exp_alerts: []}
+  - interval: 5s
+    name: one clock is set back five minutes, and another is off by a few milliseconds
+    input_series:
+      - {series: 'flashblocks_clock_offset_seconds{name="sequencer-0",host="192.0.2.11"}', values: "0x5 -300x10"}
+      - {series: 'flashblocks_clock_offset_seconds{name="sequencer-1",host="192.0.2.12"}', values: "0.02x16"}
+    alert_rule_test:
+      - {eval_time: 25s, alertname: ClockOffset, exp_alerts: []}
+      - eval_time: 1m
+        alertname: ClockOffset
+        exp_alerts:
+          - exp_labels: {name: sequencer-0, host: 192.0.2.11}
+            exp_annotations:
+              summary: the clock of sequencer-0 on 192.0.2.11 is -300 s off the majority's; beyond 3 s, that group does not lead

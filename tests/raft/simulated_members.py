@@ -132,6 +132,9 @@ class SimulatedTransport:
     def connected(self) -> set[str]:
         return set(self.open)
 
+    def tells_time(self, name: str) -> bool:
+        return True
+
     def backlog_bytes(self, node) -> int:
         return 0
 

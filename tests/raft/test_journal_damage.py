@@ -2,7 +2,6 @@
 
 import os
 import random
-import shutil
 import subprocess
 from pathlib import Path
 
@@ -10,6 +9,7 @@ import pytest
 
 from flashblocks.raft.journal import SYNC_MARK_FILE, VOTE_FILE, Journal, JournalDamaged, quarantine_journal
 from flashblocks.raft.records import SECTOR_BYTES, RecordKind, encode_record, encode_sync_record, segment_header
+from tests.damage import damage_each_sector, read_files, restore
 from tests.installations import RELEASES, create_released_installation
 from tests.raft.test_journal import open_journal, segments
 
@@ -46,10 +46,6 @@ def overwrite(path: Path, offset: int, content: bytes) -> None:
     with path.open("r+b") as file:
         file.seek(offset)
         file.write(content)
-
-
-def read_files(directory: Path) -> dict[str, bytes]:
-    return {path.name: path.read_bytes() for path in sorted(directory.iterdir()) if path.name != "lock"}
 
 
 def read_journal(directory: Path) -> tuple[list, int, str | None]:
@@ -152,13 +148,6 @@ def write_history(directory: Path, chance: random.Random) -> tuple[Journal, list
     return journal, versions
 
 
-def restore(directory: Path, files: dict[str, bytes]) -> None:
-    shutil.rmtree(directory)
-    directory.mkdir()
-    for name, content in files.items():
-        (directory / name).write_bytes(content)
-
-
 @pytest.mark.parametrize("seed", [4, *(pytest.param(seed, marks=pytest.mark.extended) for seed in range(5, 60))])
 def test_any_damaged_sector_is_reported_or_harmless(tmp_path, seed):
     chance = random.Random(seed)
@@ -166,19 +155,11 @@ def test_any_damaged_sector_is_reported_or_harmless(tmp_path, seed):
     synced = (journal[:], journal.getCurrentTerm(), journal.getVotedForNodeId())
     journal._destroy()
     reported = 0
-    for name, content in versions[-1].items():
-        for start in range(0, len(content), SECTOR_BYTES):
-            before, sector, after = content[:start], content[start:][:SECTOR_BYTES], content[start + SECTOR_BYTES :]
-            flipped = bytearray(sector)
-            flipped[chance.randrange(len(sector))] ^= 1 << chance.randrange(8)
-            reverted = {version[name][start:][:SECTOR_BYTES] for version in versions if name in version}
-            replaced = [before + each + after for each in {bytes(len(sector)), bytes(flipped), *reverted} - {sector}]
-            for damaged in (before, *replaced):
-                restore(tmp_path, versions[-1] | {name: damaged})
-                try:
-                    assert read_journal(tmp_path) == synced, f"{name} at {start}"
-                except JournalDamaged:
-                    reported += 1
+    for place in damage_each_sector(tmp_path, versions, chance):
+        try:
+            assert read_journal(tmp_path) == synced, place
+        except JournalDamaged:
+            reported += 1
     assert reported
 
 

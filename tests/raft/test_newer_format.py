@@ -31,7 +31,7 @@ async def node(tmp_path):
 
 def write_snapshot(path) -> None:
     state = StateMachine(0, bytes(32)).state
-    store = snapshots.SnapshotStore(path, lambda: state, lambda: 1, lambda _: MembershipOverlay(), len, id, float)
+    store = snapshots.SnapshotStore(path, lambda: state, lambda: 1, lambda _: MembershipOverlay(), len, id, int, float)
     store.serialize((None, (b"", 2, 1), (b"", 1, 1), None), 0)
     store.close()
 

@@ -62,7 +62,11 @@ def test_non_voters_receive_the_log_but_neither_commit_nor_elect(world, monkeypa
 
     second.start()
     assert wait_for_leader(world) in (leader, second)
-    assert {kind for name, kind in sent if name in {node.name for node in non_voters}} == {"next_node_idx"}
+    assert {kind for name, kind in sent if name in {node.name for node in non_voters}} == {
+        "next_node_idx",
+        "ask_time",
+        "time",
+    }
 
 
 def test_voters_commit_without_the_non_voters_also_after_a_restart_from_a_snapshot(world):

@@ -6,7 +6,10 @@ import shutil
 import pytest
 
 from flashblocks.raft.journal import Journal, quarantine_journal
+from flashblocks.raft.node import RaftNode
 from flashblocks.raft.rejoin import LogStatus, PeerLogStatuses, needs_rejoin
+from flashblocks.wire.chain_identity import ChainIdentity, OtherChainData
+from tests.damage import read_files
 from tests.raft.test_node import append, claim, commit_blocks
 
 OTHERS = {"b", "c", "d", "e"}
@@ -97,6 +100,18 @@ class TestDisk:
         assert not self.must_rejoin(tmp_path)
         (tmp_path / lost).unlink()
         assert self.must_rejoin(tmp_path)
+
+
+async def test_directory_of_another_chain_is_refused_and_unchanged(make_group):
+    group = make_group(1, chain=ChainIdentity("901", run="aa"))
+    await group.start()
+    await group.leader()
+    await group.close()
+    before = read_files(group.directory / "n0")
+    for other in ({"chain": ChainIdentity("901", run="bb")}, {"genesis_hash": b"\x01" * 32}):
+        with pytest.raises(OtherChainData):
+            await RaftNode(group.settings("n0", **other)).start()
+    assert read_files(group.directory / "n0") == before
 
 
 class TestNodes:

@@ -22,15 +22,15 @@ class Clock:
         return self.now
 
 
-def machine_with_blocks(blocks: int = 3) -> StateMachine:
+def machine_with_blocks(blocks: int = 3, payload: bytes = b"payload" * 100_000) -> StateMachine:
     machine = StateMachine(0, bytes(32))
     machine.apply(Claim(1, "a"))
     for number in range(1, blocks + 1):
-        machine.apply(SealWithPayload(1, "a", number, machine.head[1], bytes([number]) * 32, b"payload" * 100_000))
+        machine.apply(SealWithPayload(1, "a", number, machine.head[1], bytes([number]) * 32, payload))
     return machine
 
 
-def store_in(directory, machine=None, clock=None, backlog=lambda node: 0) -> SnapshotStore:
+def store_in(directory, machine=None, clock=None, backlog=lambda node: 0, on_damaged=lambda: None) -> SnapshotStore:
     machine = machine or machine_with_blocks()
     directory.mkdir(exist_ok=True)
     return SnapshotStore(
@@ -40,6 +40,7 @@ def store_in(directory, machine=None, clock=None, backlog=lambda node: 0) -> Sna
         lambda index: MembershipOverlay(),
         backlog,
         lambda node: None,
+        on_damaged,
         clock or Clock(),
     )
 

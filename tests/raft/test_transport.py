@@ -13,11 +13,13 @@ from flashblocks.raft.channel import Channel
 from flashblocks.raft.link import ERROR, READ, WRITE
 from flashblocks.raft.settings import RaftSettings
 from flashblocks.raft.transport import UNAUTHENTICATED_LINKS_MAX, Handshake, Transport, _encode, cluster_context
+from flashblocks.wire.chain_identity import ChainIdentity
 from flashblocks.wire.keys import Keys, keys_of
 from flashblocks.wire.protocol import PROTOCOL, VersionRange
 from tests.ports import free_ports
 
 WAIT_S = 30.0
+CHAIN = ChainIdentity(genesis_hash="0x" + "00" * 32)
 
 
 class ManualPoller:
@@ -226,8 +228,10 @@ def dial(harness: TransportHarness, name: str = "a") -> socket.socket:
     return sock
 
 
-def handshake(node: str, to: str, members: list[str] | None = None, version: int = 1, protocol=PROTOCOL) -> bytes:
-    return _encode(Handshake(node, to, members or ["a", "b"], version, protocol))
+def handshake(
+    node: str, to: str, members: list[str] | None = None, version: int = 1, protocol=PROTOCOL, chain=CHAIN
+) -> bytes:
+    return _encode(Handshake(node, to, members or ["a", "b"], version, protocol, chain, tells_time=True))
 
 
 def receive(harness: TransportHarness, sock: socket.socket) -> bytes:
@@ -265,6 +269,25 @@ def test_invalid_handshake_closes_connection(harness, name, data):
     assert a.transport.connected() == set()
     assert sock.recv(1) == b""
     sock.close()
+
+
+def test_member_of_another_chain_with_the_same_password_and_genesis_is_rejected(harness, caplog):
+    a = harness.open("a", chain=ChainIdentity("901", run="aa"))
+    sock, _ = connect_with_handshake(harness, handshake("b", "a", chain=ChainIdentity("901", run="bb")))
+    harness.until(lambda: a.transport.rejected_connections == 1)
+    assert "'b' belongs to another chain (chain id 901, run bb)" in caplog.text
+    sock.close()
+
+
+def test_member_of_an_earlier_release_is_accepted_and_not_asked_for_the_time(harness):
+    a = harness.open("a", chain=ChainIdentity("901", run="aa"))
+    assert not a.transport.tells_time("b")
+    for data, tells_time in ((handshake("b", "a"), True), (_encode(["hi", "b", "a", ["a", "b"], 1, [1, 2]]), False)):
+        sock, _ = connect_with_handshake(harness, data)
+        harness.until(a.transport.connected)
+        assert a.transport.tells_time("b") is tells_time
+        sock.close()
+        harness.until(lambda: not a.transport.connected())
 
 
 def test_accepts_member_with_other_membership_version(harness):
@@ -343,7 +366,7 @@ def test_members_use_the_highest_version_that_all_speak(harness, monkeypatch):
     a = harness.open("a")
     assert a.transport.protocol_version() == oldest
     for highest, used in ((oldest + 5, oldest + 1), (oldest, oldest)):
-        with_later_field = _encode(["hi", "b", "a", ["a", "b"], 1, [oldest, highest], "a field of a later release"])
+        with_later_field = _encode(["hi", "b", "a", ["a", "b"], 1, [oldest, highest], CHAIN, True, "a later release's"])
         sock, _ = connect_with_handshake(harness, with_later_field)
         harness.until(a.transport.connected)
         sock.close()
