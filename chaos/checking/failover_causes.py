@@ -49,6 +49,7 @@ EXPECTED_CAUSES: Final[dict[str, Causes]] = {
     "backup-leader-killed": LOST,
     "scale": PLANNED,
     "scale-leader-killed": PLANNED | LOST,
+    "wrong-clock-*": frozenset({(Cause.UNHEALTHY, CONDUCTOR)}),
     "two-sick-leaders": _failure_of("op-node"),
     "builder-*": _failure_of("builder"),
     **dict.fromkeys(("*-chain", "*-database", "store-dies-*"), _failure_of("builder", "fallback-el")),

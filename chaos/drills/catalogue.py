@@ -340,6 +340,16 @@ def _host_drills() -> list[Drill]:
     ]
     return [
         *clocks,
+        *(
+            Drill(
+                name=f"wrong-clock-{direction}",
+                title=f"set the leader's clock five minutes {direction} for 5 s",
+                row="wrong clock on one node",
+                fault=clock(offset, all_groups=False),
+                preconditions=(fault_point_faults.fault_points_skip_reason,),
+            )
+            for direction, offset in (("ahead", 300.0), ("back", -300.0))
+        ),
         Drill(
             name="slow-disk-leader",
             title=f"delay each write to the leader's journal and chain stores by {SLOW_WRITE_S * 1000:.0f} ms for 5 s",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import itertools
+import math
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
@@ -56,6 +57,8 @@ UPSTREAM_OP_NODE_SHARES: Final = (0.0, 0.5, 1.0)
 CRASH: Final = "crash"
 """The rule that a run breaks by ending with an exception, of a component or of the simulator."""
 NO_RECOVERY: Final = "no recovery"
+EARLY_BLOCK_S_MAX: Final = 4.1
+"""How long before its slot a block may begin, as the manual states it, and the error of reading a peer's clock."""
 FORKS_SHARE: Final = 1 / 3
 STEADY_S: Final = 1.6
 """Time before the first fault, which allows for an election, an epoch claim and the first flashblocks."""
@@ -190,7 +193,7 @@ class SimulatedCluster:
         if options.lasts_s is not None:
             lasting = {"lasts_s": options.lasts_s}
             self.schedule = [msgspec.structs.replace(plan, **lasting) for plan in self.schedule]
-        self._raft_rules = RaftRules(self.network, [plan.kind for plan in self.schedule])
+        self._raft_rules = RaftRules(self.network, [plan.kind for plan in self.schedule], self._latest_timestamp)
         self._l1_view = partial(l1_view, is_upstream=options.upstream is not None)
         self.execution = ExecutionLayer(
             self.network,
@@ -203,6 +206,13 @@ class SimulatedCluster:
             KEEP_BLOCKS if options.pruned else 0,
         )
         self._build()
+
+    def _latest_timestamp(self) -> float:
+        """Return how late a new block's timestamp may be. Small jumps can shift a majority of the clocks."""
+        if self._options.rewindable:
+            return math.inf
+        jumps_s = faults.CLOCK_JUMP_S_MAX * sum(plan.kind == faults.CLOCK for plan in self.schedule)
+        return GENESIS_TIME_S + self.clock.now + jumps_s + self.shape.block_s + EARLY_BLOCK_S_MAX
 
     @property
     def _orphaned_heads_s(self) -> float:

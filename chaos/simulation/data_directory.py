@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import errno
+import math
 import os
 import shutil
 import stat
@@ -9,10 +11,12 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
-from typing import Final, TypeVar
+from random import Random
+from types import SimpleNamespace
+from typing import Final, NoReturn, TypeVar
 
 from flashblocks.actors.ingress.journal import OutboxJournal
-from flashblocks.chaos.simulation.kernel import Override, Process, running_process
+from flashblocks.chaos.simulation.kernel import Override, Process, current_process, running_process
 from flashblocks.execution.chain.database import DATABASE_FILE
 from flashblocks.execution.chain.persistence import ChainPersistence
 
@@ -21,18 +25,79 @@ T = TypeVar("T")
 SECTOR_BYTES: Final = 512
 
 
+_pwrite, _pwritev, _write, _fallocate, _statvfs = os.pwrite, os.pwritev, os.write, os.posix_fallocate, os.statvfs
+
+
+def _own_disk() -> DataDirectory | None:
+    process = current_process()
+    disk: DataDirectory | None = process.disk if process is not None and process.alive else None
+    return disk
+
+
+def _fail(code: int) -> NoReturn:
+    running_process().has_disk_error = True
+    raise OSError(code, os.strerror(code))
+
+
 def _sync(descriptor: int) -> None:
-    if (process := running_process()).alive:
-        process.on_sync(descriptor)
+    if (disk := _own_disk()) is not None:
+        running_process().blocked_s += disk.sync_s
+        disk.sync(descriptor)
 
 
-DISK_OVERRIDES: Final[tuple[Override, ...]] = ((os, "fsync", _sync), (os, "fdatasync", _sync))
+def _drop_cache(descriptor: int, *_: int) -> None:
+    if (disk := _own_disk()) is not None:
+        disk.drop_cache(descriptor)
+
+
+def _check_space(descriptor: int, end: float) -> None:
+    if (disk := _own_disk()) is not None and disk.is_full and end > os.fstat(descriptor).st_size:
+        _fail(errno.ENOSPC)
+
+
+def _checked_pwrite(descriptor: int, data: bytes, offset: int) -> int:
+    _check_space(descriptor, offset + len(data))
+    return _pwrite(descriptor, data, offset)
+
+
+def _checked_pwritev(descriptor: int, parts: list[bytes], offset: int) -> int:
+    _check_space(descriptor, offset + sum(map(len, parts)))
+    return _pwritev(descriptor, parts, offset)
+
+
+def _checked_write(descriptor: int, data: bytes) -> int:
+    _check_space(descriptor, math.inf)  # it is only used to append
+    return _write(descriptor, data)
+
+
+def _checked_fallocate(descriptor: int, offset: int, length: int) -> None:
+    _check_space(descriptor, offset + length)
+    _fallocate(descriptor, offset, length)
+
+
+def _free_space(path: Path) -> object:
+    disk = _own_disk()
+    return SimpleNamespace(f_bavail=0, f_frsize=1) if disk is not None and disk.is_full else _statvfs(path)
+
+
+DISK_OVERRIDES: Final[tuple[Override, ...]] = (
+    (os, "fsync", _sync),
+    (os, "fdatasync", _sync),
+    (os, "posix_fadvise", _drop_cache),
+    (os, "pwrite", _checked_pwrite),
+    (os, "pwritev", _checked_pwritev),
+    (os, "write", _checked_write),
+    (os, "posix_fallocate", _checked_fallocate),
+    (os, "statvfs", _free_space),
+)
 
 
 class DataDirectory:
     """A component's files, with a record of which names and contents have been synced.
 
-    Directories always survive a power loss. So does LMDB's file, which its C library syncs unseen.
+    Directories always survive a power loss. So does LMDB's file, which its C library writes and syncs unseen.
+
+    A failed sync behaves as on Linux: the data stays readable, but no later sync writes it.
     """
 
     def __init__(self, path: Path) -> None:
@@ -40,22 +105,80 @@ class DataDirectory:
         self._descriptors: dict[int, int] = {}  # by inode; they keep a deleted file readable, and its inode unused
         self._contents: dict[int, bytes] = {}  # by a file's inode
         self._names: dict[int, dict[str, int]] = {}  # by a directory's inode
+        self._earlier_contents: dict[int, bytes] = {}  # before the last sync that changed them
+        self._never_written: dict[int, bytes] = {}  # the contents at a failed sync
+        self.is_full = False
+        self.fails_to_sync = False
+        self.sync_s = 0.0
+        self.before_sync: Callable[[], None] | None = None
+        self.is_damaged = False
+        """Whether a sector has been damaged. The Raft node clears this once it has read all of its files."""
 
     def open(self, process: Process, create: Callable[[], T]) -> T:
         """Make this the directory of a new process, and return the component that `create` makes in it."""
-        process.on_sync = self.sync
+        process.disk = self
         component = create()
         process.killing = partial(self.killing, component)
         return component
 
     def sync(self, descriptor: int) -> None:
         """Take the place of `os.fsync`, for a file or a directory."""
+        if self.before_sync is not None:
+            self.before_sync()
         path = _path_of(descriptor)
         inode = self._hold(path)
-        if not stat.S_ISDIR(os.fstat(descriptor).st_mode):
-            self._contents[inode] = path.read_bytes()
+        if stat.S_ISDIR(os.fstat(descriptor).st_mode):
+            self._names[inode] = {each.name: self._hold(each) for each in _files_in(path)}
             return
-        self._names[inode] = {each.name: self._hold(each) for each in _files_in(path)}
+        if self.fails_to_sync or (self.is_full and inode not in self._contents):
+            self._never_written[inode] = path.read_bytes()
+            _fail(errno.EIO if self.fails_to_sync else errno.ENOSPC)
+        if (content := self._writable_content(inode)) != self._contents.get(inode):
+            self._earlier_contents[inode] = self._contents.get(inode, b"")
+            self._contents[inode] = content
+
+    def _writable_content(self, inode: int) -> bytes:
+        """Return what a file has on disk once the kernel has written all that it takes for unwritten."""
+        content = _path_of(self._descriptors[inode]).read_bytes()
+        if (lost := self._never_written.get(inode)) is None:
+            return content
+        synced = self._contents.get(inode, b"").ljust(len(content), b"\0")[: len(content)]
+        sectors = (slice(start, start + SECTOR_BYTES) for start in range(0, len(content), SECTOR_BYTES))
+        return b"".join(synced[each] if content[each] == lost[each] else content[each] for each in sectors)
+
+    def drop_cache(self, descriptor: int) -> None:
+        """Take the place of `os.posix_fadvise`: what a failed sync has not written is no longer readable."""
+        path = _path_of(descriptor)
+        if (inode := self._hold(path)) in self._never_written:
+            path.write_bytes(self._writable_content(inode))
+            del self._never_written[inode]
+
+    def is_on_disk(self, path: Path) -> bool:
+        """Return whether a file's whole content has been synced."""
+        return self._contents.get(path.stat().st_ino) == path.read_bytes()
+
+    def damage_sector(self, path: Path, random: Random) -> None:
+        """Zero, change or revert a written sector of a dead process's file, or cut the file off there."""
+        earlier = self._earlier_contents.get(path.stat().st_ino, b"")
+        self.lose_power(lambda: True)  # the kernel has written everything by the time that a disk decays
+        content = bytearray(path.read_bytes())
+        if not (used := len(content.rstrip(b"\0"))):
+            return
+        offset = random.choice((random.randrange(used), used - 1))
+        start = offset - offset % SECTOR_BYTES
+        sector = slice(start, start + SECTOR_BYTES)
+        match random.randrange(4):
+            case 0:
+                content[sector] = bytes(len(content[sector]))
+            case 1:
+                content[offset] ^= 1 << random.randrange(8)
+            case 2:
+                content[sector] = earlier.ljust(len(content), b"\0")[: len(content)][sector]
+            case _:
+                del content[start:]
+        path.write_bytes(content)
+        self._contents[self._hold(path)] = bytes(content)
+        self.is_damaged = True
 
     def _hold(self, path: Path) -> int:
         inode = path.stat().st_ino
@@ -100,7 +223,7 @@ class DataDirectory:
             current = {each.name: self._hold(each) for each in _files_in(directory)}
             names = current if is_kept() else self._names.get(directory.stat().st_ino, {})
             for name, inode in names.items():
-                written = _path_of(self._descriptors[inode]).read_bytes()
+                written = self._writable_content(inode)
                 survivors[directory / name] = _after_power_loss(self._contents.get(inode, b""), written, is_kept)
             for name in current:
                 (directory / name).unlink()
@@ -122,6 +245,8 @@ class DataDirectory:
             os.close(self._descriptors.popitem()[1])
         self._contents.clear()
         self._names.clear()
+        self._earlier_contents.clear()
+        self._never_written.clear()
 
 
 def _path_of(descriptor: int) -> Path:

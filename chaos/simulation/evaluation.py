@@ -30,9 +30,10 @@ CLUSTER_WIDE_FAULTS: Final = (
     faults.BOUNCE_VOTERS,
     faults.POISON,
     faults.POWER_LOSS,
+    faults.EDGE_POWER_LOSS,
     faults.RECOVER_MODE,
 )
-"""Fault kinds that affect every group."""
+"""Fault kinds that affect every group, or every proxy."""
 
 
 def evaluate(history: Sequence[HistoryEvent], groups: int, allowance_s: float) -> CheckReport:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
-from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -14,6 +13,7 @@ from flashblocks.actors.component.fault_points import FAULT_POINTS
 from flashblocks.actors.conductor.actor import RAFT_DIRECTORY, Conductor
 from flashblocks.chaos.history import ActorRestored, FaultInjected, HistoryEvent
 from flashblocks.chaos.simulation import schedule as faults
+from flashblocks.chaos.simulation.host_faults import HostFaults, Undo
 from flashblocks.chaos.simulation.kernel import Killed
 from flashblocks.chaos.simulation.network import ComponentSlot, Network, PathImpairment
 from flashblocks.chaos.simulation.observer import EDGE
@@ -31,8 +31,6 @@ BOUNCE_S_MAX: Final = 0.004
 REORG_DEPTHS: Final = range(L1_CONFIRMATIONS - 1, L1_CONFIRMATIONS + 5)
 POISON_RETRY_S: Final = 0.01
 POISON_BLOCK_HASH: Final = b"\xee" * 32
-
-Undo = Callable[[], None]
 
 
 class FaultInjector:
@@ -60,27 +58,19 @@ class FaultInjector:
             faults.BRIDGE: self._bridge,
             faults.LOSSY_NETWORK: self._degrade_network,
             faults.BREAK_CONNECTIONS: self._break_connections,
-            faults.POWER_LOSS: self._lose_power,
             faults.REPLACE_DISK: self._replace_disk,
             faults.POISON: self._seal_invalid_block,
             faults.LOSE_JOURNAL: self._lose_journal,
             faults.MAJORITY: self._kill_majority,
             faults.KILL_ALL: self._kill_all,
-            faults.CLOCK: self._jump_clock,
             faults.NO_BUILDERS: self._kill_builders,
             faults.WRONG_ROOTS: self._publish_wrong_roots,
             faults.OUTDATED: self._miss_upgrade,
             faults.STAGE: self._crash_at_stage,
             faults.BOUNCE_VOTERS: self._bounce_voters,
             faults.L1_REORG: self._reorganise_l1,
+            **HostFaults(network, self.operator, skews).kinds,
         }
-
-    def _slots_of(self, plan: FaultPlan, group: str) -> list[str]:
-        if plan.group in self._network.slots:
-            return [plan.group]
-        if plan.component == faults.GROUP:
-            return [f"{group}/{component}" for component in faults.COMPONENTS]
-        return [f"{group}/{plan.component}"]
 
     def inject(self, number: int, plan: FaultPlan) -> None:
         """Inject a fault now and schedule its removal, recording both in the history."""
@@ -116,7 +106,7 @@ class FaultInjector:
         return self.operator.change_member(method, group, plan.lasts_s, is_replaced=plan.kind == faults.REPLACE_GROUP)
 
     def _crash(self, plan: FaultPlan, group: str) -> Undo:
-        return self._kill([self._network.slots[name] for name in self._slots_of(plan, group)])
+        return self._kill([self._network.slots[name] for name in plan.slot_names(group)])
 
     def _kill(self, slots: Sequence[ComponentSlot]) -> Undo:
         for slot in slots:
@@ -129,7 +119,7 @@ class FaultInjector:
         return undo
 
     def _hang(self, plan: FaultPlan, group: str) -> Undo:
-        slots = [self._network.slots[name] for name in self._slots_of(plan, group)]
+        slots = [self._network.slots[name] for name in plan.slot_names(group)]
         for slot in slots:
             slot.pause()
 
@@ -140,7 +130,7 @@ class FaultInjector:
         return undo
 
     def _slow(self, plan: FaultPlan, group: str) -> Undo:
-        processes = [self._network.slots[name].process for name in self._slots_of(plan, group)]
+        processes = [self._network.slots[name].process for name in plan.slot_names(group)]
         running = [process for process in processes if process is not None]
         for process in running:
             process.slow_s = 0.001 + 0.02 * plan.draw
@@ -152,7 +142,7 @@ class FaultInjector:
         return undo
 
     def _break_connections(self, plan: FaultPlan, group: str) -> Undo:
-        processes = {self._network.slots[name].process for name in self._slots_of(plan, group)}
+        processes = {self._network.slots[name].process for name in plan.slot_names(group)}
         for connection in list(self._network.connections):
             if connection.client in processes or connection.server in processes:
                 connection.break_now()
@@ -308,21 +298,11 @@ class FaultInjector:
 
     def _kill_all(self, plan: FaultPlan, group: str) -> Undo:
         names = [f"{each}/{one}" for each in self._groups for one in faults.COMPONENTS]
-        edge = (*faults.PROXIES, *faults.RPC_NODES, faults.INGRESS) if plan.draw < 0.5 else ()
+        edge = faults.EDGE_COMPONENTS if plan.draw < 0.5 else ()
         return self._kill([self._network.slots[name] for name in (*names, *edge)])
 
-    def _lose_power(self, plan: FaultPlan, group: str) -> Undo:
-        groups = self._groups if plan.draw < 0.5 else [group]
-        slots = [self._network.slots[f"{each}/{one}"] for each in groups for one in faults.COMPONENTS]
-        undo = self._kill(slots)
-        draw = self._network.clock.draw
-        for slot in slots:
-            if slot.disk is not None:
-                slot.disk.lose_power(partial(_chance, draw, self._network.clock.random.choice((0.0, 0.5, 0.9))))
-        return undo
-
     def _replace_disk(self, plan: FaultPlan, group: str) -> Undo:
-        slots = [self._network.slots[name] for name in self._slots_of(plan, group)]
+        slots = [self._network.slots[name] for name in plan.slot_names(group)]
         undo = self._kill(slots)
         if group not in self._groups or self.operator.may_lose_journal(group):
             replace_disks(slots)
@@ -336,16 +316,6 @@ class FaultInjector:
             clock.after(view.late_s, None, view.reorganise, first)
         return lambda: None
 
-    def _jump_clock(self, plan: FaultPlan, group: str) -> Undo:
-        skew = self._skews[group]
-        jump = 4.0 * plan.draw - 2.0
-        skew[0] += jump
-
-        def undo() -> None:
-            skew[0] -= jump
-
-        return undo
-
     def heal(self) -> None:
         """Remove all faults: restore the network and clocks, and resume or restart every process."""
         self._network.restore_all()
@@ -356,10 +326,6 @@ class FaultInjector:
             if slot.process is not None:
                 slot.process.slow_s = 0.0
             slot.start()
-
-
-def _chance(draw: Callable[[], float], share: float) -> bool:
-    return draw() < share
 
 
 async def _outdated_rollup_config() -> dict[str, Any]:

@@ -15,6 +15,7 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import Context
+from functools import partial
 from heapq import heappop, heappush
 from itertools import count
 from random import Random
@@ -35,7 +36,7 @@ class NullLogger:
     def _discard(self, *_: object, **__: object) -> None:
         pass
 
-    debug = info = warning = error = _discard
+    debug = info = warning = error = exception = _discard
 
 
 NULL_LOGGER: Any = NullLogger()
@@ -248,7 +249,7 @@ class VirtualClock(asyncio.AbstractEventLoop):
     def run_in_executor(  # type: ignore[override]
         self, executor: object, func: Callable[..., Any], *args: Any
     ) -> asyncio.Future[Any]:
-        """Run `func` on this thread once the caller has yielded. It takes no virtual time."""
+        """Run `func` on this thread once the caller has yielded. Only its waits for the disk take virtual time."""
         future = self.create_future()
         self.call_soon(_run_inline, future, func, args)
         return future
@@ -277,27 +278,41 @@ class VirtualClock(asyncio.AbstractEventLoop):
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
         """End the run on an unhandled exception in a live process. Ignore reports that asyncio would merely log."""
-        alive = self.current_process is None or self.current_process.alive
-        if alive and "exception" in context and "never retrieved" not in context["message"]:
-            self.bug = context["exception"]
+        process = self.current_process
+        error = context.get("exception")
+        if error is None or "never retrieved" in context["message"]:
+            return
+        if process is None or (process.alive and not process.is_expected(error)):
+            self.bug = error
+
+
+def current_process() -> Process | None:
+    """Return the simulated process whose code is running, or None if the simulator's own is."""
+    clock = _get_running_loop()
+    return clock.current_process if isinstance(clock, VirtualClock) else None
 
 
 def running_process() -> Process:
     """Return the simulated process whose code is running."""
-    clock = _get_running_loop()
-    assert isinstance(clock, VirtualClock) and clock.current_process is not None
-    return clock.current_process
+    process = current_process()
+    assert process is not None
+    return process
 
 
 def _run_inline(future: asyncio.Future[Any], function: Callable[..., Any], arguments: tuple[Any, ...]) -> None:
     if future.cancelled():
         return
+    process = current_process()
+    if process is not None:
+        process.blocked_s = 0.0
     try:
-        result = function(*arguments)
+        finish = partial(resolve_future, future, function(*arguments))
     except Exception as error:
-        fail_future(future, error)
+        finish = partial(fail_future, future, error)
+    if process is not None and process.blocked_s:
+        process.after(process.blocked_s, finish)
     else:
-        resolve_future(future, result)
+        finish()
 
 
 class Process:
@@ -317,8 +332,13 @@ class Process:
         """The handlers that the process serves, by port."""
         self.on_fault_point: Callable[[str], None] | None = None
         """Callback invoked with the name of each fault point that the process reaches."""
-        self.on_sync: Callable[[int], None] = lambda descriptor: None
-        """Takes the place of `os.fsync`."""
+        self.disk: Any = None
+        """The `DataDirectory` that gets the process's writes and syncs, if it has one."""
+        self.has_disk_error = False
+        self.is_expected: Callable[[BaseException], bool] = lambda error: False
+        """Whether an exception is the process's response to an injected fault, and so is no bug."""
+        self.blocked_s = 0.0
+        """How long the thread that is running has waited for the disk. What it does next happens that much later."""
         self.killing: Callable[[], AbstractContextManager[None]] = nullcontext
         """Creates the context in which the process's tasks are discarded when it is killed."""
         self._tasks: list[asyncio.Task[Any]] = []

@@ -6,6 +6,7 @@ lacks every defence against one mistake, like a system designed without that ide
 
 from __future__ import annotations
 
+import os
 from functools import partial
 from typing import Any, Final
 from weakref import WeakValueDictionary
@@ -31,7 +32,13 @@ from flashblocks.chaos.simulation import network, raft_node
 from flashblocks.chaos.simulation import schedule as faults
 from flashblocks.chaos.simulation.cluster import CRASH, NO_RECOVERY, SHAPES, ClusterParts, SimulationOptions
 from flashblocks.chaos.simulation.evaluation import STALLED
-from flashblocks.chaos.simulation.raft_rules import FORGOTTEN_VOTE, UNFIT_VOTER
+from flashblocks.chaos.simulation.raft_rules import (
+    FORGOTTEN_ENTRY,
+    FORGOTTEN_VOTE,
+    FUTURE_BLOCK,
+    NOT_ON_DISK,
+    UNFIT_VOTER,
+)
 from flashblocks.conductor import core as conductor_core
 from flashblocks.conductor.actions import PublishAction
 from flashblocks.conductor.flashblock_router import FlashblockRouter
@@ -42,9 +49,10 @@ from flashblocks.execution.chain.chain import Chain
 from flashblocks.execution.chain.flashblock_executor import FlashblockExecutor
 from flashblocks.execution.chain.historical_states import HistoricalStates
 from flashblocks.execution.errors import MissingState
-from flashblocks.raft import consensus, syncobj
+from flashblocks.raft import consensus, journal, syncobj
 from flashblocks.raft.journal import Journal
 from flashblocks.raft.node import RaftNode
+from flashblocks.raft.replication import Message
 from flashblocks.raft.settings import RaftSettings, library_options
 from flashblocks.replicated_state.commands import Accepted, Append, Command, ProposalOutcome, Seal, SealWithPayload
 from flashblocks.replicated_state.state_machine import ApplyResult, CommittedFlashblocks, StateMachine
@@ -144,6 +152,26 @@ _SlowFallback = ClusterParts(
 )
 
 _ForgetsVote = ClusterParts(overrides=((Journal, "getVotedForNodeId", lambda journal: None),))
+
+
+# Trusting the disk and the clock
+
+
+def _send_without_sync(member: consensus.Consensus, message: Message) -> Message | None:
+    if message["type"] == "next_node_idx":
+        return {**message, "term": member.library.term, "head": member.group_head}
+    return _intercept_outgoing(member, message)
+
+
+_intercept_outgoing = consensus.Consensus.intercept_outgoing
+_AcknowledgesEarly = ClusterParts(overrides=((consensus.Consensus, "intercept_outgoing", _send_without_sync),))
+_TrustsFailedSync = ClusterParts(overrides=((journal, "_sync_file", lambda descriptor: os.fdatasync(descriptor)),))  # noqa: PLW0108  the simulator replaces it
+_VotesAfterDataLoss = ClusterParts(
+    overrides=((consensus, "needs_rejoin", lambda directory, log: False), (Journal, "has_stored_vote", True))
+)
+_TrustsOwnClock = ClusterParts(
+    overrides=((RaftNode, "clock_offsets", lambda node: None),),
+)
 
 
 # A deposed leader that keeps publishing
@@ -388,6 +416,30 @@ MUTANTS: Final[dict[str, Mutant]] = {
         (FORGOTTEN_VOTE,),
         _ForgetsVote,
         SimulationOptions(kinds=(faults.BOUNCE_VOTERS,)),
+    ),
+    "early-ack": Mutant(
+        "a follower acknowledges entries before it has synced them",
+        (NOT_ON_DISK,),
+        _AcknowledgesEarly,
+        SimulationOptions(kinds=(faults.SLOW_DISK,)),
+    ),
+    "retried-sync": Mutant(
+        "after a failed sync, a restarted member trusts what it reads from the kernel's cache",
+        (NOT_ON_DISK,),
+        _TrustsFailedSync,
+        SimulationOptions(kinds=(faults.FAILED_SYNC,)),
+    ),
+    "early-vote": Mutant(
+        "a member that has lost its journal votes at once",
+        (FORGOTTEN_ENTRY,),
+        _VotesAfterDataLoss,
+        SimulationOptions(kinds=(faults.BAD_SECTOR, faults.LOSE_JOURNAL, faults.PARTITION)),
+    ),
+    "own-clock": Mutant(
+        "members do not compare their clocks",
+        (FUTURE_BLOCK,),
+        _TrustsOwnClock,
+        SimulationOptions(kinds=(faults.WRONG_CLOCK,)),
     ),
     "follower-emits": Mutant(
         "a deposed leader's conductor keeps publishing the flashblocks that its group builds",

@@ -8,16 +8,21 @@ path is cut, and breaks after LINK_SILENCE_S without contact.
 from __future__ import annotations
 
 import asyncio
+import errno
+import os
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass
+from functools import partial
 from types import CoroutineType
 from typing import Any, NamedTuple
 
+from flashblocks.actors.conductor.raft_supervisor import RaftStopped
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
-from flashblocks.chaos.simulation.kernel import Process, VirtualClock, fail_future, resolve_future
+from flashblocks.chaos.simulation.kernel import Process, VirtualClock, fail_future, resolve_future, running_process
 from flashblocks.execution.chain.persistence import REWOUND_BELOW_OLDEST_STATE
-from flashblocks.execution.chain.store import StoreCorrupt
-from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
+from flashblocks.execution.chain.store import StoreCorrupt, StoreError
+from flashblocks.raft.journal import StorageError
+from flashblocks.wire.jsonrpc import INTERNAL_ERROR, SERVER_ERROR, RpcError
 from flashblocks.wire.protocol import PROTOCOL
 
 LOCAL_S_MIN = 0.0002
@@ -63,15 +68,23 @@ class ComponentSlot:
         self.process: Process | None = None
         self.component: Any = None
         self.exits = 0
-        """How often the component has exited to have its store repaired."""
+        """How often the component has exited because of its store."""
 
     def start(self) -> None:
         """Start the component from its disk, unless it is already running."""
         if self.process is not None:
             return
         self.process = Process(self._network.clock, self.name, self.host)
-        self.process.run_inside(self._create_component, self.process)
-        self._network.on_start(self)
+        self.process.is_expected = partial(self._is_store_failure, self.process)
+        try:
+            self.process.run_inside(self._create_component, self.process)
+        except Exception as error:
+            if not self.process.is_expected(error):
+                raise
+            self.kill()
+            self._network.clock.after(RESTART_S, None, self.start)
+        else:
+            self._network.on_start(self)
 
     def _create_component(self, process: Process) -> None:
         self.component = self._factory(process, self.disk)
@@ -80,16 +93,27 @@ class ComponentSlot:
             process.spawn(self._run_component(startup, self.component))
 
     async def _run_component(self, startup: Coroutine[Any, Any, None], component: Any) -> None:
-        """Run a component as `actors.component.process` does. Restart it, as Ray does, if it asks for a repair."""
+        """Run a component as `actors.component.process` does. Restart it, as Ray does, if its store calls for that."""
+        process = running_process()
         try:
             await startup
             await component.run()
-        except* StoreCorrupt as errors:
-            if errors.split(lambda error: REWOUND_BELOW_OLDEST_STATE in str(error))[1] is not None:  # groups may nest
+        except Exception as error:
+            if not process.is_expected(error):
                 raise
             self.exits += 1
             self._network.clock.after(0.0, None, self.kill)
             self._network.clock.after(RESTART_S, None, self.start)
+
+    def _is_store_failure(self, process: Process, error: BaseException) -> bool:
+        """Return whether an injected fault of the disk, or a rewind that is too deep for the store, explains it."""
+        if isinstance(error, BaseExceptionGroup):
+            return all(self._is_store_failure(process, each) for each in error.exceptions)
+        if isinstance(error, StoreCorrupt):
+            return REWOUND_BELOW_OLDEST_STATE in str(error) or self.disk.is_damaged or process.has_disk_error
+        if isinstance(error, RaftStopped):
+            return process.has_disk_error and os.strerror(errno.EIO) in str(error)
+        return process.has_disk_error and isinstance(error, StoreError | StorageError | OSError)
 
     def kill(self) -> None:
         """Kill the component's process, like SIGKILL."""
@@ -312,7 +336,9 @@ class _Call:
         except (RpcRejected, RpcNoResponse) as error:
             self._end(process, fail_future, RpcRejected(SERVER_ERROR, str(error)))
         except Exception as error:
-            if process.alive:  # otherwise it comes from cleanup code that awaited while the process was killed
+            if process.is_expected(error):
+                self._end(process, fail_future, RpcRejected(INTERNAL_ERROR, "internal error"))
+            elif process.alive:  # otherwise it comes from cleanup code that awaited while the process was killed
                 process.clock.bug = error
         else:
             self._end(process, resolve_future, result)

@@ -184,7 +184,9 @@ def is_rejoining(disk: DataDirectory) -> bool:
     """Return whether a conductor's journal is damaged or missing, or has not been refilled since it was."""
     directory = disk.path / RAFT_DIRECTORY
     is_damaged = any(path.stat().st_size < SEGMENT_HEADER_BYTES for path in directory.glob("log-*.segment"))
-    return is_damaged or (directory / REJOINING_FILE).exists() or not (directory / VOTE_FILE).exists()
+    return (
+        is_damaged or disk.is_damaged or (directory / REJOINING_FILE).exists() or not (directory / VOTE_FILE).exists()
+    )
 
 
 def replace_disks(slots: list[ComponentSlot]) -> None:

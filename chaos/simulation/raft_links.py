@@ -86,7 +86,8 @@ class SimulatedTransport(Transport):
         link.send(self._encode_handshake(name), now)
 
     def _create_link(self, remote: str, now: float) -> SimulatedLink:
-        return SimulatedLink(next(self._link_numbers), remote, now, self._enqueue, self._on_message, self._on_closed)
+        number = next(self._link_numbers)
+        return SimulatedLink(self._process, number, remote, now, self._enqueue, self._on_message, self._on_closed)
 
     @property
     def member(self) -> str:
@@ -113,6 +114,7 @@ class SimulatedLink:
 
     def __init__(
         self,
+        process: Process,
         number: int,
         remote: str,
         now: float,
@@ -124,6 +126,7 @@ class SimulatedLink:
         self.remote = remote
         self.opened_at = self.received_at = self.sent_at = now
         self.channel = SimpleNamespace(authority=AUTHORITY, peer=None)
+        self._process = process
         self._number = number
         self._enqueue = enqueue
         self._on_message = on_message
@@ -141,8 +144,12 @@ class SimulatedLink:
 
     def send(self, message: bytes | None, now: float) -> None:
         """Send a message, unless the link is closed."""
-        if self.alive and self._connection is not None:
-            self.sent_at = now
+        if not self.alive or self._connection is None:
+            return
+        self.sent_at = now
+        if self._process.blocked_s:
+            self._process.after(self._process.blocked_s, self._connection.send, self._is_server, message)
+        else:
             self._connection.send(self._is_server, message)
 
     def reject(self, error: ValueError) -> None:

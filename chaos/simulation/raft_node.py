@@ -15,7 +15,7 @@ from flashblocks.chaos.simulation import raft_links
 from flashblocks.chaos.simulation.kernel import NULL_LOGGER, Override, Process, VirtualClock, running_process
 from flashblocks.chaos.simulation.network import Network
 from flashblocks.chaos.simulation.raft_links import SimulatedTransport, find_listener
-from flashblocks.raft import consensus, elections, journal, rejections, rejoin, snapshots, syncobj
+from flashblocks.raft import consensus, elections, journal, node, rejections, rejoin, snapshots, syncobj
 from flashblocks.raft.consensus import Consensus
 from flashblocks.raft.journal import Journal
 from flashblocks.raft.node import RaftCallbacks, RaftNode, StateChangeCallback
@@ -43,9 +43,10 @@ def raft_overrides(clock: VirtualClock) -> list[Override]:
         *raft_links.OVERRIDES,
         (syncobj, "monotonic", clock.time),
         (library, "monotonicTime", clock.time),
-        (journal, "time", SimpleNamespace(monotonic=clock.time)),
+        (journal, "time", SimpleNamespace(monotonic=lambda: clock.now + running_process().blocked_s)),
         *((module, "random", clock.random) for module in (library, elections, rejoin)),
-        *((module, "_log", NULL_LOGGER) for module in (consensus, rejoin, rejections, snapshots)),
+        *((module, "_log", NULL_LOGGER) for module in (consensus, node, rejoin, rejections, snapshots)),
+        (library, "logger", NULL_LOGGER),
         (library, "createPoller", lambda kind: _Poller(running_process())),
         (syncobj, "Waker", lambda poller: poller),
         (snapshots, "threading", SimpleNamespace(Thread=_SnapshotThread)),
@@ -61,7 +62,7 @@ class SimulatedRaftNode(RaftNode):
         self._network = network
         self._process = process
         self._last_callback_at = 0.0
-        self.on_vote_sent: Callable[[int, str], None] = lambda term, candidate: None
+        self.on_sent: Callable[[str, Message], None] = lambda receiver, message: None
         self.on_journal_opened: Callable[[Journal], None] = lambda opened: None
 
     def observe(self, on_state_change: StateChangeCallback, on_leadership: Callable[[bool, int], None]) -> None:
@@ -79,8 +80,7 @@ class SimulatedRaftNode(RaftNode):
         self._callbacks = msgspec.structs.replace(own, on_state_change=state_changed, on_leadership=leadership_changed)
 
     def _on_sent(self, receiver: str, message: Message) -> None:
-        if message["type"] in ("request_vote", "response_vote"):
-            self.on_vote_sent(message["term"], receiver if message["type"] == "response_vote" else self.node_id)
+        self.on_sent(receiver, message)
 
     def _open_journal(self) -> Journal:
         opened = super()._open_journal()
@@ -94,12 +94,14 @@ class SimulatedRaftNode(RaftNode):
             self._requests.appendleft(lambda _: poller.poll(0.0))  # the previous tick's wait ends with these reads
             return self._run_once(member)
 
+        self._process.disk.is_damaged = False
         poller.start(run_once)
         return SimpleNamespace(join=poller.join)
 
     def _call_on_loop(self, function: Callable[..., None], *arguments: Any) -> None:
         clock = self._process.clock
-        self._last_callback_at = max(self._last_callback_at, clock.now + SWITCH_S_MAX * clock.draw())
+        due_at = clock.now + self._process.blocked_s + SWITCH_S_MAX * clock.draw()
+        self._last_callback_at = max(self._last_callback_at, due_at)
         clock.at(self._last_callback_at, self._process, function, *arguments)
 
     async def identify(self, address: str) -> str:
@@ -126,6 +128,7 @@ class _Poller:
         self._readable: deque[Callable[[], None]] = deque()
         self._run_once: Callable[[], bool] | None = None
         self._wait_s = 0.0
+        self._blocked_until = 0.0
         self._due_at = float("inf")
 
     def start(self, run_once: Callable[[], bool]) -> None:
@@ -149,11 +152,11 @@ class _Poller:
             self._readable.popleft()()
 
     def notify(self) -> None:
-        if self._due_at > self._clock.now + SWITCH_S_MAX:
+        if self._due_at > max(self._clock.now, self._blocked_until) + SWITCH_S_MAX:
             self._run_in(SWITCH_S_MAX * self._clock.draw())
 
     def _run_in(self, delay_s: float) -> None:
-        due_at = self._clock.now + max(SWITCH_S_MIN, delay_s)
+        due_at = max(self._clock.now + delay_s, max(self._clock.now, self._blocked_until) + SWITCH_S_MIN)
         if due_at < self._due_at:
             self._due_at = due_at
             self._clock.at(due_at, self._process, self._run, due_at)
@@ -165,7 +168,10 @@ class _Poller:
         if self._clock.now > due_at and not self._process.slow_s:  # after SIGSTOP, let the buffered messages arrive
             self.notify()
         elif self._run_once is not None:
-            if self._run_once():
+            self._process.blocked_s = 0.0
+            is_running = self._run_once()
+            self._blocked_until = self._clock.now + self._process.blocked_s
+            if is_running:
                 self._run_in(self._wait_s)
             else:
                 self._run_once = None

@@ -2,25 +2,33 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Container
 from functools import partial
 from typing import Any, Final
 
-from flashblocks.actors.conductor.actor import Conductor
+from flashblocks.actors.conductor.actor import RAFT_DIRECTORY, Conductor
 from flashblocks.chaos.checking.checker import Violation
 from flashblocks.chaos.simulation.components import head_of
 from flashblocks.chaos.simulation.network import Network
 from flashblocks.chaos.simulation.schedule import L1_REORG
+from flashblocks.conductor.catch_up import envelope_of
 from flashblocks.conductor.orphaned_origins import ORPHANED_ORIGIN_REASON
 from flashblocks.conductor.sealing import WITHDRAWAL_REASON
-from flashblocks.raft.journal import Journal
+from flashblocks.raft.journal import VOTE_FILE, Journal
 from flashblocks.raft.membership import MemberChange
-from flashblocks.replicated_state.commands import ChainRewound, StateChange
+from flashblocks.raft.replication import Message
+from flashblocks.replicated_state.commands import BlockSealed, ChainRewound, FlashblockAppended, StateChange
+from flashblocks.wire.flashblock import read_timestamp
 
 TWO_LEADERS: Final = "two leaders"
 FORGOTTEN_VOTE: Final = "forgotten vote"
+FORGOTTEN_ENTRY: Final = "forgotten entry"
+NOT_ON_DISK: Final = "not on disk"
+FUTURE_BLOCK: Final = "future block"
 UNFIT_VOTER: Final = "unfit voter"
 NEEDLESS_REWIND: Final = "needless rewind"
+VOTES: Final = ("request_vote", "response_vote")
 REPORT_AGE_S_MAX: Final = 0.5
 """How long after a rewind a leader may still take a member's head for committed, because its report is older."""
 
@@ -28,16 +36,23 @@ REPORT_AGE_S_MAX: Final = 0.5
 class RaftRules:
     """Collects the violations.
 
-    They are two leaders in one term, a restart that loses a vote which has been sent, the promotion of a member
-    that is absent or on another branch, and a conductor's own rewind that none of the run's `fault_kinds` calls for.
+    Besides two leaders in one term, most are causes that would harm a user only after a further fault: a vote or an
+    entry that is promised but not on disk, a voter that lacks what it has acknowledged, the promotion of an unfit
+    member, a block from the future, and a conductor's own rewind that none of the run's `fault_kinds` calls for.
+
+    Args:
+        latest_timestamp: Returns the highest timestamp that a block may have if it is committed now.
     """
 
-    def __init__(self, network: Network, fault_kinds: Container[str]) -> None:
+    def __init__(self, network: Network, fault_kinds: Container[str], latest_timestamp: Callable[[], float]) -> None:
+        self._latest_timestamp = latest_timestamp
         self.violations: list[Violation] = []
         self._network = network
         self._needless_reasons = [WITHDRAWAL_REASON] + [ORPHANED_ORIGIN_REASON] * (L1_REORG not in fault_kinds)
         self._leaders: dict[int, str] = {}  # by term
         self._votes: dict[str, tuple[int, str]] = {}  # by member: the last term in which it voted, and for whom
+        self._acknowledged: dict[str, dict[int, int]] = defaultdict(dict)  # the last index, by member and term
+        self._committed: dict[int, int] = defaultdict(int)  # the commit index of each term's leader
         self._rewind_epoch = 0
         self._rewound_at = float("-inf")
 
@@ -56,17 +71,23 @@ class RaftRules:
             if leading and (other := self._leaders.setdefault(term, raft.node_id)) != raft.node_id:
                 self.violations.append(Violation(TWO_LEADERS, f"{other} and {raft.node_id} both led in term {term}"))
 
-        def on_vote_sent(term: int, candidate: str) -> None:
-            self._votes[raft.node_id] = term, candidate
-            on_voted()
+        def on_sent(receiver: str, message: Message) -> None:
+            self._check_message(raft, receiver, message)
+            if message["type"] in VOTES:
+                on_voted()
+
+        def on_state_change(change: StateChange, replayed: bool) -> None:
+            self._check_rewind(change)
+            if not replayed:
+                self._check_timestamp(raft, change)
 
         raft.change_member = checked_change
-        raft.on_vote_sent = on_vote_sent
+        raft.on_sent = on_sent
         raft.on_journal_opened = partial(self._check_journal, raft.node_id)
-        raft.observe(self._on_state_change, on_leadership)
+        raft.observe(on_state_change, on_leadership)
 
     def forget(self, member: str) -> None:
-        """Expect nothing of a member whose journal has been damaged or erased."""
+        """Expect no vote of a member whose journal has been damaged or erased."""
         self._votes.pop(member, None)
 
     def _check_journal(self, member: str, journal: Journal) -> None:
@@ -76,7 +97,40 @@ class RaftRules:
             text = f"{member} voted for {candidate} in term {term}, but restarted in term {stored_term} with {stored}"
             self.violations.append(Violation(FORGOTTEN_VOTE, text))
 
-    def _on_state_change(self, change: StateChange, replayed: bool) -> None:
+    def _check_message(self, raft: Any, receiver: str, message: Message) -> None:
+        member, kind = raft.node_id, message["type"]
+        if kind == "append_entries":
+            self._committed[message["term"]] = message["commit_index"]
+        if kind == "next_node_idx" and message["success"]:
+            self._acknowledged[member][message["term"]] = message["next_node_idx"] - 1
+        elif kind not in VOTES:
+            return
+        disk = self._network.slots[f"{member}/conductor"].disk
+        directory = disk.path / RAFT_DIRECTORY
+        if not all(map(disk.is_on_disk, (directory / VOTE_FILE, max(directory.glob("log-*.segment"))))):
+            self._report(NOT_ON_DISK, f"{member} sent {kind} before its journal and its vote were on disk")
+        if kind in VOTES:
+            self._votes[member] = message["term"], receiver if kind == "response_vote" else member
+            acknowledged = self._acknowledged[member].items()
+            needed = max((min(index, self._committed[term]) for term, index in acknowledged), default=0)
+            if (last := raft.status()["last_index"]) < needed:
+                self._report(FORGOTTEN_ENTRY, f"{member} voted with a log up to {last}, but had acknowledged {needed}")
+
+    def _check_timestamp(self, raft: Any, change: StateChange) -> None:
+        timestamp = None
+        if isinstance(change, FlashblockAppended) and change.node == raft.node_id:
+            timestamp = read_timestamp(change.body)
+        elif isinstance(change, BlockSealed) and change.fallback and change.node == raft.node_id:
+            block = raft.replicated_state.sealed_block(change.number)
+            timestamp = block and envelope_of(block).payload.timestamp
+        if timestamp and (excess_s := timestamp - self._latest_timestamp()) > 0:
+            self._report(FUTURE_BLOCK, f"{raft.node_id} committed a block {excess_s:.1f} s too far ahead")
+
+    def _report(self, rule: str, text: str) -> None:
+        if not any(each.rule == rule for each in self.violations):  # the rest would be its consequences
+            self.violations.append(Violation(rule, f"at {self._network.clock.now:.3f} s {text}"))
+
+    def _check_rewind(self, change: StateChange) -> None:
         if isinstance(change, ChainRewound) and change.epoch > self._rewind_epoch:
             self._rewind_epoch = change.epoch
             self._rewound_at = self._network.clock.now

@@ -14,6 +14,7 @@ COMPONENTS: Final = ("conductor", "op-node", "rollup-boost", "builder", "fallbac
 PROXIES: Final = ("proxy-0", "proxy-1")
 RPC_NODES: Final = ("rpc-0", "rpc-1")
 INGRESS: Final = "ingress-0"
+EDGE_COMPONENTS: Final = (*PROXIES, *RPC_NODES, INGRESS)
 ANY_EDGE: Final = "edge"
 GROUP: Final = "group"
 
@@ -48,6 +49,16 @@ L1_REORG = "reorg"
 RESET = "reset"
 EXECUTION_MODE = "mode"
 RECOVER_MODE = "recover"
+BAD_SECTOR = "bad-sector"
+FULL_DISK = "full-disk"
+SLOW_DISK = "slow-disk"
+FAILED_SYNC = "failed-sync"
+POWER_LOSS_IN_SYNC = "power-in-sync"
+EDGE_POWER_LOSS = "edge-power"
+WRONG_CLOCK = "wrong-clock"
+CLOCK_DRIFT = "clock-drift"
+
+CLOCK_JUMP_S_MAX: Final = 2.0
 
 STAGES: Final = tuple(FAULT_POINTS)
 """The fault points at which a commit can be interrupted."""
@@ -84,6 +95,14 @@ KINDS: Final = {
     RESET: "an operator resets an op-node's derivation pipeline",
     EXECUTION_MODE: "an operator sets every rollup-boost to dry_run or disabled, and later back",
     RECOVER_MODE: "an operator makes every op-node build blocks without the pool, and later ends that",
+    BAD_SECTOR: "a component is killed, and a sector of one of its files is zeroed, changed, reverted or cut off",
+    FULL_DISK: "the disk of a component or a group has no space for a file to grow",
+    SLOW_DISK: "each sync of a component or a group takes up to 0.4 s",
+    FAILED_SYNC: "each sync of a component or a group fails, and the kernel takes the data for written",
+    POWER_LOSS_IN_SYNC: "a group loses power between a write to its Raft journal and the end of the sync",
+    EDGE_POWER_LOSS: "the proxies, the rpc-nodes and the ingress lose power",
+    WRONG_CLOCK: "the wall clock of one group is set ahead or back by four seconds to a day",
+    CLOCK_DRIFT: "the wall clock of one group runs too fast or too slow",
 }
 """The description of every fault kind."""
 UPSTREAM_KINDS: Final = (L1_REORG, RESET, EXECUTION_MODE, RECOVER_MODE)
@@ -122,6 +141,14 @@ WEIGHTS: Final = {
     RESET: 6,
     EXECUTION_MODE: 6,
     RECOVER_MODE: 4,
+    BAD_SECTOR: 5,
+    FULL_DISK: 2,
+    SLOW_DISK: 2,
+    FAILED_SYNC: 2,
+    POWER_LOSS_IN_SYNC: 2,
+    EDGE_POWER_LOSS: 2,
+    WRONG_CLOCK: 3,
+    CLOCK_DRIFT: 2,
 }
 
 LEADER: Final = "leader"
@@ -131,6 +158,8 @@ LEADER: Final = "leader"
 TARGETS: Final = (*COMPONENTS, *COMPONENTS, "builder", "fallback-el", GROUP, GROUP, *[ANY_EDGE] * 6)
 EDGE_TARGETS: Final = (*PROXIES, *RPC_NODES, *RPC_NODES, INGRESS, INGRESS, INGRESS)
 DISK_TARGETS: Final = ("conductor", "builder", "fallback-el", GROUP, GROUP, ANY_EDGE)
+SECTOR_TARGETS: Final = ("conductor", "conductor", "builder", "fallback-el", ANY_EDGE, ANY_EDGE)
+STORING_EDGE_TARGETS: Final = (*RPC_NODES, INGRESS, INGRESS)
 
 
 class FaultPlan(msgspec.Struct, frozen=True):
@@ -143,6 +172,12 @@ class FaultPlan(msgspec.Struct, frozen=True):
     lasts_s: float
     draw: float
     """A random value in 0..1 that determines the fault's remaining parameters."""
+
+    def slot_names(self, group: str) -> list[str]:
+        """Return the names of the targets' slots. `group` is the one that the target has turned out to be."""
+        if self.group in EDGE_COMPONENTS:
+            return [self.group]
+        return [f"{group}/{each}" for each in (COMPONENTS if self.component == GROUP else (self.component,))]
 
     def __str__(self) -> str:
         where = f"{self.group}/{self.component}" if self.component else self.group
@@ -173,6 +208,11 @@ def _random_fault(random: Random, groups: Sequence[str], kind: str, at: float) -
         component = random.choice(DISK_TARGETS if kind == REPLACE_DISK else TARGETS)
         if component == ANY_EDGE:
             group = random.choice(RPC_NODES if kind == REPLACE_DISK else EDGE_TARGETS)
+            component = ""
+    elif kind in (BAD_SECTOR, FULL_DISK, SLOW_DISK, FAILED_SYNC):
+        component = random.choice(SECTOR_TARGETS if kind == BAD_SECTOR else DISK_TARGETS)
+        if component == ANY_EDGE:
+            group = random.choice(STORING_EDGE_TARGETS)
             component = ""
     lasts_s = round(random.choice((0.02, 0.1, 0.3, 0.6, 1.2, 2.5)) * (0.5 + random.random()), 3)
     return FaultPlan(round(at, 4), kind, group, component, lasts_s, round(random.random(), 6))

@@ -5,6 +5,7 @@ import subprocess
 import sys
 import tempfile
 from collections import Counter
+from itertools import takewhile
 from pathlib import Path
 
 import msgspec
@@ -37,6 +38,8 @@ UPSTREAM_SEEDS_THAT_FOUND_FAULTS = (
     410_113,  # so does a rewind during the reset after an L1 reorg
     401_998,  # the ingress restarts between a seal and its rewind, and payload ids carry no era to tell the wallets
 )
+KINDS_OF_THOSE_SEEDS = tuple(takewhile(lambda kind: kind != faults.BAD_SECTOR, faults.KINDS))
+"""With any further kind, a seed would have another schedule."""
 LONG_SEEDS = 120
 SEEDS_PER_TEST = 8
 SHORT_STREAMS = {34: 9, 109: 8}
@@ -79,13 +82,14 @@ def test_guarantees_hold_under_random_schedules(first):
 @pytest.mark.long
 @pytest.mark.parametrize("seed", SEEDS_THAT_FOUND_FAULTS)
 def test_seed_that_found_a_fault_passes(seed):
-    assert simulate(seed, Selection().options_with_our_op_nodes(seed)).report.violations == ()
+    kinds = tuple(kind for kind in KINDS_OF_THOSE_SEEDS if kind in faults.COMMON_KINDS)
+    assert simulate(seed, Selection(kinds=kinds).options_with_our_op_nodes(seed)).report.violations == ()
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", UPSTREAM_SEEDS_THAT_FOUND_FAULTS)
 def test_seed_that_found_a_fault_among_upstreams_programs_passes(seed):
-    run = Selection().create_cluster(seed).run()
+    run = Selection(kinds=KINDS_OF_THOSE_SEEDS).create_cluster(seed).run()
     assert run.options.upstream and run.report.violations == ()
 
 

@@ -1,0 +1,70 @@
+"""One group's wrong clock costs at most its leadership, however long it stays wrong."""
+
+from contextlib import closing
+
+import pytest
+
+from flashblocks.chaos.simulation.cluster import ClusterShape, SimulatedCluster, SimulationOptions
+from flashblocks.conductor.health import UnhealthyReason
+
+SHAPE = ClusterShape(3, 1, 250, -70, 1.0, 0)
+NEVER_S = 1 << 40
+
+pytestmark = pytest.mark.extended
+
+
+@pytest.fixture
+def cluster():
+    options = SimulationOptions(shape=SHAPE, schedule=(), fork_s=10**6, single_flashblock_from=NEVER_S)
+    with closing(SimulatedCluster(1, options)) as cluster:
+        cluster.clock.run(2.3)
+        yield cluster
+
+
+def conductor_of(cluster, group):
+    return cluster.network.slots[f"{group}/conductor"].component
+
+
+def sequencers(cluster):
+    running = [group for group in cluster.groups if conductor_of(cluster, group)]
+    return [group for group in running if conductor_of(cluster, group).control.core.control.active]
+
+
+def run_and_check_the_pace(cluster, seconds, witness):
+    """Run on, and assert that the head is then within a block of the true time."""
+    cluster.clock.run(cluster.clock.now + seconds)
+    assert conductor_of(cluster, witness).raft.replicated_state.head_number == pytest.approx(cluster.clock.now, abs=1.1)
+
+
+@pytest.mark.parametrize("error_s", [300, -300, 5, -5])
+def test_leader_with_a_wrong_clock_is_replaced_and_may_lead_again_once_it_is_right(cluster, error_s):
+    (wrong,) = sequencers(cluster)
+    cluster.skews[wrong][0] += error_s
+    run_and_check_the_pace(cluster, 2.0, wrong)
+    assert len(sequencers(cluster)) == 1 and wrong not in sequencers(cluster)
+    status = conductor_of(cluster, wrong).status()
+    assert (status["health"], round(status["clock_ahead_s"])) == ("wrong_clock", error_s)
+    cluster.skews[wrong][0] -= error_s
+    run_and_check_the_pace(cluster, 2.0, wrong)
+    assert conductor_of(cluster, wrong).control.core.control.health.unhealthy_reason is UnhealthyReason.NONE
+
+
+@pytest.mark.parametrize("error_s", [300, -300])
+@pytest.mark.parametrize("place", [0, 1])
+def test_follower_with_a_wrong_clock_does_not_take_over(cluster, error_s, place):
+    (leader,) = sequencers(cluster)
+    followers = [group for group in cluster.groups if group != leader]
+    wrong, right = followers[place], followers[1 - place]
+    cluster.skews[wrong][0] += error_s
+    cluster.clock.run(cluster.clock.now + 1.0)
+    cluster.network.slots[f"{leader}/conductor"].kill()
+    run_and_check_the_pace(cluster, 3.0, right)
+    assert sequencers(cluster) == [right]
+
+
+def test_chain_follows_when_all_clocks_are_set_ahead(cluster):
+    for skew in cluster.skews.values():
+        skew[0] += 12
+    cluster.clock.run(cluster.clock.now + 4.0)
+    head = conductor_of(cluster, cluster.groups[0]).raft.replicated_state.head_number
+    assert head == pytest.approx(cluster.clock.now + 12, abs=1.1)
