@@ -41,7 +41,7 @@ WEBSOCKET_TESTS := $(addprefix tests/,actors/links actors/websocket_proxy actors
 # The Rust crate from which engine.wasm.gz is built.
 ENGINE := flashblocks/execution/evm/engine
 
-.PHONY: up test test-extended test-install test-part test-all stalls pythons web3-7 setup tools check bench drill docs picture lock engine clean
+.PHONY: up test test-extended test-install test-part test-all stalls mutants pythons web3-7 setup tools check bench drill docs picture lock engine clean
 
 up: setup  ## start five sequencers on this machine and watch them
 	$(BIN)/flashblocks up
@@ -66,6 +66,11 @@ test-all: test test-extended test-install stalls pythons web3-7  ## also event l
 
 stalls: tools  ## the unit and component tests with random event loop stalls; choose others with SEED=2
 	$(BIN)/pytest $(PARALLEL) --stalls $(SEED) -m "$(UNIT_AND_COMPONENT)"
+
+mutants: tools  ## list the mutants of Raft and its state machine that no test catches (an hour); narrow with ONLY='*.rejoin.*'
+	@$(PIP) mutmut==3.10.0
+	PYTHONHASHSEED=0 $(BIN)/mutmut run --max-children $(shell expr 2 \* $$(nproc)) $(if $(ONLY),'$(ONLY)')
+	@$(BIN)/mutmut results
 
 pythons: tools  ## the core tests on every other installed Python from 3.11 to 3.14
 	@PATH="$$(printf '%s:' $$HOME/.pyenv/versions/3.*/bin)$$PATH"; for version in $(filter-out $(shell $(BIN)/python -c "import sys; print('%d.%d' % sys.version_info[:2])"),3.11 3.12 3.13 3.14); do \

@@ -2,7 +2,8 @@
 
 import os
 import threading
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -10,6 +11,7 @@ import pytest
 from flashblocks.raft.node import RaftCallbacks, RaftNode
 from flashblocks.raft.settings import RaftSettings
 from tests.ports import free_ports
+from tests.raft.scripted_member import ScriptedMember, scripted_member
 from tests.waiting import until
 
 SMALL_SEGMENT_BYTES = 1024 * 1024
@@ -76,6 +78,23 @@ class RaftGroup:
     async def close(self) -> None:
         for node in self.nodes.values():
             await node.close()
+
+
+@pytest.fixture
+def make_member(tmp_path, monkeypatch) -> Iterator[Callable[..., ScriptedMember]]:
+    with ExitStack() as stack:
+        yield lambda *members, **settings: stack.enter_context(
+            scripted_member(tmp_path, monkeypatch, *members, **settings)
+        )
+
+
+@pytest.fixture
+def member(make_member) -> ScriptedMember:
+    """Return the member `b` of three, in term 2, whose entries 2 to 4 have the terms 1, 1 and 2."""
+    member = make_member()
+    member.store(1, 1, 2)
+    member.start()
+    return member
 
 
 @pytest.fixture(name="until")
