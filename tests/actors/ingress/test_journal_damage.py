@@ -84,8 +84,20 @@ async def test_journal_is_written_anew_after_a_failed_sync(tmp_path, monkeypatch
         assert journal.needs_compaction()
 
 
+def damage_a_sector(directory):
+    with (directory / JOURNAL_FILE).open("r+b") as file:
+        file.seek(SECTOR_BYTES)
+        file.write(bytes(SECTOR_BYTES))
+
+
+def lose_power_before_the_first_sync(directory):
+    for path in directory.iterdir():
+        path.write_bytes(b"")
+
+
+@pytest.mark.parametrize("lose_records", [damage_a_sector, lose_power_before_the_first_sync])
 @on_virtual_clock
-async def test_ingress_restores_lost_transactions_from_the_pools(world: World, tmp_path):
+async def test_ingress_restores_lost_transactions_from_the_pools(world: World, tmp_path, lose_records):
     (pool,) = spawn_pools(world, 1)
     ingress = await spawn_ingress(world, [pool], data_dir=str(tmp_path))
     raws = [signed_transfer_hex(nonce) for nonce in range(10)]
@@ -93,9 +105,7 @@ async def test_ingress_restores_lost_transactions_from_the_pools(world: World, t
         await client_of(world, ingress).call(SEND, raw)
     await asyncio.sleep(2 * SYNC_INTERVAL_S)
     ingress.kill()
-    with (tmp_path / "outbox" / JOURNAL_FILE).open("r+b") as file:
-        file.seek(SECTOR_BYTES)
-        file.write(bytes(SECTOR_BYTES))
+    lose_records(tmp_path / "outbox")
 
     async def export():
         return {"transactions": [data(each.raw) for each in pool.component.pool.transactions()]}
