@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import logging
 import socket
 from collections import deque
 from collections.abc import Callable
@@ -22,6 +23,8 @@ KEEPALIVE: Final = b""
 """The keepalive: an empty message."""
 
 _WOULD_BLOCK: Final = (errno.EAGAIN, errno.EWOULDBLOCK, errno.EINPROGRESS)
+
+_log = logging.getLogger(__name__)
 
 
 class Poller(Protocol):
@@ -70,11 +73,12 @@ class Link:
         self._events = 0
         self.backlog_bytes = 0
         self.opened_at = now
+        self.established_at = now
+        """When the peer's handshake arrived."""
         self.received_at = now
         self.sent_at = now
         self.peer: str | None = None
         """The name of the member at the other end, once its handshake has arrived."""
-        self.failure = ""
         self.error: ValueError | None = None
         """The peer's error, if `reject` closed the link."""
         self._subscribe(writable=connecting)
@@ -101,7 +105,7 @@ class Link:
         self._write(self.channel.take_output())  # a TLS alert tells the peer why
         self.close(str(error))
 
-    def close(self, failure: str, peer_closed: bool = False) -> None:
+    def close(self, reason: str, peer_closed: bool = False) -> None:
         """Close the socket and call `on_closed`; idempotent."""
         if self._socket is None:
             return
@@ -110,7 +114,7 @@ class Link:
         self._socket = None
         self._backlog.clear()
         self.backlog_bytes = 0
-        self.failure = failure
+        _log.debug("link with %s closed: %s", self.peer or self.remote, reason)
         self._on_closed(self, peer_closed)
 
     def _subscribe(self, writable: bool) -> None:

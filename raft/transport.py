@@ -386,6 +386,7 @@ class Transport:
         self._incompatible.pop(name, None)
         self._handshakes[name] = handshake
         link.peer = name
+        link.established_at = now
         if link in self._unauthenticated:
             self._unauthenticated.discard(link)
             link.send(self._encode_handshake(name), now)
@@ -431,7 +432,8 @@ class Transport:
         """Return whether to keep this link. If both sides dial, the one dialled by the later name is kept."""
         if link not in self._unauthenticated:
             return self._dialling.get(name) is link
-        return name > self._self_id or (name != self._self_id and name not in self._dialling)
+        is_overtaken = name in self._links and self._links[name].established_at >= link.opened_at
+        return name > self._self_id or (name != self._self_id and name not in self._dialling and not is_overtaken)
 
     def _admit(self, name: str) -> bool:
         if name in self._peers or name in self._non_members:

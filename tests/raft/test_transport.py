@@ -431,3 +431,100 @@ def test_rotating_a_password_out_closes_its_links_and_rejects_new_ones(harness, 
     harness.until(lambda: "different Raft passwords" in caplog.text, passing_s=0.03)
     assert "rotated out" in caplog.text
     assert a.transport.connected() == set()
+
+
+def test_appends_that_differ_in_one_index_or_term_are_encoded_separately(harness):
+    transport = harness.open("a").transport
+    entries = [(b"x", 5, 2), (b"x", 6, 3), (b"x", 7, 3)]
+    others = (entries[1:], entries[:2], [(b"x", 5, 3), *entries[1:]], [*entries[:2], (b"x", 7, 4)])
+    for first, second in (*((entries, other) for other in others), (entries[1:], entries[2:])):
+        for each in (first, second):
+            assert transport._encode({"entries": each}) == _encode({"entries": each})
+
+
+def test_busy_link_sends_no_keepalive_and_an_idle_one_does(harness):
+    a, _ = harness.connect()
+    a.transport.set_leader("a")
+    a.transport.send(B, {"type": "x"})
+    link, sent_at = a.transport._links["b"], harness.clock.now
+    for elapsed_s, expected in ((0.1, sent_at), (0.2, sent_at + 0.2)):
+        harness.clock.now = sent_at + elapsed_s
+        a.transport.maintain_links()
+        assert link.sent_at == expected
+
+
+def test_open_link_is_not_dialled_again(harness):
+    a, b = harness.connect()
+    later = harness.clock.now + 2 * transport_module.REVERSE_DIAL_AFTER_S
+    harness.until(lambda: harness.clock.now > later, passing_s=0.1)
+    assert (a.events, b.events) == ([("up", "b")], [("up", "a")])
+
+
+def test_status_names_the_links_that_a_password_rotation_has_not_replaced_yet(harness):
+    old, new = b"p" * 32, b"q" * 32
+    a = harness.open("a", password=lambda: Keys(new, (new, old)))
+    harness.open("b", password=lambda: Keys(old, (old, new)))
+    assert a.transport.backlog_bytes("b") == 0
+    harness.until(a.transport.connected, passing_s=0.03)
+    outdated = a.transport.status()
+    assert (outdated["outdated_links"], outdated["incompatible"]) == (["b"], {})
+    harness.close("b")
+    harness.until(lambda: not a.transport.connected())
+    b = harness.open("b", password=lambda: Keys(new, (new, old)))
+    harness.until(lambda: a.transport.connected() and b.transport.connected(), passing_s=0.03)
+    assert a.transport.status() == b.transport.status() == {**outdated, "outdated_links": []}
+    assert outdated["certificate_authority"]
+
+
+def test_earlier_name_dials_only_after_a_delay_and_is_accepted(harness):
+    a, b = harness.open("a"), harness.open("b")
+    b.transport._dial_if_needed = lambda name, now: None
+    started_at = harness.clock.now
+    harness.until(lambda: a.events and b.events, passing_s=0.03)
+    assert harness.clock.now - started_at >= transport_module.REVERSE_DIAL_AFTER_S
+    assert (a.events, b.events) == ([("up", "b")], [("up", "a")])
+
+
+def test_when_both_sides_dial_the_connection_of_the_later_name_is_kept(harness):
+    a, b = harness.open("a"), harness.open("b")
+    for endpoint, other in ((a, "b"), (b, "a")):
+        endpoint.transport._dial(other, *endpoint.transport._addresses[other], harness.clock.now)
+    kept = b.transport._dialling["a"]
+    harness.until(lambda: a.events and b.events and not a.transport._dialling and not b.transport._unauthenticated)
+    assert b.transport._links == {"a": kept}
+    assert (a.events, b.events) == ([("up", "b")], [("up", "a")])
+
+
+def test_refused_connection_is_no_death_and_a_host_name_is_resolved_again(harness):
+    b = harness.open("b")
+    port = harness.peers["a"].split(":")[1]
+    b.transport.addNode(SimpleNamespace(id="0", address=f"localhost:{port}"))
+    b.transport._resolve("0")
+    for name in "0a":
+        b.transport._dial(name, *b.transport._addresses[name], harness.clock.now)
+    b.transport.maintain_links = lambda: None
+    harness.until(lambda: not b.transport._dialling)
+    assert (set(b.transport._addresses), b.events, b.transport.rejected_connections) == ({"a"}, [], 0)
+
+
+def test_authenticated_non_members_are_heard_up_to_a_limit(harness, monkeypatch):
+    monkeypatch.setattr(transport_module, "NON_MEMBERS_MAX", 1)
+    a = harness.open("a")
+    a.transport._create_non_member = lambda name: SimpleNamespace(id=name)
+    first, channel = connect_with_handshake(harness, handshake("x", "a"), "x")
+    first.sendall(b"".join(channel.encrypt(_encode({"type": "request_vote"}))))
+    harness.until(lambda: a.messages)
+    assert a.messages == [("x", {"type": "request_vote"})]
+    second, _ = connect_with_handshake(harness, handshake("y", "a"), "y")
+    harness.until(lambda: a.transport.rejected_connections == 1)
+    assert a.transport.connected() == {"x"}
+    assert a.transport.status()["incompatible"] == {}
+    first.close()
+    second.close()
+
+
+def test_member_with_a_wrong_password_is_not_called_incompatible(harness):
+    a = harness.open("a")
+    b = harness.open("b", password=b"q" * 32)
+    harness.until(lambda: a.transport.rejected_connections, passing_s=0.03)
+    assert a.transport.status()["incompatible"] == b.transport.status()["incompatible"] == {}
