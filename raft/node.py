@@ -200,7 +200,7 @@ class RaftNode:
         A follower rejects the command with `not_leader`; commands are never forwarded.
         """
         consensus = self._consensus
-        if consensus is None or self._loop is None or not self.is_leader:
+        if consensus is None or not self.is_leader:
             return Rejected(RejectionReason.NOT_LEADER, f"leader is {self.leader()}")
         if self._transferring:
             return Rejected(RejectionReason.TRANSFERRING, "a leadership transfer is in progress")
@@ -209,7 +209,7 @@ class RaftNode:
             return Rejected(
                 RejectionReason.TOO_LARGE, f"command has {len(encoded)} bytes, limit is {ENTRY_SIZE_BYTES_MAX}"
             )
-        future: asyncio.Future[ProposalOutcome] = self._loop.create_future()
+        future: asyncio.Future[ProposalOutcome] = asyncio.get_running_loop().create_future()
         self._outstanding[future] = None
         consensus.submit(encoded, partial(self._on_result, future))
         try:
@@ -227,11 +227,10 @@ class RaftNode:
 
     async def state_and_unapplied_commands(self) -> tuple[ReplicatedState, list[Command]]:
         """Return the applied state and the later commands in this node's log, which may or may not be committed."""
-        loop = self._loop
         consensus = self._consensus
-        if loop is None or consensus is None or not self._running:
+        if consensus is None or not self._running:
             return self.replicated_state, []
-        future: asyncio.Future[tuple[ReplicatedState, list[Command]]] = loop.create_future()
+        future: asyncio.Future[tuple[ReplicatedState, list[Command]]] = asyncio.get_running_loop().create_future()
 
         def read_log(consensus: Consensus) -> None:
             self._call_on_loop(_resolve, future, (consensus.state_machine.state, self._unapplied_commands(consensus)))
@@ -347,12 +346,11 @@ class RaftNode:
 
     async def _request_takeover(self, target: str) -> bool:
         """Ask the target to start an election if its log has caught up; return whether the request was sent."""
-        assert self._loop is not None and self._consensus is not None
-        loop = self._loop
-        sent = self._loop.create_future()
+        assert self._consensus is not None
+        sent = asyncio.get_running_loop().create_future()
 
         def on_result(_: CommandResult | None, reason: int) -> None:
-            loop.call_soon_threadsafe(_resolve, sent, reason == syncobj.SUCCESS)
+            self._call_on_loop(_resolve, sent, reason == syncobj.SUCCESS)
 
         self._requests.append(lambda consensus: consensus.transfer_leadership(target, on_result))
         self._consensus.wake()
@@ -371,8 +369,10 @@ class RaftNode:
         heads = consensus.reported_heads.copy()
         members = []
         for name, address in addresses:
-            match = None if matches is None else matches.get(name, 0)
-            lag = None if matches is None or match is None else max(0, matches[self.node_id] - match)
+            match = lag = None
+            if matches is not None:
+                match = matches.get(name, 0)
+                lag = max(0, matches[self.node_id] - match)
             progress = (match, lag, name in caught_up, name in heads, heads.get(name))
             members.append(Member(name, address, name in membership.voters, name in connected, *progress))
         return members
@@ -393,9 +393,9 @@ class RaftNode:
         follower (not_leader) and while an earlier change is pending (membership). A removed member is not notified: it
         keeps running as an ignored follower and should be stopped.
         """
-        if not self.is_leader or self._loop is None or self._consensus is None:
+        if self._consensus is None or not self.is_leader:
             return Rejected(RejectionReason.NOT_LEADER, f"leader is {self.leader()}")
-        committed: asyncio.Future[Rejected | UnknownOutcome | None] = self._loop.create_future()
+        committed: asyncio.Future[Rejected | UnknownOutcome | None] = asyncio.get_running_loop().create_future()
 
         def on_result(_: CommandResult | None, reason: int) -> None:
             self._call_on_loop(_resolve, committed, None if reason == syncobj.SUCCESS else _to_outcome(None, reason))

@@ -18,6 +18,7 @@ from flashblocks.raft.channel import (
     Channel,
     ChannelError,
     PreTlsPeer,
+    check_tls_policy,
 )
 from flashblocks.wire.keys import keys_of
 
@@ -152,3 +153,18 @@ def test_credentials_load_on_a_python_without_memfd_and_leave_no_descriptor_open
     _, listener = channel_pair(Credentials("dialler", keys_of(b"s" * 32), b"c"))
     assert listener.peer.member == "dialler"
     assert set(os.listdir("/proc/self/fd")) <= before
+
+
+def test_self_test_passes_here_and_names_the_remedy_where_tls_is_refused(monkeypatch):
+    check_tls_policy()
+    feed = Channel.feed
+
+    def refuse_certificate(channel, data):
+        messages = feed(channel, data)
+        if channel.peer is not None:
+            raise ssl.SSLError("no shared signature algorithms")
+        return messages
+
+    monkeypatch.setattr(Channel, "feed", refuse_certificate)
+    with pytest.raises(ChannelError, match=r"no shared signature algorithms.*OPENSSL_CONF"):
+        check_tls_policy()

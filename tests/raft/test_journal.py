@@ -19,6 +19,7 @@ from flashblocks.raft.journal import (
     JournalDamaged,
     JournalFull,
     StorageError,
+    is_disk_full,
     quarantine_journal,
 )
 from flashblocks.raft.records import RECORD_OVERHEAD_BYTES, SEGMENT_HEADER_BYTES
@@ -459,3 +460,37 @@ class TestDiskSpace:
             journal = reopen(journal, tmp_path)
             assert contents(journal) == before
             journal._destroy()
+
+
+def test_only_a_lack_of_space_counts_as_a_full_disk():
+    assert is_disk_full(JournalFull())
+    assert is_disk_full(OSError(errno.ENOSPC, "full"))
+    assert not is_disk_full(OSError(errno.EIO, "broken"))
+    assert not is_disk_full(JournalDamaged())
+
+
+@pytest.mark.parametrize("dropped", range(30))
+def test_compaction_deletes_exactly_the_segments_before_the_first_kept_entry(tmp_path, dropped):
+    journal = filled_journal(tmp_path)
+    kept = journal[dropped:]
+    journal.deleteEntriesTo(dropped)
+    assert (journal[:], journal.entry_bytes) == (kept, 100 * len(kept))
+    journal._destroy()
+    assert kept[0][0] in min(tmp_path.glob("log-*.segment")).read_bytes()
+    journal = open_journal(tmp_path)
+    assert journal[:] == kept
+    journal._destroy()
+
+
+def test_failed_sync_drops_the_pages_that_the_disk_may_not_have(tmp_path, monkeypatch):
+    def fail(descriptor):
+        raise OSError(errno.EIO, "Input/output error")
+
+    advice = []
+    journal = filled_journal(tmp_path, entries=1)
+    monkeypatch.setattr(os, "fdatasync", fail)
+    monkeypatch.setattr(os, "posix_fadvise", lambda descriptor, *rest: advice.append(rest))
+    with pytest.raises(OSError, match="Input/output error"):
+        journal.sync()
+    assert advice == [(0, 0, os.POSIX_FADV_DONTNEED)]  # a length of 0 is the whole file
+    journal._destroy()

@@ -52,6 +52,7 @@ async def test_newer_files_are_refused_without_counting_as_damage(node, tmp_path
     with pytest.raises(NewerFormat, match="run that release") as raised:
         await node.start()
     assert not isinstance(raised.value, JournalDamaged)
+    assert changed == "state" or "has format 9, but this release reads format 1;" in str(raised.value)
 
 
 @pytest.mark.parametrize("pattern", ["log-*.segment", SNAPSHOT_FILE])

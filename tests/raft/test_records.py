@@ -6,6 +6,7 @@ from hypothesis import strategies as st
 
 from flashblocks.raft.records import (
     RECORD_OVERHEAD_BYTES,
+    SECTOR_BYTES,
     SEGMENT_HEADER_BYTES,
     CorruptSegment,
     RecordKind,
@@ -105,3 +106,49 @@ def test_unknown_record_kind_is_corruption():
     record = b"".join(encode_record(9, 1, 1))
     with pytest.raises(CorruptSegment, match="unknown kind"):
         read(segment([], size=SEGMENT_HEADER_BYTES + RECORD_OVERHEAD_BYTES)[:SEGMENT_HEADER_BYTES] + record)
+
+
+def record_at(offset: int, payload: bytes = b"x" * 1_500) -> tuple[list, bytearray]:
+    """Return the entries before a record that begins at `offset`, and the segment."""
+    before = [(2, 1, b"y" * (offset - SEGMENT_HEADER_BYTES - RECORD_OVERHEAD_BYTES))]
+    return before, bytearray(segment([*before, (3, 1, payload)], size=4_096))
+
+
+@pytest.mark.parametrize("offset", [400, 500, 511, 512])
+@pytest.mark.parametrize("sector", [1, 2, 3])
+def test_record_with_an_unwritten_sector_is_dropped_as_torn(offset, sector):
+    before, data = record_at(offset)
+    data[sector * SECTOR_BYTES : (sector + 1) * SECTOR_BYTES] = bytes(SECTOR_BYTES)
+    assert read(bytes(data)) == before
+
+
+def test_record_whose_first_sector_is_unwritten_is_dropped_as_torn():
+    before, data = record_at(500)
+    data[500:SECTOR_BYTES] = bytes(12)
+    assert read(bytes(data)) == before
+
+
+@pytest.mark.parametrize("offset", [400, 511])
+def test_zeroed_kind_is_corruption_also_at_the_end_of_a_sector(offset):
+    _, data = record_at(offset)
+    data[offset] = 0
+    with pytest.raises(CorruptSegment):
+        read(bytes(data))
+
+
+@pytest.mark.parametrize("damaged", [401, 403, 900, 1_500])
+def test_flipped_bit_is_corruption_although_unwritten_sectors_follow_the_record(damaged):
+    _, data = record_at(400)
+    data[damaged] ^= 0x40
+    with pytest.raises(CorruptSegment):
+        read(bytes(data))
+
+
+def test_bytes_in_the_space_that_no_record_fits_are_corruption():
+    with pytest.raises(CorruptSegment):
+        read(segment([(2, 1, b"x" * 330)])[:-1] + b"\x01")
+
+
+def test_record_that_ends_with_the_segment_is_read():
+    entries = [(2, 1, b"x" * (400 - SEGMENT_HEADER_BYTES - RECORD_OVERHEAD_BYTES))]
+    assert read(segment(entries)) == entries

@@ -123,3 +123,9 @@ def test_timeouts_at_100_ms_round_trip() -> None:
     assert timeouts_for_round_trip(100)["raft_min_timeout_s"] == 0.5
     assert timeouts_for_round_trip(100)["raft_max_timeout_s"] == 0.7
     assert ClusterOptions().round_trip_ms == 0
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_password_saved_with_a_byte_order_mark_is_the_same(tmp_path, encoding):
+    (tmp_path / "password").write_text("p" * 32 + "\r\n", encoding)
+    assert read_password(tmp_path / "password") == b"p" * 32

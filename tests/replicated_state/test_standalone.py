@@ -1,5 +1,7 @@
 """Tests of the standalone state machine: its initial state, consistency checks, and readmission by a quorum."""
 
+from msgspec.structs import replace
+
 from flashblocks.replicated_state.standalone import StandaloneStateMachine, append_commands_for, seal_command_for
 from flashblocks.replicated_state.state_machine import (
     Accepted,
@@ -8,9 +10,10 @@ from flashblocks.replicated_state.state_machine import (
     EpochClaimed,
     FlashblockAppended,
     RejectionReason,
+    Rewind,
     StateMachine,
 )
-from tests.replicated_state.test_state_machine import TWO, append, fallback, hash_of, machine_with
+from tests.replicated_state.test_state_machine import GENESIS, TWO, append, fallback, hash_of, machine_with
 from tests.replicated_state.test_state_machine import seal as sealing
 
 
@@ -111,3 +114,41 @@ def test_can_reset_to_block_known_only_to_execution_client() -> None:
         standalone.state.owner,
     ) == (9, None, 1, "b")
     assert standalone.apply(append(10, parent=hash_of("block 9")))[0] == Accepted()
+
+
+def test_claim_changes_nothing() -> None:
+    standalone = StandaloneStateMachine(machine_with().state, [], "b")
+    assert standalone.apply(Claim(9, "c")) == (Accepted(duplicate=True), ())
+    assert standalone.state.epoch == 1
+
+
+def test_open_block_is_compared_by_number_and_digest() -> None:
+    quorum = machine_with_open_block()
+    standalone = StandaloneStateMachine(quorum.state, [next_append(2)], "b")
+    (same,) = quorum.apply(next_append(2))[1]
+    (later,) = quorum.apply(next_append(3))[1]
+    assert standalone.is_consistent_with(same)
+    for other in (later, replace(same, digest=bytes(32)), replace(same, number=3)):
+        assert not standalone.is_consistent_with(other)
+
+
+def test_blocks_up_to_the_base_are_consistent_although_they_are_not_retained() -> None:
+    standalone = StandaloneStateMachine(StateMachine(5, hash_of("5")).state, [], "b")
+    assert standalone.is_consistent_with(BlockSealed(1, "a", 5, hash_of("5"), False))
+    assert not standalone.is_consistent_with(BlockSealed(1, "a", 6, hash_of("6"), False))
+
+
+def test_rewind_in_the_log_lowers_the_base() -> None:
+    rewind = Rewind(2, "a", 0, GENESIS, "test")
+    standalone = StandaloneStateMachine(machine_with_open_block().state, [rewind, fallback(epoch=2)], "b")
+    assert standalone.base_number == 0
+    assert not standalone.is_consistent_with(BlockSealed(2, "a", 1, hash_of("block 1.0"), False))
+    assert standalone.is_consistent_with(BlockSealed(2, "a", 1, hash_of("fallback 1"), True))
+
+
+def test_each_sealed_block_is_found_by_its_number_and_the_first_outlasts_a_reset() -> None:
+    log = [fallback(), fallback(2, parent=hash_of("fallback 1"))]
+    standalone = StandaloneStateMachine(machine_with().state, log, "b")
+    assert [standalone.sealed_block(number).number for number in (1, 2)] == [1, 2]
+    standalone.reset_to_block(9, hash_of("9"))
+    assert (standalone.sealed_block(1).block_hash, standalone.sealed_block(2)) == (hash_of("fallback 1"), None)
