@@ -347,10 +347,11 @@ class RaftNode:
     async def _request_takeover(self, target: str) -> bool:
         """Ask the target to start an election if its log has caught up; return whether the request was sent."""
         assert self._consensus is not None
-        sent = asyncio.get_running_loop().create_future()
+        loop = asyncio.get_running_loop()
+        sent = loop.create_future()
 
         def on_result(_: CommandResult | None, reason: int) -> None:
-            self._call_on_loop(_resolve, sent, reason == syncobj.SUCCESS)
+            loop.call_soon_threadsafe(_resolve, sent, reason == syncobj.SUCCESS)
 
         self._requests.append(lambda consensus: consensus.transfer_leadership(target, on_result))
         self._consensus.wake()

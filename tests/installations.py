@@ -30,7 +30,7 @@ def _create_environment(directory: Path, package: Path, release: str) -> Path:
 
 def check_out_release(release: str, directory: Path, *paths: str) -> Path:
     """Put a release's files, or only its *paths*, into *directory* and return it. Skip the test without its commit."""
-    commit = RELEASES[release]
+    commit = RELEASES.get(release) or release.partition("+")[2]  # such as 0.3.0+8f4c52ad
     with tempfile.NamedTemporaryFile() as archive:
         command = ["git", "-C", Path(__file__).parents[1], "archive", f"--output={archive.name}", commit, *paths]
         if shutil.which("git") is None or subprocess.run(command, capture_output=True, check=False).returncode:

@@ -26,10 +26,10 @@ def test_wrong_clock_costs_its_group_the_leadership_and_is_named(tmp_path, monke
     with cluster(tmp_path / "data", "--groups", 3, "--proxies", 1) as (endpoints, _):
         for error_s, words in ((300, "s ahead of the majority's"), (-300, "s behind the majority's")):
             _, status = wait_for_status(lambda status: status["advancing"] and not status["warnings"])
-            (wrong,) = (group for group in status["groups"] if group["name"] == status["leader"]["name"])
+            (wrong,) = (group for group in status["groups"] if group["name"] == status["leader"]["group"])
             set_clock(tmp_path, wrong["actors"].values(), error_s)
             exit_status, status = wait_for_status(
-                lambda status, wrong=wrong: status["advancing"] and status["leader"]["name"] != wrong["name"]
+                lambda status, wrong=wrong: status["advancing"] and status["leader"]["group"] != wrong["name"]
             )
             (warning,) = status["warnings"]
             assert exit_status == 0 and f"the clock of {wrong['name']} is " in warning

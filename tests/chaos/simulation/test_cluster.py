@@ -42,9 +42,6 @@ KINDS_OF_THOSE_SEEDS = tuple(takewhile(lambda kind: kind != faults.BAD_SECTOR, f
 """With any further kind, a seed would have another schedule."""
 LONG_SEEDS = 120
 SEEDS_PER_TEST = 8
-SHORT_STREAMS = {34: 9, 109: 8}
-"""The seeds that stream few flashblocks, with their number. In both, reverts make the chain build an upgrade block
-again, which has none."""
 MANY_SEEDS = 2000
 
 encode = msgspec.json.Encoder().encode
@@ -73,10 +70,7 @@ def test_guarantees_hold_under_random_schedules(first):
     outcomes = [run_seed(seed, Selection()) for seed in range(first, first + SEEDS_PER_TEST)]
     assert not failures(outcomes)
     assert sum(outcome.leaders > 1 for outcome in outcomes) > SEEDS_PER_TEST / 4, "most schedules must move leadership"
-    short = {outcome.seed: outcome.flashblocks for outcome in outcomes if outcome.flashblocks <= 10}
-    assert short == {seed: count for seed, count in SHORT_STREAMS.items() if seed - first in range(SEEDS_PER_TEST)}, (
-        "the stream must continue in every run"
-    )
+    assert [each.seed for each in outcomes if each.flashblocks <= 10] == [], "the stream must continue in every run"
 
 
 @pytest.mark.long

@@ -83,10 +83,13 @@ def test_catches_a_pending_nonce_that_ignores_accepted_transactions(monkeypatch)
 
 @pytest.mark.long
 def test_catches_a_pending_nonce_that_counts_transactions_dropped_by_a_rewind(monkeypatch):
-    rewind = FaultPlan(2.3, faults.REWIND, LEADER, "", 0.1, 0.0)
-    assert rules_of(cluster_with(rewind, rewindable=True).run()) == set()
+    def violated_rules():  # the defect shows only if a transaction is waiting at the moment of the rewind
+        rewinds = (FaultPlan(at, faults.REWIND, LEADER, "", 0.1, 0.0) for at in (2.3, 2.5, 2.7, 2.9, 3.1))
+        return {rule for rewind in rewinds for rule in rules_of(cluster_with(rewind, rewindable=True).run())}
+
+    assert violated_rules() == set()
     monkeypatch.setattr(SentTransactions, "clear", lambda sent: None)
-    assert NONCE_SKIPPED in rules_of(cluster_with(rewind, rewindable=True).run())
+    assert NONCE_SKIPPED in violated_rules()
 
 
 @pytest.mark.long

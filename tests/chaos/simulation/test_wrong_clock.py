@@ -42,7 +42,8 @@ def test_leader_with_a_wrong_clock_is_replaced_and_may_lead_again_once_it_is_rig
     cluster.skews[wrong][0] += error_s
     run_and_check_the_pace(cluster, 2.0, wrong)
     assert len(sequencers(cluster)) == 1 and wrong not in sequencers(cluster)
-    status = conductor_of(cluster, wrong).status()
+    with cluster.clock.as_running_loop():
+        status = conductor_of(cluster, wrong).status()
     assert (status["health"], round(status["clock_ahead_s"])) == ("wrong_clock", error_s)
     cluster.skews[wrong][0] -= error_s
     run_and_check_the_pace(cluster, 2.0, wrong)
