@@ -118,7 +118,7 @@ def repair_append(message: Message, log: Log) -> RepairedAppend:
         return RepairedAppend({**message, "commit_index": 0}, keep_suffix=False)
     previous = message["prevLogIdx"]
     previous_term = message["prevLogTerm"]
-    if previous is None or "transmission" in message or term_at(log, previous) != previous_term:
+    if previous is None or term_at(log, previous) != previous_term:
         return RepairedAppend(message, keep_suffix=False)
     entries: Sequence[LogEntry] = message.get("entries") or ()
     known = 0

@@ -172,3 +172,46 @@ class TestSupporting:
         member.lead()
         member.now += 1
         assert ask_pre_vote(member, term=3, last=(9, 3)) == []
+
+
+@pytest.mark.parametrize("state", ["follower", "rejoining", "non-voter", "low priority", "alone"])
+def test_no_stall_lets_the_library_campaign_without_a_pre_vote(make_member, monkeypatch, state):
+    member = make_member()
+    if state != "rejoining":
+        member.store(1, 1, 2)
+    member.start(connected="" if state == "alone" else "ac")
+    member.consensus.elections.low_priority = state == "low priority"
+    if state == "non-voter":
+        member.append(2, (4, 2), (encode_change(MemberChange("b", address_of("b"), voter=False)), 5, 2))
+    term, tick = member.library.term, member.library.tick
+
+    def tick_after_a_stall(wait_s):
+        member.now += 10
+        tick(wait_s)
+
+    monkeypatch.setattr(member.library, "tick", tick_after_a_stall)
+    for _ in range(3):
+        member.tick()
+    assert (member.consensus.role(), member.library.term) == (FOLLOWER, term)
+
+
+def test_added_voter_raises_the_number_of_pre_votes_that_are_needed(member):
+    member.append(2, (4, 2), (encode_change(MemberChange("d", address_of("d"))), 5, 2))
+    member.connect("d")
+    member.run_until_sent("pre_vote")
+    grant(member, "c")
+    assert member.consensus.role() == FOLLOWER
+    grant(member, "d")
+    assert member.consensus.role() == CANDIDATE
+
+
+def test_candidate_that_withdraws_ignores_the_grants_of_all_its_earlier_rounds(make_member):
+    member = make_member("abcde")
+    member.store(1, 1, 2)
+    member.start()
+    member.run_until_sent("pre_vote")
+    assert ask_pre_vote(member, "a") == GRANTED
+    grant(member, "cde")
+    assert member.consensus.role() == FOLLOWER
+    member.run_until_sent("pre_vote")
+    assert member.take("pre_vote")[0][1]["round"] > 2

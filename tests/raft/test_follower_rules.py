@@ -268,3 +268,24 @@ class TestSnapshots:
         else:
             member.start()
             assert member.journal.last_index == 9
+
+
+def test_snapshot_is_installed_by_its_index_whatever_its_term(member, tmp_path):
+    member.append(2, (4, 2), commit=4)
+    member.tick()
+    member.send_snapshot(2, snapshot_up_to(tmp_path, 20, 2))
+    assert member.consensus.state_machine.epoch == 20
+
+
+def test_heartbeat_commits_the_only_entry_that_its_leader_has_sent(member):
+    assert member.append(2, (3, 1), commit=4) == [report(5)]
+    assert (member.log, member.library.commit_index) == ([1, 1, 2], 4)
+
+
+def test_log_size_follows_a_truncation_and_a_snapshot(member, tmp_path):
+    for change in (
+        lambda: member.append(3, (3, 1), entry(4, 3)),
+        lambda: member.send_snapshot(3, snapshot_up_to(tmp_path, 20, 3)),
+    ):
+        change()
+        assert member.consensus.stats()["log_bytes"] == sum(len(command) for command, _, _ in member.journal[:])

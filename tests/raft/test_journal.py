@@ -469,9 +469,13 @@ def test_only_a_lack_of_space_counts_as_a_full_disk():
     assert not is_disk_full(JournalDamaged())
 
 
+@pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.parametrize("dropped", range(30))
-def test_compaction_deletes_exactly_the_segments_before_the_first_kept_entry(tmp_path, dropped):
+def test_compaction_deletes_exactly_the_segments_before_the_first_kept_entry(tmp_path, dropped, restarts):
     journal = filled_journal(tmp_path)
+    if restarts:
+        journal._destroy()
+        journal = open_journal(tmp_path)
     kept = journal[dropped:]
     journal.deleteEntriesTo(dropped)
     assert (journal[:], journal.entry_bytes) == (kept, 100 * len(kept))

@@ -285,3 +285,12 @@ class TestNodes:
         rejected = await follower.change_member(removed(leader.node_id), TIMEOUT_S)
         assert isinstance(rejected, Rejected)
         assert rejected.reason == RejectionReason.NOT_LEADER
+
+
+def test_change_that_a_snapshot_covers_is_not_applied_again_from_the_log():
+    log = [(encode_change(added("n3")), 5, 1)]
+    membership = Membership(BASE)
+    assert not membership.on_truncate(2)
+    membership.on_entry(*log[0][:2])
+    membership.restore(membership.overlay(5), 5, log)
+    assert (membership.version, membership.uncommitted_change(0)) == (2, None)

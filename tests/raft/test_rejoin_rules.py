@@ -3,9 +3,9 @@
 import pytest
 
 from flashblocks.raft.journal import REJOINING_FILE, quarantine_journal
-from flashblocks.raft.membership import Membership
+from flashblocks.raft.membership import MemberChange, Membership, encode_change
 from flashblocks.raft.rejoin import WAIT_LOG_INTERVAL_ROUNDS
-from tests.raft.scripted_member import STEP_S, entry
+from tests.raft.scripted_member import STEP_S, address_of, entry
 
 
 @pytest.fixture
@@ -124,8 +124,25 @@ def test_partly_refilled_log_is_no_first_start(wiped):
     assert is_rejoining(wiped)
 
 
-def test_partly_refilled_log_in_which_it_is_the_only_voter_does_not_end_the_rejoin(wiped):
-    tell(wiped, "ac")
+@pytest.mark.parametrize(("members", "peers"), [("abc", "ac"), ("ab", "a")])
+def test_partly_refilled_log_in_which_it_is_the_only_voter_does_not_end_the_rejoin(make_member, members, peers):
+    wiped = make_member(members)
+    wiped.start()
+    tell(wiped, peers)
     wiped.append(5, (1, 0), (Membership({"b": "127.0.0.1:98"}).initial_members_entry(), 2, 1), commit=9)
     wiped.run_until_sent("nothing", 1.0)
     assert (is_rejoining(wiped), wiped.roles) == (True, [])
+
+
+@pytest.mark.parametrize("has_grown", [False, True])
+def test_configured_single_member_leads_again_unless_its_log_names_another_voter(make_member, has_grown):
+    member = make_member("b")
+    member.store(1, 1)
+    member.start()
+    if has_grown:
+        member.journal.add(encode_change(MemberChange("a", address_of("a"))), 4, 1)
+    member.stop()
+    (member.directory / REJOINING_FILE).touch()
+    member.start()
+    member.run_until_sent("nothing", 1.0)
+    assert (is_rejoining(member), bool(member.roles)) == (has_grown, not has_grown)

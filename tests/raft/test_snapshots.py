@@ -9,6 +9,7 @@ from flashblocks.raft import snapshots
 from flashblocks.raft.journal import Journal, JournalDamaged
 from flashblocks.raft.membership import MembershipOverlay
 from flashblocks.raft.snapshots import FAILED, IDLE, WRITING, WRITTEN, SnapshotStore, first_index_to_keep
+from flashblocks.replicated_state.state import read_snapshot
 from flashblocks.replicated_state.state_machine import Claim, SealWithPayload, StateMachine
 
 LAST = (b"last", 9, 2)
@@ -161,3 +162,18 @@ def test_retained_log_tail_is_bounded_in_entries_and_bytes(tmp_path):
     assert first_index_to_keep(log, applied_index=100, entries_max=20, bytes_max=5_500) == 95
     assert first_index_to_keep(log, applied_index=100, entries_max=2000, bytes_max=10**9) == 11
     log._destroy()
+
+
+def test_received_snapshot_replaces_a_written_one_unless_it_is_earlier(tmp_path):
+    def snapshot_at(index):
+        sender = store_in(tmp_path / "sender", machine_with_blocks(index, b"payload"))
+        sender.serialize((None, (b"", index, 2), (b"", index - 1, 2), None), 0)
+        sender.close()
+        return (tmp_path / "sender" / "snapshot").read_bytes()
+
+    store = store_in(tmp_path / "receiver")
+    write(store)
+    for index, blocks in ((8, 3), (9, 9), (11, 11), (10, 11)):
+        assert store.setTransmissionData((snapshot_at(index), True, True))
+        assert len(read_snapshot(store_in(tmp_path / "receiver").load().state_bytes).sealed_blocks) == blocks
+    store.close()
