@@ -182,8 +182,8 @@ class RaftSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
 
 def split_address(address: str, label: str) -> tuple[str, int]:
     """Split "host:port" into (host, port). Raises RaftSettingsError, naming `label`, if the address is invalid."""
-    host, colon, port = address.rpartition(":")
-    if not colon or not host or not port.isdigit() or not 0 < int(port) < 65536:
+    host, _, port = address.rpartition(":")
+    if not host or not port.isdigit() or not 0 < int(port) < 65536:
         raise RaftSettingsError(f"address of {label} is {address!r}, expected host:port")
     return host.strip("[]"), int(port)
 

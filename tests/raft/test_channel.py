@@ -6,10 +6,11 @@ import ssl
 from functools import cache
 
 import pytest
+from cryptography import x509
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from flashblocks.raft.certificates import Credentials
+from flashblocks.raft.certificates import Credentials, _Authority
 from flashblocks.raft.channel import (
     CHUNK_BYTES,
     HANDSHAKE_BYTES_MAX,
@@ -168,3 +169,22 @@ def test_self_test_passes_here_and_names_the_remedy_where_tls_is_refused(monkeyp
     monkeypatch.setattr(Channel, "feed", refuse_certificate)
     with pytest.raises(ChannelError, match=r"no shared signature algorithms.*OPENSSL_CONF"):
         check_tls_policy()
+
+
+def test_handshake_limit_counts_all_pieces_and_a_message_may_reach_its_own(monkeypatch):
+    endless_hello = b"\x16\x03\x01\x40\x00" + b"\x01\x01\x00\x00" + bytes(HANDSHAKE_BYTES_MAX)
+    listener = Channel(credentials("listener"), initiator=False)
+    listener.feed(endless_hello[: HANDSHAKE_BYTES_MAX - 1])
+    with pytest.raises(ChannelError, match="longer than"):
+        listener.feed(b"\0")
+    monkeypatch.setattr("flashblocks.raft.channel.MESSAGE_BYTES_MAX", 3)
+    dialler, listener = channel_pair()
+    assert listener.feed(encrypted(dialler, b"abc")) == [b"abc"]
+
+
+def test_only_the_authority_can_sign_certificates():
+    authority = _Authority(b"s" * 32, b"c")
+    own = x509.load_der_x509_certificate(authority.certificate())
+    issued = x509.load_pem_x509_certificate(authority.issue("member"))
+    found = [(each.critical, each.value.ca, each.value.path_length) for each in (*own.extensions, *issued.extensions)]
+    assert found == [(True, True, 0), (True, False, None)]

@@ -22,7 +22,7 @@ from flashblocks.raft.journal import (
     is_disk_full,
     quarantine_journal,
 )
-from flashblocks.raft.records import RECORD_OVERHEAD_BYTES, SEGMENT_HEADER_BYTES
+from flashblocks.raft.records import RECORD_OVERHEAD_BYTES, SEGMENT_HEADER_BYTES, RecordKind, read_segment
 
 SEGMENT_BYTES = 2_000
 
@@ -498,3 +498,41 @@ def test_failed_sync_drops_the_pages_that_the_disk_may_not_have(tmp_path, monkey
         journal.sync()
     assert advice == [(0, 0, os.POSIX_FADV_DONTNEED)]  # a length of 0 is the whole file
     journal._destroy()
+
+
+def test_vote_and_sync_mark_fill_exactly_one_sector(tmp_path):
+    journal = open_journal(tmp_path)
+    assert (journal.getRaftCommitIndex(), journal.entry_bytes, journal.slow) == (1, 0, False)
+    journal.setCurrentTerm(3, "x" * 64)
+    journal.sync()
+    journal._destroy()
+    journal._destroy()
+    assert [(tmp_path / name).stat().st_size for name in ("vote", "synced")] == [512, 512]
+
+
+def test_sync_record_follows_a_sync_of_the_log_although_the_vote_was_synced_in_between(tmp_path):
+    journal = filled_journal(tmp_path, entries=1)
+    journal.deleteEntriesFrom(1)
+    journal.sync()
+    journal.setCurrentTerm(2, None)
+    journal.sync()
+    journal.add(b"second", 2, 2)
+    journal._destroy()
+    records = read_segment((tmp_path / "log-00000001.segment").read_bytes(), 1, last=True)
+    assert [record.kind for record in records] == [RecordKind.ENTRY, RecordKind.TRUNCATE, RecordKind.ENTRY]
+
+
+def test_record_may_fill_its_segment(tmp_path):
+    journal = open_journal(tmp_path)
+    journal.add(bytes(SEGMENT_BYTES - SEGMENT_HEADER_BYTES - RECORD_OVERHEAD_BYTES), 1, 1)
+    journal._destroy()
+    assert len(list(tmp_path.glob("log-*"))) == 1
+
+
+def test_gap_between_entries_is_damage(tmp_path):
+    journal = open_journal(tmp_path)
+    for index in (5, 6, 7, 9):
+        journal.add(b"x", index, 1)
+    journal._destroy()
+    with pytest.raises(JournalDamaged, match="entry 9 follows 7"):
+        open_journal(tmp_path)

@@ -143,3 +143,12 @@ async def test_transfer_that_its_target_ignores_blocks_proposals_and_ends_unknow
     assert await transfer == UnknownOutcome("timeout")
     assert 1 <= len(requested_at) <= 4
     await claim(leader)
+
+
+async def test_member_at_an_address_is_identified_by_its_certificate(leader):
+    assert await leader.identify(leader.group.peers["n0"]) == "n0"
+
+
+async def test_clocks_are_compared_only_after_the_start(leader, make_group):
+    assert make_group(1).nodes["n0"].clock_offsets() is None
+    assert leader.clock_offsets() == (0, 0)

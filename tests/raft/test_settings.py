@@ -129,3 +129,33 @@ def test_timeouts_at_100_ms_round_trip() -> None:
 def test_password_saved_with_a_byte_order_mark_is_the_same(tmp_path, encoding):
     (tmp_path / "password").write_text("p" * 32 + "\r\n", encoding)
     assert read_password(tmp_path / "password") == b"p" * 32
+
+
+@pytest.mark.parametrize(
+    ("name", "valid", "invalid"),
+    [
+        ("election_stagger_s", 0.0, -0.001),
+        ("connection_retry_s", 0.001, 0.0),
+        ("handshake_timeout_s", 0.001, 0.0),
+        ("commands_queue_max", 1, 0),
+        ("compaction_bytes", 32 * 1024 * 1024 + 1, 32 * 1024 * 1024),
+        ("listen", "a:65535", "a:65536"),
+        ("listen", "a:1", ":1"),
+        ("listen", "a:1", "a:b"),
+    ],
+)
+def test_last_valid_value_is_accepted_and_the_next_is_not(name, valid, invalid):
+    RaftSettings(**VALID_FIELDS, **{name: valid})
+    with pytest.raises(RaftSettingsError, match=name):
+        RaftSettings(**VALID_FIELDS, **{name: invalid})
+
+
+def test_election_timeout_must_exceed_three_heartbeats():
+    fields = {**VALID_FIELDS, "append_entries_period_s": 0.125}
+    RaftSettings(**fields, raft_min_timeout_s=0.376)
+    with pytest.raises(RaftSettingsError, match="three"):
+        RaftSettings(**fields, raft_min_timeout_s=0.375)
+
+
+def test_nine_members_are_supported():
+    RaftSettings(**{**VALID_FIELDS, "peers": {f"sequencer-{number}": f"a:{number + 1}" for number in range(9)}})
