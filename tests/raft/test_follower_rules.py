@@ -289,3 +289,16 @@ def test_log_size_follows_a_truncation_and_a_snapshot(member, tmp_path):
     ):
         change()
         assert member.consensus.stats()["log_bytes"] == sum(len(command) for command, _, _ in member.journal[:])
+
+
+def test_leader_of_an_earlier_term_is_neither_followed_nor_believed(member):
+    member.append(1, (4, 2), commit=4)
+    assert member.consensus._leader_commit_index is None
+    assert member.receive("c", "pre_vote", term=2, last_log_index=4, last_log_term=2, round=1)
+    assert member.losses == []
+
+
+def test_restarted_member_counts_the_voters_of_its_log(member):
+    member.append(2, (4, 2), (encode_change(MemberChange("d", address_of("d"))), 5, 2))
+    member.restart_after_power_loss()
+    assert {node.id for node in member.library.other_voters} == set(member.transport.peers) == set("acd")

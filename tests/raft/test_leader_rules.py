@@ -7,7 +7,7 @@ from flashblocks.raft.leader_loss import DISK_FULL
 from flashblocks.raft.membership import MemberChange, MemberChangeRejected
 from flashblocks.raft.syncobj import FOLLOWER, LEADER, REQUEST_DENIED, SUCCESS
 from flashblocks.replicated_state.state_machine import Accepted, Claim, encode_command
-from tests.raft.scripted_member import STEP_S, address_of
+from tests.raft.scripted_member import STEP_S, address_of, entry
 
 
 def propose(member, epoch=100):
@@ -263,3 +263,22 @@ class TestMembership:
         member.lead()
         member.consensus.set_configured_addresses({"a": "127.0.0.1:9"})
         assert member.consensus.match_indices()["a"] == 0
+
+
+def test_queued_member_change_excludes_another_although_an_entry_is_appended_first(member):
+    member.lead()
+    member.consensus.propose_change(MemberChange("d", address_of("d"), voter=False), lambda *_: None)
+    member.journal.add(*entry(member.journal.last_index + 1, member.library.term))
+    with pytest.raises(MemberChangeRejected, match="pending"):
+        member.consensus.propose_change(MemberChange("e", address_of("e"), voter=False), lambda *_: None)
+
+
+def test_snapshot_that_is_written_anew_ends_at_the_last_applied_entry(member):
+    member.lead()
+    propose(member)
+    store = member.consensus._restorer.snapshots
+    store._on_damaged()
+    store.close()
+    header = store.load().header
+    assert (header.previous, header.last) == tuple(member.journal[-3:-1])
+    assert header.last[1] == member.library.last_applied
