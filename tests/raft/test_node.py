@@ -24,6 +24,7 @@ from flashblocks.replicated_state.state_machine import (
     Seal,
     SnapshotRestored,
 )
+from flashblocks.wire.chain_identity import OtherChainData
 from tests.raft.member import next_append
 
 TIMEOUT_S = 10.0
@@ -437,7 +438,9 @@ class TestAuthentication:
         await group.start()
         await group.leader()
         await group.nodes["n2"].close()
-        group.nodes["n2"] = RaftNode(group.settings("n2", genesis_hash=b"\x01" * 32))
+        with pytest.raises(OtherChainData):
+            await RaftNode(group.settings("n2", genesis_hash=b"\x01" * 32)).start()
+        group.nodes["n2"] = RaftNode(group.settings("n2", genesis_hash=b"\x01" * 32, data_dir=group.directory / "new"))
         await group.start("n2")
         await asyncio.sleep(0.5)
         leader = await group.leader()
