@@ -182,8 +182,12 @@ class RpcRewind:
         """Ask the conductors in turn until the leader commits the rewind, and return the rewind's leader epoch."""
         deadline = self._now() + REWIND_S_MAX
         problem = ""
+        follower = self._follower
+        epoch_before = follower.rewind_epoch
         while self._now() < deadline:
             for conductor in self.conductors:
+                if follower.rewind_epoch != epoch_before and follower.chain.head.hash == block.hash:
+                    return follower.rewind_epoch  # committed by a leader that died before it could respond
                 try:
                     return to_int(
                         await conductor.call("conductor_rewind", quantity(block.number), data(block.hash), reason)
