@@ -144,11 +144,15 @@ class TransactionAcknowledged(msgspec.Struct, frozen=True, tag="acknowledged"):
 
 
 class TransactionPreconfirmed(msgspec.Struct, frozen=True, tag="preconfirmed"):
-    """The RPC endpoint returned a receipt for a transaction before its block was sealed."""
+    """The RPC endpoint returned a receipt for a transaction before its block was sealed.
+
+    `rewind_epoch` is as in `PendingRead`.
+    """
 
     at: float
     transaction: str
     number: int
+    rewind_epoch: int | None = None
 
 
 class TransactionIncluded(msgspec.Struct, frozen=True, tag="included"):
@@ -160,13 +164,19 @@ class TransactionIncluded(msgspec.Struct, frozen=True, tag="included"):
 
 
 class PendingRead(msgspec.Struct, frozen=True, tag="pending"):
-    """An rpc-node's response to one batch request for `latest`, then `pending`. `number` is None for a null block."""
+    """An rpc-node's response to one batch request for `latest`, then `pending`. `number` is None for a null block.
+
+    `latest_hash` is empty if it is unknown. `rewind_epoch` is the epoch of the newest rewind that the node had received
+    before the request, which only the simulator knows.
+    """
 
     at: float
     source: str
     latest: int
     number: int | None
     transactions: tuple[str, ...]
+    latest_hash: str = ""
+    rewind_epoch: int | None = None
 
 
 class PreconfirmationInvalidated(msgspec.Struct, frozen=True, tag="invalidated"):

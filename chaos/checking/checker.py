@@ -26,7 +26,7 @@ from flashblocks.chaos.checking.preconfirmations import (
     compare_blocks,
     total,
 )
-from flashblocks.chaos.checking.rewinds import RewindIndex, StreamEvent
+from flashblocks.chaos.checking.rewinds import KEPT, RewindIndex, StreamEvent
 from flashblocks.chaos.history import (
     ConnectionChanged,
     FlashblockSeen,
@@ -45,6 +45,7 @@ LOST_FLASHBLOCK = "lost flashblock"
 LOST_TRANSACTION = "lost transaction"
 REORDERED = "reordered"
 FORK = "fork"
+DISCARDED_BLOCK = "discarded block served"
 DUPLICATE = "duplicate"
 GAP = "gap"
 STALE_EPOCH = "stale epoch"
@@ -58,7 +59,7 @@ UNREADABLE = "unreadable"
 RULES_BY_GUARANTEE = {
     1: (EQUIVOCATION,),
     2: (LOST_FLASHBLOCK, LOST_TRANSACTION, CAME_LATER, REORDERED, WITHDRAWN),
-    3: (FORK,),
+    3: (FORK, DISCARDED_BLOCK),
     4: (STALE_EPOCH,),
     5: (GAP, DUPLICATE, UNREADABLE),
     6: (NULL_PENDING, STALE_PENDING, PENDING_DIVERGES),
@@ -69,7 +70,7 @@ GAPS_LISTED_MAX = 1000
 """Far more than a block's flashblocks. It limits the cost of an absurd index."""
 
 Position = tuple[int, int]
-"""(block number, flashblock index), or (block number, transaction count) for reads of `pending`."""
+"""(block number, flashblock index)."""
 
 
 class Violation(msgspec.Struct, frozen=True):
@@ -121,8 +122,10 @@ def check(history: Iterable[HistoryEvent]) -> CheckReport:
     sealed = [event for event in events if isinstance(event, ObservedBlock)]
     chain, forks = _check_single_chain(sealed)
     rewinds = RewindIndex(events)
-    not_rewound = rewinds.not_rewound(seen)
-    violations = [*forks, *_check_no_equivocation(not_rewound), *_check_no_stale_publisher(not_rewound)]
+    branches = rewinds.by_discarding_rewind(seen)
+    violations = list(forks)
+    for branch in branches.values():
+        violations += [*_check_no_equivocation(branch), *_check_no_stale_publisher(branch)]
     for source in sorted({event.source for event in seen if event.edge}):
         stream = rewinds.stream_of(source)
         announced = {
@@ -135,18 +138,12 @@ def check(history: Iterable[HistoryEvent]) -> CheckReport:
         violations += [each for event in stream for each in order.check_next(event, announced, chain)]
         violations += _check_epochs_monotonic(source, stream)
     # A flashblock that a conductor published but no proxy forwarded was never preconfirmed to a client.
-    outcomes = compare_blocks([event for event in not_rewound if event.edge], chain)
+    outcomes = compare_blocks([event for event in branches[KEPT] if event.edge], chain)
     violations += [each for outcome in outcomes for each in _describe_outcome(outcome)]
-    rpc_events = [
-        event
-        for event in events
-        if isinstance(event, TransactionPreconfirmed | PreconfirmationInvalidated)
-        and not rewinds.was_block_rewound(event.number, event.at)
-    ]
-    violations += _check_receipts([event for event in rpc_events if isinstance(event, TransactionPreconfirmed)], chain)
-    violations += _check_no_invalidations(
-        [event for event in rpc_events if isinstance(event, PreconfirmationInvalidated)]
-    )
+    receipts = (event for event in events if isinstance(event, TransactionPreconfirmed))
+    violations += _check_receipts([each for each in receipts if not rewinds.discarding(each, each.number)], chain)
+    invalidations = (event for event in events if isinstance(event, PreconfirmationInvalidated))
+    violations += _check_no_invalidations([each for each in invalidations if not rewinds.explains_invalidation(each)])
     violations += _check_pending_reads(events, chain, rewinds)
     if seen:  # otherwise the URL is probably not that of a stream
         violations += [Violation(UNREADABLE, each.error) for each in events if isinstance(each, MessageUnreadable)]
@@ -387,27 +384,38 @@ def _check_pending_reads(
     events: Sequence[HistoryEvent], chain: dict[int, ObservedBlock], rewinds: RewindIndex
 ) -> list[Violation]:
     violations = []
-    shown: dict[str, Position] = {}  # the latest pending position that each node returned
+    shown: dict[str, PendingRead] = {}  # each node's last response
     for event in events:
-        if isinstance(event, RewindAnnounced):
-            shown.clear()
-        elif isinstance(event, ConnectionChanged) and not event.up:
+        if isinstance(event, ConnectionChanged) and not event.up:
             shown.pop(event.source, None)  # the node may have restarted
-        elif isinstance(event, PendingRead) and not rewinds.was_block_rewound(event.number or event.latest, event.at):
-            violations += _check_pending_read(event, shown.get(event.source, (-1, 0)), chain)
-            shown[event.source] = event.number or -1, len(event.transactions)
+        elif isinstance(event, PendingRead):
+            before = shown.get(event.source)
+            if before is not None and rewinds.explains_regress(before, event):
+                before = None
+            violations += _check_position(event, before) or _check_content(event, chain, rewinds)
+            shown[event.source] = event
     return violations
 
 
-def _check_pending_read(read: PendingRead, before: Position, chain: dict[int, ObservedBlock]) -> list[Violation]:
+def _check_position(read: PendingRead, before: PendingRead | None) -> list[Violation]:
     if read.number is None:
         return [Violation(NULL_PENDING, f"{read.source} returned null for pending when latest was {read.latest}")]
     if read.number < read.latest:
         return [Violation(STALE_PENDING, f"{read.source}: pending {read.number} is behind latest {read.latest}")]
-    if (read.number, len(read.transactions)) < before:
-        text = f"{read.source}: pending regressed from {before[1]} transactions of block {before[0]} to"
-        return [Violation(STALE_PENDING, f"{text} {len(read.transactions)} of block {read.number}")]
-    block = chain.get(read.number)
+    if before is not None and (read.number, len(read.transactions)) < (before.number or -1, len(before.transactions)):
+        text = f"{read.source}: pending regressed from {len(before.transactions)} transactions of block {before.number}"
+        return [Violation(STALE_PENDING, f"{text} to {len(read.transactions)} of block {read.number}")]
+    return []
+
+
+def _check_content(read: PendingRead, chain: dict[int, ObservedBlock], rewinds: RewindIndex) -> list[Violation]:
+    """Compare a response with the final chain, unless a rewind that the node did not know yet has replaced that."""
+    assert read.number is not None
+    latest = None if rewinds.discarding(read, read.latest) else chain.get(read.latest)
+    if latest is not None and read.latest_hash not in ("", latest.block_hash):
+        text = f"{read.source}: latest was {read.latest_hash}, but block {read.latest} is {latest.block_hash}"
+        return [Violation(DISCARDED_BLOCK, text)]
+    block = None if rewinds.discarding(read, read.number) else chain.get(read.number)
     if block is not None and block.transactions[: len(read.transactions)] != read.transactions:
         text = f"{read.source}: the pending transactions of block {read.number} are not a prefix of the sealed block"
         return [Violation(PENDING_DIVERGES, text)]

@@ -1,68 +1,85 @@
 """The rewinds in a history and the subscribers notified of them. Only an unannounced rewind counts as a loss.
 
-A flashblock is rewound if its epoch is older than a rewind's and its block is above the rewind's target. Receipts,
-`pending` reads and streams without epochs are matched by time and block number instead.
+A rewind discards what is above its target and older than its epoch. Streams without epochs are matched by time, and so
+are an rpc-node's responses, unless the history says which rewinds the node had received.
 """
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterable, Sequence
 
-from flashblocks.chaos.history import ConnectionChanged, FlashblockSeen, HistoryEvent, PendingRead, RewindAnnounced
+from flashblocks.chaos.history import (
+    ConnectionChanged,
+    FlashblockSeen,
+    HistoryEvent,
+    PendingRead,
+    PreconfirmationInvalidated,
+    RewindAnnounced,
+    TransactionPreconfirmed,
+)
 
 NOTIFY_DELAY_S_MAX = 5.0
-"""How long after the first subscriber an rpc-node may learn of a rewind."""
+"""How long before or after the first subscriber an rpc-node may learn of a rewind."""
+KEPT = 0
+"""In place of a rewind's epoch, for what no rewind has discarded."""
 
 StreamEvent = FlashblockSeen | RewindAnnounced | ConnectionChanged
 
 
 class RewindIndex:
-    """The distinct rewinds of a history, each with the highest block that any subscriber saw before it."""
+    """The distinct rewinds of a history, each as it was first announced."""
 
     def __init__(self, events: Sequence[HistoryEvent]) -> None:
         first: dict[int, RewindAnnounced] = {}
-        for event in events:
-            if isinstance(event, RewindAnnounced):
-                first.setdefault(event.epoch, event)
-        self._rewinds = list(first.values())
-        self._highest_seen = {
-            rewind.epoch: max(_numbers_seen_before(events, rewind), default=rewind.number) for rewind in self._rewinds
-        }
         self._streams: dict[str, list[StreamEvent]] = {}
         announced_epochs: dict[str, int] = {}
         for event in events:
-            if isinstance(event, RewindAnnounced) and event.epoch <= announced_epochs.get(event.source, 0):
-                continue  # the announcement is repeated on reconnect; count each epoch's rewind once
             if isinstance(event, RewindAnnounced):
+                first.setdefault(event.epoch, event)
+                if event.epoch <= announced_epochs.get(event.source, 0):
+                    continue  # the announcement is repeated on reconnect; count each epoch's rewind once
                 announced_epochs[event.source] = event.epoch
             if isinstance(event, StreamEvent):
                 self._streams.setdefault(event.source, []).append(event)
+        self._rewinds = [first[epoch] for epoch in sorted(first)]
 
     def stream_of(self, source: str) -> list[StreamEvent]:
         """Return one subscriber's flashblocks, rewind announcements and connections, in order."""
         return self._streams.get(source, [])
 
-    def not_rewound(self, seen: Iterable[FlashblockSeen]) -> list[FlashblockSeen]:
-        """Return the flashblocks that no later rewind removed."""
-        return [event for event in seen if not (self._rewinds and self._is_rewound(event))]
+    def by_discarding_rewind(self, seen: Iterable[FlashblockSeen]) -> dict[int, list[FlashblockSeen]]:
+        """Group flashblocks by the epoch of the first rewind that discarded them, or under `KEPT`."""
+        groups: dict[int, list[FlashblockSeen]] = defaultdict(list)
+        for event in seen:
+            groups[self._discarded_in(event) if self._rewinds else KEPT].append(event)
+        return groups
 
-    def _is_rewound(self, event: FlashblockSeen) -> bool:
+    def _discarded_in(self, event: FlashblockSeen) -> int:
         if event.epoch:
-            return any(event.epoch < rewind.epoch and event.number > rewind.number for rewind in self._rewinds)
-        announcements = (each for each in self.stream_of(event.source) if isinstance(each, RewindAnnounced))
-        return any(event.at <= each.at and event.number > each.number for each in announcements)
+            later = [each for each in self._rewinds if event.epoch < each.epoch]
+        else:
+            own = self.stream_of(event.source)
+            later = [each for each in own if isinstance(each, RewindAnnounced) and event.at <= each.at]
+        return next((each.epoch for each in later if event.number > each.number), KEPT)
 
-    def was_block_rewound(self, number: int, at: float) -> bool:
-        """Return whether an RPC response about block `number` at time `at` was invalidated by a rewind."""
+    def discarding(self, response: PendingRead | TransactionPreconfirmed, number: int) -> list[RewindAnnounced]:
+        """Return the rewinds that discard block `number`, and that the node may not have known when it responded."""
+        epoch = response.rewind_epoch
+        return [
+            each
+            for each in self._rewinds
+            if each.number < number
+            and (response.at <= each.at + NOTIFY_DELAY_S_MAX if epoch is None else epoch < each.epoch)
+        ]
+
+    def explains_regress(self, before: PendingRead, after: PendingRead) -> bool:
+        """Return whether a rewind may have discarded the earlier read's block before the later read."""
+        rewinds = self.discarding(before, before.number or before.latest)
+        return any(each.at <= after.at + NOTIFY_DELAY_S_MAX for each in rewinds)
+
+    def explains_invalidation(self, event: PreconfirmationInvalidated) -> bool:
+        """Return whether a rewind discarded the block at about that time."""
         return any(
-            rewind.number < number <= self._highest_seen[rewind.epoch] and at <= rewind.at + NOTIFY_DELAY_S_MAX
-            for rewind in self._rewinds
+            each.number < event.number and abs(event.at - each.at) <= NOTIFY_DELAY_S_MAX for each in self._rewinds
         )
-
-
-def _numbers_seen_before(events: Sequence[HistoryEvent], rewind: RewindAnnounced) -> Iterable[int]:
-    for event in events:
-        if isinstance(event, FlashblockSeen) and event.epoch < rewind.epoch:
-            yield event.number
-        elif isinstance(event, PendingRead) and event.at <= rewind.at:  # a block need not have been streamed
-            yield event.number or event.latest

@@ -59,7 +59,9 @@ class RpcObserver:
         block = pending[0]
         number = None if block is None else int(block["number"], 16)
         transactions = () if block is None else tuple(block["transactions"])
-        self._record(PendingRead(self._clock(), self.name, int(latest[0], 16), number, transactions))
+        head = int(latest[0], 16)
+        head_hash = str(block.get("parentHash", "")) if number == head + 1 else ""
+        self._record(PendingRead(self._clock(), self.name, head, number, transactions, head_hash))
 
     async def close(self) -> None:
         """Close the HTTP connection that `read` uses."""

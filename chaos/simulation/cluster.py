@@ -42,6 +42,7 @@ from flashblocks.chaos.simulation.operations import is_rejoining
 from flashblocks.chaos.simulation.proxy import PUBLIC_PORT
 from flashblocks.chaos.simulation.raft_node import raft_overrides
 from flashblocks.chaos.simulation.raft_rules import RaftRules
+from flashblocks.chaos.simulation.resets import ResetAllowance
 from flashblocks.chaos.simulation.schedule import FaultPlan, random_schedule
 from flashblocks.chaos.simulation.upstream_boost import UpstreamRollupBoost
 from flashblocks.chaos.simulation.upstream_client import UpstreamPrograms
@@ -64,7 +65,6 @@ STEADY_S: Final = 1.6
 """Time before the first fault, which allows for an election, an epoch claim and the first flashblocks."""
 SETTLE_STEP_S: Final = 0.5
 SETTLE_S_MAX: Final = 25.0
-RESETS_TO_SETTLE_MAX: Final = 2
 SENDING_AFTER_HEALING_S_MAX: Final = 5.0
 SETTLED_BLOCKS: Final = 2
 RUNS_PER_GC: Final = 32
@@ -168,14 +168,11 @@ class SimulatedCluster:
             *(small_limits(is_pruned=options.pruned) if options.small_limits else ()),
             *self._parts.overrides,
         ]
-        self._injector = FaultInjector(self.network, self.groups, self.skews, self.history)
-        self._reset_s = 0.0 if options.upstream is None else L1_BLOCK_S + options.upstream.reset_s + self.shape.block_s
-        """The time that upstream's op-node needs from a start, or a request for a reset, until it builds again."""
-        self._upstream_op_nodes: list[UpstreamOpNode] = []
+        self.injector = FaultInjector(self.network, self.groups, self.skews, self.history)
+        reset_s = 0.0 if options.upstream is None else L1_BLOCK_S + options.upstream.reset_s + self.shape.block_s
+        self._resets = ResetAllowance(reset_s, self.shape.block_s)
         self._rewind_epoch = 0
-        self._second_reset_s = 0.0
-        """The time of one reset, if a rewind came while no op-node had a head. Its current reset must end first."""
-        begin_s = STEADY_S + self._reset_s
+        begin_s = STEADY_S + reset_s
         end_s = self._end_s = begin_s + self.shape.chaos_s
         fork_s = options.fork_s or random_fork_time(seed, end_s)
         self.fork_at = None if fork_s is None else GENESIS_TIME_S + fork_s
@@ -204,6 +201,7 @@ class SimulatedCluster:
             self.single_flashblock_from,
             options.rewindable,
             KEEP_BLOCKS if options.pruned else 0,
+            self.history,
         )
         self._build()
 
@@ -213,19 +211,6 @@ class SimulatedCluster:
             return math.inf
         jumps_s = faults.CLOCK_JUMP_S_MAX * sum(plan.kind == faults.CLOCK for plan in self.schedule)
         return GENESIS_TIME_S + self.clock.now + jumps_s + self.shape.block_s + EARLY_BLOCK_S_MAX
-
-    @property
-    def _orphaned_heads_s(self) -> float:
-        """The time for one reset of each op-node that was to build on an orphaned L1 origin.
-
-        A conductor that has not seen its op-node leave such blocks learns of the reorg only from that reset. It cannot
-        tell why an op-node resets, or for how long, so it lets the next group try meanwhile.
-        """
-        return self._reset_s * sum(each.has_met_orphaned_head for each in self._upstream_op_nodes)
-
-    @property
-    def _settle_s_max(self) -> float:
-        return SETTLE_S_MAX + RESETS_TO_SETTLE_MAX * self._reset_s + self._orphaned_heads_s
 
     # Construction
 
@@ -238,7 +223,7 @@ class SimulatedCluster:
         for name, dialect in zip(self.groups, itertools.cycle(self._options.upstream_boosts)):
             l1 = self._l1_view(fleet.uniform(0, L1_DELAY_S_MAX))
             if isinstance(l1, ReorganisingL1):
-                self._injector.l1_views.append(l1)
+                self.injector.l1_views.append(l1)
             upstreams = fleet.random() < upstreams_share or parts.upstream_op_nodes_only
             group = GroupConfig(
                 name,
@@ -270,7 +255,8 @@ class SimulatedCluster:
         conductor = create_conductor(self.network, group, process, disk)
         if is_rejoining(disk):
             self._raft_rules.forget(group.name)
-        self._raft_rules.watch(conductor, partial(self._injector.on_voted, group.name))
+        self._raft_rules.watch(conductor, partial(self.injector.on_voted, group.name))
+        self.execution.commit_log.watch_conductor(conductor)
         return conductor
 
     def _patched_factory(self, kind: str, make: Callable[[Process, Any], Any]) -> Callable[[Process, Any], Any]:
@@ -279,7 +265,7 @@ class SimulatedCluster:
         def create(process: Process, disk: Any) -> Any:
             component = make(process, disk)
             if isinstance(component, UpstreamOpNode):
-                self._upstream_op_nodes.append(component)
+                self._resets.watch(component, process)
             if isinstance(component, UpstreamRollupBoost | UpstreamOpNode):
                 return component
             if not self._options.stories:
@@ -291,28 +277,25 @@ class SimulatedCluster:
 
     def _build_edge(self) -> None:
         network = self.network
-        record = self.history.append
         proxies = {f"proxy-{number}": f"proxy-{number}:{PUBLIC_PORT}" for number in range(2)}
         conductor_streams = [f"{group}/conductor:{STREAM_PORT}" for group in self.groups]
         for proxy in proxies:
             network.add(proxy, EDGE, self._patched_factory("proxy", partial(create_proxy, network, conductor_streams)))
         addresses = list(proxies.values())
-        self.execution.add_rpc_nodes(addresses, record)
+        self.execution.add_rpc_nodes(addresses)
         all_streams = [(address, True) for address in addresses] + [(stream, False) for stream in conductor_streams]
         network.add("witness", EDGE, lambda process, _: StreamObserver(network, process, all_streams, self._on_seen))
-        self.execution.add_users(record, is_upstream=self._options.upstream is not None)
+        self.execution.add_users(self.history.append)
         for slot in network.slots.values():
             self.clock.at(0.02 * self.clock.draw(), None, slot.start)
         for number, plan in enumerate(self.schedule):
-            self.clock.at(plan.at, None, self._injector.inject, number, plan)
+            self.clock.at(plan.at, None, self.injector.inject, number, plan)
 
     def _on_seen(self, event: HistoryEvent) -> None:
         self.history.append(event)
         if isinstance(event, RewindAnnounced) and event.epoch > self._rewind_epoch:
             self._rewind_epoch = event.epoch
-            op_nodes = (self.network.slots[f"{group}/op-node"].component for group in self.groups)
-            if not any(each and head_of(each) for each in op_nodes):
-                self._second_reset_s = self._reset_s
+            self._resets.on_rewind(event.at)
 
     # Execution
 
@@ -322,12 +305,14 @@ class SimulatedCluster:
         with _gc_disabled(), closing(self), self.clock.as_running_loop():
             end_s = max([self._end_s, *(plan.at + plan.lasts_s for plan in self.schedule)]) + 0.2
             self._run_to(end_s)
-            self._injector.heal()
+            self.injector.heal()
             violations = [*self._wait_for_recovery(end_s), *self.execution.violations(), *self._raft_rules.violations]
             self.history += self.execution.observe_blocks()
             simulated_s = self.clock.now
-        resets_s = self._reset_s + self._orphaned_heads_s + self._second_reset_s
-        report = evaluate(self.history, self.shape.groups, self.shape.block_s + resets_s)
+        shape, is_dev_chain = self.shape, self._options.rewindable
+        report = evaluate(
+            self.history, shape.groups, shape.block_s, self._resets.for_silence, is_dev_chain=is_dev_chain
+        )
         report = msgspec.structs.replace(report, violations=(*report.violations, *violations))
         return SimulationRun(
             seed=self.seed,
@@ -363,18 +348,18 @@ class SimulatedCluster:
         behind: dict[str, int | None] = {}
         target = None
         rewinds = 0
-        while self.clock.now < since_s + self._settle_s_max:
+        while self.clock.now < since_s + SETTLE_S_MAX + self._resets.for_recovery(since_s, self.clock.now):
             self._run_to(self.clock.now + SETTLE_STEP_S)
             state = self._committed_state()
             if target is None or state.rewind_count != rewinds:
                 target, rewinds = state.head_number + SETTLED_BLOCKS, state.rewind_count
             behind = self._members_without(target, state)
-            if not self._injector.operator.is_idle:
+            if not self.injector.operator.is_idle:
                 behind["operator"] = None
             sent_enough = not behind or self.clock.now > since_s + SENDING_AFTER_HEALING_S_MAX
             if sent_enough and self.execution.drain() and not behind:
                 break
-        return [Violation(NO_RECOVERY, self._describe(target, behind))] if behind else []
+        return [Violation(NO_RECOVERY, self._describe(target, behind, self.clock.now - since_s))] if behind else []
 
     def _committed_state(self) -> ReplicatedState:
         conductors = (self.network.slots[f"{group}/conductor"].component for group in self.groups)
@@ -403,7 +388,7 @@ class SimulatedCluster:
                 behind[name] = None if component is None else component.status()["number"]
         return behind
 
-    def _describe(self, target: int | None, behind: dict[str, int | None]) -> str:
+    def _describe(self, target: int | None, behind: dict[str, int | None], waited_s: float) -> str:
         raft = {
             group: (
                 conductor.raft.is_leader,
@@ -415,7 +400,7 @@ class SimulatedCluster:
             for group in self.groups
             if (conductor := self.network.slots[f"{group}/conductor"].component) is not None
         }
-        return f"not at block {target} within {self._settle_s_max:.0f} s of healing: {behind}; conductors {raft}"
+        return f"not at block {target} within {waited_s:.0f} s of healing: {behind}; conductors {raft}"
 
 
 def random_fork_time(seed: int, end_s: float) -> int | None:

@@ -6,7 +6,7 @@ silence while a majority of groups is healthy is the system's fault.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
 import msgspec
@@ -22,63 +22,62 @@ SILENCE_S_MAX: Final = 4.0
 
 Detecting a hang takes a second, the successor may turn out to be unhealthy, and the watchdog's timeout doubles.
 """
-CLUSTER_WIDE_FAULTS: Final = (
-    faults.MAJORITY,
-    faults.KILL_ALL,
-    faults.BRIDGE,
-    faults.LOSSY_NETWORK,
-    faults.BOUNCE_VOTERS,
-    faults.POISON,
-    faults.POWER_LOSS,
-    faults.EDGE_POWER_LOSS,
-    faults.RECOVER_MODE,
-)
-"""Fault kinds that affect every group, or every proxy."""
+ALL_GROUPS: Final = "all"
+"""The group of a fault that leaves no quorum, no proxy, or no group that may stream."""
 
 
-def evaluate(history: Sequence[HistoryEvent], groups: int, allowance_s: float) -> CheckReport:
-    """Check a simulated history against every checker rule, and for a silence of SILENCE_S_MAX plus `allowance_s`."""
+def evaluate(
+    history: Sequence[HistoryEvent],
+    groups: int,
+    block_s: float,
+    allowance_s: Callable[[float, float], float] = lambda since, until: 0.0,
+    *,
+    is_dev_chain: bool = False,
+) -> CheckReport:
+    """Check a simulated history against every checker rule, and for stalls.
+
+    A silence may last for SILENCE_S_MAX, one block time, and what `allowance_s` returns for its start and end.
+    """
     report = check(history)
-    stalls = tuple(_stalls(history, groups, SILENCE_S_MAX + allowance_s))
+    stalls = (
+        Violation(STALLED, f"no flashblock for {length:.1f} s from {since:.1f} s, with a majority of groups healthy")
+        for since, length in silences(history, groups, is_dev_chain=is_dev_chain)
+        if length > SILENCE_S_MAX + block_s and length > SILENCE_S_MAX + block_s + allowance_s(since, since + length)
+    )
     doubts = (Violation(NOTHING_SEEN, text) for text in report.doubts)  # every run is built to be conclusive
     return msgspec.structs.replace(report, violations=(*report.violations, *stalls, *doubts))
 
 
-def silences(history: Sequence[HistoryEvent], groups: int) -> Iterator[tuple[float, float]]:
-    """Yield (start, length) in seconds for each stream pause, excluding time without a healthy majority."""
-    active_faults: dict[int, FaultInjected] = {}
+def silences(
+    history: Sequence[HistoryEvent], groups: int, *, is_dev_chain: bool = False
+) -> Iterator[tuple[float, float]]:
+    """Yield (start, length) in seconds for each stream pause, excluding time without a healthy majority or a proxy."""
+    targets: dict[int, str] = {}  # of the faults in progress
     since = 0.0
     newest = (-1, -1)
     rewound_in = 0
     for event in history:
         if isinstance(event, FaultInjected):
-            active_faults[event.run] = event
+            targets[event.run] = event.group
         elif isinstance(event, ActorRestored):
-            if not _majority_unaffected(active_faults, groups):
+            if not _can_stream(targets, groups):
                 since = event.at  # measure from the time at which the stream could resume
-            active_faults.pop(event.run, None)
+            targets.pop(event.run, None)
         elif isinstance(event, RewindAnnounced):
             newest = min(newest, (event.number + 1, -1))
-            if event.epoch > rewound_in:  # a development chain pauses for a snapshot, and again after the revert
-                if _majority_unaffected(active_faults, groups):
+            if is_dev_chain and event.epoch > rewound_in:  # it pauses for a snapshot, and again after the revert
+                if _can_stream(targets, groups):
                     yield since, event.at - since
                 since, rewound_in = event.at, event.epoch
         elif isinstance(event, FlashblockSeen) and event.edge and (event.number, event.index) > newest:
             newest = (event.number, event.index)
-            if _majority_unaffected(active_faults, groups):
+            if _can_stream(targets, groups):
                 yield since, event.at - since
             since = event.at
 
 
-def _majority_unaffected(active_faults: dict[int, FaultInjected], groups: int) -> bool:
-    if any(fault.kind in CLUSTER_WIDE_FAULTS for fault in active_faults.values()):
+def _can_stream(targets: dict[int, str], groups: int) -> bool:
+    affected = set(targets.values())
+    if ALL_GROUPS in affected or affected.issuperset(faults.PROXIES):
         return False
-    return len({fault.group for fault in active_faults.values()}) <= (groups - 1) // 2
-
-
-def _stalls(history: Sequence[HistoryEvent], groups: int, silence_s_max: float) -> Iterator[Violation]:
-    for since, length in silences(history, groups):
-        if length > silence_s_max:
-            yield Violation(
-                STALLED, f"no flashblock for {length:.1f} s from {since:.1f} s, with a majority of groups healthy"
-            )
+    return len(affected.difference(faults.EDGE_COMPONENTS, [""])) <= (groups - 1) // 2

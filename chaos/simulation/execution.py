@@ -24,7 +24,8 @@ from flashblocks.actors.rpc_node.actor import RpcNode
 from flashblocks.actors.rpc_node.settings import Settings as RpcNodeSettings
 from flashblocks.builder.schedule import FlashblockTiming
 from flashblocks.chaos.checking.checker import Violation
-from flashblocks.chaos.history import ObservedBlock
+from flashblocks.chaos.history import HistoryEvent, ObservedBlock
+from flashblocks.chaos.simulation.commit_log import CommitLog
 from flashblocks.chaos.simulation.components import (
     ENGINE_PORT,
     ETH_RPC_PORT,
@@ -83,11 +84,12 @@ class ExecutionLayer:
         single_flashblock_from: int | None,
         rewindable: bool,
         keep_blocks: int,
+        history: list[HistoryEvent],
     ) -> None:
         self._keep_blocks = keep_blocks
         self._stored: dict[str, ObservedBlock] = {}  # by hash; clients may prune theirs
         self._groups = groups
-        self._rewinds = 0  # the highest count seen; a restarted conductor reports less until it has caught up
+        self.commit_log = CommitLog(network, history, self._stored)
         self._rewindable = rewindable
         self._network = network
         self._timing = timing
@@ -136,7 +138,7 @@ class ExecutionLayer:
         self._add(f"{group.name}/fallback-el", group.name, client_class, fallback_el, group.skew)
         self._add(f"{group.name}/builder", group.name, _CorruptibleBuilder, builder, group.skew)
 
-    def add_rpc_nodes(self, streams: list[str], record: EventRecorder) -> None:
+    def add_rpc_nodes(self, streams: list[str]) -> None:
         """Register the ingress and the rpc-nodes, which read the proxies at `streams`."""
         clients = [_url(client) for client in self._clients]
         skew = [float(GENESIS_TIME_S)]
@@ -164,24 +166,29 @@ class ExecutionLayer:
             )
             self._add(name, EDGE, RpcNode, settings, skew)
 
-    def add_users(self, record: EventRecorder, *, is_upstream: bool) -> None:
-        """Register the wallets. Upstream's execution clients follow a rewind only once their op-nodes have reset."""
+    def add_users(self, record: EventRecorder) -> None:
+        """Register the wallets."""
 
         def create(process: Process, _: object) -> Wallets:
             platform = create_platform(self._network, process, [float(GENESIS_TIME_S)])
             urls = [_url(name) for name in RPC_NODES]
-            users = Wallets(self._network, platform, urls, _url(INGRESS), record, self._rewindable, self._pools_version)
-            users.skips_unverified_reads = is_upstream
-            return users
+            ingress = _url(INGRESS)
+            return Wallets(self._network, platform, urls, ingress, record, self._rewindable, self, self.commit_log)
 
         self._network.add(CLIENTS, EDGE, create)
 
-    def _pools_version(self) -> object:
-        """Return a value that changes when a builder stops or starts, and when the chain is rewound."""
-        slots = self._network.slots
-        conductors = (slots[f"{group}/conductor"].component for group in self._groups)
-        self._rewinds = max([self._rewinds, *(each.raft.replicated_state.rewind_count for each in conductors if each)])
-        return [slots[f"{group}/builder"].process for group in self._groups], self._rewinds
+    def builder_processes(self) -> list[object]:
+        """Return a value that changes when a builder stops or starts."""
+        return [self._network.slots[f"{group}/builder"].process for group in self._groups]
+
+    def is_in_reachable_pool(self, tx_hash: bytes, since: float) -> bool:
+        """Return whether a pool that the edge could query at any time since then has the transaction."""
+        network = self._network
+        return not network.impairments and any(
+            tx_hash in slot.component.client.live.pool
+            for slot in map(network.slots.__getitem__, self._clients)
+            if slot.process is not None and slot.process.has_run_since(since) and network.reachable(EDGE, slot.host)
+        )
 
     def _add(
         self,
@@ -197,6 +204,8 @@ class ExecutionLayer:
             component = disk.open(process, partial(component_class, own, NULL_LOGGER, platform))
             if name in self._clients:
                 self._keep_stored_blocks(component.client.live.persistence)
+            elif name in RPC_NODES:
+                self.commit_log.watch_rpc_node(name, component)
             return component
 
         self._network.add(name, host, create, self.create_disk(name))
@@ -243,13 +252,11 @@ class ExecutionLayer:
     def drain(self) -> bool:
         """Stop the wallets, and return whether every transaction that was accepted is sealed or reported."""
         self._wallets.sending = False
-        sealed = self._sealed_hashes()
-        self._wallets.discarded = {each for block in self._stored.values() for each in block.transactions} - sealed
-        return self._wallets.is_settled(sealed)
+        return self._wallets.is_settled(self._sealed_hashes())
 
     def violations(self) -> list[Violation]:
-        """Return the violations of the wallets' rules."""
-        return list(self._wallets.violations(self._sealed_hashes()))
+        """Return the violations of the rules for transactions and responses."""
+        return [*self._wallets.violations(self._sealed_hashes()), *self.commit_log.violations()]
 
     @property
     def _wallets(self) -> Wallets:

@@ -13,6 +13,7 @@ from flashblocks.actors.component.fault_points import FAULT_POINTS
 from flashblocks.actors.conductor.actor import RAFT_DIRECTORY, Conductor
 from flashblocks.chaos.history import ActorRestored, FaultInjected, HistoryEvent
 from flashblocks.chaos.simulation import schedule as faults
+from flashblocks.chaos.simulation.evaluation import ALL_GROUPS
 from flashblocks.chaos.simulation.host_faults import HostFaults, Undo
 from flashblocks.chaos.simulation.kernel import Killed
 from flashblocks.chaos.simulation.network import ComponentSlot, Network, PathImpairment
@@ -75,8 +76,9 @@ class FaultInjector:
     def inject(self, number: int, plan: FaultPlan) -> None:
         """Inject a fault now and schedule its removal, recording both in the history."""
         group = self.operator.leader() if plan.group == faults.LEADER else plan.group
+        affected = ALL_GROUPS if plan.stops_the_stream else "" if plan.kind in faults.GROUPLESS_KINDS else group
         self._history.append(
-            FaultInjected(self._network.clock.now, number, plan.kind, plan.component or plan.kind, group, 0)
+            FaultInjected(self._network.clock.now, number, plan.kind, plan.component or plan.kind, affected, 0)
         )
 
         def restore(undo: Undo = lambda: None) -> None:

@@ -60,7 +60,7 @@ class HostFaults:
     # Power
 
     def _lose_power_of_groups(self, plan: FaultPlan, group: str) -> Undo:
-        return self._lose_power(self._slots_of(list(self._skews) if plan.draw < 0.5 else [group]))
+        return self._lose_power(self._slots_of(list(self._skews) if plan.is_total_power_loss else [group]))
 
     def _lose_power_of_edge(self, plan: FaultPlan, group: str) -> Undo:
         return self._lose_power([self._network.slots[name] for name in faults.EDGE_COMPONENTS])

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import math
 from asyncio.events import _get_running_loop, _set_running_loop
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterator
@@ -324,7 +325,10 @@ class Process:
         self.host = host
         self.alive = True
         self.paused = False
-        self.paused_at = self.woken_at = 0.0
+        self.paused_at = 0.0
+        self.running_since = clock.now
+        """When it started, or last resumed after a pause."""
+        self.killed_at = math.inf
         self.slow_s = 0.0
         self.busy_until = 0.0
         self.deferred: list[tuple[Callable[..., Any], tuple[Any, ...]]] = []
@@ -402,9 +406,13 @@ class Process:
         """Stop the process, like SIGSTOP."""
         self.paused, self.paused_at = True, self.clock.now
 
+    def has_run_since(self, time_s: float) -> bool:
+        """Return whether the process has been running without a pause since then."""
+        return self.alive and not self.paused and self.running_since < time_s
+
     def wake(self) -> None:
         """Resume the process, like SIGCONT. Deferred events run now, in order, before any newer ones."""
-        self.paused, self.woken_at = False, self.clock.now
+        self.paused, self.running_since = False, self.clock.now
         held = self.deferred
         self.deferred = []
         for function, arguments in held:
@@ -415,6 +423,7 @@ class Process:
         if not self.alive:
             return
         self.alive = self.paused = False
+        self.killed_at = self.clock.now
         self.deferred.clear()
         self.ports.clear()
         tasks = self._tasks

@@ -108,6 +108,10 @@ KINDS: Final = {
 UPSTREAM_KINDS: Final = (L1_REORG, RESET, EXECUTION_MODE, RECOVER_MODE)
 """The kinds that need upstream's programs."""
 COMMON_KINDS: Final = tuple(kind for kind in KINDS if kind not in UPSTREAM_KINDS)
+STOPPING_KINDS: Final = (MAJORITY, KILL_ALL, BOUNCE_VOTERS, POISON, EDGE_POWER_LOSS, RECOVER_MODE)
+"""The kinds that leave no quorum, no proxy, or nothing to stream."""
+GROUPLESS_KINDS: Final = (LOSSY_NETWORK, REWIND, WRONG_VOTER, L1_REORG, EXECUTION_MODE)
+"""The kinds that take no group out of service."""
 
 WEIGHTS: Final = {
     CRASH: 20,
@@ -172,6 +176,16 @@ class FaultPlan(msgspec.Struct, frozen=True):
     lasts_s: float
     draw: float
     """A random value in 0..1 that determines the fault's remaining parameters."""
+
+    @property
+    def is_total_power_loss(self) -> bool:
+        """Whether all groups lose power."""
+        return self.kind == POWER_LOSS and self.draw < 0.5
+
+    @property
+    def stops_the_stream(self) -> bool:
+        """Whether nothing can be streamed while the fault lasts."""
+        return self.kind in STOPPING_KINDS or self.is_total_power_loss
 
     def slot_names(self, group: str) -> list[str]:
         """Return the names of the targets' slots. `group` is the one that the target has turned out to be."""

@@ -10,6 +10,7 @@ import asyncio
 import math
 from collections.abc import Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, NamedTuple
 
@@ -67,6 +68,16 @@ class ReorganisingL1(SimulatedL1):
         return keccak256(parent_hash + bytes(number >= first for first in self._forks).strip(b"\0"))
 
 
+@dataclass(slots=True)
+class Reset:
+    """A reset, from its request to its end, on the event loop's clock."""
+
+    began_at: float
+    is_for_orphaned_head: bool = False
+    """Whether the sequencer was to build on an orphaned L1 origin."""
+    ended_at: float = math.inf
+
+
 class OpNodeAddresses(NamedTuple):
     """An op-node's own port and the URLs that it calls. A verifier has no conductor."""
 
@@ -85,7 +96,7 @@ class UpstreamOpNode:
     Attributes:
         head: The unsafe head, or None at the start and during a reset.
         resets_requested: The number of calls of `admin_resetDerivationPipeline`.
-        has_met_orphaned_head: Whether its sequencer has reset because it was to build on an orphaned L1 origin.
+        resets: Each reset so far, including one that is only requested.
     """
 
     def __init__(
@@ -98,7 +109,7 @@ class UpstreamOpNode:
     ) -> None:
         self.head: L2BlockRef | None = None
         self.resets_requested = 0
-        self.has_met_orphaned_head = False
+        self.resets: list[Reset] = []
         self._now = platform.schedule_time
         self._reach_fault_point = platform.fault_point
         self._config = config
@@ -172,6 +183,12 @@ class UpstreamOpNode:
     async def _request_reset(self) -> None:
         self.resets_requested += 1
         self._must_reset = True  # carried out at the next L1 block
+        self._unfinished_reset()
+
+    def _unfinished_reset(self) -> Reset:
+        if not self.resets or self.resets[-1].ended_at < math.inf:
+            self.resets.append(Reset(asyncio.get_running_loop().time()))
+        return self.resets[-1]
 
     async def _post_payload(self, posted: Any) -> None:
         envelope = Envelope.from_json(posted)
@@ -247,6 +264,7 @@ class UpstreamOpNode:
     async def _reset(self) -> None:
         """Start from the engine's latest block, and walk back to one whose L1 origin is canonical."""
         self.head = self._payload_id = None
+        reset = self._unfinished_reset()
         await asyncio.sleep(self._reset_s)
         self._l1_head = self._l1.head(self._now())  # derivation starts anew, so earlier reorgs cause no second reset
         head = await self._read_block("latest")
@@ -255,6 +273,7 @@ class UpstreamOpNode:
         await self._engine.set_head(forkchoice(head.hash))
         self._set_head(head)
         self._must_reset = False
+        reset.ended_at = asyncio.get_running_loop().time()
         self._next_action_at = self._now() + self._config.block_time_s
 
     async def _read_block(self, name: str) -> L2BlockRef:
@@ -313,7 +332,7 @@ class UpstreamOpNode:
     async def _start_build(self) -> None:
         head = self._known_head
         if not self._is_canonical(head.l1_origin):
-            self.has_met_orphaned_head = True
+            self._unfinished_reset().is_for_orphaned_head = True
             await self._reset()
             return
         confirmed = max(0, self._l1_head.number - L1_CONFIRMATIONS)

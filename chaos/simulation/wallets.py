@@ -7,16 +7,19 @@ libraries do.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Container, Iterator, Sequence
+import math
+from collections.abc import Container, Iterator, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from itertools import count, cycle
-from typing import Final, NamedTuple
+from typing import Final, Protocol
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import call_batch
 from flashblocks.actors.links.platform import Platform
 from flashblocks.chaos import history
 from flashblocks.chaos.checking.checker import Violation
+from flashblocks.chaos.simulation.commit_log import CommitLog
 from flashblocks.chaos.simulation.network import Network, split_url
 from flashblocks.chaos.simulation.observer import EventRecorder
 from flashblocks.execution.accounts import TEST_ACCOUNTS, FundedAccount
@@ -28,6 +31,8 @@ from flashblocks.wire.keccak import keccak256
 NONCE_REUSED: Final = "nonce reused"
 NONCE_SKIPPED: Final = "nonce skipped"
 VANISHED_TRANSACTION: Final = "vanished transaction"
+FREE_NONCE_REFUSED: Final = "free nonce refused"
+DROPPED_TRANSACTION_MINED: Final = "dropped transaction mined"
 
 ACCOUNTS: Final = TEST_ACCOUNTS[:2]
 PAUSE_S_MAX: Final = 0.4
@@ -35,35 +40,50 @@ PAUSE_S_MAX: Final = 0.4
 RETRY_S: Final = 0.1
 READ_S: Final = 0.25
 CALL_S_MAX: Final = 1.0
-RESEND_DISCARDED_S: Final = 5.0
 REVERT_STEP_S_MAX: Final = 2.0
 REVERT_S_MAX: Final = 4.0
 RECEIPT_SHARE: Final = 0.2
 """Share of the transactions whose receipt the wallet requests before it sends the next one."""
-FINAL_REJECTIONS: Final = ("nonce too low", "underpriced")
+NONCE_TOO_LOW: Final = "nonce too low"
+FINAL_REJECTIONS: Final = (NONCE_TOO_LOW, "underpriced")
 
 
-class _Accepted(NamedTuple):
-    """A transaction, with the ingress's process and the pools' version at the time it was sent."""
+class Pools(Protocol):
+    """What the wallets' rules need to know about the execution clients' pools."""
+
+    def builder_processes(self) -> list[object]:
+        """Return a value that changes when a builder stops or starts."""
+
+    def is_in_reachable_pool(self, tx_hash: bytes, since: float) -> bool:
+        """Return whether a pool that the edge could query at any time since then has the transaction."""
+
+
+@dataclass(slots=True)
+class _Sent:
+    """A transaction, and the state of the cluster when it was first sent."""
 
     raw: bytes
     hash: str
+    nonce: tuple[bytes, int]  # with its account
+    sent_at: float
+    rewind_epoch: int  # of the newest rewind that the node which offered the nonce had received
     ingress: object
-    pools_version: object
+    builders: list[object]
+    rewind_count: int
+    accepted_at: float = math.inf
+    description: str = ""
+    is_in_flight: bool = False
+    """Whether a call that got no response may still deliver it."""
 
 
 class Wallets:
     """Sends signed transfers through the rpc-nodes in turn, reads `pending`, and listens for drop notices.
 
-    On a rewindable chain it also reverts to snapshots. A rewind there discards transactions and frees their nonces by
-    design, so only one rule applies: once the wallets stop, every `pending` nonce comes down to the sealed one.
+    On a rewindable chain it also reverts to snapshots. A rewind there drops transactions and frees their nonces by
+    design. So a transaction must be sealed only if no rewind follows it, and must not be sealed after one that does.
 
-    The ingress and the pools back each other up. If the pools may have lost a transaction, and the ingress hangs or
-    has restarted, its nonce can be offered again, and the wallet resends it. `pools_version` changes whenever the pools
-    may have lost one.
-
-    After a rewind, an ingress resends only what was sealed since it started, and the leader's pool may never have had
-    the discarded block. The wallet therefore resends such a transaction too, if it still waits at the end of the run.
+    The ingress and the pools back each other up. While neither can report a transaction, its nonce can be offered
+    again. If both have restarted, they may have lost it, and the wallet resends it.
     """
 
     def __init__(
@@ -74,25 +94,26 @@ class Wallets:
         ingress_url: str,
         record: EventRecorder,
         rewindable: bool,
-        pools_version: Callable[[], object],
+        pools: Pools,
+        commit_log: CommitLog,
     ) -> None:
         self.sending = True
         """Whether the wallets start new transactions."""
-        self.discarded: Container[str] = ()
-        """The transactions that only discarded blocks have, once `sending` has ended."""
-        self.skips_unverified_reads = False
-        """Whether `pending` is not read from a node that cannot tell yet if a rewind has discarded its blocks."""
         self._network = network
         self._platform = platform
         self._record = record
         self._rewindable = rewindable
         self._ingress = network.slots[split_url(ingress_url)[0]]
-        self._pools_version = pools_version
+        self._pools = pools
+        self._commit_log = commit_log
         self._nodes = [platform.rpc_client(url, timeout_s=CALL_S_MAX) for url in rpc_urls]
         self._drop_notices = platform.forwarding_client(ingress_url, lambda up: None, on_dropped=self._on_dropped)
-        self._accepted: dict[str, str] = {}  # transaction hash → description
+        self._sent: dict[str, _Sent] = {}  # by hash
         self._dropped: set[str] = set()
         self._reuses: list[tuple[str, str]] = []  # (hash of the transaction that has the nonce, description)
+        self._skips: list[str] = []
+        self._used_nonces: list[tuple[_Sent, float, int]] = []  # each rejection, with its time and rewind epoch
+        self._reverts: list[tuple[float, float]] = []  # when the snapshot was returned, and when the revert was sent
         self._nonces_ahead = {(node, each.address): "" for node in self._nodes for each in ACCOUNTS if rewindable}
         """The pairs whose `pending` nonce has yet to be seen at the sealed one, each with the last reading."""
 
@@ -107,7 +128,12 @@ class Wallets:
 
     def _unresolved(self, sealed: Container[str]) -> list[str]:
         """Describe the accepted transactions that are neither in `sealed` nor reported as dropped."""
-        return [text for each, text in self._accepted.items() if each not in sealed and each not in self._dropped]
+        waiting = [each for each in self._sent.values() if each.description and each.hash not in sealed]
+        if self._rewindable:  # a transaction that a revert queues again may take the nonce
+            epoch = max((each.epoch for each in self._commit_log.rewinds), default=0)
+            used = {each.nonce for each in self._sent.values() if each.hash in sealed}
+            waiting = [each for each in waiting if each.rewind_epoch == epoch and each.nonce not in used]
+        return [each.description for each in waiting if each.hash not in self._dropped]
 
     def is_settled(self, sealed: Container[str]) -> bool:
         """Return whether no transaction is waited for any more."""
@@ -118,10 +144,35 @@ class Wallets:
         for tx_hash, text in self._reuses:
             if tx_hash not in self._dropped or tx_hash in sealed:  # a reported drop frees the nonce
                 yield Violation(NONCE_REUSED, text)
+        yield from (Violation(NONCE_SKIPPED, text) for text in self._skips)
         for (node, address), reading in self._nonces_ahead.items():
             yield Violation(NONCE_SKIPPED, f"{_name_of(node)} offers {data(address)[:8]} {reading or 'no nonce'}")
         for text in self._unresolved(sealed):
             yield Violation(VANISHED_TRANSACTION, f"{text} was neither included nor reported as dropped")
+        yield from self._free_nonces_refused()
+        yield from self._dropped_transactions_mined() if self._rewindable else ()
+
+    def _free_nonces_refused(self) -> Iterator[Violation]:
+        log = self._commit_log
+        for sent, at, rewind_epoch in self._used_nonces:
+            rivals = {each.hash for each in self._sent.values() if each.nonce == sent.nonce}
+            kept = (each for each in log.commits() if each.at <= at and log.is_kept(each, rewind_epoch))
+            if all(rivals.isdisjoint(each.transactions) for each in kept):
+                text = f"at {at:.3f} s {sent.hash} got {NONCE_TOO_LOW!r}, but no block had its nonce {sent.nonce[1]}"
+                yield Violation(FREE_NONCE_REFUSED, text)
+
+    def _dropped_transactions_mined(self) -> Iterator[Violation]:
+        mined: dict[str, str] = {}
+        for commit in self._commit_log.commits():
+            rewinds = (each for each in self._commit_log.rewinds if each.epoch <= commit.epoch)
+            rewound_at = max((each.at for each in rewinds), default=0.0)
+            # A revert queues again what was waiting at its snapshot.
+            refilled_until = max((taken_at for taken_at, at in self._reverts if at < commit.at), default=0.0)
+            for sent in filter(None, map(self._sent.get, commit.transactions)):
+                if refilled_until < sent.sent_at and sent.accepted_at < rewound_at and not sent.is_in_flight:
+                    text = f"is in block {commit.number}, although the rewind at {rewound_at:.3f} s dropped it"
+                    mined.setdefault(sent.hash, f"{sent.description} {text}")
+        return (Violation(DROPPED_TRANSACTION_MINED, text) for text in mined.values())
 
     def _on_dropped(self, tx_hash: bytes, reason: str) -> None:
         self._dropped.add(data(tx_hash))
@@ -129,54 +180,64 @@ class Wallets:
     async def _run_wallet(self, account: FundedAccount) -> None:
         draw = self._platform.random_float
         now = self._platform.monotonic
-        used: dict[int, _Accepted] = {}  # by nonce
+        used: dict[int, _Sent] = {}  # by nonce
         nodes = cycle(self._nodes)
         values = count(1)  # makes two transactions with one nonce differ
+        unused = 0  # no transaction has had this nonce
         while self.sending:
             await asyncio.sleep(PAUSE_S_MAX * draw() ** 2)
             node = next(nodes)
             asked_at = now()
+            rewind_epoch = self._rewind_epoch(node)
             try:
                 nonce = to_int(await node.call("eth_getTransactionCount", data(account.address), "pending"))
             except (RpcNoResponse, RpcRejected):
                 continue
+            if nonce > unused:
+                self._skips.append(f"at {now():.3f} s {_name_of(node)} offered the nonce {nonce} instead of {unused}")
+            unused = max(unused, nonce + 1)
             if (earlier := used.get(nonce)) is not None and earlier.hash not in self._dropped:
-                if not self._could_ingress_report(earlier, asked_at) and earlier.pools_version != self._pools_version():
-                    await self._send(earlier.raw, node)
-                else:
-                    text = f"at {now():.3f} s {_name_of(node)} offered the nonce of {self._accepted[earlier.hash]}"
-                    self._reuses.append((earlier.hash, text))
+                await self._on_nonce_reused(earlier, node, asked_at)
                 continue
             raw = sign_transaction(
                 account.private_key, chain_id=DEFAULT_CHAIN_ID, nonce=nonce, to=account.address, value=next(values)
             )
             tx_hash = data(keccak256(raw))
             self._record(history.TransactionSent(now(), tx_hash))
-            sent = _Accepted(raw, tx_hash, self._ingress.process, self._pools_version())
-            accepted_by = await self._send(raw, node)
+            cluster = self._ingress.process, self._pools.builder_processes(), len(self._commit_log.rewinds)
+            sent = self._sent[tx_hash] = _Sent(raw, tx_hash, (account.address, nonce), now(), rewind_epoch, *cluster)
+            accepted_by = await self._send(sent, node)
             if accepted_by is None:
                 continue
             if not self._rewindable:
                 used[nonce] = sent
-                self._accepted[tx_hash] = (
-                    f"{tx_hash} (nonce {nonce} of {data(account.address)[:8]}, "
-                    f"accepted by {_name_of(accepted_by)} at {now():.3f} s)"
-                )
+            sent.accepted_at = now()
+            sent.description = (
+                f"{tx_hash} (nonce {nonce} of {data(account.address)[:8]}, "
+                f"accepted by {_name_of(accepted_by)} at {now():.3f} s)"
+            )
             self._record(history.TransactionAcknowledged(now(), tx_hash))
             if draw() < RECEIPT_SHARE:
                 await self._request_receipt(accepted_by, tx_hash)
         for node in self._nodes if self._rewindable else ():
             await self._wait_for_sealed_nonce(node, account.address)
-        while True:  # the end of the run is the limit
-            await asyncio.sleep(RESEND_DISCARDED_S)
-            for each in used.values():
-                if each.hash in self.discarded and each.ingress is not self._ingress.process:
-                    await self._send(each.raw, next(nodes))
 
-    def _could_ingress_report(self, sent: _Accepted, asked_at: float) -> bool:
-        """Return whether the ingress process that got the transaction has been running ever since `asked_at`."""
-        process = self._ingress.process
-        return process is not None and process is sent.ingress and not process.paused and process.woken_at < asked_at
+    async def _on_nonce_reused(self, earlier: _Sent, node: RpcClient, asked_at: float) -> None:
+        """Record a violation, unless no copy of the earlier transaction could be reached."""
+        ingress = self._ingress.process
+        is_ingress_up = ingress is not None and ingress.has_run_since(asked_at)
+        has_builder_restarted = earlier.builders != self._pools.builder_processes()
+        if not self._pools.is_in_reachable_pool(keccak256(earlier.raw), asked_at):
+            if not is_ingress_up and (has_builder_restarted or earlier.rewind_count < len(self._commit_log.rewinds)):
+                return
+            if ingress is not earlier.ingress and has_builder_restarted:
+                await self._send(earlier, node)
+                return
+        text = f"at {self._platform.monotonic():.3f} s {_name_of(node)} offered the nonce of {earlier.description}"
+        self._reuses.append((earlier.hash, text))
+
+    def _rewind_epoch(self, node: RpcClient) -> int:
+        return self._commit_log.epoch_received_by(self._network.slots[_name_of(node)].process)
 
     async def _wait_for_sealed_nonce(self, node: RpcClient, address: bytes) -> None:
         """Wait until the node counts no unsealed transaction of the account, such as one that a revert has dropped."""
@@ -190,36 +251,43 @@ class Wallets:
                 self._nonces_ahead[node, address] = f"the nonce {pending}, but its next one stays {sealed}"
             await asyncio.sleep(RETRY_S)
 
-    async def _send(self, raw: bytes, node: RpcClient) -> RpcClient | None:
+    async def _send(self, sent: _Sent, node: RpcClient) -> RpcClient | None:
         """Send a transaction until its outcome is known. Return the node that accepted it, or None if rejected."""
         while True:
+            before = self._rewind_epoch(node)
             try:
-                await node.call("eth_sendRawTransaction", data(raw))
+                await node.call("eth_sendRawTransaction", data(sent.raw))
                 return node
             except RpcRejected as rejected:
                 if "already known" in rejected.message:
                     return node
+                if NONCE_TOO_LOW in rejected.message:
+                    self._used_nonces.append((sent, self._platform.monotonic(), min(before, self._rewind_epoch(node))))
                 if any(text in rejected.message for text in FINAL_REJECTIONS):
                     return None
             except RpcNoResponse:
-                pass
+                sent.is_in_flight = True
             await asyncio.sleep(RETRY_S)
             node = self._nodes[(self._nodes.index(node) + 1) % len(self._nodes)]
 
     async def _request_receipt(self, node: RpcClient, tx_hash: str) -> None:
         with suppress(RpcNoResponse, RpcRejected):
+            before = self._rewind_epoch(node)
             receipt = await node.call("eth_getTransactionReceipt", tx_hash)
             if receipt is not None:
-                number = to_int(receipt["blockNumber"])
-                self._record(history.TransactionPreconfirmed(self._platform.monotonic(), tx_hash, number))
+                number, epoch = to_int(receipt["blockNumber"]), min(before, self._rewind_epoch(node))
+                self._record(history.TransactionPreconfirmed(self._platform.monotonic(), tx_hash, number, epoch))
 
     async def _revert_to_snapshots(self) -> None:
+        now = self._platform.monotonic
         for node in self._nodes if self._rewindable else ():
             with suppress(RpcNoResponse, RpcRejected):
                 await asyncio.sleep(REVERT_STEP_S_MAX * self._platform.random_float())
                 snapshot = await node.call("evm_snapshot", timeout_s=REVERT_S_MAX)
+                taken_at = now()
                 await asyncio.sleep(REVERT_STEP_S_MAX * self._platform.random_float())
                 if self.sending:
+                    self._reverts.append((taken_at, now()))
                     await node.call("evm_revert", snapshot, timeout_s=REVERT_S_MAX)
 
     async def _read_pending(self, node: RpcClient) -> None:
@@ -228,8 +296,7 @@ class Wallets:
         process = None
         while True:
             await asyncio.sleep(READ_S)
-            if self.skips_unverified_reads and slot.component and slot.component.follower.machine.disputable_number:
-                continue
+            before = self._rewind_epoch(node)
             try:
                 responses = await call_batch(
                     node, [("eth_getBlockByNumber", (t, False)) for t in ("latest", "pending")]
@@ -244,7 +311,10 @@ class Wallets:
             assert latest, f"{name} returned no latest block: {responses[0]}"
             number = to_int(pending["number"]) if pending else None
             hashes = tuple(pending["transactions"]) if pending else ()
-            self._record(history.PendingRead(now, name, to_int(latest["number"]), number, hashes))
+            epoch = min(before, self._rewind_epoch(node))  # a restarted node has to receive the rewinds again
+            self._record(
+                history.PendingRead(now, name, to_int(latest["number"]), number, hashes, latest["hash"], epoch)
+            )
 
 
 def _name_of(node: RpcClient) -> str:

@@ -6,6 +6,7 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from flashblocks.chaos.checking.checker import (
+    DISCARDED_BLOCK,
     DUPLICATE,
     EQUIVOCATION,
     FORK,
@@ -334,6 +335,38 @@ def test_announced_rewind_is_not_a_loss():
 def test_detects_unannounced_rewind():
     assert violated_rules(history_with_rewind(rewound_at(35.0))) == {DUPLICATE}
     assert {EQUIVOCATION, LOST_FLASHBLOCK, LOST_TRANSACTION, WITHDRAWN} <= violated_rules(history_with_rewind())
+
+
+def rewound_history(*events):
+    return [*history_with_rewind(rewound_at(35.0), rewound_at(35.1, "b")), *events]
+
+
+def test_node_that_has_received_a_rewind_must_not_answer_from_a_discarded_block():
+    latest = PendingRead(35.2, "rpc-0", 2, 2, ("t",), "old", rewind_epoch=0)
+    pending = PendingRead(35.2, "rpc-0", 1, 2, ("t2.0.0",), rewind_epoch=0)
+    receipt = TransactionPreconfirmed(35.2, "t2.0.0", 2, rewind_epoch=0)
+    for response, rule in ((latest, DISCARDED_BLOCK), (pending, PENDING_DIVERGES), (receipt, LOST_TRANSACTION)):
+        assert violated_rules(rewound_history(response)) == set()
+        assert violated_rules(rewound_history(replace(response, rewind_epoch=2))) == {rule}
+        assert violated_rules(rewound_history(replace(response, rewind_epoch=None))) == set()
+        assert violated_rules(rewound_history(replace(response, rewind_epoch=None, at=40.1))) == {rule}
+
+
+def test_pending_may_regress_once_for_a_rewind_but_not_for_its_repetition():
+    def read(at, number, rewind_epoch):
+        return PendingRead(at, "rpc-0", 1, number, (), rewind_epoch=rewind_epoch)
+
+    assert violated_rules(rewound_history(read(34.0, 3, 0), read(36.0, 2, 2))) == set()
+    assert violated_rules(rewound_history(read(20.0, 3, 0), read(21.0, 2, 0))) == {STALE_PENDING}
+    assert violated_rules(rewound_history(read(36.0, 3, 2), rewound_at(36.5), read(37.0, 2, 2))) == {STALE_PENDING}
+
+
+def test_invalidation_long_before_a_rewind_is_not_explained_by_it():
+    assert violated_rules(rewound_history(PreconfirmationInvalidated(29.0, "rpc-0", 3, ("t3.0.0",)))) == {WITHDRAWN}
+
+
+def test_detects_equivocation_among_discarded_flashblocks():
+    assert violated_rules(rewound_history(seen(3, 1, "c", transactions=("other",)))) == {EQUIVOCATION}
 
 
 def test_empty_flashblock_after_a_reconnect_does_not_make_a_gap_without_block_hashes():

@@ -1,0 +1,130 @@
+"""Everything that the conductors of a simulated cluster have committed, including what rewinds have discarded since.
+
+The final chain cannot tell whether a response was right when it was given. This record can.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Mapping
+from functools import partial
+from typing import Any, NamedTuple
+
+from flashblocks.chaos.checking.checker import DISCARDED_BLOCK, Violation
+from flashblocks.chaos.history import (
+    HistoryEvent,
+    ObservedBlock,
+    PendingRead,
+    RewindAnnounced,
+    TransactionPreconfirmed,
+)
+from flashblocks.chaos.simulation.network import Network
+from flashblocks.chaos.simulation.observer import to_seen_event
+from flashblocks.conductor.proposals import appended_frame
+from flashblocks.replicated_state.commands import BlockSealed, ChainRewound, FlashblockAppended, StateChange
+from flashblocks.wire.frames import RewindFrame
+from flashblocks.wire.hexadecimal import data
+
+
+class Commit(NamedTuple):
+    """A flashblock with all transactions of its block so far, or with `block_hash` the seal of a block."""
+
+    at: float
+    epoch: int
+    number: int
+    transactions: tuple[str, ...]
+    block_hash: str = ""
+
+
+class CommitLog:
+    """Records the commits, and the rewinds that each rpc-node has received.
+
+    Args:
+        blocks: The blocks that any execution client has stored, by hash.
+    """
+
+    def __init__(self, network: Network, history: list[HistoryEvent], blocks: Mapping[str, ObservedBlock]) -> None:
+        self.rewinds: list[Commit] = []
+        """Each has the number of its target."""
+        self._network = network
+        self._history = history
+        self._blocks = blocks
+        self._commits: dict[tuple[int, int, int | None], Commit] = {}  # by epoch, number and index
+        self._flashblocks: dict[tuple[int, int], tuple[str, ...]] = {}  # the newest at each position
+        self._received: dict[object, int] = {}  # the newest rewind's epoch, by process
+
+    def watch_conductor(self, conductor: Any) -> None:
+        """Record what a new conductor process commits, also without a quorum."""
+        conductor.control.on_state_change = partial(self._on_state_change, conductor.control.on_state_change)
+
+    def watch_rpc_node(self, name: str, node: Any) -> None:
+        """Record the rewinds that a new rpc-node process receives."""
+        machine = node.follower.machine
+        machine.on_rewind = partial(self._on_rewind, name, machine.on_rewind)
+
+    def epoch_received_by(self, process: object) -> int:
+        """Return the epoch of the newest rewind that an rpc-node's process has received, or 0."""
+        return self._received.get(process, 0)
+
+    def _on_rewind(self, name: str, handle: Callable[..., Any], now: float, rewind: RewindFrame) -> Any:
+        process = self._network.slots[name].process
+        if rewind.epoch > self.epoch_received_by(process):
+            self._received[process] = rewind.epoch
+            self._history.append(RewindAnnounced(self._network.clock.now, name, rewind.epoch, rewind.number))
+        return handle(now, rewind)
+
+    def _on_state_change(self, handle: Callable[..., None], change: StateChange, replayed: bool) -> None:
+        now = self._network.clock.now
+        if isinstance(change, ChainRewound) and all(change.epoch != each.epoch for each in self.rewinds):
+            self.rewinds.append(Commit(now, change.epoch, change.number, ()))
+        elif isinstance(change, BlockSealed):
+            seal = Commit(now, change.epoch, change.number, (), data(change.block_hash))
+            self._commits.setdefault((change.epoch, change.number, None), seal)
+        elif (
+            isinstance(change, FlashblockAppended) and (change.epoch, change.number, change.index) not in self._commits
+        ):
+            before = self._flashblocks.get((change.number, change.index - 1), ())
+            transactions = before + to_seen_event(now, "", appended_frame(change), False).transactions
+            self._flashblocks[change.number, change.index] = transactions
+            commit = Commit(now, change.epoch, change.number, transactions)
+            self._commits[change.epoch, change.number, change.index] = commit
+        handle(change, replayed)
+
+    def commits(self) -> Iterator[Commit]:
+        """Yield the flashblocks and the seals, oldest first."""
+        for commit in self._commits.values():
+            block = self._blocks.get(commit.block_hash)
+            yield commit if block is None else commit._replace(transactions=block.transactions)
+
+    def is_kept(self, commit: Commit, rewind_epoch: int) -> bool:
+        """Return whether a commit has outlived the rewinds up to this epoch."""
+        return not any(
+            commit.epoch < each.epoch <= rewind_epoch and commit.number > each.number for each in self.rewinds
+        )
+
+    def violations(self) -> Iterator[Violation]:
+        """Check that each response of an rpc-node came from a block that the rewinds it had received have kept."""
+        by_number: dict[int, list[Commit]] = defaultdict(list)
+        for commit in self.commits():
+            by_number[commit.number].append(commit)
+
+        def kept(response: PendingRead | TransactionPreconfirmed, number: int) -> Iterator[Commit]:
+            return (each for each in by_number[number] if self.is_kept(each, response.rewind_epoch or 0))
+
+        def has_pending(read: PendingRead, number: int) -> bool:
+            return any(each.transactions == read.transactions for each in kept(read, number))
+
+        for event in self._history:
+            text = ""
+            if isinstance(event, TransactionPreconfirmed):
+                if not any(event.transaction in each.transactions for each in kept(event, event.number)):
+                    text = f"{event.transaction} had a receipt in block {event.number}"
+            elif not isinstance(event, PendingRead):
+                continue
+            elif event.latest and not any(each.block_hash == event.latest_hash for each in kept(event, event.latest)):
+                text = f"{event.source} returned {event.latest_hash} as the latest block, {event.latest}"
+            elif event.transactions and event.number and not has_pending(event, event.number):
+                text = f"{event.source} returned {len(event.transactions)} pending transactions of block {event.number}"
+            if text:
+                cause = f"which the chain lacks as of the rewind of epoch {event.rewind_epoch}"
+                yield Violation(DISCARDED_BLOCK, f"at {event.at:.3f} s {text}, {cause}")
